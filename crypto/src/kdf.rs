@@ -45,12 +45,12 @@ impl Prk {
         if out.len() > 255 * DIGEST_BYTES {
             return Err(TooLong);
         }
-        let info = info.concat();
-        // T(n) = HMAC(prk, T(n − 1) ‖ info ‖ n), and T(0) is empty.
-        let mut message = Zeroizing::new(Vec::with_capacity(DIGEST_BYTES.saturating_add(info.len()).saturating_add(1)));
+        // T(n) = HMAC(prk, T(n − 1) ‖ info ‖ n), and T(0) is empty. All of it in one place, which is wiped.
+        let info_bytes: usize = info.iter().map(|part| part.len()).sum();
+        let mut message = Zeroizing::new(Vec::with_capacity(info_bytes.saturating_add(DIGEST_BYTES + 1)));
         let mut digest = Secret::<DIGEST_BYTES>::zeroed();
         for (counter, piece) in (1..=255).zip(out.chunks_mut(DIGEST_BYTES)) {
-            message.extend_from_slice(&info);
+            info.iter().for_each(|part| message.extend_from_slice(part));
             message.push(counter);
             tag_into(&self.0, &message, digest.expose_mut());
             piece.copy_from_slice(digest.expose().get(..piece.len()).unwrap_or_default());

@@ -52,9 +52,6 @@ pub enum RunError {
     /// The node stopped itself: a write or sync failed, and nothing more may be acknowledged.
     #[error("the node has stopped: {0}")]
     Failed(String),
-    /// Serving failed.
-    #[error("serving failed: {0}")]
-    Serving(#[from] tonic::transport::Error),
 }
 
 /// Runs a node until `stop`. With a join token, an empty folder joins that token's cluster; a folder that belongs to a
@@ -308,7 +305,7 @@ async fn serve_api(node: Arc<Node>, listener: TcpListener) -> Result<(), RunErro
     let tls = chancery_client::tls::server_config(slot, AnySelfSigned::optional()).map_err(|error| setup(&error))?;
     let routes = api_routes(&node).map_err(|error| setup(&error))?;
     let incoming = net::incoming(listener, Arc::new(tls), node.stop.clone());
-    server().add_routes(routes).serve_with_incoming_shutdown(incoming, node.stop.clone().cancelled_owned()).await?;
+    net::serve(incoming, routes, node.stop.clone()).await;
     Ok(())
 }
 
@@ -321,17 +318,7 @@ async fn serve_admin(node: Arc<Node>) -> Result<(), RunError> {
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
     let routes = admin_routes(&node);
     let incoming = UnixListenerStream::new(listener);
-    server().add_routes(routes).serve_with_incoming_shutdown(incoming, node.stop.clone().cancelled_owned()).await?;
+    net::serve(incoming, routes, node.stop.clone()).await;
     let _ = std::fs::remove_file(&path);
     Ok(())
-}
-
-/// The bounds that every listener has.
-fn server() -> tonic::transport::Server {
-    tonic::transport::Server::builder()
-        .max_concurrent_streams(Some(types::limits::STREAMS_PER_CONNECTION_MAX))
-        .timeout(types::limits::REQUEST_TIMEOUT.to_std())
-        .http2_keepalive_interval(Some(Duration::from_secs(20)))
-        .http2_keepalive_timeout(Some(Duration::from_secs(10)))
-        .http2_max_pending_accept_reset_streams(Some(64))
 }

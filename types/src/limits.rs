@@ -38,6 +38,8 @@ pub const CRYPTO_STREAMS_OF_ONE_MAX: usize = 64;
 pub const ISSUANCE_WAITING_MAX: usize = 1_024;
 /// Those among them that are one caller's.
 pub const ISSUANCE_WAITING_OF_ONE_MAX: usize = 256;
+/// And one namespace's, however many agents it has.
+pub const ISSUANCE_WAITING_OF_NAMESPACE_MAX: usize = 768;
 /// Certificates and tokens that a node signs in a second for each of its cores while it serves others too. A hundred thousand are renewed within a
 /// minute on two cores, and what is left of them is for whoever does not renew.
 pub const ISSUANCE_PACE: u32 = 1_000;
@@ -288,6 +290,8 @@ pub const CONNECTIONS_MAX: usize = 10_000;
 pub const HANDSHAKE_TIMEOUT: Millis = Millis::from_secs(5);
 /// A unary call must end within this time when its caller sets none.
 pub const CALL_TIMEOUT: Millis = Millis::from_secs(10);
+/// Streams that a caller may open and reset before a node has looked at them (CVE-2023-44487); past it the connection ends.
+pub const RAPID_RESETS_MAX: usize = 64;
 /// A node gives a call up after this time, body and all, whatever its caller asked for; streams count until they begin.
 pub const REQUEST_TIMEOUT: Millis = Millis::from_secs(60);
 /// Largest request that a node reads: three times the largest legal one, a ReEncrypt of 64 KiB with both contexts full.

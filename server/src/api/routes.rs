@@ -8,19 +8,24 @@ use proto::audit::v1::audit_service_server::AuditServiceServer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
-use tonic::service::Routes;
 use types::{Action, Reason, Refusal, limits};
 
 use super::Api;
 use super::health::Health;
 use super::init::Local;
 use crate::core::Core;
+use crate::net::Services;
 use crate::node::Node;
 use crate::request::authn::Proof;
 use crate::request::mutation::{Mutation, NotCarriedOut, carry_out, recognise};
 use crate::request::query::Query;
 use crate::request::record::note_stranger;
 use crate::request::relay::{self, Relayed};
+
+/// One symmetric operation on at most 64 KiB.
+const SYMMETRIC: &[&str] = &["Encrypt", "Decrypt", "GenerateDataKey", "ReEncrypt", "GenerateMac", "VerifyMac"];
+/// Their work is done by the threads that sign.
+const ORDERS: &[&str] = &["IssueX509Svid", "IssueJwtSvid"];
 
 /// One service with the bounds that all have.
 macro_rules! bounded {
@@ -35,37 +40,39 @@ macro_rules! bounded {
 ///
 /// # Errors
 /// When the descriptors for reflection cannot be read.
-pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Routes, tonic_reflection::server::Error> {
+pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Services, tonic_reflection::server::Error> {
     let api = Api { node: Arc::clone(node) };
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
         .build_v1()?;
-    Ok(Routes::new(reflection)
-        .add_service(Health::service(node))
-        .add_service(bounded!(kms::key_service_server::KeyServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(kms::crypto_service_server::CryptoServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(ca::entry_service_server::EntryServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(ca::identity_service_server::IdentityServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(ca::federation_service_server::FederationServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(ca::agent_service_server::AgentServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(ca::svid_service_server::SvidServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(ca::bundle_service_server::BundleServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(ca::authority_service_server::AuthorityServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(cluster::cluster_service_server::ClusterServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(cluster::seal_service_server::SealServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(cluster::namespace_service_server::NamespaceServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(cluster::operator_service_server::OperatorServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(cluster::approval_service_server::ApprovalServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(cluster::backup_service_server::BackupServiceServer::<Api>, api.clone()))
-        .add_service(bounded!(AuditServiceServer::<Api>, api)))
+    Ok(Services::default()
+        .with_brief(bounded!(kms::crypto_service_server::CryptoServiceServer::<Api>, api.clone()), SYMMETRIC)
+        .with(reflection)
+        .with(Health::service(node))
+        .with(bounded!(kms::key_service_server::KeyServiceServer::<Api>, api.clone()))
+        .with(bounded!(ca::entry_service_server::EntryServiceServer::<Api>, api.clone()))
+        .with(bounded!(ca::identity_service_server::IdentityServiceServer::<Api>, api.clone()))
+        .with(bounded!(ca::federation_service_server::FederationServiceServer::<Api>, api.clone()))
+        .with(bounded!(ca::agent_service_server::AgentServiceServer::<Api>, api.clone()))
+        .with_brief(bounded!(ca::svid_service_server::SvidServiceServer::<Api>, api.clone()), ORDERS)
+        .with(bounded!(ca::bundle_service_server::BundleServiceServer::<Api>, api.clone()))
+        .with(bounded!(ca::authority_service_server::AuthorityServiceServer::<Api>, api.clone()))
+        .with(bounded!(cluster::cluster_service_server::ClusterServiceServer::<Api>, api.clone()))
+        .with(bounded!(cluster::seal_service_server::SealServiceServer::<Api>, api.clone()))
+        .with(bounded!(cluster::namespace_service_server::NamespaceServiceServer::<Api>, api.clone()))
+        .with(bounded!(cluster::operator_service_server::OperatorServiceServer::<Api>, api.clone()))
+        .with(bounded!(cluster::approval_service_server::ApprovalServiceServer::<Api>, api.clone()))
+        .with(bounded!(cluster::backup_service_server::BackupServiceServer::<Api>, api.clone()))
+        .with(bounded!(AuditServiceServer::<Api>, api)))
 }
 
 /// The local admin socket: forming the cluster, and the seal.
-pub(crate) fn admin_routes(node: &Arc<Node>) -> Routes {
+pub(crate) fn admin_routes(node: &Arc<Node>) -> Services {
     let local = Local { node: Arc::clone(node) };
     let api = Api { node: Arc::clone(node) };
-    Routes::new(bounded!(cluster::cluster_service_server::ClusterServiceServer::<Local>, local))
-        .add_service(bounded!(cluster::seal_service_server::SealServiceServer::<Api>, api))
+    Services::default()
+        .with(bounded!(cluster::cluster_service_server::ClusterServiceServer::<Local>, local))
+        .with(bounded!(cluster::seal_service_server::SealServiceServer::<Api>, api))
 }
 
 /// Carries out a mutation that another member has forwarded, or a query that it could not answer: the same way as one that

@@ -1,7 +1,14 @@
-//! The API's edge: TCP accepted, TLS 1.3 done, the peer's certificate handed on with every request.
+//! The API's edge: TCP accepted, TLS 1.3 done, and every request handed to its service with the peer's certificate.
 //!
 //! Who the peer is, is decided later, by `authn`: here any certificate whose key it proves to hold will do, and none.
 
+mod connection;
+#[cfg(test)]
+mod connection_test;
 mod listener;
+mod services;
+mod settling;
 
+pub(crate) use connection::serve;
 pub(crate) use listener::{ApiConnection, ApiStream, bind, incoming};
+pub(crate) use services::Services;

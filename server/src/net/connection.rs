@@ -1,0 +1,104 @@
+//! HTTP/2 on the API's connections: one task for a connection and its streams (ADR 0020).
+//!
+//! Streams share their connection's state under one lock, and an Encrypt computes for less time than it takes to move that state to another core and
+//! back. So a connection reads what has come, carries out what is brief, and writes all answers at once. Which calls are brief, [`Services`] knows.
+
+use std::io;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, Stream, StreamExt as _};
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::transport::server::Connected;
+use types::limits::{RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
+
+use super::Services;
+use super::settling::settling;
+
+/// A silent connection is asked after so long whether it is still there, and has so long to answer.
+const PING: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(10));
+
+/// Serves connections until `stop`; then they take no more calls, and it waits for those under way.
+pub(crate) async fn serve<Io>(incoming: impl Stream<Item = io::Result<Io>>, services: Services, stop: CancellationToken)
+where
+    Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
+    let (services, connections) = (Arc::new(services), TaskTracker::new());
+    let accepting = incoming.take_until(stop.cancelled()).for_each(|accepted| {
+        match accepted {
+            Ok(io) => drop(connections.spawn(connection(io, Arc::clone(&services), stop.child_token()))),
+            Err(error) => tracing::debug!(%error, "cannot accept a connection"),
+        }
+        std::future::ready(())
+    });
+    accepting.await;
+    connections.close();
+    connections.wait().await;
+}
+
+async fn connection<Io>(io: Io, services: Arc<Services>, stop: CancellationToken)
+where
+    Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
+    let (proved, opened) = (io.connect_info(), Opened::default());
+    let service = service_fn(move |mut request: http::Request<_>| {
+        request.extensions_mut().insert(proved.clone());
+        services.answer(request)
+    });
+    let http = http2::Builder::new(opened.clone())
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .max_pending_accept_reset_streams(RAPID_RESETS_MAX)
+        .keep_alive_interval(PING.0)
+        .keep_alive_timeout(PING.1)
+        .serve_connection(TokioIo::new(io), service);
+    let (mut http, mut stop, mut streams) = (pin!(http), pin!(stop.cancelled().fuse()), FuturesUnordered::new());
+    let ended = settling(|cx| {
+        if stop.as_mut().poll(cx).is_ready() {
+            http.as_mut().graceful_shutdown();
+        }
+        // Answers that are ready leave before new calls are looked at.
+        advance(&mut streams, cx);
+        let ended = http.as_mut().poll(cx);
+        // One that panics takes no other along.
+        streams.extend(opened.take().into_iter().map(|stream| AssertUnwindSafe(stream).catch_unwind()));
+        advance(&mut streams, cx);
+        ended
+    });
+    if let Err(error) = ended.await {
+        tracing::debug!(%error, "a connection has failed");
+    }
+}
+
+/// Takes each stream as far as it can go now. That has an end: nothing is read or written meanwhile.
+fn advance(streams: &mut FuturesUnordered<impl Future>, cx: &mut Context<'_>) {
+    // tokio's budget is that of one task, and these are many.
+    while let Poll::Ready(Some(_)) = tokio::task::unconstrained(streams.next()).poll_unpin(cx) {}
+}
+
+/// Streams that hyper has accepted and their connection has not taken up yet.
+#[derive(Clone, Default)]
+struct Opened(Arc<Mutex<Vec<BoxFuture<'static, ()>>>>);
+
+impl Opened {
+    fn take(&self) -> Vec<BoxFuture<'static, ()>> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Opened {
+    fn execute(&self, stream: F) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::pin(stream));
+    }
+}

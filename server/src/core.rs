@@ -170,7 +170,8 @@ impl Core {
     /// # Errors
     /// [`Reason::NoQuorum`] when no quorum confirms the leader in time.
     pub(crate) async fn fresh_state(&self) -> Result<StateView, Refusal> {
-        let read = self.raft.read_index(limits::CALL_TIMEOUT.to_std()).await;
+        // Boxed, as is every wait that few calls come to: else each call carries room for it, and is copied with that.
+        let read = Box::pin(self.raft.read_index(limits::CALL_TIMEOUT.to_std())).await;
         read.map_err(|error| {
             Refusal::new(Reason::NoQuorum, format!("the cluster cannot confirm a read now: {error}"))
         })?;

@@ -54,11 +54,11 @@ pub(super) fn pseudonym(desk: &Desk<'_>, parts: &[&[u8]]) -> Result<[u8; 32], Re
 
 /// Does something to each item that is still to be had.
 pub(super) async fn each<T, U>(items: Each<T>, mut work: impl FnMut(T) -> Result<U, Refusal>) -> Each<U> {
-    let (mut done, mut since) = (Vec::with_capacity(items.len()), Instant::now());
+    let (mut done, mut since) = (Vec::with_capacity(items.len()), (items.len() > 1).then(Instant::now));
     for item in items {
-        if since.elapsed() > STRETCH {
+        if since.is_some_and(|since| since.elapsed() > STRETCH) {
             tokio::task::yield_now().await;
-            since = Instant::now();
+            since = Some(Instant::now());
         }
         done.push(item.and_then(&mut work));
     }

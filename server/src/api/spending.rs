@@ -116,7 +116,7 @@ fn note_needed(desk: &Desk<'_>, spending: Spending<'_>, times: usize, refusal: &
 async fn spend<'a>(desk: &Desk<'a>, spending: Spending<'_>, amount: Usage) -> Result<(Desk<'a>, u32), Refusal> {
     match spend_one(desk, spending, amount).await {
         Ok(spent) => check_still(desk, spending, spent),
-        Err(NotSpent::InThisState(refusal)) => spend_again(desk, spending, amount, refusal).await,
+        Err(NotSpent::InThisState(refusal)) => Box::pin(spend_again(desk, spending, amount, refusal)).await,
         Err(NotSpent::Refused(refusal)) => Err(refusal),
     }
 }
@@ -153,7 +153,7 @@ async fn spend_one(desk: &Desk<'_>, spending: Spending<'_>, amount: Usage) -> Re
         return Ok((number, Spent::AtOnce));
     }
     let counted = Counted { namespace, name, key, version: (number, row) };
-    let spent = desk.core.usage.spend(&desk.state, counted, amount).await?;
+    let spent = Box::pin(desk.core.usage.spend(&desk.state, counted, amount)).await?;
     Ok((number, spent))
 }
 

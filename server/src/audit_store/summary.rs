@@ -41,9 +41,9 @@ impl Summary {
     fn add(&mut self, position: u16, event: &Event) {
         self.earliest_ms = self.earliest_ms.min(event.at.0);
         self.latest_ms = self.latest_ms.max(event.at.0);
-        self.principals.entry(event.principal.to_string()).or_default().push(position);
-        self.resources.entry(event.resource.to_string()).or_default().push(position);
-        self.outcomes.entry(event.outcome.as_str().to_owned()).or_default().push(position);
+        note(&mut self.principals, &event.principal.to_string(), position);
+        note(&mut self.resources, event.resource.as_str(), position);
+        note(&mut self.outcomes, event.outcome.as_str(), position);
     }
 
     fn end(&mut self, last: &Record) {
@@ -94,6 +94,13 @@ impl Summary {
             return None;
         }
         postcard::from_bytes(body).ok()
+    }
+}
+
+fn note(places: &mut BTreeMap<String, Positions>, name: &str, position: u16) {
+    match places.get_mut(name) {
+        Some(positions) => positions.push(position),
+        None => drop(places.insert(name.to_owned(), vec![position])),
     }
 }
 

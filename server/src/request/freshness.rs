@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use chancery_client::freshness::{AGE_MS, CONSISTENCY, INDEX, STALE, TRUST};
+use http::HeaderName;
 use state::State;
-use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
 use types::{Reason, Refusal, Revision};
 
@@ -32,16 +33,18 @@ impl Wanted {
     /// [`Reason::InvalidArgument`] for a value that has no meaning: a caller that misspelt it must not get less than it
     /// asked for.
     pub(crate) fn of<T>(request: &Request<T>) -> Result<Self, Refusal> {
-        let text = |name: &'static str| request.metadata().get(name).map(|value| value.to_str().unwrap_or_default());
+        let text =
+            |name: HeaderName| request.metadata().as_ref().get(name).map(|value| value.to_str().unwrap_or_default());
         let refused = |name: &str, value: &str, what: &str| {
             Refusal::new(Reason::InvalidArgument, format!("`{value}` in `{name}` is not {what}"))
         };
-        let stale = match text(CONSISTENCY) {
+        let stale = match text(const { HeaderName::from_static(CONSISTENCY) }) {
             None => false,
             Some(STALE) => true,
             Some(other) => return Err(refused(CONSISTENCY, other, "a consistency: `stale`, or leave it out")),
         };
-        let after = text(INDEX).map(|value| value.parse().map_err(|_| refused(INDEX, value, "an index token")));
+        let after = text(const { HeaderName::from_static(INDEX) })
+            .map(|value| value.parse().map_err(|_| refused(INDEX, value, "an index token")));
         Ok(Self { stale, after: after.transpose()? })
     }
 
@@ -57,7 +60,7 @@ impl Wanted {
                 "the index token is of another generation: the cluster has been restored since, read again without it";
             return Err(Refusal::new(Reason::PreconditionFailed, text));
         }
-        core.raft.await_applied(token & INDEX_MASK, PATIENCE).await.map_err(|_| {
+        Box::pin(core.raft.await_applied(token & INDEX_MASK, PATIENCE)).await.map_err(|_| {
             Refusal::new(Reason::NoQuorum, "this node has not applied yet what the index token names: try another node")
         })
     }
@@ -65,23 +68,29 @@ impl Wanted {
 
 /// Says in an answer which state it was made from, and how new a trust document its caller should have.
 pub(crate) fn stamp<T>(response: &mut Response<T>, state: &State, index: u64) {
-    put(response.metadata_mut(), INDEX, state.sequence_at(Revision(index)));
-    put(response.metadata_mut(), TRUST, state.trust_sequence());
+    put(response.metadata_mut(), const { HeaderName::from_static(INDEX) }, state.sequence_at(Revision(index)));
+    put(response.metadata_mut(), const { HeaderName::from_static(TRUST) }, state.trust_sequence());
 }
 
 /// Says in the answer to a stale read how old it may be: a lease begins with having caught up.
 pub(crate) fn stamp_age<T>(response: &mut Response<T>, core: &Core) {
     if let Some(age) = core.lease.age(Clocks::now()) {
-        put(response.metadata_mut(), AGE_MS, u64::try_from(age.as_millis()).unwrap_or(u64::MAX).saturating_add(1));
+        put(
+            response.metadata_mut(),
+            const { HeaderName::from_static(AGE_MS) },
+            u64::try_from(age.as_millis()).unwrap_or(u64::MAX).saturating_add(1),
+        );
     }
 }
 
-fn put(metadata: &mut MetadataMap, name: &'static str, number: u64) {
-    metadata.insert(name, MetadataValue::from(number));
+fn put(metadata: &mut MetadataMap, name: HeaderName, number: u64) {
+    metadata.as_mut().insert(name, number.into());
 }
 
 #[cfg(test)]
 mod tests {
+    use tonic::metadata::MetadataValue;
+
     use super::*;
 
     fn wanted(pairs: &[(&'static str, &'static str)]) -> Result<Wanted, Reason> {

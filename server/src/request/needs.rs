@@ -24,10 +24,10 @@ impl Needs {
     /// Adds them to what the record of a call about `target` says. Another key is the one that something was to be encrypted under again.
     pub(crate) fn facts(&self, target: Option<&Target>, detail: Detail) -> Detail {
         let needs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = target.and_then(|target| target.key().ok());
+        let own = || target.and_then(|target| target.key().ok());
         needs.iter().fold(detail, |detail, (key, versions)| {
             let versions = audit::counted(versions);
-            if own.as_ref() == Some(key) {
+            if own().as_ref() == Some(key) {
                 detail.text("refused_versions", &versions)
             } else {
                 let to = Target::Key(key.0.clone(), key.1.clone()).to_string();

@@ -83,7 +83,7 @@ async fn issuance(cluster: &Cluster, effort: Effort, depth: usize) -> Result<Vec
     let echo = Call::Encrypt(EncryptRequest { plaintext: vec![7; 32], ..Default::default() });
     load::closed(depth, effort.window, || issue(&ours, &order)).await?;
     load::closed(depth, effort.window, || echo.send(&theirs)).await?;
-    let mut runs = Vec::new();
+    let (mut runs, effort) = (Vec::new(), effort.in_short_turns());
     for _ in 0..effort.runs {
         let before = cluster.usage().await?;
         let load = load::closed(depth, effort.window, || issue(&ours, &order)).await?;
@@ -131,7 +131,7 @@ async fn stampede(cluster: &Cluster, effort: Effort) -> Result<Vec<Row>, Fault> 
         dials.push(cluster.agent_to_dial(&format!("bench-renews-{n}")).await?.1);
     }
     let (order, done) = (order("renewed")?, CancellationToken::new());
-    let ended = done.clone().drop_guard();
+    let (ended, peak_before) = (done.clone().drop_guard(), peak_mib(cluster).await?);
     let renewing = elsewhere(async move {
         let turns = Turns::of(dials.into_iter().map(|dial| dial()).collect::<Result<_, _>>()?);
         let started = Instant::now();
@@ -141,6 +141,7 @@ async fn stampede(cluster: &Cluster, effort: Effort) -> Result<Vec<Row>, Fault> 
         Ok(started.elapsed())
     });
     let (took, meanwhile) = tokio::try_join!(renewing, aside(&encrypt, cluster, &done))?;
+    let peak = peak_mib(cluster).await?;
     let alone = [before, alone(&encrypt, cluster, effort.window * 10).await?].concat();
     let name = format!("{} renewals at once", effort.renewals);
     Ok(vec![
@@ -153,7 +154,19 @@ async fn stampede(cluster: &Cluster, effort: Effort) -> Result<Vec<Row>, Fault> 
             against_value: percentile(&alone, 99),
             ratio: percentile(&alone, 99) / percentile(&meanwhile, 99),
         },
+        Row {
+            name: format!("a node's memory after {name}, highest"),
+            value: peak,
+            unit: "MiB resident",
+            against: "before them".to_owned(),
+            against_value: peak_before,
+            ratio: peak_before / peak,
+        },
     ])
+}
+
+async fn peak_mib(cluster: &Cluster) -> Result<f64, Fault> {
+    Ok(as_f64(cluster.usage().await?.peak_kib) / 1_024.0)
 }
 
 /// Those who renew are on machines of their own: here they take the time that the node and everybody else leave.

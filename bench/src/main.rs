@@ -113,6 +113,13 @@ pub(crate) struct Effort {
     pub(crate) agents: usize,
 }
 
+impl Effort {
+    /// The same time in six times as many runs, for ratios that have a goal: a shared machine changes its speed from one second to the next.
+    pub(crate) fn in_short_turns(self) -> Self {
+        if self.runs == 1 { self } else { Self { runs: self.runs * 6, window: self.window / 6, ..self } }
+    }
+}
+
 const MIB: u64 = 1_024 * 1_024;
 const FULL: Effort = Effort {
     runs: 7,

@@ -94,7 +94,9 @@ How to read it
   a node does beyond it: recognises the caller's key, asks policy, derives the message key and seals, checks its lease,
   and has one audit record on disk, synced, before it answers. The rates (`wall`) include the caller's work on the same
   cores; with few calls in flight a node's rate is the disk's sync rate, because no answer leaves before its record is
-  durable. 256 are as many as one connection carries: only then do both sides keep the processors busy.
+  durable. 256 are as many as one connection carries: only then do both sides keep the processors busy. The peer is
+  tonic's own server as it comes; a node spends less than that on a call's way in and out (ADR 0020). For these calls and for
+  IssueX509Svid each run is cut into six turns, and the median is that of all turns.
 - **A batch**: items a second through BatchEncrypt beside those of Encrypt, one a call, with as many calls in flight. A batch is
   decided upon once and has one audit record.
 - **IssueX509Svid**: CPU of the serving process per certificate, beside what cannot be avoided: one request checked and one signature made,

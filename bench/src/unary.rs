@@ -42,7 +42,7 @@ pub(crate) async fn compare(cluster: &Cluster, nodes: usize, effort: Effort) -> 
         wire::DecryptRequest { parent: NAMESPACE.into(), ciphertext: sealed.ciphertext, ..Default::default() };
     let calls = [("Encrypt", Call::Encrypt(encrypt)), ("Decrypt", Call::Decrypt(decrypt))];
     let depths: &[usize] = if nodes == 1 { &[1, 16, 64, 256] } else { &[16] };
-    let mut rows = Vec::new();
+    let (mut rows, effort) = (Vec::new(), effort.in_short_turns());
     for (name, call) in calls {
         for channel in &channels {
             for _ in 0..effort.warm_up {

@@ -35,6 +35,14 @@ macro_rules! actions {
     };
 }
 
+impl Action {
+    /// Whether it orders a certificate or token. Agents do so ahead of time, and after a fault all of them at once.
+    #[must_use]
+    pub const fn is_order(self) -> bool {
+        matches!(self, Self::IssueSvid | Self::IssueJwtSvid | Self::IssueCertificate)
+    }
+}
+
 /// What an action does to the cluster, which decides how it is recorded and where it may run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ActionKind {

@@ -52,6 +52,7 @@ impl Query for wire::IssueCertificateRequest {
         let ttl = self.ttl.as_ref().map(|ttl| millis("ttl", ttl)).transpose()?.unwrap_or(SVID_TTL_DEFAULT);
         let names = self.dns_names.iter().chain(&self.ip_addresses).map(String::as_str).collect::<Vec<_>>().join(" ");
         let (core, caller, target) = (desk.node.core()?, desk.caller.clone(), desk.target.clone());
+        let line = ns.clone();
         let sign = move || {
             let state = still_allowed(&core, &caller, Self::ACTION, &target)?;
             state.check_open(&ns)?;
@@ -77,7 +78,7 @@ impl Query for wire::IssueCertificateRequest {
             };
             Ok((with_issuer(&core, &state, |issuer, now| issuer.named(&order(now)))?, drawn))
         };
-        let (issued, drawn) = desk.node.signers.run(&desk.caller.principal, sign).await?;
+        let (issued, drawn) = desk.node.signers.run(&desk.caller.principal, &line, sign).await?;
         let serial = issued.serial.to_hex();
         let detail =
             Detail::new().text("names", &names).text("serial", &serial).count("not_after_ms", issued.not_after.0);

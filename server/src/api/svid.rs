@@ -163,7 +163,8 @@ impl Query for wire::IssueX509SvidRequest {
             })?;
             Ok((identity.spiffe_id.to_string(), issued))
         };
-        let (spiffe_id, issued): (_, Issued) = desk.node.signers.run(&desk.caller.principal, sign).await?;
+        let (spiffe_id, issued): (_, Issued) =
+            desk.node.signers.run(&desk.caller.principal, desk.target.namespace()?, sign).await?;
         let serial = issued.serial.to_hex();
         let detail = Detail::new()
             .text("spiffe_id", &spiffe_id)
@@ -203,7 +204,8 @@ impl Query for wire::IssueJwtSvidRequest {
             let issued = ::ca::jwt::issue(authority, &signer, &order).map_err(refused)?;
             Ok((identity.spiffe_id.to_string(), *serial, issued))
         };
-        let (spiffe_id, serial, issued) = desk.node.signers.run(&desk.caller.principal, sign).await?;
+        let (spiffe_id, serial, issued) =
+            desk.node.signers.run(&desk.caller.principal, desk.target.namespace()?, sign).await?;
         let detail = Detail::new()
             .text("spiffe_id", &spiffe_id)
             .text("audience", &audience)

@@ -1,7 +1,9 @@
 //! One log with its thread: queue in front, files behind, the durable head beside it.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::Thread;
 
 use audit::{Event, Head, LogName, Record, Report, verify::Verifier};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -21,9 +23,23 @@ pub(super) struct Log {
     files: Arc<LogFiles>,
     head: watch::Receiver<Head>,
     pub(super) blocks: BlockRoots,
+    orders: Arc<AtomicU32>,
     /// `None` once the log is closed.
     jobs: Mutex<Option<mpsc::Sender<Job>>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
+    /// The same thread, which may be waiting for more orders.
+    writer: Thread,
+}
+
+/// An order of a certificate or token under way, until it has its record or ends without.
+#[must_use = "it counts while it is held"]
+#[derive(Debug)]
+pub struct Order(Arc<AtomicU32>);
+
+impl Drop for Order {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// Resolves when what was handed in is durable.
@@ -59,6 +75,7 @@ impl Log {
         }
         let (writer, files) = Writer::new(disk, reserve, recovered);
         let writer = configure(writer);
+        let orders = writer.orders();
         let (head_in, head) = watch::channel(writer.head());
         let (jobs, waiting) = mpsc::channel(AUDIT_QUEUE_MAX);
         let name = anchored.log;
@@ -66,8 +83,9 @@ impl Log {
             .name(format!("audit-{name}"))
             .spawn(move || writer.run(waiting, &head_in, after_sync))
             .map_err(OpenError::io(dir))?;
-        let (jobs, thread) = (Mutex::new(Some(jobs)), Mutex::new(Some(thread)));
-        Ok(Self { name, files, head, blocks: BlockRoots::default(), jobs, thread })
+        let (jobs, writer) = (Mutex::new(Some(jobs)), thread.thread().clone());
+        let (blocks, thread) = (BlockRoots::default(), Mutex::new(Some(thread)));
+        Ok(Self { name, files, head, blocks, orders, jobs, thread, writer })
     }
 
     /// The durable head.
@@ -77,6 +95,12 @@ impl Log {
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Head> {
         self.head.clone()
+    }
+
+    /// Counts an order whose event will come.
+    pub(super) fn order(&self) -> Order {
+        self.orders.fetch_add(1, Ordering::Relaxed);
+        Order(Arc::clone(&self.orders))
     }
 
     /// Hands an event in; waits only for room.
@@ -130,6 +154,7 @@ impl Log {
     /// Takes nothing more, makes durable what was handed in, and waits for that.
     pub(super) fn close(&self) {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.writer.unpark();
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!(log = %self.name, "the thread of the audit log had panicked");
@@ -142,10 +167,15 @@ impl Log {
     ) -> Result<Receipt, AuditUnavailable> {
         let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (done, receipt) = oneshot::channel();
+        let job = job(done);
+        let is_urgent = job.is_urgent();
         let sent = match jobs {
-            Some(jobs) => jobs.send(job(done)).await.is_ok(),
+            Some(jobs) => jobs.send(job).await.is_ok(),
             None => false,
         };
+        if is_urgent {
+            self.writer.unpark();
+        }
         if sent { Ok(Receipt { log: self.name, done: receipt }) } else { Err(closing(self.name)) }
     }
 }

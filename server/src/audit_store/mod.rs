@@ -38,7 +38,7 @@ use types::NodeId;
 use types::limits::{AUDIT_INDEX_BLOCK, PAGE_SIZE_MAX};
 
 pub use error::{AuditUnavailable, OpenError, ReadError};
-pub use log::Receipt;
+pub use log::{Order, Receipt};
 pub use proofs::Proof;
 pub use search::{OutcomeKind, Page, Query};
 
@@ -103,6 +103,12 @@ impl AuditStore {
     ) -> Result<Self, OpenError> {
         Opening::begin_with(dir, node, &newest(anchored, LogName::Cluster), disk, reserve_bytes, &configure)?
             .finish_with(anchored, Box::new(|_, _| {}), &configure)
+    }
+
+    /// Says that an order of a certificate or token is under way: where many are, their records share syncs.
+    #[must_use]
+    pub fn order(&self) -> Option<Order> {
+        self.shared.logs.get(&self.shared.node).map(Log::order)
     }
 
     /// Records an answer of this node and returns when the record is durable. Only then may the answer leave. A caller

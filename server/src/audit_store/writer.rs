@@ -5,7 +5,8 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
 
 use audit::{Event, Head, LogName};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -20,9 +21,12 @@ use super::reserve::Reserve;
 
 /// After a batch for which so many have waited, more may gather before the next. Each sync and each answer that wakes a thread takes processor time, of which
 /// a busy node has none to spare: with 256 calls in flight it answers 6 % more. One or two callers would only wait longer.
-const MANY: usize = 3;
+const MANY: u32 = 3;
 /// How long they may: little beside what so many wait for anyway.
 const GATHERING: Duration = Duration::from_micros(100);
+/// How long the record of a certificate waits for those of others: for each other order under way, and at most. Anybody else's record ends the wait and
+/// takes them along. When everything is renewed at once, syncs of their own would take the disk from whoever encrypts (ADR 0019).
+const ORDERS_WAIT: (Duration, Duration) = (Duration::from_micros(25), Duration::from_micros(2_500));
 
 /// What a caller learns when its records are durable: the number of the first of them.
 pub(super) type Done = oneshot::Sender<Result<u64, AuditUnavailable>>;
@@ -33,6 +37,13 @@ pub(super) enum Job {
     Event(Box<Event>, Done),
     /// Leaves made in `apply`, which have their numbers; those that are there already are passed over.
     Leaves(u64, Vec<Vec<u8>>, Done),
+}
+
+impl Job {
+    /// Whether somebody waits who has not come ahead of time.
+    pub(super) fn is_urgent(&self) -> bool {
+        !matches!(self, Self::Event(event, _) if event.action.is_order())
+    }
 }
 
 /// What a sync has made durable.
@@ -57,6 +68,10 @@ pub(super) struct Writer {
     len: u64,
     segment_bytes: u64,
     reserve: Arc<Reserve>,
+    /// Orders under way that will have a record here.
+    orders: Arc<AtomicU32>,
+    /// For how long their records wait, as above.
+    orders_wait: (Duration, Duration),
     /// Why nothing is recorded any more.
     broken: Option<String>,
 }
@@ -68,21 +83,51 @@ struct Batch {
     bytes: Vec<u8>,
     waiting: Vec<(Done, u64)>,
     events: Vec<Event>,
+    /// How many wait for it who have ordered no certificate.
+    urgent: u32,
+}
+
+impl Batch {
+    fn is_full(&self) -> bool {
+        self.waiting.len() >= AUDIT_BATCH_MAX || self.bytes.len() >= AUDIT_BATCH_BYTES
+    }
 }
 
 impl Writer {
     pub(super) fn new(disk: Arc<dyn Disk>, reserve: Arc<Reserve>, recovered: Recovered) -> (Self, Arc<LogFiles>) {
         let Recovered { files, tail, file, len, cut_bytes: _ } = recovered;
         let (log, files) = (files.log, Arc::new(files));
-        let segment_bytes = AUDIT_SEGMENT_BYTES;
-        let writer = Self { log, disk, files: files.clone(), file, tail, len, segment_bytes, reserve, broken: None };
+        let writer = Self {
+            log,
+            disk,
+            files: files.clone(),
+            file,
+            tail,
+            len,
+            segment_bytes: AUDIT_SEGMENT_BYTES,
+            reserve,
+            orders: Arc::default(),
+            orders_wait: ORDERS_WAIT,
+            broken: None,
+        };
         (writer, files)
+    }
+
+    /// To be counted up and down by whoever knows of orders before their records are made.
+    pub(super) fn orders(&self) -> Arc<AtomicU32> {
+        Arc::clone(&self.orders)
     }
 
     /// Begins a new file after fewer bytes.
     #[cfg(test)]
     pub(super) fn with_segment_bytes(self, segment_bytes: u64) -> Self {
         Self { segment_bytes, ..self }
+    }
+
+    /// Lets the records of orders wait for that long, however few there are.
+    #[cfg(test)]
+    pub(super) fn with_orders_waiting(self, length: Duration) -> Self {
+        Self { orders_wait: (length, length), ..self }
     }
 
     /// The durable head.
@@ -102,26 +147,41 @@ impl Writer {
             let mut batch = self.begin();
             let before = batch.synced;
             self.stage(&mut batch, job);
-            while batch.waiting.len() < AUDIT_BATCH_MAX && batch.bytes.len() < AUDIT_BATCH_BYTES {
-                let Ok(job) = jobs.try_recv() else { break };
-                self.stage(&mut batch, job);
-            }
-            let events = std::mem::take(&mut batch.events);
+            self.gather(&mut batch, &mut jobs);
+            let (events, urgent) = (std::mem::take(&mut batch.events), batch.urgent);
             let (waiting, result) = self.commit(batch);
             if result.is_ok() {
                 head.send_replace(self.head());
                 after_sync(Synced { before, after: self.tail.frontier.size(), events: &events });
             }
-            let many = waiting.len() >= MANY;
             for (done, first) in waiting {
                 // A caller that has gone away is not owed an answer; its record stays.
                 let _ = done.send(result.clone().map(|()| first));
             }
-            if many {
+            if urgent >= MANY {
                 std::thread::sleep(GATHERING);
             }
         }
         self.give_room_back();
+    }
+
+    /// Takes what waits, and as long as those are orders what else comes meanwhile.
+    fn gather(&self, batch: &mut Batch, jobs: &mut mpsc::Receiver<Job>) {
+        let (each, most) = self.orders_wait;
+        let others = self.orders.load(Ordering::Relaxed).saturating_sub(1);
+        let (began, patience) = (Instant::now(), each.saturating_mul(others).min(most));
+        loop {
+            while !batch.is_full() {
+                let Ok(job) = jobs.try_recv() else { break };
+                self.stage(batch, job);
+            }
+            let left = patience.saturating_sub(began.elapsed());
+            if batch.urgent > 0 || batch.is_full() || left.is_zero() || jobs.is_closed() {
+                return;
+            }
+            // Whoever hands in something else ends it.
+            std::thread::park_timeout(left);
+        }
     }
 
     /// Of a file that gets no more records. If it fails, zeros stay there that nobody minds.
@@ -133,10 +193,12 @@ impl Writer {
 
     fn begin(&self) -> Batch {
         let tail = self.tail.clone();
-        Batch { synced: tail.frontier.size(), tail, bytes: Vec::new(), waiting: Vec::new(), events: Vec::new() }
+        let (synced, bytes, waiting, events) = (tail.frontier.size(), Vec::new(), Vec::new(), Vec::new());
+        Batch { tail, synced, bytes, waiting, events, urgent: 0 }
     }
 
     fn stage(&self, batch: &mut Batch, job: Job) {
+        batch.urgent += u32::from(job.is_urgent());
         match job {
             Job::Event(event, done) => {
                 let index = batch.tail.frontier.size();
@@ -170,7 +232,7 @@ impl Writer {
     }
 
     fn commit(&mut self, batch: Batch) -> (Vec<(Done, u64)>, Result<(), AuditUnavailable>) {
-        let Batch { tail, synced: _, bytes, waiting, events: _ } = batch;
+        let Batch { tail, bytes, waiting, .. } = batch;
         let result = match &self.broken {
             Some(why) => Err(self.refusal(why.clone())),
             // Replayed leaves are durable already.

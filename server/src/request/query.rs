@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use audit::Detail;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use types::action::ActionKind;
 use types::{Action, Refusal};
 
@@ -74,18 +74,13 @@ pub(crate) trait Query: Send + Sized + 'static {
 
 /// Takes a query through every stage.
 pub(crate) fn serve<Q: Query>(node: &Arc<Node>, request: Request<Q>) -> Served<'_, Q::Answer> {
-    Box::pin(served(node, request))
-}
-
-async fn served<Q: Query>(node: &Arc<Node>, request: Request<Q>) -> Result<Response<Q::Answer>, Status> {
     let (proof, wanted) = (Proof::of(&request), Wanted::of(&request));
     let mut query = request.into_inner();
     query.trim();
-    let answered = match node.serving(Q::ACTION) {
-        Ok(core) => answer_from(node, &core, query, &proof, wanted).await,
-        Err(refusal) => Err(refusal),
-    };
-    answered.map_err(|refusal| status(&refusal))
+    Box::pin(async move {
+        let core = node.serving(Q::ACTION).map_err(|refusal| status(&refusal))?;
+        answer_from(node, &core, query, &proof, wanted).await.map_err(|refusal| status(&refusal))
+    })
 }
 
 /// Answers a query on this node, whether it arrived here or at another member.
@@ -107,7 +102,7 @@ async fn answer_from<Q: Query>(
     wanted: Result<Wanted, Refusal>,
 ) -> Result<Response<Q::Answer>, Refusal> {
     let entry = Entry { node, action: Q::ACTION, started: Instant::now(), needs: Needs::default() };
-    let _call = node.calls.token();
+    let (_call, _order) = (node.calls.token(), Q::ACTION.is_order().then(|| core.audit.order()));
     let authenticated = authenticated::<Q>(core, proof, &wanted).await;
     let stale = wanted.is_ok_and(|wanted| wanted.stale) && Q::CONSISTENCY == Consistency::Linearizable;
     let (caller, mut state, fresh) = authenticated.inspect_err(|refusal| {
@@ -117,8 +112,8 @@ async fn answer_from<Q: Query>(
     let mut target = query.target(&state, &caller);
     // Only for whoever may do this: the wait must not tell an outsider what exists, nor load the leader for it.
     if let Ok(allowed) = &target
-        && decide(&state, &caller.principal, Q::ACTION, allowed).is_ok()
         && query.wants_newer(&state)
+        && decide(&state, &caller.principal, Q::ACTION, allowed).is_ok()
         && let Ok(newer) = core.fresh_state().await
     {
         state = newer;
@@ -130,7 +125,8 @@ async fn answer_from<Q: Query>(
         Ok(target) => {
             let under_lease = Q::UNDER_LEASE || stale;
             let desk = Desk { node, core, state, caller: &caller, target, needs: &entry.needs };
-            decided(desk, query, under_lease).await
+            // Boxed: what the work needs is let go before the record is waited for, and is still in the cache for the next call.
+            Box::pin(decided(desk, query, under_lease)).await
         }
         Err(refusal) => Err(refusal.clone()),
     };

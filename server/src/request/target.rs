@@ -55,6 +55,23 @@ impl Target {
         }
     }
 
+    /// The namespace that it is, or is in.
+    ///
+    /// # Errors
+    /// For what is in none: a fault of ours.
+    pub(crate) fn namespace(&self) -> Result<&NamespaceName, Refusal> {
+        match self {
+            Self::Namespace(ns)
+            | Self::Key(ns, _)
+            | Self::Entry(ns, _)
+            | Self::Alias(ns, _)
+            | Self::Aliased(ns, ..) => Ok(ns),
+            Self::Cluster | Self::Agent(_) | Self::Operator(_) => {
+                Err(Refusal::new(Reason::Internal, "this call is about no namespace"))
+            }
+        }
+    }
+
     /// The alias by which the key was named.
     pub(crate) const fn alias(&self) -> Option<&AliasName> {
         match self {

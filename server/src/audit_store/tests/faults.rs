@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex};
+use std::time::Duration;
 
 use super::*;
 use crate::audit_store::disk::LogFile;
@@ -139,6 +140,26 @@ async fn many_records_share_a_sync_and_none_is_told_before_it() {
     indices.sort_unstable();
     assert_eq!(indices, (0..=1_000).collect::<Vec<_>>(), "each its own number");
     assert_eq!(syncs.load(Ordering::SeqCst) - before, 2, "one sync for the first, one for all the others");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn orders_of_certificates_wait_for_one_another_until_somebody_else_has_a_record() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let disk = Faulty::default();
+    let (syncs, disk) = (disk.syncs.clone(), Arc::new(disk) as Arc<dyn Disk>);
+    let patient = |writer: Writer| writer.with_orders_waiting(Duration::from_secs(600));
+    let store = AuditStore::open_with(dir.path(), NODE, &[], &disk, RESERVE_BYTES, patient).expect("opens");
+    let log = &store.shared.logs[&LOG];
+    let hand_in = async |action| log.event(Event { action, ..event(0) }).await.expect("there is room");
+    let (_under_way, before) = ([store.order(), store.order()], syncs.load(Ordering::SeqCst));
+    let first = hand_in(Action::IssueSvid).await;
+    while log.queued() > 0 {
+        tokio::task::yield_now().await;
+    }
+    let second = hand_in(Action::IssueJwtSvid).await;
+    hand_in(Action::Decrypt).await.recorded().await.expect("does not wait for more orders");
+    assert_eq!((first.recorded().await.ok(), second.recorded().await.ok()), (Some(0), Some(1)));
+    assert_eq!(syncs.load(Ordering::SeqCst) - before, 1, "all three");
 }
 
 #[tokio::test]

@@ -38,8 +38,8 @@ pub const CRYPTO_STREAMS_OF_ONE_MAX: usize = 64;
 pub const ISSUANCE_WAITING_MAX: usize = 1_024;
 /// Those among them that are one caller's.
 pub const ISSUANCE_WAITING_OF_ONE_MAX: usize = 256;
-/// And one namespace's, however many agents it has.
-pub const ISSUANCE_WAITING_OF_NAMESPACE_MAX: usize = 768;
+/// A namespace has at most so many times as many of them as it leaves room for: 768 alone, and whoever comes after it finds room.
+pub const ISSUANCE_WAITING_SHARE: usize = 3;
 /// Certificates and tokens that a node signs in a second for each of its cores while it serves others too. A hundred thousand are renewed within a
 /// minute on two cores, and what is left of them is for whoever does not renew.
 pub const ISSUANCE_PACE: u32 = 1_000;
@@ -292,6 +292,12 @@ pub const HANDSHAKE_TIMEOUT: Millis = Millis::from_secs(5);
 pub const CALL_TIMEOUT: Millis = Millis::from_secs(10);
 /// Streams that a caller may open and reset before a node has looked at them (CVE-2023-44487); past it the connection ends.
 pub const RAPID_RESETS_MAX: usize = 64;
+/// Memory for requests that have begun to arrive at a port and are not whole; past it a call that would have to wait for its rest is refused.
+pub const ARRIVING_BYTES_MAX: usize = 1_024 * 1_024 * 1_024;
+/// While more than this is taken, only callers who are recognised get any.
+pub const ARRIVING_BYTES_OF_STRANGERS_MAX: usize = 128 * 1_024 * 1_024;
+/// Largest request of health and reflection, which anybody may ask: it holds one name.
+pub const OPEN_REQUEST_BYTES_MAX: usize = 4_096;
 /// A node gives a call up after this time, body and all, whatever its caller asked for; streams count until they begin.
 pub const REQUEST_TIMEOUT: Millis = Millis::from_secs(60);
 /// Largest request that a node reads: three times the largest legal one, a ReEncrypt of 64 KiB with both contexts full.

@@ -14,18 +14,29 @@ use super::Api;
 use super::health::Health;
 use super::init::Local;
 use crate::core::Core;
-use crate::net::Services;
+use crate::net::{Method, Services};
 use crate::node::Node;
-use crate::request::authn::Proof;
+use crate::request::authn::{Proof, authenticate};
 use crate::request::mutation::{Mutation, NotCarriedOut, carry_out, recognise};
 use crate::request::query::Query;
 use crate::request::record::note_stranger;
 use crate::request::relay::{self, Relayed};
 
-/// One symmetric operation on at most 64 KiB.
-const SYMMETRIC: &[&str] = &["Encrypt", "Decrypt", "GenerateDataKey", "ReEncrypt", "GenerateMac", "VerifyMac"];
+/// Brief is one symmetric operation.
+const CRYPTO: &[(&str, Method)] = &[
+    ("Encrypt", Method::Brief),
+    ("Decrypt", Method::Brief),
+    ("GenerateDataKey", Method::Brief),
+    ("ReEncrypt", Method::Brief),
+    ("GenerateMac", Method::Brief),
+    ("VerifyMac", Method::Brief),
+    ("EncryptStream", Method::Stream),
+    ("DecryptStream", Method::Stream),
+];
 /// Their work is done by the threads that sign.
-const ORDERS: &[&str] = &["IssueX509Svid", "IssueJwtSvid"];
+const ORDERS: &[(&str, Method)] =
+    &[("IssueX509Svid", Method::Brief), ("IssueJwtSvid", Method::Brief), ("IssueCertificate", Method::Brief)];
+const REFLECTION: &[(&str, Method)] = &[("ServerReflectionInfo", Method::OpenStream)];
 
 /// One service with the bounds that all have.
 macro_rules! bounded {
@@ -45,16 +56,20 @@ pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Services, tonic_reflection:
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
         .build_v1()?;
-    Ok(Services::default()
-        .with_brief(bounded!(kms::crypto_service_server::CryptoServiceServer::<Api>, api.clone()), SYMMETRIC)
-        .with(reflection)
-        .with(Health::service(node))
+    let asked = Arc::clone(node);
+    let is_known = move |proved: &http::Extensions| {
+        asked.core().is_ok_and(|core| authenticate(&core.state(), &Proof::among(proved)).is_ok())
+    };
+    Ok(Services::new(is_known)
+        .with_methods(bounded!(kms::crypto_service_server::CryptoServiceServer::<Api>, api.clone()), CRYPTO)
+        .with_methods(reflection.max_decoding_message_size(limits::OPEN_REQUEST_BYTES_MAX), REFLECTION)
+        .with(Health::service(node).max_decoding_message_size(limits::OPEN_REQUEST_BYTES_MAX))
         .with(bounded!(kms::key_service_server::KeyServiceServer::<Api>, api.clone()))
         .with(bounded!(ca::entry_service_server::EntryServiceServer::<Api>, api.clone()))
         .with(bounded!(ca::identity_service_server::IdentityServiceServer::<Api>, api.clone()))
         .with(bounded!(ca::federation_service_server::FederationServiceServer::<Api>, api.clone()))
         .with(bounded!(ca::agent_service_server::AgentServiceServer::<Api>, api.clone()))
-        .with_brief(bounded!(ca::svid_service_server::SvidServiceServer::<Api>, api.clone()), ORDERS)
+        .with_methods(bounded!(ca::svid_service_server::SvidServiceServer::<Api>, api.clone()), ORDERS)
         .with(bounded!(ca::bundle_service_server::BundleServiceServer::<Api>, api.clone()))
         .with(bounded!(ca::authority_service_server::AuthorityServiceServer::<Api>, api.clone()))
         .with(bounded!(cluster::cluster_service_server::ClusterServiceServer::<Api>, api.clone()))
@@ -70,7 +85,7 @@ pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Services, tonic_reflection:
 pub(crate) fn admin_routes(node: &Arc<Node>) -> Services {
     let local = Local { node: Arc::clone(node) };
     let api = Api { node: Arc::clone(node) };
-    Services::default()
+    Services::new(|_| true)
         .with(bounded!(cluster::cluster_service_server::ClusterServiceServer::<Local>, local))
         .with(bounded!(cluster::seal_service_server::SealServiceServer::<Api>, api))
 }
@@ -177,4 +192,29 @@ fn read<M: prost::Message + Default>(request: &[u8]) -> Result<M, NotCarriedOut>
     M::decode(request).map_err(|_| {
         NotCarriedOut::Answered(Refusal::new(Reason::InvalidArgument, "the forwarded request cannot be read"))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn methods_that_are_listed_exist_and_every_one_that_takes_a_stream_is_listed() {
+        let pool = prost_reflect::DescriptorPool::decode(proto::FILE_DESCRIPTOR_SET).expect("descriptors");
+        let of_api = |package: &str| package.starts_with("chancery.") && package != "chancery.raft.v1";
+        let mut found = 0;
+        for service in pool.services().filter(|service| of_api(service.package_name())) {
+            let listed = match service.name() {
+                "CryptoService" => CRYPTO,
+                "SvidService" => ORDERS,
+                _ => &[],
+            };
+            for method in service.methods() {
+                let served = listed.iter().find(|(name, _)| *name == method.name()).map(|(_, served)| *served);
+                assert_eq!(served == Some(Method::Stream), method.is_client_streaming(), "{}", method.full_name());
+                found += usize::from(served.is_some());
+            }
+        }
+        assert_eq!(found, CRYPTO.len() + ORDERS.len());
+    }
 }

@@ -9,29 +9,26 @@
 //! answers, which one by one cost more than their signatures.
 
 mod lines;
+mod pace;
 #[cfg(test)]
 mod tests;
 
 use std::io;
 use std::num::NonZeroUsize;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::sync::oneshot;
-use types::limits::{ISSUANCE_PACE, ISSUANCE_WAITING_MAX, ISSUANCE_WAITING_OF_ONE_MAX};
+use types::limits::{ISSUANCE_WAITING_MAX, ISSUANCE_WAITING_OF_ONE_MAX};
 use types::{Action, NamespaceName, Principal, Reason, Refusal};
 
 use crate::places::{Place, Places};
 use lines::Lines;
+use pace::Pace;
 
 /// What the threads concede to others: they get a tenth of a core that somebody else wants too, and all of one that nobody does.
 const NICENESS: i32 = 10;
-/// Whoever was served this long ago may well come again.
-const MEMORY: Duration = Duration::from_secs(1);
-/// A thread that the system woke too late makes up for so much.
-const LATE_MAX: Duration = Duration::from_millis(2);
 /// Orders that are signed in one turn. Nobody waits for a group to fill.
 const GROUP_MAX: usize = 8;
 /// While others are served: their calls wait behind the answers of a group.
@@ -41,25 +38,21 @@ const PACED_GROUP_MAX: usize = 4;
 pub(crate) struct Signers {
     /// Places for those who wait and those who are served.
     places: Places,
-    shared: Arc<Shared>,
+    pace: Arc<Pace>,
+    /// Those that sign while others are served, and let them go first.
+    nice: Arc<Crew>,
+    /// And while nobody is: a flood of strangers, or another program, is nobody to make way for. A thread cannot take its niceness back.
+    plain: Arc<Crew>,
 }
 
-struct Shared {
+/// Some threads, and what waits for them.
+struct Crew {
     /// `None` once the threads are to end.
     waiting: Mutex<Option<Lines<Box<dyn Order>>>>,
     arrived: Condvar,
     /// When the next turn is. Held by the thread that will have it.
     turn: Mutex<Instant>,
-    pace: Pace,
-}
-
-/// When orders have their turns.
-struct Pace {
-    /// From one order to the next while others are served.
-    between: Duration,
-    begun: Instant,
-    /// Until when others count as being served, in µs from `begun`.
-    others_until: AtomicU64,
+    pace: Arc<Pace>,
 }
 
 /// Something to be signed, whatever it is.
@@ -72,13 +65,13 @@ trait Order: Send {
 
 struct Placed<W, T> {
     work: W,
-    caller: oneshot::Sender<T>,
+    answer: oneshot::Sender<T>,
     /// Kept also when the caller has gone: the order is in memory until it is passed over.
     _place: Place,
 }
 
 impl Signers {
-    /// Starts a thread for each core.
+    /// Starts two threads for each core.
     ///
     /// # Errors
     /// When the system gives no more threads.
@@ -87,16 +80,12 @@ impl Signers {
     }
 
     fn with(cores: usize) -> io::Result<Self> {
-        let now = Instant::now();
-        let (waiting, turn) = (Mutex::new(Some(Lines::new())), Mutex::new(now));
-        let signers = Self {
-            places: Places::of("orders", ISSUANCE_WAITING_MAX, ISSUANCE_WAITING_OF_ONE_MAX),
-            shared: Arc::new(Shared { waiting, arrived: Condvar::new(), turn, pace: Pace::of(cores, now) }),
-        };
+        let pace = Arc::new(Pace::of(cores, Instant::now()));
+        let places = Places::of("orders", ISSUANCE_WAITING_MAX, ISSUANCE_WAITING_OF_ONE_MAX);
+        let signers = Self { places, nice: Crew::new(&pace), plain: Crew::new(&pace), pace };
         for _ in 0..cores {
-            let shared = Arc::clone(&signers.shared);
-            let started = std::thread::Builder::new().name("signer".to_owned()).spawn(move || shared.sign());
-            started.map_err(|error| io::Error::other(format!("no threads to sign with: {error}")))?;
+            signers.nice.start_thread(concede)?;
+            signers.plain.start_thread(|| ())?;
         }
         Ok(signers)
     }
@@ -104,7 +93,7 @@ impl Signers {
     /// Hears of everybody whom this node has served. Whoever is refused makes nobody else wait.
     pub(crate) fn served(&self, action: Action) {
         if !action.is_order() {
-            self.shared.pace.others_served(Instant::now());
+            self.pace.others_served(Instant::now());
         }
     }
 
@@ -119,9 +108,10 @@ impl Signers {
         namespace: &NamespaceName,
         work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
-        let _place = self.places.take(caller).map_err(|_| full())?;
-        let (caller, served) = oneshot::channel();
-        self.shared.line_up(namespace, Box::new(Placed { work, caller, _place }))?;
+        let place = self.places.take(caller).map_err(|_| full())?;
+        let (answer, served) = oneshot::channel();
+        let crew = if self.pace.makes_room(Instant::now()) { &self.nice } else { &self.plain };
+        crew.line_up(namespace, Box::new(Placed { work, answer, _place: place }))?;
         served.await.unwrap_or_else(|_| {
             // What it was is in the log already: whoever panics says so.
             tracing::error!("an issuance broke off");
@@ -130,7 +120,21 @@ impl Signers {
     }
 }
 
-impl Shared {
+impl Crew {
+    fn new(pace: &Arc<Pace>) -> Arc<Self> {
+        let (waiting, turn) = (Mutex::new(Some(Lines::new())), Mutex::new(Instant::now()));
+        Arc::new(Self { waiting, arrived: Condvar::new(), turn, pace: Arc::clone(pace) })
+    }
+
+    fn start_thread(self: &Arc<Self>, first: fn()) -> io::Result<()> {
+        let crew = Arc::clone(self);
+        let started = std::thread::Builder::new().name("signer".to_owned()).spawn(move || {
+            first();
+            crew.sign();
+        });
+        started.map(drop).map_err(|error| io::Error::other(format!("no threads to sign with: {error}")))
+    }
+
     fn line_up(&self, namespace: &NamespaceName, order: Box<dyn Order>) -> Result<(), Refusal> {
         let mut waiting = self.waiting();
         let lines = waiting.as_mut().ok_or_else(full)?;
@@ -145,9 +149,6 @@ impl Shared {
 
     /// The life of a thread.
     fn sign(&self) {
-        if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-            tracing::warn!(%error, "certificates are signed at the expense of other calls");
-        }
         while let Some((group, next_turn)) = self.next_group() {
             let mut signed = Vec::with_capacity(group.len());
             for order in group {
@@ -180,57 +181,37 @@ impl Shared {
     }
 }
 
-impl Pace {
-    fn of(cores: usize, now: Instant) -> Self {
-        let a_second = ISSUANCE_PACE.saturating_mul(u32::try_from(cores).unwrap_or(u32::MAX));
-        Self { between: Duration::from_secs(1) / a_second.max(1), begun: now, others_until: AtomicU64::new(0) }
-    }
-
-    fn others_served(&self, now: Instant) {
-        self.others_until.store(self.micros(now + MEMORY), Ordering::Relaxed);
-    }
-
-    /// Whether others are served.
-    fn makes_room(&self, now: Instant) -> bool {
-        self.micros(now) < self.others_until.load(Ordering::Relaxed)
-    }
-
-    /// The next turn, when so many orders were taken `now` in the one that was `due`.
-    fn turn_after(&self, due: Instant, orders: usize, now: Instant) -> Instant {
-        if !self.makes_room(now) {
-            return now;
-        }
-        due.max(now.checked_sub(LATE_MAX).unwrap_or(now)) + self.between * u32::try_from(orders).unwrap_or(u32::MAX)
-    }
-
-    fn micros(&self, at: Instant) -> u64 {
-        u64::try_from(at.duration_since(self.begun).as_micros()).unwrap_or(u64::MAX)
-    }
-}
-
 impl<W: FnOnce() -> T + Send, T: Send + 'static> Order for Placed<W, T> {
     fn is_wanted(&self) -> bool {
-        !self.caller.is_closed()
+        !self.answer.is_closed()
     }
 
     fn carry_out(self: Box<Self>) -> Box<dyn FnOnce()> {
-        let Self { work, caller, _place } = *self;
+        let Self { work, answer, _place } = *self;
         let result = work();
-        Box::new(move || drop(caller.send(result)))
+        Box::new(move || drop(answer.send(result)))
     }
 }
 
 impl Drop for Signers {
     fn drop(&mut self) {
         // They are not waited for: whoever drops this may be a task.
-        self.shared.waiting().take();
-        self.shared.arrived.notify_one();
+        for crew in [&self.nice, &self.plain] {
+            crew.waiting().take();
+            crew.arrived.notify_one();
+        }
     }
 }
 
 impl std::fmt::Debug for Signers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Signers").field("places", &self.places).finish_non_exhaustive()
+    }
+}
+
+fn concede() {
+    if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
+        tracing::warn!(%error, "certificates are signed at the expense of other calls");
     }
 }
 

@@ -1,6 +1,7 @@
 //! Orders through real threads, and their pace by a clock that the test sets.
 
 use std::sync::mpsc;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use types::NodeId;
@@ -34,7 +35,7 @@ async fn everybody_is_served_and_nobody_waits_without_end() {
     let ((signers, release), (note, served)) = (held(), mpsc::channel());
     let noted = |n: usize| {
         let note = note.clone();
-        let noted = order(&signers, n / ISSUANCE_WAITING_OF_ONE_MAX, move || note.send(n));
+        let noted = order(&signers, if n < ISSUANCE_WAITING_OF_ONE_MAX { 0 } else { n }, move || note.send(n));
         let mut noted = Box::pin(noted);
         assert!(noted.as_mut().now_or_never().is_none(), "it waits");
         noted
@@ -46,7 +47,7 @@ async fn everybody_is_served_and_nobody_waits_without_end() {
     drop((waiting.remove(0), waiting.pop(), release));
     futures::future::try_join_all(waiting).await.expect("all are served");
     let mut served: Vec<_> = served.try_iter().collect();
-    assert_eq!(served[..5], [256, 512, 768, 2, 257], "namespaces take turns");
+    assert_eq!(served[..2], [256, 257], "namespaces take turns");
     served.sort_unstable();
     assert!(served.into_iter().eq(2..ISSUANCE_WAITING_MAX - 1), "but who had gone");
     order(&signers, 0, || ()).await.expect("and left their places");
@@ -69,7 +70,7 @@ fn orders_keep_a_pace_while_others_are_served_and_only_then() {
 async fn a_wave_of_orders_is_spread_out_for_others() {
     let (begun, signers) = (Instant::now(), Signers::with(1).expect("a thread"));
     signers.served(Action::IssueSvid);
-    assert!(!signers.shared.pace.makes_room(Instant::now()), "orders are not those others");
+    assert!(!signers.pace.makes_room(Instant::now()), "orders are not those others");
     signers.served(Action::Encrypt);
     let wave = (0..50 + PACED_GROUP_MAX).map(|_| order(&signers, 0, || ()));
     futures::future::try_join_all(wave).await.expect("all are served");
@@ -88,8 +89,10 @@ async fn an_order_that_breaks_off_is_refused_and_the_rest_of_its_group_is_served
 async fn signers_concede_the_processor_to_others_and_end_with_their_node() {
     let niceness = || rustix::process::getpriority_process(None).expect("is known");
     let (own, signers) = (niceness(), Signers::with(4).expect("threads"));
+    assert_eq!(order(&signers, 0, niceness).await, Ok(own), "nobody else is served");
+    signers.pace.others_served(Instant::now() + Duration::from_secs(3_600));
     assert_eq!((order(&signers, 0, niceness).await, niceness()), (Ok(NICENESS), own));
-    let threads = Arc::downgrade(&signers.shared);
+    let threads = Arc::downgrade(&signers.pace);
     drop(signers);
     let ended = async {
         while threads.strong_count() > 0 {

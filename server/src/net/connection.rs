@@ -3,10 +3,11 @@
 //! Streams share their connection's state under one lock, and an Encrypt computes for less time than it takes to move that state to another core and
 //! back. So a connection reads what has come, carries out what is brief, and writes all answers at once. Which calls are brief, [`Services`] knows.
 
+use std::convert::Infallible;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,16 +18,22 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tonic::Status;
 use tonic::transport::server::Connected;
 use types::limits::{RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
 
-use super::Services;
+use super::services::{Services, time_of};
 use super::settling::settling;
 
-/// A silent connection is asked after so long whether it is still there, and has so long to answer.
-const PING: (Duration, Duration) = (Duration::from_secs(20), Duration::from_secs(10));
+/// A silent connection is asked after so long whether it is still there.
+const PING_AFTER: Duration = Duration::from_secs(20);
+/// And has so long to answer.
+const PING_PATIENCE: Duration = Duration::from_secs(10);
+/// When a connection has worked for so long in one round, its other calls get tasks of their own, among which everybody else has turns.
+pub(super) const STRETCH: Duration = Duration::from_millis(5);
 
 /// Serves connections until `stop`; then they take no more calls, and it waits for those under way.
 pub(crate) async fn serve<Io>(incoming: impl Stream<Item = io::Result<Io>>, services: Services, stop: CancellationToken)
@@ -51,20 +58,29 @@ where
     Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
     let (proved, opened) = (io.connect_info(), Opened::default());
-    let service = service_fn(move |mut request: http::Request<_>| {
+    let shared = Arc::new(Shared { services, round_began: Mutex::new(Instant::now()) });
+    let service = service_fn(|mut request: http::Request<_>| {
         request.extensions_mut().insert(proved.clone());
-        services.answer(request)
+        // Boxed, or each future on its way would have room for it.
+        let (shared, time, request) = (Arc::clone(&shared), time_of(request.headers()), Box::new(request));
+        async move {
+            let answer = pin!(shared.services.answer(request, || shared.round_began().elapsed() < STRETCH));
+            let answer = tokio::time::timeout(time, answer).await;
+            let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("the call's time is up")));
+            Ok::<_, Infallible>(answer.unwrap_or_else(Status::into_http))
+        }
     });
     let http = http2::Builder::new(opened.clone())
         .timer(TokioTimer::new())
         .auto_date_header(false)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .max_pending_accept_reset_streams(RAPID_RESETS_MAX)
-        .keep_alive_interval(PING.0)
-        .keep_alive_timeout(PING.1)
+        .keep_alive_interval(PING_AFTER)
+        .keep_alive_timeout(PING_PATIENCE)
         .serve_connection(TokioIo::new(io), service);
     let (mut http, mut stop, mut streams) = (pin!(http), pin!(stop.cancelled().fuse()), FuturesUnordered::new());
     let ended = settling(|cx| {
+        *shared.round_began() = Instant::now();
         if stop.as_mut().poll(cx).is_ready() {
             http.as_mut().graceful_shutdown();
         }
@@ -85,6 +101,18 @@ where
 fn advance(streams: &mut FuturesUnordered<impl Future>, cx: &mut Context<'_>) {
     // tokio's budget is that of one task, and these are many.
     while let Poll::Ready(Some(_)) = tokio::task::unconstrained(streams.next()).poll_unpin(cx) {}
+}
+
+/// What the calls of one connection share.
+struct Shared {
+    services: Arc<Services>,
+    round_began: Mutex<Instant>,
+}
+
+impl Shared {
+    fn round_began(&self) -> MutexGuard<'_, Instant> {
+        self.round_began.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Streams that hyper has accepted and their connection has not taken up yet.

@@ -3,10 +3,12 @@
 use std::convert::Infallible;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use hyper::body::Incoming;
+use http_body_util::StreamBody;
+use hyper::body::Frame;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::UnixStream;
@@ -16,15 +18,21 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Status};
-use types::limits::{REQUEST_TIMEOUT, STREAMS_PER_CONNECTION_MAX};
+use types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT, STREAMS_PER_CONNECTION_MAX};
 
-use super::{Services, serve};
+use super::arriving::Arrived;
+use super::connection::STRETCH;
+use super::services::BRIEF_BYTES;
+use super::{Method, Services, serve};
 
 const BRIEF: &str = "test.Asking/Brief";
 const LONG: &str = "test.Asking/Long";
+const METHODS: &[(&str, Method)] =
+    &[("Brief", Method::Brief), ("Slow", Method::Brief), ("Stream", Method::Stream), ("Open", Method::OpenStream)];
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn brief_calls_share_their_connections_task_and_wait_for_no_other() {
+    let _clock = stop_the_clock();
     for (path, is_shared) in [(BRIEF, true), (LONG, false)] {
         let (mut port, mut calls) = (Port::open().await, Vec::new());
         for _ in 0..STREAMS_PER_CONNECTION_MAX {
@@ -89,6 +97,51 @@ async fn a_port_that_stops_answers_what_is_under_way_and_then_ends() {
     port.serving.await.expect("ends");
 }
 
+#[tokio::test]
+async fn no_call_is_brief_that_is_long_or_comes_after_a_stretch_of_work() {
+    let _clock = stop_the_clock();
+    let mut port = Port::open().await;
+    let (_caller, brief) = port.under_way(BRIEF).await;
+    drop(port.sending(BRIEF, BRIEF_BYTES));
+    let long = port.calls.recv().await.expect("it arrives");
+    assert_ne!(long.task, brief.task);
+    let _callers = [(); 8].map(|()| port.call("test.Asking/Slow", "1M"));
+    let mut slow = Vec::new();
+    while slow.len() < 8 {
+        slow.extend(port.calls.recv().await);
+    }
+    assert!(slow[0].task == brief.task && slow.iter().any(|call| call.task != brief.task));
+}
+
+#[tokio::test]
+async fn nothing_is_decoded_while_its_sender_can_still_make_it_wait() {
+    let mut port = Port::open().await;
+    let (unary, end) = port.sending(LONG, 100);
+    let (stream, _goes_on) = port.sending("test.Asking/Stream", 100);
+    assert_eq!(port.calls.recv().await.expect("after one message").answered(stream).await, Some(Code::Ok));
+    assert!(port.calls.is_empty());
+    drop(end);
+    assert_eq!(port.calls.recv().await.expect("at its end").answered(unary).await, Some(Code::Ok));
+}
+
+#[tokio::test]
+async fn strangers_who_never_finish_are_refused_and_whole_requests_are_still_answered() {
+    for (path, bytes) in [(LONG, REQUEST_BYTES_MAX), ("test.Asking/Open", 0)] {
+        let port = Port::open().await;
+        let (callers, _ends): (Vec<_>, Vec<_>) = (0..200).map(|_| port.sending(path, bytes)).unzip();
+        assert_eq!(futures::future::select_all(callers).await.0.expect("ends"), Some(Code::Unavailable), "{path}");
+        assert_eq!(port.call(BRIEF, "1m").await.expect("ends"), Some(Code::DeadlineExceeded), "it was let in");
+    }
+}
+
+/// Until this is dropped, tokio's clock moves only when it is told to: while something blocks, it does not jump to the next timer.
+fn stop_the_clock() -> oneshot::Sender<()> {
+    let (held, dropped) = oneshot::channel();
+    tokio::time::pause();
+    tokio::task::spawn_blocking(|| dropped.blocking_recv());
+    held
+}
+
 struct Port {
     client: SendRequest<Body>,
     calls: mpsc::UnboundedReceiver<Call>,
@@ -112,7 +165,8 @@ impl Port {
     async fn open() -> Self {
         let ((ours, theirs), (asked, calls)) = (UnixStream::pair().expect("sockets"), mpsc::unbounded_channel());
         let incoming = futures::stream::iter([Ok(ours)]).chain(futures::stream::pending());
-        let (services, stop) = (Services::default().with_brief(Asking(asked), &["Brief"]), CancellationToken::new());
+        let (services, stop) =
+            (Services::new(|_| false).with_methods(Asking(asked), METHODS), CancellationToken::new());
         let serving = tokio::spawn(serve(incoming, services, stop.clone()));
         let (client, connection) = handshake(TokioExecutor::new(), TokioIo::new(theirs)).await.expect("HTTP/2");
         tokio::spawn(connection);
@@ -120,7 +174,20 @@ impl Port {
     }
 
     fn call(&self, path: &str, time: &str) -> Caller {
-        let request = Request::post(format!("http://node/{path}")).header("grpc-timeout", time).body(Body::empty());
+        self.call_with(path, time, Body::empty())
+    }
+
+    /// A whole message of so many bytes, in a request that ends when the sender is dropped.
+    fn sending(&self, path: &str, bytes: usize) -> (Caller, oneshot::Sender<()>) {
+        let message = [&[0][..], &u32::try_from(bytes).expect("small").to_be_bytes(), &vec![0; bytes]].concat();
+        let (end, ended) = oneshot::channel();
+        let frames = futures::stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from(message)))]);
+        let body = StreamBody::new(frames.chain(futures::stream::pending().take_until(ended)));
+        (self.call_with(path, "1M", Body::new(body)), end)
+    }
+
+    fn call_with(&self, path: &str, time: &str, body: Body) -> Caller {
+        let request = Request::post(format!("http://node/{path}")).header("grpc-timeout", time).body(body);
         let answer = self.client.clone().send_request(request.expect("a request"));
         tokio::spawn(async { Some(Status::from_header_map(answer.await.ok()?.headers())?.code()) })
     }
@@ -141,7 +208,7 @@ impl tonic::server::NamedService for Asking {
     const NAME: &'static str = "test.Asking";
 }
 
-impl tonic::codegen::Service<Request<Incoming>> for Asking {
+impl tonic::codegen::Service<Request<Arrived>> for Asking {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
@@ -150,10 +217,13 @@ impl tonic::codegen::Service<Request<Incoming>> for Asking {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
+    fn call(&mut self, request: Request<Arrived>) -> Self::Future {
         let (asked, (answer, told)) = (self.0.clone(), oneshot::channel());
         Box::pin(async move {
             assert!(asked.send(Call { task: tokio::task::id(), answer }).is_ok());
+            if request.uri().path().ends_with("Slow") {
+                tokio::time::advance(STRETCH).await;
+            }
             told.await.expect("as a test");
             assert!(request.extensions().get::<UdsConnectInfo>().is_some(), "each says what its connection proved");
             Ok(Status::ok("").into_http())

@@ -21,6 +21,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 use types::{SpkiHash, limits};
 
+/// The preface of HTTP/2 (RFC 9113 §3.4): only after it is a silent connection asked whether it is still there.
+const GREETING_BYTES: usize = 24;
+
 /// Where a request came from and which key its connection proved.
 #[derive(Clone, Debug)]
 pub(crate) struct ApiConnection {
@@ -37,7 +40,9 @@ pub(crate) struct ApiConnection {
 pub(crate) struct ApiStream {
     stream: TlsStream<TcpStream>,
     connection: ApiConnection,
-    /// Until the first bytes come, the time by which they must.
+    /// How many of its first [`GREETING_BYTES`] have not come.
+    unsaid: usize,
+    /// Until they have, the time by which they must.
     silence: Option<Pin<Box<Sleep>>>,
     /// The time by which all is over, whatever comes.
     end: Option<Pin<Box<Sleep>>>,
@@ -151,7 +156,8 @@ async fn handshake(
             let connection = ApiConnection { source, certificates, spki };
             // A connection that says nothing is not kept: it would hold its place for ever.
             let silence = Some(Box::pin(tokio::time::sleep(limits::HANDSHAKE_TIMEOUT.to_std())));
-            let _ = ready.send(Ok(ApiStream { stream, connection, silence, end: None, _place: place })).await;
+            let stream = ApiStream { stream, connection, unsaid: GREETING_BYTES, silence, end: None, _place: place };
+            let _ = ready.send(Ok(stream)).await;
         }
         Ok(Err(error)) => tracing::debug!(%source, %error, "TLS handshake failed"),
         Err(_) => tracing::debug!(%source, "TLS handshake took too long"),
@@ -177,7 +183,8 @@ impl AsyncRead for ApiStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        if buf.filled().len() > before {
+        self.unsaid = self.unsaid.saturating_sub(buf.filled().len() - before);
+        if self.unsaid == 0 {
             self.silence = None;
         }
         let Self { silence, end, .. } = &mut *self;
@@ -270,11 +277,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn half_a_greeting_keeps_no_connection_open() {
+        for (said, is_closed) in [(GREETING_BYTES - 1, true), (GREETING_BYTES, false)] {
+            let (mut caller, mut accepted) = connected().await;
+            caller.write_all(&vec![0; said]).await.expect("writes");
+            accepted.read_exact(&mut vec![0; said]).await.expect("reads");
+            tokio::time::pause();
+            let read = tokio::time::timeout(2 * limits::HANDSHAKE_TIMEOUT.to_std(), accepted.read_u8()).await;
+            assert_eq!(read.is_ok(), is_closed, "after {said} bytes");
+            tokio::time::resume();
+        }
+    }
+
+    #[tokio::test]
     async fn a_connection_with_an_end_is_closed_whatever_has_come() {
         let (mut caller, accepted) = connected().await;
         let mut accepted = accepted.lasting(Duration::from_secs(30));
-        caller.write_all(b"G").await.expect("writes");
-        assert_eq!(accepted.read_u8().await.expect("reads"), b'G');
+        caller.write_all(&[0; GREETING_BYTES]).await.expect("writes");
+        accepted.read_exact(&mut [0; GREETING_BYTES]).await.expect("reads");
         tokio::time::pause();
         assert_eq!(accepted.read_u8().await.expect_err("no more comes").kind(), io::ErrorKind::TimedOut);
     }

@@ -2,6 +2,7 @@
 //!
 //! Who the peer is, is decided later, by `authn`: here any certificate whose key it proves to hold will do, and none.
 
+mod arriving;
 mod connection;
 #[cfg(test)]
 mod connection_test;
@@ -11,4 +12,4 @@ mod settling;
 
 pub(crate) use connection::serve;
 pub(crate) use listener::{ApiConnection, ApiStream, bind, incoming};
-pub(crate) use services::Services;
+pub(crate) use services::{Method, Services};

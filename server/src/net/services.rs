@@ -1,10 +1,11 @@
-//! From the path of a gRPC call to the service that answers it, within the call's time.
+//! From the path of a gRPC call to the service that answers it.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use http::{HeaderMap, HeaderName, Request, Response};
+use http::{Extensions, HeaderMap, HeaderName, Request, Response};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
@@ -13,73 +14,113 @@ use tonic::codegen::Service;
 use tonic::server::NamedService;
 use types::limits::REQUEST_TIMEOUT;
 
+use super::arriving::{Arrived, Room, Until};
+
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+/// No longer request is brief, whatever its method.
+pub(super) const BRIEF_BYTES: usize = 16 * 1_024;
+/// What is counted for answers that their caller does not read.
+const UNREAD_BYTES: usize = 1_024 * 1_024;
 
 /// What a service that tonic has generated makes of a request.
 type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
-type Handler = Box<dyn Fn(Request<Incoming>) -> Answer + Send + Sync>;
 
 /// The services of one port.
-#[derive(Default)]
-pub(crate) struct Services(Vec<Route>);
+pub(crate) struct Services {
+    routes: Vec<Route>,
+    room: Room,
+    is_known: Box<dyn Fn(&Extensions) -> bool + Send + Sync>,
+}
+
+/// How the calls of a method are served.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Method {
+    /// One message, and a task of its own, so that those of one connection use all cores.
+    Usual,
+    /// One message, and microseconds of work: its connection carries it out, for handing it over would cost more.
+    Brief,
+    /// Many messages; its caller is authenticated after the first.
+    Stream,
+    /// Many messages, from anybody: it takes room for as long as it lasts.
+    OpenStream,
+}
 
 struct Route {
     /// With its package: `chancery.kms.v1.CryptoService`.
     service: &'static str,
-    brief: &'static [&'static str],
-    handler: Handler,
+    methods: &'static [(&'static str, Method)],
+    handler: Box<dyn Fn(Request<Arrived>) -> Answer + Send + Sync>,
 }
 
 impl Services {
-    /// Adds a service whose calls each have a task of their own, so that those of one connection use all cores.
-    pub(crate) fn with<S>(self, service: S) -> Self
-    where
-        S: Service<Request<Incoming>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
-    {
-        self.with_brief(service, &[])
+    /// None yet. `is_known` says by what a connection has proved whether its caller gets room where that is short; it admits nobody.
+    pub(crate) fn new(is_known: impl Fn(&Extensions) -> bool + Send + Sync + 'static) -> Self {
+        Self { routes: Vec::new(), room: Room::default(), is_known: Box::new(is_known) }
     }
 
-    /// Adds one with methods that compute for microseconds: their connection carries them out, for handing them over would cost more.
-    pub(crate) fn with_brief<S>(mut self, service: S, brief: &'static [&'static str]) -> Self
+    /// Adds a service whose methods are all [`Method::Usual`].
+    pub(crate) fn with<S>(self, service: S) -> Self
     where
-        S: Service<Request<Incoming>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
+        S: Service<Request<Arrived>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
+    {
+        self.with_methods(service, &[])
+    }
+
+    /// Adds one of which these are not.
+    pub(crate) fn with_methods<S>(mut self, service: S, methods: &'static [(&'static str, Method)]) -> Self
+    where
+        S: Service<Request<Arrived>, Future = Answer> + NamedService + Clone + Send + Sync + 'static,
     {
         // A generated service is always ready.
-        self.0.push(Route { service: S::NAME, brief, handler: Box::new(move |request| service.clone().call(request)) });
+        let handler = Box::new(move |request| service.clone().call(request));
+        self.routes.push(Route { service: S::NAME, methods, handler });
         self
     }
 
-    /// Answers a call. It ends when this is dropped, and when its time is up before the answer has begun.
-    pub(super) fn answer(
+    /// Answers a call; a brief one in this task, if that still `has_time`. It ends when this is dropped.
+    ///
+    /// # Errors
+    /// When no service has answered: there is none, or no room, or it broke off.
+    pub(super) async fn answer(
         &self,
-        request: Request<Incoming>,
-    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
-        let time = time_of(request.headers());
-        let answer = self.route(request);
-        async move {
-            let answered = tokio::time::timeout(time, answer).await;
-            answered.unwrap_or_else(|_| Ok(Status::deadline_exceeded("the call's time is up").into_http()))
-        }
+        request: Box<Request<Incoming>>,
+        has_time: impl FnOnce() -> bool,
+    ) -> Result<Response<Body>, Status> {
+        let (route, method) = self.find(request.uri().path())?;
+        let (head, body) = request.into_parts();
+        let is_known = || (self.is_known)(&head.extensions);
+        let (body, held) = match method {
+            Method::Usual | Method::Brief => (Arrived::of(body, Until::End, &self.room, is_known).await?, None),
+            Method::Stream => (Arrived::of(body, Until::FirstMessage, &self.room, is_known).await?, None),
+            Method::OpenStream => (Arrived::later(body), Some(self.room.hold(UNREAD_BYTES, is_known)?)),
+        };
+        let is_brief = method == Method::Brief && body.bytes() <= BRIEF_BYTES && has_time();
+        let answer = (route.handler)(Request::from_parts(head, body));
+        let Ok(response) = if is_brief {
+            answer.await
+        } else {
+            // Why is in the log already: whoever panics says so.
+            AbortOnDropHandle::new(tokio::spawn(answer)).await.map_err(|_| Status::internal("the call broke off"))?
+        };
+        let Some(held) = held else { return Ok(response) };
+        let holding = move |frame| {
+            let _held = &held;
+            frame
+        };
+        Ok(response.map(|body| Body::new(body.map_frame(holding))))
     }
 
-    fn route(&self, request: Request<Incoming>) -> Answer {
-        let path = request.uri().path().strip_prefix('/');
-        let (service, method) = path.and_then(|path| path.split_once('/')).unwrap_or_default();
-        match self.0.iter().find(|route| route.service == service) {
-            Some(route) if route.brief.contains(&method) => (route.handler)(request),
-            Some(route) => apart((route.handler)(request)),
-            None => Box::pin(async { Ok(Status::unimplemented("there is no such service").into_http()) }),
-        }
+    fn find(&self, path: &str) -> Result<(&Route, Method), Status> {
+        let (service, name) = path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
+        let route = self.routes.iter().find(|route| route.service == service);
+        let route = route.ok_or_else(|| Status::unimplemented("there is no such service"))?;
+        let listed = route.methods.iter().find(|(listed, _)| *listed == name);
+        Ok((route, listed.map_or(Method::Usual, |(_, method)| *method)))
     }
 }
 
-fn apart(answer: Answer) -> Answer {
-    let task = AbortOnDropHandle::new(tokio::spawn(answer));
-    Box::pin(async { task.await.unwrap_or_else(|_| Ok(Status::internal("the call broke off").into_http())) })
-}
-
-/// What its caller has asked for, up to the node's own bound.
-fn time_of(headers: &HeaderMap) -> Duration {
+/// The time by which an answer must have begun: what its caller has asked for, up to the node's own bound.
+pub(super) fn time_of(headers: &HeaderMap) -> Duration {
     time_asked(headers).unwrap_or(Duration::MAX).min(REQUEST_TIMEOUT.to_std())
 }
 

@@ -61,7 +61,12 @@ impl Proof {
     /// What the connection of an API request proved.
     #[must_use]
     pub(crate) fn of<T>(request: &tonic::Request<T>) -> Self {
-        match request.extensions().get::<ApiConnection>() {
+        Self::among(request.extensions())
+    }
+
+    /// The same, of a request that has not been read.
+    pub(crate) fn among(extensions: &http::Extensions) -> Self {
+        match extensions.get::<ApiConnection>() {
             Some(ApiConnection { source, certificates, spki }) => {
                 Self { certificates: Arc::clone(certificates), spki: *spki, source: Some(*source) }
             }

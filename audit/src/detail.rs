@@ -76,6 +76,18 @@ impl Detail {
         self.with(name, Fact::Text(Text::clipped(text)))
     }
 
+    /// Adds a text that may be longer than a fact: it goes on under the next name, and is cut only under the last.
+    #[must_use]
+    pub fn long_text(self, names: &[&'static str], text: &str) -> Self {
+        // Each character becomes one byte.
+        let parts = text.char_indices().nth(AUDIT_TEXT_BYTES_MAX).map(|(at, _)| text.split_at(at));
+        match (names, parts) {
+            ([], _) => self,
+            ([name], _) | ([name, ..], None) => self.text(name, text),
+            ([name, others @ ..], Some((part, rest))) => self.text(name, part).long_text(others, rest),
+        }
+    }
+
     /// The fact of that name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Fact> {
@@ -106,6 +118,15 @@ impl From<Detail> for BTreeMap<Text, Fact> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_beginning_does_not_hide_the_end_of_a_text() {
+        let told = |text: &str| Detail::new().long_text(&["to", "to_02"], text);
+        let (long, shown) = ("é".repeat(AUDIT_TEXT_BYTES_MAX), "?".repeat(AUDIT_TEXT_BYTES_MAX));
+        assert_eq!(told(&long), Detail::new().text("to", &shown));
+        assert_eq!(told(&format!("{long} vault")), told(&long).text("to_02", " vault"));
+        assert_eq!(told(&long.repeat(3)), told(&long).text("to_02", &format!("{}~", &shown[1..])));
+    }
 
     #[test]
     fn facts_past_the_bound_are_counted() {

@@ -7,17 +7,20 @@ use ::ca::{DnsName, Grant, NamedOrder, Purpose, RequestedKey, Serial, certificat
 use audit::Detail;
 use crypto::sign::P256Signer;
 use proto::ca::v1 as wire;
-use types::limits::SVID_TTL_DEFAULT;
+use types::limits::{AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX, DNS_NAMES_MAX, SVID_TTL_DEFAULT};
 use types::{Action, NodeId, Profile, Reason, Refusal};
 
 use super::svid::{dns_suffixes, still_allowed, who_signs, with_issuer};
 use crate::core::{Core, StateView};
 use crate::request::authn::Caller;
-use crate::request::query::{self, Query};
+use crate::request::query::{self, Query, trim};
 use crate::request::relay::Relayed;
 use crate::request::target::Target;
 use crate::wire::name;
 use crate::wire::time::{millis, timestamp};
+
+/// The facts that say what a certificate is for: enough for the most names, of 255 bytes each (RFC 1035 §2.3.4).
+const NAMES: [&str; (DNS_NAMES_MAX * 256).div_ceil(AUDIT_TEXT_BYTES_MAX)] = ["names", "names_02"];
 
 impl Relayed for wire::IssueCertificateRequest {
     const ACTS: bool = false;
@@ -30,6 +33,12 @@ impl Relayed for wire::IssueCertificateRequest {
 impl Query for wire::IssueCertificateRequest {
     const ACTION: Action = Action::IssueCertificate;
     type Answer = wire::IssueCertificateResponse;
+
+    fn trim(&mut self) {
+        trim(&mut self.csr, CSR_BYTES_MAX);
+        trim(&mut self.dns_names, DNS_NAMES_MAX);
+        trim(&mut self.ip_addresses, DNS_NAMES_MAX);
+    }
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         let ns = name::namespace(&self.parent)?;
@@ -81,7 +90,7 @@ impl Query for wire::IssueCertificateRequest {
         let (issued, drawn) = desk.node.signers.run(&desk.caller.principal, &line, sign).await?;
         let serial = issued.serial.to_hex();
         let detail =
-            Detail::new().text("names", &names).text("serial", &serial).count("not_after_ms", issued.not_after.0);
+            Detail::new().long_text(&NAMES, &names).text("serial", &serial).count("not_after_ms", issued.not_after.0);
         let answer = wire::IssueCertificateResponse {
             expire_time: timestamp(issued.not_after),
             chain: vec![issued.certificate.into_der()],

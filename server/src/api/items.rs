@@ -147,9 +147,7 @@ macro_rules! batch {
             type Answer = wire::$answer;
 
             fn trim(&mut self) {
-                // One more than there may be, to be refused for.
-                self.items.truncate(types::limits::BATCH_ITEMS_MAX + 1);
-                self.items.shrink_to_fit();
+                crate::request::query::trim(&mut self.items, types::limits::BATCH_ITEMS_MAX);
             }
 
             fn wants_newer(&self, $state: &StateView) -> bool {

@@ -1,7 +1,6 @@
 //! `SvidService`: issuance. The node's own authority signs, under the node's lease; a node without one that may sign passes
 //! the order on to a member that has. There is no log entry for each certificate, but an audit record with its serial.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ::ca::{
@@ -13,6 +12,7 @@ use proto::ca::v1 as wire;
 use proto::ca::v1::svid_service_server::SvidService;
 use state::State;
 use tonic::{Request, Response, Status};
+use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
 use types::{
     Action, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, Revision, SpkiHash, Time, TrustDomain,
 };
@@ -20,13 +20,27 @@ use types::{
 use super::Api;
 use crate::authority::Issuer;
 use crate::core::{Core, StateView, judging_time};
+use crate::lease::Clocks;
 use crate::request::authn::Caller;
 use crate::request::decide::still_may;
-use crate::request::query::{self, Query};
+use crate::request::query::{self, Query, trim};
 use crate::request::relay::{self, Relayed};
 use crate::request::target::Target;
 use crate::wire::name;
 use crate::wire::time::timestamp;
+
+/// The facts that say whom a token is for: enough for the most that there can be.
+const AUDIENCE: [&str; (AUDIENCES_MAX * (AUDIENCE_BYTES_MAX + 1)).div_ceil(AUDIT_TEXT_BYTES_MAX)] = [
+    "audience",
+    "audience_02",
+    "audience_03",
+    "audience_04",
+    "audience_05",
+    "audience_06",
+    "audience_07",
+    "audience_08",
+    "audience_09",
+];
 
 #[tonic::async_trait]
 impl SvidService for Api {
@@ -147,15 +161,21 @@ impl Query for wire::IssueX509SvidRequest {
     const ACTION: Action = Action::IssueSvid;
     type Answer = wire::IssueX509SvidResponse;
 
+    fn trim(&mut self) {
+        trim(&mut self.csr, CSR_BYTES_MAX);
+    }
+
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         name::entry(&self.entry).map(|(ns, entry)| Target::Entry(ns, entry))
     }
 
     async fn answer(self, desk: &query::Desk<'_>) -> Result<(wire::IssueX509SvidResponse, Detail), Refusal> {
+        // Only what is within its bounds waits for a turn.
+        let values = Values::new(self.values)?;
         let (core, caller, target) = (desk.node.core()?, desk.caller.clone(), desk.target.clone());
         let sign = move || {
             let state = still_allowed(&core, &caller, Self::ACTION, &target)?;
-            let deliverable = deliverable(&state, &caller, &self.entry, self.values, Profile::X509Svid)?;
+            let deliverable = deliverable(&state, &caller, &self.entry, &values, Profile::X509Svid)?;
             let Deliverable { identity, serial, .. } = &deliverable;
             let (grant, key) = (deliverable.grant(), &RequestedKey::from_csr(&self.csr)?);
             let issued = with_issuer(&core, &state, |issuer, now| {
@@ -184,17 +204,23 @@ impl Query for wire::IssueJwtSvidRequest {
     const ACTION: Action = Action::IssueJwtSvid;
     type Answer = wire::IssueJwtSvidResponse;
 
+    fn trim(&mut self) {
+        trim(&mut self.audience, AUDIENCES_MAX);
+    }
+
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         name::entry(&self.entry).map(|(ns, entry)| Target::Entry(ns, entry))
     }
 
     async fn answer(self, desk: &query::Desk<'_>) -> Result<(wire::IssueJwtSvidResponse, Detail), Refusal> {
+        ::ca::jwt::check_audience(&self.audience)?;
+        let values = Values::new(self.values)?;
         let audience = self.audience.join(" ");
         let (core, caller, target) = (desk.node.core()?, desk.caller.clone(), desk.target.clone());
         let issuer = desk.node.config.web.issuer.clone();
         let sign = move || {
             let state = still_allowed(&core, &caller, Self::ACTION, &target)?;
-            let deliverable = deliverable(&state, &caller, &self.entry, self.values, Profile::JwtSvid)?;
+            let deliverable = deliverable(&state, &caller, &self.entry, &values, Profile::JwtSvid)?;
             let Deliverable { identity, serial, .. } = &deliverable;
             let (grant, issuer, audience) = (deliverable.grant(), issuer.as_deref(), self.audience.as_slice());
             let (authority, now) = (own_active(&state, core.node)?, core.clock.time_to_sign()?);
@@ -208,7 +234,7 @@ impl Query for wire::IssueJwtSvidRequest {
             desk.node.signers.run(&desk.caller.principal, desk.target.namespace()?, sign).await?;
         let detail = Detail::new()
             .text("spiffe_id", &spiffe_id)
-            .text("audience", &audience)
+            .long_text(&AUDIENCE, &audience)
             .text("key_id", &issued.key_id)
             .text("serial", &serial.to_hex())
             .count("not_after_ms", issued.expires.0);
@@ -236,7 +262,7 @@ fn check_machine(
     Err(Refusal::new(Reason::PermissionDenied, "the entry is for other machines than the one of this agent"))
 }
 
-/// The state at the moment of signing, in which the caller may still have it: an order may have waited for its turn, and what is signed now is not
+/// The state at the moment of signing, in which this node may still sign and the caller may still have it: an order may have waited for its turn, and what is signed now is not
 /// covered by a ban of before.
 pub(super) fn still_allowed(
     core: &Core,
@@ -244,6 +270,7 @@ pub(super) fn still_allowed(
     action: Action,
     target: &Target,
 ) -> Result<StateView, Refusal> {
+    core.lease.check(Clocks::now())?;
     let state = core.state();
     still_may(&state, caller, action, target)?;
     Ok(state)
@@ -268,7 +295,7 @@ fn deliverable(
     state: &StateView,
     caller: &Caller,
     full_name: &str,
-    values: BTreeMap<String, String>,
+    values: &Values,
     profile: Profile,
 ) -> Result<Deliverable, Refusal> {
     let (ns, entry_name) = name::entry(full_name)?;
@@ -280,9 +307,8 @@ fn deliverable(
     let entry = super::entries::find(state, &ns, &entry_name)?;
     state.check_open(&ns)?;
     state.check_profile(&ns, profile)?;
-    let values = Values::new(values)?;
-    check_machine(state, caller, &ns, entry, &values)?;
-    let identity = entry.identity(&values)?;
+    check_machine(state, caller, &ns, entry, values)?;
+    let identity = entry.identity(values)?;
     if entry.has_expired(now) {
         return Err(Refusal::new(Reason::NotFound, "the entry has expired"));
     }

@@ -34,9 +34,9 @@ pub(super) struct Log {
 /// An order of a certificate or token under way, until it has its record or ends without.
 #[must_use = "it counts while it is held"]
 #[derive(Debug)]
-pub struct Order(Arc<AtomicU32>);
+pub struct OrderUnderWay(Arc<AtomicU32>);
 
-impl Drop for Order {
+impl Drop for OrderUnderWay {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -98,9 +98,9 @@ impl Log {
     }
 
     /// Counts an order whose event will come.
-    pub(super) fn order(&self) -> Order {
+    pub(super) fn order(&self) -> OrderUnderWay {
         self.orders.fetch_add(1, Ordering::Relaxed);
-        Order(Arc::clone(&self.orders))
+        OrderUnderWay(Arc::clone(&self.orders))
     }
 
     /// Hands an event in; waits only for room.

@@ -38,7 +38,7 @@ use types::NodeId;
 use types::limits::{AUDIT_INDEX_BLOCK, PAGE_SIZE_MAX};
 
 pub use error::{AuditUnavailable, OpenError, ReadError};
-pub use log::{Order, Receipt};
+pub use log::{OrderUnderWay, Receipt};
 pub use proofs::Proof;
 pub use search::{OutcomeKind, Page, Query};
 
@@ -107,7 +107,7 @@ impl AuditStore {
 
     /// Says that an order of a certificate or token is under way: where many are, their records share syncs.
     #[must_use]
-    pub fn order(&self) -> Option<Order> {
+    pub fn order(&self) -> Option<OrderUnderWay> {
         self.shared.logs.get(&self.shared.node).map(Log::order)
     }
 

@@ -232,7 +232,7 @@ impl Writer {
     }
 
     fn commit(&mut self, batch: Batch) -> (Vec<(Done, u64)>, Result<(), AuditUnavailable>) {
-        let Batch { tail, bytes, waiting, .. } = batch;
+        let Batch { tail, synced: _, bytes, waiting, events: _, urgent: _ } = batch;
         let result = match &self.broken {
             Some(why) => Err(self.refusal(why.clone())),
             // Replayed leaves are durable already.

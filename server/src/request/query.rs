@@ -72,6 +72,12 @@ pub(crate) trait Query: Send + Sized + 'static {
     fn answer(self, desk: &Desk<'_>) -> impl Future<Output = Result<(Self::Answer, Detail), Refusal>> + Send;
 }
 
+/// For [`Query::trim`]: keeps one more than there may be, to be refused for.
+pub(crate) fn trim<T>(items: &mut Vec<T>, most: usize) {
+    items.truncate(most + 1);
+    items.shrink_to_fit();
+}
+
 /// Takes a query through every stage.
 pub(crate) fn serve<Q: Query>(node: &Arc<Node>, request: Request<Q>) -> Served<'_, Q::Answer> {
     let (proof, wanted) = (Proof::of(&request), Wanted::of(&request));
@@ -112,8 +118,8 @@ async fn answer_from<Q: Query>(
     let mut target = query.target(&state, &caller);
     // Only for whoever may do this: the wait must not tell an outsider what exists, nor load the leader for it.
     if let Ok(allowed) = &target
-        && query.wants_newer(&state)
         && decide(&state, &caller.principal, Q::ACTION, allowed).is_ok()
+        && query.wants_newer(&state)
         && let Ok(newer) = core.fresh_state().await
     {
         state = newer;

@@ -44,9 +44,10 @@ pub(crate) fn serve<Q: Relayed>(node: &Arc<Node>, request: Request<Q>) -> Served
 }
 
 async fn served<Q: Relayed>(node: &Arc<Node>, request: Request<Q>) -> Result<Response<Q::Answer>, Status> {
-    let proof = Proof::of(&request);
+    let (proof, mut query) = (Proof::of(&request), request.into_inner());
+    query.trim();
     let answered = match node.serving(Q::ACTION) {
-        Ok(core) => answer(node, &core, request.into_inner(), &proof).await,
+        Ok(core) => answer(node, &core, query, &proof).await,
         Err(refusal) => Err(refusal),
     };
     answered.map(Response::new).map_err(|refusal| status(&refusal))

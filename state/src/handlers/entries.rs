@@ -75,14 +75,8 @@ pub(crate) fn write_all(turn: &mut Turn<'_>, batch: &EntryBatch) -> Handled {
     {
         turn.fact_count(count, names.len() as u64);
     }
-    let mut rest = told.as_str();
-    for name in CHANGES {
-        // Plain ASCII, as are names and paths: it may be cut anywhere.
-        let (text, more) = rest.split_at_checked(AUDIT_TEXT_BYTES_MAX).unwrap_or((rest, ""));
-        if !text.is_empty() {
-            turn.fact_text(name, text);
-        }
-        rest = more;
+    if !told.is_empty() {
+        turn.detail = std::mem::take(&mut turn.detail).long_text(&CHANGES, &told);
     }
     Ok(Reply::Done)
 }

@@ -21,8 +21,11 @@ use proto::workload as wire;
 use proto::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use rustls::pki_types::CertificateDer;
 use support::{Cluster, Nobody, RunningAgent, eventually, now, own_hash, own_path, own_uid, soon};
+use tonic::codegen::http;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
+use tonic_types::StatusExt as _;
+use tower::ServiceExt as _;
 use types::{Millis, NamespaceName};
 
 fn with_header<T>(message: T) -> Request<T> {
@@ -153,6 +156,8 @@ async fn p66_without_a_cluster_the_answer_is_unavailable() {
     let status =
         client(&agent).await.fetch_x509svid(with_header(wire::X509svidRequest {})).await.expect_err("no state");
     assert_eq!(status.code(), Code::Unavailable);
+    let again = status.get_details_retry_info().expect("it says when to come again");
+    assert_eq!(again.retry_delay, Some(Duration::from_secs(1)));
     agent.stop().await;
 }
 
@@ -166,6 +171,22 @@ async fn p68_wit_calls_are_unimplemented() {
     ]
     .map(|answer| answer.expect_err("not offered").code());
     assert_eq!(codes, [Code::Unimplemented; 2]);
+}
+
+#[tokio::test]
+async fn the_broker_api_is_unimplemented() {
+    let agent = RunningAgent::start(Cluster::new()).await;
+    for method in ["SubscribeToX509SVID", "FetchJWTSVID"] {
+        let request = http::Request::post(format!("/spiffe.broker.API/{method}"))
+            .header("content-type", "application/grpc")
+            .header("broker.spiffe.io", "true")
+            .body(tonic::body::Body::empty())
+            .expect("a request");
+        let answer = soon("an answer", channel(&agent.socket()).await.oneshot(request)).await.expect("answered");
+        let status = Status::from_header_map(answer.headers()).expect("refused at once");
+        assert_eq!(status.code(), Code::Unimplemented, "{method}");
+    }
+    agent.stop().await;
 }
 
 fn token_request(audience: &[&str], spiffe_id: &str) -> Request<wire::JwtsvidRequest> {

@@ -168,6 +168,13 @@ fn containers(list: &[u8]) -> serde_json::Result<BTreeMap<String, BTreeSet<Selec
     Ok(containers)
 }
 
+/// What a list of pods says of each container: a door for `fuzz/`.
+#[cfg(fuzzing)]
+#[must_use]
+pub fn listed(list: &[u8]) -> Option<BTreeMap<String, BTreeSet<Selector>>> {
+    containers(list).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -31,6 +31,10 @@ use crate::args::Cli;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use crate::commands::fuzzing;
+
 /// What a shell reports for a command that Ctrl-C ended.
 const INTERRUPTED: u8 = 130;
 

@@ -20,6 +20,8 @@ pub(crate) mod decrypt;
 pub(crate) mod encrypt;
 pub(crate) mod entry;
 pub(crate) mod federation;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 pub(crate) mod identity;
 pub(crate) mod init;
 pub(crate) mod key;

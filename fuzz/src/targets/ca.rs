@@ -61,7 +61,7 @@ pub(super) const TEXT: Target = Target::new("ca-text", registration, || {
 .tokens(&[b"unix:uid:", b"unix:gid:", b"unix:path:", b"unix:sha256:", b"*.", b".", b"-", b"xn--", b"/ns/pay/", b"{a}"])
 .bytes_max(600);
 
-const DER: &[&[u8]] = &[
+pub(super) const DER: &[&[u8]] = &[
     b"\x30\x82",
     b"\x30\x80",
     b"\x02\x01",
@@ -73,13 +73,13 @@ const DER: &[&[u8]] = &[
     b"\x04\x00",
 ];
 
-struct Office {
+pub(super) struct Office {
     bundle: Bundle,
-    authority: Authority,
-    svid: Vec<u8>,
+    pub(super) authority: Authority,
+    pub(super) svid: Vec<u8>,
 }
 
-const NOW: Time = Time(1_795_358_000_000);
+pub(super) const NOW: Time = Time(1_795_358_000_000);
 
 /// Of a key for tokens that nobody has.
 fn jwt_point() -> Vec<u8> {
@@ -87,7 +87,7 @@ fn jwt_point() -> Vec<u8> {
 }
 
 /// One authority and one SVID by it.
-fn office() -> &'static Office {
+pub(super) fn office() -> &'static Office {
     static OFFICE: OnceLock<Office> = OnceLock::new();
     OFFICE.get_or_init(|| {
         let domain = TrustDomain::parse("example.org").unwrap();
@@ -150,7 +150,7 @@ fn peer(input: &[u8]) {
 }
 
 /// What one key vouches for that only the seeds are signed with.
-fn token_keys() -> Bundle {
+pub(super) fn token_keys() -> Bundle {
     let mut bundle = Bundle::of_authorities(TrustDomain::parse("example.org").unwrap(), 7, []);
     bundle.jwt_keys = vec![JwtKey::of_point(signer().public_point())];
     bundle

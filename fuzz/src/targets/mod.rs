@@ -5,8 +5,11 @@
 
 #[cfg(fuzzing)]
 mod agent;
+mod attest;
 mod audit;
 mod ca;
+#[cfg(fuzzing)]
+mod cli;
 mod client;
 mod crypto;
 mod kms;
@@ -18,6 +21,8 @@ mod server;
 mod server_config;
 mod state;
 mod types;
+
+use serde_json::Value;
 
 use crate::engine::Target;
 
@@ -45,6 +50,11 @@ pub const ALL: &[Target] = &[
     ca::BUNDLE,
     ca::JWT,
     ca::TEXT,
+    attest::TOKEN,
+    attest::CLAIMS,
+    attest::MACHINE,
+    attest::DISCOVERY,
+    attest::KEYS,
     audit::LEAF,
     audit::CHECKPOINT,
     audit::PROOF,
@@ -60,6 +70,14 @@ pub const ALL: &[Target] = &[
     agent::AUTHORITY,
     #[cfg(fuzzing)]
     agent::CLUSTER,
+    #[cfg(fuzzing)]
+    agent::PODS,
+    #[cfg(fuzzing)]
+    agent::CGROUP,
+    #[cfg(fuzzing)]
+    cli::KEYS,
+    #[cfg(fuzzing)]
+    cli::ENTRIES,
     #[cfg(fuzzing)]
     raft::PAYLOAD,
     #[cfg(fuzzing)]
@@ -108,6 +126,16 @@ fn piece(input: &[u8]) -> (&[u8], &[u8]) {
 /// Pieces as [`piece`] takes them.
 fn pieces(of: &[&[u8]]) -> Vec<u8> {
     of.iter().flat_map(|piece| [&(piece.len() as u16).to_be_bytes(), *piece].concat()).collect()
+}
+
+/// A field of a structure in JSON, or null. Serde also takes a list for a structure, and then goes by the place.
+fn field<'a>(of: &'a Value, name: &str, place: usize) -> &'a Value {
+    if of.is_array() { &of[place] } else { &of[name] }
+}
+
+/// What a list in JSON holds; nothing when it is none.
+fn elements(of: &Value) -> &[Value] {
+    of.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 /// Where files lie that are written for each input.

@@ -152,7 +152,10 @@ impl DeclaredEntry {
             path: self.path.clone().unwrap_or_else(|| format!("/ns/{namespace}/{name}")),
             parent_agent: parent.ok_or("it is new and names no `parent_agent`, nor does the top of the file")?,
             selectors: self.selectors.clone().unwrap_or_default(),
-            svid_ttl: self.svid_ttl.map(|Length(length)| to_wire_duration(length)),
+            svid_ttl: self
+                .svid_ttl
+                .filter(|Length(length)| *length != Millis::ZERO)
+                .map(|Length(length)| to_wire_duration(length)),
             dns_names: self.dns_names.clone().unwrap_or_default(),
             hint: self.hint.clone().unwrap_or_default(),
             federates_with: self.federates_with.clone().unwrap_or_default(),

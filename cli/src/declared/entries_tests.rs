@@ -90,6 +90,9 @@ fn what_is_not_said_stays_and_none_takes_away() {
     assert_eq!(show(&changed), [expected]);
     let Some(Step::Update(request, _)) = changed.first() else { panic!("it changes") };
     assert_eq!(request.update_mask.as_ref().expect("a mask").paths, ["svid_ttl", "hint", "expire_time"]);
+    let new = steps("entries: {new: {parent_agent: agents/edge, selectors: ['unix:uid:1'], svid_ttl: none}}");
+    let [Step::Create(request)] = &new[..] else { panic!("it is made") };
+    assert_eq!(request.entry.as_ref().expect("an entry").svid_ttl, None, "the cluster refuses zero");
     assert_eq!(request.entry.as_ref().expect("an entry").selectors, held.selectors);
 }
 

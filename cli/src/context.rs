@@ -185,7 +185,7 @@ impl Context {
         }
         if client.unledgered() {
             output::note(
-                "note: no ledger tells of this, so a restore of an older backup brings it back, in quarantine: set `ledger.file` \
+                "note: no ledger tells of this, so a restore of an older backup would undo it: set `ledger.file` \
                  (docs/operate/ledger.md)",
             );
         }

@@ -214,7 +214,7 @@ impl From<WorkloadError> for Failure {
     fn from(error: WorkloadError) -> Self {
         match error {
             WorkloadError::Refused(error) => {
-                let hint = "chancery entry list, and compare its selectors with this process";
+                let hint = "chancery entry list, and compare its selectors with this process; chancery identity list for a quarantine";
                 Self::from(error).hint_for(Reason::PermissionDenied, hint)
             }
             error @ WorkloadError::NoAgent { .. } => Self::new(Exit::Unavailable, error.to_string())

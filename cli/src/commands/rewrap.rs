@@ -39,7 +39,8 @@ pub(crate) async fn run(args: RewrapArgs, context: &Context) -> Result<(), Failu
     read.map_err(|error| Failure::new(Exit::Failed, format!("the input could not be read: {error}")))?;
     if ciphertext.len() > CIPHERTEXT_BYTES_MAX {
         let message = "an encrypted file of more than 64 KiB is bound to its data key and cannot be rewrapped";
-        return Err(Failure::new(Exit::Invalid, message).hint("chancery decrypt | chancery encrypt"));
+        return Err(Failure::new(Exit::Invalid, message)
+            .hint("chancery decrypt | chancery encrypt KEY, each with the `--context` that it has"));
     }
     let wire = BoundArgs::wire_context(&bound);
     let request = ReEncryptRequest {

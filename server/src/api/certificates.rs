@@ -89,8 +89,11 @@ impl Query for wire::IssueCertificateRequest {
         };
         let (issued, drawn) = desk.node.signers.run(&desk.caller.principal, &line, sign).await?;
         let serial = issued.serial.to_hex();
-        let detail =
-            Detail::new().long_text(&NAMES, &names).text("serial", &serial).count("not_after_ms", issued.not_after.0);
+        let detail = Detail::new()
+            .text("namespace", line.as_str())
+            .long_text(&NAMES, &names)
+            .text("serial", &serial)
+            .count("not_after_ms", issued.not_after.0);
         let answer = wire::IssueCertificateResponse {
             expire_time: timestamp(issued.not_after),
             chain: vec![issued.certificate.into_der()],

@@ -67,8 +67,8 @@ fn refused<T>(answer: Result<T, Error>) -> Option<Reason> {
     answer.err().and_then(|error| error.reason())
 }
 
-/// The records of one action about a key, as soon as there are that many.
-async fn records(client: &Client, key: &str, action: &str, count: usize) -> Vec<audit::Record> {
+/// The records of one action about a key or entry, as soon as there are that many.
+pub(crate) async fn records(client: &Client, key: &str, action: &str, count: usize) -> Vec<audit::Record> {
     let search = audit::SearchRequest { resource: key.into(), page_size: 1_000, ..Default::default() };
     let found = || async {
         let records = client.audit().search(search.clone()).await.expect("searches").records;

@@ -10,6 +10,7 @@ use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
 use types::Reason;
+use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX};
 
 use crate::support::{Cluster, now, until};
 
@@ -260,6 +261,22 @@ async fn any_node_signs_tokens_that_the_bundle_of_every_node_vouches_for() {
     assert_eq!(svid.spiffe_id.to_string(), issued.spiffe_id);
     assert_eq!(reason(agent.svids().issue_jwt(order(&[])).await), Err(Some(Reason::InvalidArgument)));
     assert_eq!(reason(client.svids().issue_jwt(order(&["db"])).await), Err(Some(Reason::PermissionDenied)));
+    nodes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn the_record_of_a_token_names_every_audience_however_long() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let agent = enrol(&nodes, &client, "edge", &[]).await;
+    let web = entry("default", "web", vec!["unix:uid:1000".to_owned()]);
+    let entry = client.entries().create(web).await.expect("registers").name;
+    let audience = (0..AUDIENCES_MAX).map(|n| n.to_string().repeat(AUDIENCE_BYTES_MAX)).collect();
+    let order = ca::IssueJwtSvidRequest { entry, audience, ..Default::default() };
+    until("a token", PATIENCE, async || agent.svids().issue_jwt(order.clone()).await.is_ok()).await;
+    let records = crate::batches::records(&client, &order.entry, types::Action::IssueJwtSvid.as_str(), 1).await;
+    let parts = records[0].detail.iter().filter(|(name, _)| name.starts_with("audience"));
+    assert_eq!(parts.map(|(_, part)| part.as_str()).collect::<String>(), order.audience.join(" "));
     nodes.stop_all().await;
 }
 

@@ -340,7 +340,8 @@ mod tests {
         assert_ne!(&left[64..], [0x5a; 36], "all of its slots");
     }
 
-    /// `dd`: not in core dumps; `dc`: not copied to children; `lo`: locked (proc(5), VmFlags).
+    /// `dd`: not in core dumps; `dc`: not copied to children; `lo`: locked (proc(5), VmFlags). Pages of `memfd_secret` are never swapped by
+    /// their nature, and Linux 7.3 no longer says `lo` of them.
     #[test]
     fn the_kernel_says_that_both_kinds_of_page_are_locked_undumped_and_uncopied() {
         let secret = map_secret();
@@ -349,26 +350,27 @@ mod tests {
             let line = format!("\nSKIPPED for memfd_secret pages: {error}\n");
             io::Write::write_all(&mut io::stderr(), line.as_bytes()).expect("writes");
         }
-        for base in secret.into_iter().chain([map_locked().expect("locks")]) {
-            let flags = vm_flags(base.as_ptr() as usize);
-            for flag in ["dd", "dc", "lo"] {
+        let secret = secret.map(|base| (base, ["dd", "dc", "/secretmem"]));
+        for (base, wanted) in secret.into_iter().chain([(map_locked().expect("locks"), ["dd", "dc", "lo"])]) {
+            let flags = name_and_flags(base.as_ptr() as usize);
+            for flag in wanted {
                 assert!(flags.split_whitespace().any(|f| f == flag), "{flag} is missing in {flags}");
             }
             unmap(base);
         }
     }
 
-    fn vm_flags(address: usize) -> String {
+    fn name_and_flags(address: usize) -> String {
         let maps = std::fs::read_to_string("/proc/self/smaps").expect("reads");
-        let mut found = false;
+        let mut found = None;
         for line in maps.lines() {
             if let Some((from, to)) = line.split_whitespace().next().and_then(|range| range.split_once('-'))
                 && let (Ok(from), Ok(to)) = (usize::from_str_radix(from, 16), usize::from_str_radix(to, 16))
             {
-                found = (from..to).contains(&address);
+                found = (from..to).contains(&address).then_some(line);
             }
-            if let Some(flags) = line.strip_prefix("VmFlags:").filter(|_| found) {
-                return flags.to_owned();
+            if let Some((name, flags)) = found.zip(line.strip_prefix("VmFlags:")) {
+                return format!("{name}{flags}");
             }
         }
         panic!("no mapping at {address:x}");

@@ -17,7 +17,9 @@ pub(crate) struct Mapping {
 impl Mapping {
     /// Neither swapped nor dumped nor handed to a child: where secrets belong.
     pub(crate) fn is_locked(&self) -> bool {
-        ["lo", "dd", "dc"].iter().all(|wanted| self.flags.iter().any(|flag| flag == wanted))
+        let has = |wanted: &str| self.flags.iter().any(|flag| flag == wanted);
+        // Pages of `memfd_secret` are never swapped by their nature, and Linux 7.3 no longer says `lo` of them.
+        (has("lo") || self.name.ends_with(" /secretmem (deleted)")) && has("dd") && has("dc")
     }
 }
 

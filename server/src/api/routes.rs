@@ -6,15 +6,17 @@ use futures::future::BoxFuture;
 use prost::Message as _;
 use proto::audit::v1::audit_service_server::AuditServiceServer;
 use proto::ca::v1 as ca;
+use proto::ca::v1::svid_service_server::SvidService as _;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
+use proto::kms::v1::crypto_service_server::CryptoService as _;
 use types::{Action, Reason, Refusal, limits};
 
 use super::Api;
 use super::health::Health;
 use super::init::Local;
 use crate::core::Core;
-use crate::net::{Method, Services};
+use crate::net::{Method, Services, Unary};
 use crate::node::Node;
 use crate::request::authn::{Proof, authenticate};
 use crate::request::mutation::{Mutation, NotCarriedOut, carry_out, recognise};
@@ -22,20 +24,7 @@ use crate::request::query::Query;
 use crate::request::record::note_stranger;
 use crate::request::relay::{self, Relayed};
 
-/// Brief is one symmetric operation.
-const CRYPTO: &[(&str, Method)] = &[
-    ("Encrypt", Method::Brief),
-    ("Decrypt", Method::Brief),
-    ("GenerateDataKey", Method::Brief),
-    ("ReEncrypt", Method::Brief),
-    ("GenerateMac", Method::Brief),
-    ("VerifyMac", Method::Brief),
-    ("EncryptStream", Method::Stream),
-    ("DecryptStream", Method::Stream),
-];
-/// Their work is done by the threads that sign.
-const ORDERS: &[(&str, Method)] =
-    &[("IssueX509Svid", Method::Brief), ("IssueJwtSvid", Method::Brief), ("IssueCertificate", Method::Brief)];
+const STREAMS: &[(&str, Method)] = &[("EncryptStream", Method::Stream), ("DecryptStream", Method::Stream)];
 const REFLECTION: &[(&str, Method)] = &[("ServerReflectionInfo", Method::OpenStream)];
 
 /// One service with the bounds that all have.
@@ -61,7 +50,14 @@ pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Services, tonic_reflection:
         asked.core().is_ok_and(|core| authenticate(&core.state(), &Proof::among(proved)).is_ok())
     };
     Ok(Services::new(is_known)
-        .with_methods(bounded!(kms::crypto_service_server::CryptoServiceServer::<Api>, api.clone()), CRYPTO)
+        .with_methods(bounded!(kms::crypto_service_server::CryptoServiceServer::<Api>, api.clone()), STREAMS)
+        // One symmetric operation each.
+        .brief_query(&api, |api, request| api.encrypt(request))
+        .brief_query(&api, |api, request| api.decrypt(request))
+        .brief_query(&api, |api, request| api.generate_data_key(request))
+        .brief_query(&api, |api, request| api.re_encrypt(request))
+        .brief_query(&api, |api, request| api.generate_mac(request))
+        .brief_query(&api, |api, request| api.verify_mac(request))
         .with_methods(reflection.max_decoding_message_size(limits::OPEN_REQUEST_BYTES_MAX), REFLECTION)
         .with(Health::service(node).max_decoding_message_size(limits::OPEN_REQUEST_BYTES_MAX))
         .with(bounded!(kms::key_service_server::KeyServiceServer::<Api>, api.clone()))
@@ -69,7 +65,11 @@ pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Services, tonic_reflection:
         .with(bounded!(ca::identity_service_server::IdentityServiceServer::<Api>, api.clone()))
         .with(bounded!(ca::federation_service_server::FederationServiceServer::<Api>, api.clone()))
         .with(bounded!(ca::agent_service_server::AgentServiceServer::<Api>, api.clone()))
-        .with_methods(bounded!(ca::svid_service_server::SvidServiceServer::<Api>, api.clone()), ORDERS)
+        .with(bounded!(ca::svid_service_server::SvidServiceServer::<Api>, api.clone()))
+        // Their work is done by the threads that sign.
+        .brief_query(&api, |api, request| api.issue_x509_svid(request))
+        .brief_query(&api, |api, request| api.issue_jwt_svid(request))
+        .brief_query(&api, |api, request| api.issue_certificate(request))
         .with(bounded!(ca::bundle_service_server::BundleServiceServer::<Api>, api.clone()))
         .with(bounded!(ca::authority_service_server::AuthorityServiceServer::<Api>, api.clone()))
         .with(bounded!(cluster::cluster_service_server::ClusterServiceServer::<Api>, api.clone()))
@@ -79,6 +79,16 @@ pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Services, tonic_reflection:
         .with(bounded!(cluster::approval_service_server::ApprovalServiceServer::<Api>, api.clone()))
         .with(bounded!(cluster::backup_service_server::BackupServiceServer::<Api>, api.clone()))
         .with(bounded!(AuditServiceServer::<Api>, api)))
+}
+
+impl Services {
+    /// [`Services::brief`], under the name that the message's own action has.
+    fn brief_query<Q>(self, api: &Api, method: Unary<Api, Q, Q::Answer>) -> Self
+    where
+        Q: Query<Answer: prost::Message> + prost::Message + Default,
+    {
+        self.brief(Q::ACTION.as_str(), api.clone(), method)
+    }
 }
 
 /// The local admin socket: forming the cluster, and the seal.
@@ -205,8 +215,7 @@ mod tests {
         let mut found = 0;
         for service in pool.services().filter(|service| of_api(service.package_name())) {
             let listed = match service.name() {
-                "CryptoService" => CRYPTO,
-                "SvidService" => ORDERS,
+                "CryptoService" => STREAMS,
                 _ => &[],
             };
             for method in service.methods() {
@@ -215,6 +224,6 @@ mod tests {
                 found += usize::from(served.is_some());
             }
         }
-        assert_eq!(found, CRYPTO.len() + ORDERS.len());
+        assert_eq!(found, STREAMS.len());
     }
 }

@@ -15,7 +15,7 @@ use tonic::Status;
 use types::limits::{ARRIVING_BYTES_MAX, ARRIVING_BYTES_OF_STRANGERS_MAX, REQUEST_BYTES_MAX};
 
 /// Before each message: a flag and its length (gRPC over HTTP/2, "Length-Prefixed-Message").
-const PREFIX_BYTES: usize = 5;
+pub(super) const PREFIX_BYTES: usize = 5;
 /// What is counted for a call beside its message: its headers and what serves it.
 const CALL_BYTES: usize = 32 * 1_024;
 
@@ -78,9 +78,9 @@ impl Arrived {
         Self { come: Bytes::new(), rest: Some(body) }
     }
 
-    /// Bytes that have come.
-    pub(super) const fn bytes(&self) -> usize {
-        self.come.len()
+    /// What has come.
+    pub(super) fn come(&self) -> &[u8] {
+        &self.come
     }
 }
 
@@ -117,7 +117,7 @@ impl Drop for Held {
     }
 }
 
-fn is_enough(come: &[u8], until: Until) -> bool {
+pub(super) fn is_enough(come: &[u8], until: Until) -> bool {
     let Some(([_, length @ ..], message)) = come.split_first_chunk::<PREFIX_BYTES>() else { return false };
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
     length.max(message.len()) > REQUEST_BYTES_MAX || (until == Until::FirstMessage && message.len() >= length)

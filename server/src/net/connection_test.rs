@@ -4,10 +4,10 @@ use std::convert::Infallible;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _};
 use http::{Request, Response};
-use http_body_util::StreamBody;
+use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -21,14 +21,13 @@ use tonic::{Code, Status};
 use types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT, STREAMS_PER_CONNECTION_MAX};
 
 use super::arriving::Arrived;
+use super::brief::BRIEF_BYTES;
 use super::connection::STRETCH;
-use super::services::BRIEF_BYTES;
 use super::{Method, Services, serve};
 
 const BRIEF: &str = "test.Asking/Brief";
 const LONG: &str = "test.Asking/Long";
-const METHODS: &[(&str, Method)] =
-    &[("Brief", Method::Brief), ("Slow", Method::Brief), ("Stream", Method::Stream), ("Open", Method::OpenStream)];
+const METHODS: &[(&str, Method)] = &[("Stream", Method::Stream), ("Open", Method::OpenStream)];
 
 #[tokio::test]
 async fn brief_calls_share_their_connections_task_and_wait_for_no_other() {
@@ -165,8 +164,15 @@ impl Port {
     async fn open() -> Self {
         let ((ours, theirs), (asked, calls)) = (UnixStream::pair().expect("sockets"), mpsc::unbounded_channel());
         let incoming = futures::stream::iter([Ok(ours)]).chain(futures::stream::pending());
-        let (services, stop) =
-            (Services::new(|_| false).with_methods(Asking(asked), METHODS), CancellationToken::new());
+        let (asking, stop) = (Asking(asked), CancellationToken::new());
+        let services = Services::new(|_| false)
+            .with_methods(asking.clone(), METHODS)
+            .brief::<_, (), ()>("Asking.Brief", asking.clone(), |asking, call| {
+                asking.ask(call.extensions(), false).map(Err).boxed()
+            })
+            .brief::<_, (), ()>("Asking.Slow", asking, |asking, call| {
+                asking.ask(call.extensions(), true).map(Err).boxed()
+            });
         let serving = tokio::spawn(serve(incoming, services, stop.clone()));
         let (client, connection) = handshake(TokioExecutor::new(), TokioIo::new(theirs)).await.expect("HTTP/2");
         tokio::spawn(connection);
@@ -174,12 +180,13 @@ impl Port {
     }
 
     fn call(&self, path: &str, time: &str) -> Caller {
-        self.call_with(path, time, Body::empty())
+        self.call_with(path, time, Body::new(Full::new(Bytes::from_static(&[0; 5]))))
     }
 
-    /// A whole message of so many bytes, in a request that ends when the sender is dropped.
+    /// A whole message of so many bytes, an even number, in a request that ends when the sender is dropped.
     fn sending(&self, path: &str, bytes: usize) -> (Caller, oneshot::Sender<()>) {
-        let message = [&[0][..], &u32::try_from(bytes).expect("small").to_be_bytes(), &vec![0; bytes]].concat();
+        let message =
+            [&[0][..], &u32::try_from(bytes).expect("small").to_be_bytes(), &[8, 0].repeat(bytes / 2)].concat();
         let (end, ended) = oneshot::channel();
         let frames = futures::stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from(message)))]);
         let body = StreamBody::new(frames.chain(futures::stream::pending().take_until(ended)));
@@ -218,15 +225,21 @@ impl tonic::codegen::Service<Request<Arrived>> for Asking {
     }
 
     fn call(&mut self, request: Request<Arrived>) -> Self::Future {
+        self.ask(request.extensions(), false).map(|status| Ok(status.into_http())).boxed()
+    }
+}
+
+impl Asking {
+    fn ask(&self, proved: &http::Extensions, is_slow: bool) -> BoxFuture<'static, Status> {
+        assert!(proved.get::<UdsConnectInfo>().is_some(), "each says what its connection proved");
         let (asked, (answer, told)) = (self.0.clone(), oneshot::channel());
         Box::pin(async move {
             assert!(asked.send(Call { task: tokio::task::id(), answer }).is_ok());
-            if request.uri().path().ends_with("Slow") {
+            if is_slow {
                 tokio::time::advance(STRETCH).await;
             }
             told.await.expect("as a test");
-            assert!(request.extensions().get::<UdsConnectInfo>().is_some(), "each says what its connection proved");
-            Ok(Status::ok("").into_http())
+            Status::ok("")
         })
     }
 }

@@ -3,6 +3,7 @@
 //! Who the peer is, is decided later, by `authn`: here any certificate whose key it proves to hold will do, and none.
 
 mod arriving;
+mod brief;
 mod connection;
 #[cfg(test)]
 mod connection_test;
@@ -10,6 +11,7 @@ mod listener;
 mod services;
 mod settling;
 
+pub(crate) use brief::Unary;
 pub(crate) use connection::serve;
 pub(crate) use listener::{ApiConnection, ApiStream, bind, incoming};
 pub(crate) use services::{Method, Services};

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use http::{Extensions, HeaderMap, HeaderName, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use prost::Message;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
@@ -15,10 +16,9 @@ use tonic::server::NamedService;
 use types::limits::REQUEST_TIMEOUT;
 
 use super::arriving::{Arrived, Room, Until};
+use super::brief::{Brief, Unary};
 
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-/// No longer request is brief, whatever its method.
-pub(super) const BRIEF_BYTES: usize = 16 * 1_024;
 /// What is counted for answers that their caller does not read.
 const UNREAD_BYTES: usize = 1_024 * 1_024;
 
@@ -35,10 +35,8 @@ pub(crate) struct Services {
 /// How the calls of a method are served.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Method {
-    /// One message, and a task of its own, so that those of one connection use all cores.
+    /// One message.
     Usual,
-    /// One message, and microseconds of work: its connection carries it out, for handing it over would cost more.
-    Brief,
     /// Many messages; its caller is authenticated after the first.
     Stream,
     /// Many messages, from anybody: it takes room for as long as it lasts.
@@ -49,6 +47,7 @@ struct Route {
     /// With its package: `chancery.kms.v1.CryptoService`.
     service: &'static str,
     methods: &'static [(&'static str, Method)],
+    brief: Vec<(&'static str, Box<dyn Brief>)>,
     handler: Box<dyn Fn(Request<Arrived>) -> Answer + Send + Sync>,
 }
 
@@ -73,35 +72,51 @@ impl Services {
     {
         // A generated service is always ready.
         let handler = Box::new(move |request| service.clone().call(request));
-        self.routes.push(Route { service: S::NAME, methods, handler });
+        self.routes.push(Route { service: S::NAME, methods, brief: Vec::new(), handler });
         self
     }
 
-    /// Answers a call; a brief one in this task, if that still `has_time`. It ends when this is dropped.
+    /// Says of `Service.Method`, whose service has been added, that it computes for microseconds: handing a call over would cost more.
+    pub(crate) fn brief<S, Q, A>(mut self, name: &'static str, service: S, method: Unary<S, Q, A>) -> Self
+    where
+        S: Send + Sync + 'static,
+        Q: Message + Default + 'static,
+        A: Message + 'static,
+    {
+        let (of, name) = name.split_once('.').unwrap_or_default();
+        let route = self.routes.iter_mut().find(|route| route.service.rsplit('.').next() == Some(of));
+        debug_assert!(route.is_some(), "`{of}` has not been added");
+        if let Some(route) = route {
+            route.brief.push((name, Box::new((service, method))));
+        }
+        self
+    }
+
+    /// Answers a call: a brief one in this task, if that still `has_time`; any other in its own, so that those of one connection use all cores. It ends
+    /// when this is dropped.
     ///
     /// # Errors
-    /// When no service has answered: there is none, or no room, or it broke off.
+    /// When there is no such service or no room, when the call broke off, and what a brief one is refused with.
     pub(super) async fn answer(
         &self,
         request: Box<Request<Incoming>>,
         has_time: impl FnOnce() -> bool,
     ) -> Result<Response<Body>, Status> {
-        let (route, method) = self.find(request.uri().path())?;
-        let (head, body) = request.into_parts();
+        let (route, method, brief) = self.find(request.uri().path())?;
+        let (mut head, body) = request.into_parts();
         let is_known = || (self.is_known)(&head.extensions);
         let (body, held) = match method {
-            Method::Usual | Method::Brief => (Arrived::of(body, Until::End, &self.room, is_known).await?, None),
+            Method::Usual => (Arrived::of(body, Until::End, &self.room, is_known).await?, None),
             Method::Stream => (Arrived::of(body, Until::FirstMessage, &self.room, is_known).await?, None),
             Method::OpenStream => (Arrived::later(body), Some(self.room.hold(UNREAD_BYTES, is_known)?)),
         };
-        let is_brief = method == Method::Brief && body.bytes() <= BRIEF_BYTES && has_time();
-        let answer = (route.handler)(Request::from_parts(head, body));
-        let Ok(response) = if is_brief {
-            answer.await
-        } else {
-            // Why is in the log already: whoever panics says so.
-            AbortOnDropHandle::new(tokio::spawn(answer)).await.map_err(|_| Status::internal("the call broke off"))?
-        };
+        if let Some(answer) = brief.filter(|_| has_time()).and_then(|brief| brief.begin(&mut head, body.come())) {
+            drop((head, body));
+            return answer.await;
+        }
+        let answer = tokio::spawn((route.handler)(Request::from_parts(head, body)));
+        // Why is in the log already: whoever panics says so.
+        let Ok(response) = AbortOnDropHandle::new(answer).await.map_err(|_| Status::internal("the call broke off"))?;
         let Some(held) = held else { return Ok(response) };
         let holding = move |frame| {
             let _held = &held;
@@ -110,12 +125,13 @@ impl Services {
         Ok(response.map(|body| Body::new(body.map_frame(holding))))
     }
 
-    fn find(&self, path: &str) -> Result<(&Route, Method), Status> {
+    fn find(&self, path: &str) -> Result<(&Route, Method, Option<&dyn Brief>), Status> {
         let (service, name) = path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
         let route = self.routes.iter().find(|route| route.service == service);
         let route = route.ok_or_else(|| Status::unimplemented("there is no such service"))?;
         let listed = route.methods.iter().find(|(listed, _)| *listed == name);
-        Ok((route, listed.map_or(Method::Usual, |(_, method)| *method)))
+        let brief = route.brief.iter().find(|(listed, _)| *listed == name);
+        Ok((route, listed.map_or(Method::Usual, |(_, method)| *method), brief.map(|(_, brief)| &**brief)))
     }
 }
 

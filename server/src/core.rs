@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use audit::{Event, Head};
+use futures::TryFutureExt as _;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{ProposeRequest, RenewLeaseRequest};
 use raft::{Names, ProposeError, RaftHandle, Role};
@@ -212,8 +213,8 @@ impl Core {
     ///
     /// # Errors
     /// [`Reason::AuditUnavailable`]: the answer must not leave.
-    pub(crate) async fn record(&self, event: Event) -> Result<(), Refusal> {
-        self.audit.append(event).await.map(drop).map_err(|error| {
+    pub(crate) fn record(&self, event: Event) -> impl Future<Output = Result<(), Refusal>> {
+        self.audit.append(event).map_ok(drop).map_err(|error| {
             tracing::error!(%error, "an answer was withheld because it could not be recorded");
             Refusal::new(Reason::AuditUnavailable, "the answer could not be recorded, so it was withheld")
         })

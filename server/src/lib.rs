@@ -50,6 +50,7 @@ mod rekey;
 mod release;
 mod request;
 mod root;
+mod round;
 mod run;
 mod seal;
 mod sealed_port;

@@ -16,6 +16,7 @@ use super::proofs::BlockRoots;
 use super::recover::recover;
 use super::reserve::Reserve;
 use super::writer::{Job, Synced, Writer};
+use crate::round;
 
 /// An open log.
 pub(super) struct Log {
@@ -104,8 +105,8 @@ impl Log {
     }
 
     /// Hands an event in; waits only for room.
-    pub(super) async fn event(&self, event: Event) -> Result<Receipt, AuditUnavailable> {
-        self.hand_in(|done| Job::Event(Box::new(event), done)).await
+    pub(super) async fn event(&self, event: Box<Event>) -> Result<Receipt, AuditUnavailable> {
+        self.hand_in(|done| Job::Event(event, done)).await
     }
 
     /// Hands leaves in; waits only for room.
@@ -174,7 +175,7 @@ impl Log {
             None => false,
         };
         if is_urgent {
-            self.writer.unpark();
+            round::unpark(&self.writer);
         }
         if sent { Ok(Receipt { log: self.name, done: receipt }) } else { Err(closing(self.name)) }
     }

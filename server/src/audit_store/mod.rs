@@ -116,10 +116,13 @@ impl AuditStore {
     ///
     /// # Errors
     /// When the record is not durable: the answer must not leave.
-    pub async fn append(&self, event: Event) -> Result<Position, AuditUnavailable> {
-        let log = self.shared.node;
-        let index = self.log_to_write(log)?.event(event).await?.recorded().await?;
-        Ok(Position { log, index })
+    pub fn append(&self, event: Event) -> impl Future<Output = Result<Position, AuditUnavailable>> {
+        let (log, event) = (self.shared.node, Box::new(event));
+        // Boxed before there is a future, here or on the way here: each would have room for it.
+        async move {
+            let index = self.log_to_write(log)?.event(event).await?.recorded().await?;
+            Ok(Position { log, index })
+        }
     }
 
     /// Hands in leaves of the cluster log, the first of them number `first`, and waits only for room in the queue, so

@@ -6,6 +6,7 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use audit::{Event, Head, LogName};
@@ -18,10 +19,11 @@ use super::files::LogFiles;
 use super::frame::Tail;
 use super::recover::{Recovered, begin_file};
 use super::reserve::Reserve;
+use crate::round;
 
 /// After a batch for which so many have waited, more may gather before the next. Each sync and each answer that wakes a thread takes processor time, of which
-/// a busy node has none to spare: with 256 calls in flight it answers 6 % more. One or two callers would only wait longer.
-const MANY: u32 = 3;
+/// a busy node has none to spare. Fewer would only wait longer: with 16 calls in flight, pausing lost 4 % of the answers.
+const MANY: u32 = 32;
 /// How long they may: little beside what so many wait for anyway.
 const GATHERING: Duration = Duration::from_micros(100);
 /// How long the record of a certificate waits for those of others: for each other order under way, and at most. Anybody else's record ends the wait and
@@ -143,7 +145,8 @@ impl Writer {
         head: &watch::Sender<Head>,
         mut after_sync: impl FnMut(Synced<'_>),
     ) {
-        while let Some(job) = jobs.blocking_recv() {
+        let waker = round::waker();
+        while let Some(job) = next(&mut jobs, &waker) {
             let mut batch = self.begin();
             let before = batch.synced;
             self.stage(&mut batch, job);
@@ -297,5 +300,15 @@ impl Writer {
 
     fn refusal(&self, why: String) -> AuditUnavailable {
         AuditUnavailable { log: self.log, why }
+    }
+}
+
+/// Waits for a job; none when every sender is gone. `waker` unparks this thread.
+fn next(jobs: &mut mpsc::Receiver<Job>, waker: &Waker) -> Option<Job> {
+    loop {
+        match jobs.poll_recv(&mut Context::from_waker(waker)) {
+            Poll::Ready(job) => return job,
+            Poll::Pending => std::thread::park(),
+        }
     }
 }

@@ -27,6 +27,7 @@ use types::limits::{RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
 
 use super::services::{Services, time_of};
 use super::settling::settling;
+use crate::round;
 
 /// A silent connection is asked after so long whether it is still there.
 const PING_AFTER: Duration = Duration::from_secs(20);
@@ -100,7 +101,7 @@ where
 /// Takes each stream as far as it can go now. That has an end: nothing is read or written meanwhile.
 fn advance(streams: &mut FuturesUnordered<impl Future>, cx: &mut Context<'_>) {
     // tokio's budget is that of one task, and these are many.
-    while let Poll::Ready(Some(_)) = tokio::task::unconstrained(streams.next()).poll_unpin(cx) {}
+    round::of(|| while let Poll::Ready(Some(_)) = tokio::task::unconstrained(streams.next()).poll_unpin(cx) {});
 }
 
 /// What the calls of one connection share.

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use audit::{Detail, Event, Outcome, Text};
+use futures::FutureExt as _;
 use types::{Action, Reason, Refusal, RequestId};
 
 use super::authn::Caller;
@@ -24,14 +25,14 @@ pub(crate) struct Entry<'a> {
 
 impl Entry<'_> {
     /// Records the answer in this node's log and counts it. An answer that cannot be recorded is withheld.
-    pub(crate) async fn close<T>(
+    pub(crate) fn close<T>(
         &self,
         core: &crate::core::Core,
         caller: &Caller,
         target: Option<&Target>,
         request_id: Option<RequestId>,
         answer: Result<(T, Detail), Refusal>,
-    ) -> Result<T, Refusal> {
+    ) -> impl Future<Output = Result<T, Refusal>> {
         let (answer, ended) = match answer {
             Ok((answer, detail)) => (Ok(answer), (Outcome::Allow, detail)),
             Err(refusal) => {
@@ -39,20 +40,21 @@ impl Entry<'_> {
                 (Err(refusal), ended)
             }
         };
-        let recorded = self.record(core, caller, target, request_id, ended).await;
-        self.count(&answer);
-        recorded.and(answer)
+        self.record(core, caller, target, request_id, ended).map(|recorded| {
+            self.count(&answer);
+            recorded.and(answer)
+        })
     }
 
     /// Records how something ended, in this node's log.
-    pub(crate) async fn record(
+    pub(crate) fn record(
         &self,
         core: &crate::core::Core,
         caller: &Caller,
         target: Option<&Target>,
         request_id: Option<RequestId>,
         (outcome, detail): (Outcome, Detail),
-    ) -> Result<(), Refusal> {
+    ) -> impl Future<Output = Result<(), Refusal>> {
         let mut event = Event::allowed(clock::now(), caller.principal.clone(), self.action);
         event.resource = Text::clipped(&target.map(ToString::to_string).unwrap_or_default());
         event.request_id = request_id;
@@ -63,7 +65,7 @@ impl Entry<'_> {
             Some(alias) => detail.text("alias", alias.as_str()),
             None => detail,
         };
-        core.record(event).await
+        core.record(event)
     }
 
     /// Whoever was not recognised is counted; its calls are recorded together, once a minute.

@@ -150,7 +150,7 @@ async fn orders_of_certificates_wait_for_one_another_until_somebody_else_has_a_r
     let patient = |writer: Writer| writer.with_orders_waiting(Duration::from_secs(600));
     let store = AuditStore::open_with(dir.path(), NODE, &[], &disk, RESERVE_BYTES, patient).expect("opens");
     let log = &store.shared.logs[&LOG];
-    let hand_in = async |action| log.event(Event { action, ..event(0) }).await.expect("there is room");
+    let hand_in = async |action| log.event(Box::new(Event { action, ..event(0) })).await.expect("there is room");
     let (_under_way, before) = ([store.order(), store.order()], syncs.load(Ordering::SeqCst));
     let first = hand_in(Action::IssueSvid).await;
     while log.queued() > 0 {

@@ -38,7 +38,7 @@ async fn filled(dir: &Path) -> AuditStore {
     let store = open(dir, &[]).expect("opens");
     let mut receipts = Vec::new();
     for n in 0..COUNT {
-        receipts.push(store.shared.logs[&LOG].event(mixed(n)).await.expect("queued"));
+        receipts.push(store.shared.logs[&LOG].event(Box::new(mixed(n))).await.expect("queued"));
     }
     for receipt in receipts {
         receipt.recorded().await.expect("recorded");

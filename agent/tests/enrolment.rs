@@ -10,6 +10,7 @@ mod support;
 use std::path::Path;
 
 use agent::{AgentError, Config};
+use chancery_client::tls::Identity;
 use chancery_client::token::JoinToken;
 use channel::channel;
 use node::Node;
@@ -101,6 +102,27 @@ async fn a_token_admits_once_and_a_restart_needs_none() {
     let with_another = start(folder.path(), Some(node.token()));
     with_another.serves(folder.path()).await;
     with_another.stop().await;
+}
+
+#[tokio::test]
+async fn a_client_finds_its_agent_again_and_stays_who_it_was() {
+    let (node, folder) = (node().await, tempfile::tempdir().expect("a folder"));
+    let agent = start(folder.path(), Some(node.token()));
+    agent.serves(folder.path()).await;
+    let socket = folder.path().join("agent.sock");
+    let identity = Identity::of_workload(&socket, None).await.expect("is given");
+    let first = identity.spki();
+    agent.stop().await;
+    // It will have new keys, and another default identity.
+    std::fs::remove_file(folder.path().join("data/cache.sealed")).expect("is there");
+    node.cluster.register("aaa", &[own_uid()], 0, "other");
+    let again = start(folder.path(), None);
+    eventually("a new SVID", || async { (identity.spki() != first).then_some(()) }).await;
+    let is_default = || async { (again.serves(folder.path()).await.hint == "other").then_some(()) };
+    eventually("the other is the default", is_default).await;
+    let named = Identity::of_workload(&socket, Some(&node.cluster.id("api"))).await.expect("is given");
+    assert_eq!(identity.spki(), named.spki());
+    again.stop().await;
 }
 
 /// All that it goes on with is in its folder, sealed.

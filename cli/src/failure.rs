@@ -220,6 +220,7 @@ impl From<WorkloadError> for Failure {
             error @ WorkloadError::NoAgent { .. } => Self::new(Exit::Unavailable, error.to_string())
                 .hint("check SPIFFE_ENDPOINT_SOCKET and that `chancery agent` runs"),
             error @ WorkloadError::Address(_) => Self::new(Exit::Usage, error.to_string()),
+            error @ WorkloadError::NotGiven(_) => Self::new(Exit::NotFound, error.to_string()),
             error @ WorkloadError::Malformed(_) => Self::new(Exit::Unverified, error.to_string()),
         }
     }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -79,7 +80,8 @@ pub(crate) enum Hedging {
 struct Node {
     address: Address,
     connector: Connector,
-    channel: Channel,
+    /// With the certificate that was current when the channel was made.
+    channel: Mutex<(Channel, Arc<CertifiedKey>)>,
 }
 
 /// Where a call stands over its rounds.
@@ -116,8 +118,11 @@ impl Client {
         let tls = tls::client_config(&config.identity, PinnedServers::new(pins.clone()))
             .map(Arc::new)
             .map_err(|error| Error::Setup(error.to_string()))?;
-        let nodes =
-            config.endpoints.iter().map(|address| Node::new(address, &tls)).collect::<Result<Vec<_>, Error>>()?;
+        let nodes = config
+            .endpoints
+            .iter()
+            .map(|address| Node::new(address, &tls, &config.identity))
+            .collect::<Result<Vec<_>, Error>>()?;
         let refreshing = tokio::sync::Mutex::new(());
         let (reads, changes, batches) = (Pace::of_reads(), Pace::of_changes(), Pace::of_batches());
         let deadline = config.deadline;
@@ -153,7 +158,7 @@ impl Client {
         if let Some(known) = self.only(address) {
             return Ok(known);
         }
-        let node = Node::new(address, &self.shared.tls)?;
+        let node = Node::new(address, &self.shared.tls, &self.shared.config.identity)?;
         Ok(self.of([node].into()))
     }
 
@@ -242,7 +247,7 @@ impl Client {
             let mut request = Request::new(request.clone());
             request.set_timeout(limit);
             self.wanted.put_into(request.metadata_mut());
-            let sent = send(node.channel.clone(), request);
+            let sent = send(node.channel(&self.shared.config.identity), request);
             let answers = &answers;
             Box::pin(async move { timed(limit, sent, &node).await.map(|answer| answers.put(answer)) }) as Attempt<'_>
         };
@@ -263,7 +268,7 @@ impl Client {
     {
         let answers = Slot::default();
         let attempt = |node: Arc<Node>, limit: Duration| {
-            let sent = send(node.channel.clone(), Request::new(request.clone()));
+            let sent = send(node.channel(&self.shared.config.identity), Request::new(request.clone()));
             let answers = &answers;
             Box::pin(async move { timed(limit, sent, &node).await.map(|answer| answers.put(answer)) }) as Attempt<'_>
         };
@@ -389,10 +394,24 @@ impl std::fmt::Debug for Client {
 }
 
 impl Node {
-    fn new(address: &Address, tls: &Arc<rustls::ClientConfig>) -> Result<Arc<Self>, Error> {
+    fn new(address: &Address, tls: &Arc<rustls::ClientConfig>, identity: &Identity) -> Result<Arc<Self>, Error> {
         let connector = Connector::new(address.clone(), Arc::clone(tls));
         let channel = tls::channel(connector.clone()).map_err(|error| Error::Setup(error.to_string()))?;
+        let channel = Mutex::new((channel, identity.certified()));
         Ok(Arc::new(Self { address: address.clone(), connector, channel }))
+    }
+
+    /// A connection counts for as long as the certificate of its handshake does, so a renewed one gets a new connection. Calls under way keep theirs.
+    fn channel(&self, identity: &Identity) -> Channel {
+        let (channel, made_with) = &mut *self.channel.lock().unwrap_or_else(PoisonError::into_inner);
+        let presented = identity.certified();
+        // Only a bad address fails, and `new` has taken this one.
+        if !Arc::ptr_eq(made_with, &presented)
+            && let Ok(renewed) = tls::channel(self.connector.clone())
+        {
+            (*channel, *made_with) = (renewed, presented);
+        }
+        channel.clone()
     }
 }
 

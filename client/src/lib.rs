@@ -26,6 +26,7 @@ mod client;
 mod clock;
 mod error;
 mod hedge;
+mod renewal;
 mod retry;
 
 /// The messages that the methods of [`api`] take and give.
@@ -40,4 +41,4 @@ pub use crypto::SecretBytes;
 pub use crypto::key_wrap;
 pub use error::{ERROR_DOMAIN, Error, Tried};
 /// What names and refusals are made of.
-pub use types::{NamespaceName, Reason, Refusal, SpiffeId};
+pub use types::{NamespaceName, Reason, Refusal, SpiffeId, SpkiHash};

@@ -55,6 +55,9 @@ pub enum WorkloadError {
     /// The agent's answer.
     #[error(transparent)]
     Refused(#[from] Error),
+    /// The agent has not handed out the identity that was asked for.
+    #[error("the agent gives this process no SVID of {0}: see `chancery svid fetch` and `chancery entry list`")]
+    NotGiven(String),
     /// The agent sent something that is no identity.
     #[error("the agent sent an identity that cannot be read: {0}")]
     Malformed(String),

@@ -245,7 +245,10 @@ fn is_lost(error: &WorkloadError) -> bool {
     match error {
         WorkloadError::NoAgent { .. } => true,
         WorkloadError::Refused(Error::Refused { code, .. }) => is_broken(*code),
-        WorkloadError::Refused(_) | WorkloadError::Address(_) | WorkloadError::Malformed(_) => false,
+        WorkloadError::Refused(_)
+        | WorkloadError::Address(_)
+        | WorkloadError::NotGiven(_)
+        | WorkloadError::Malformed(_) => false,
     }
 }
 

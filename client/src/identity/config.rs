@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use types::SpkiHash;
+
 use super::folder::{Folder, Profile};
 use super::{IdentityError, Passphrase};
 use crate::tls::Identity;
@@ -11,6 +13,12 @@ use crate::{Address, Config, Error, clock};
 const DEADLINE: Duration = Duration::from_secs(30);
 
 impl Config {
+    /// For that identity in the cluster of that key, with nothing kept on a disk. A call ends within 30 s; the fields can be changed.
+    #[must_use]
+    pub const fn new(endpoints: Vec<Address>, identity: Identity, cluster_key_hash: SpkiHash) -> Self {
+        Self { endpoints, identity, cluster_key_hash, trust_cache: None, deadline: DEADLINE }
+    }
+
     /// For whoever the folder says we are, in the cluster that it belongs to: every node that was vouched for when it was last used, then those
     /// that it was made with. A call ends within 30 s; the fields can be changed.
     ///
@@ -29,13 +37,8 @@ impl Config {
         let signer = folder.read_key(passphrase).map_err(unusable)?;
         let identity = Identity::self_signed(&signer, &profile.name, clock::now())
             .map_err(|error| Error::Setup(error.to_string()))?;
-        Ok(Self {
-            endpoints: folder.endpoints(&profile),
-            identity,
-            cluster_key_hash: profile.cluster_key_hash,
-            trust_cache: Some(folder.trust_cache()),
-            deadline: DEADLINE,
-        })
+        let config = Self::new(folder.endpoints(&profile), identity, profile.cluster_key_hash);
+        Ok(Self { trust_cache: Some(folder.trust_cache()), ..config })
     }
 }
 

@@ -25,6 +25,7 @@ use types::SpkiHash;
 pub use client_verifier::{AnySelfSigned, PinnedClients};
 pub use connect::{Connector, FailureKind, channel, unix_channel};
 pub use pins::PinSet;
+pub(crate) use self_identity::Credential;
 pub use self_identity::{CertificateSlot, Identity, IdentityFault};
 pub use server_verifier::{DangerousRecordAnyServer, PinnedServers};
 
@@ -64,7 +65,7 @@ pub fn client_config(identity: &Identity, servers: Arc<dyn ServerCertVerifier>) 
         .with_protocol_versions(&[&TLS13])?
         .dangerous() // rustls' word for every verifier but its own; ours pins keys, which is stricter than a chain
         .with_custom_certificate_verifier(servers)
-        .with_client_cert_resolver(identity.client_resolver());
+        .with_client_cert_resolver(Arc::new(identity.clone()));
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)

@@ -3,10 +3,12 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use crypto::sign::P256Signer;
+use rustls::client::ResolvesClientCert;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
-use rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
+use rustls::sign::{CertifiedKey, Signer, SigningKey};
 use rustls::{SignatureAlgorithm, SignatureScheme};
+use tokio::sync::watch;
 use types::{Millis, SpkiHash, Time};
 
 /// Dates of a self-signed certificate around the present. No verifier of ours looks at them (an enrolment's end is in
@@ -30,8 +32,11 @@ pub enum IdentityFault {
 
 /// A key with a certificate over it, ready to be presented. Cheap to clone; the key is shared.
 #[derive(Clone)]
-pub struct Identity {
-    pub(super) key: Arc<dyn SigningKey>,
+pub struct Identity(watch::Receiver<Credential>);
+
+/// What an identity presents at one time. That of a workload is renewed, key and all.
+#[derive(Clone)]
+pub(crate) struct Credential {
     pub(super) certified: Arc<CertifiedKey>,
     pub(super) spki: SpkiHash,
 }
@@ -53,17 +58,28 @@ impl Identity {
     /// When the certificate cannot be written.
     pub fn self_signed(signer: &P256Signer, common_name: &str, now: Time) -> Result<Self, IdentityFault> {
         let der = ca::self_signed(signer, common_name, now.before(BACKDATE), now.after(VALIDITY))?;
-        let signer = P256Signer::from_pkcs8(signer.to_pkcs8().expose())?;
-        let spki = ca::spki_hash(&signer.spki_der());
-        let key: Arc<dyn SigningKey> = Arc::new(HandshakeKey(Arc::new(signer)));
-        let certified = Arc::new(CertifiedKey::new(vec![CertificateDer::from(der)], Arc::clone(&key)));
-        Ok(Self { key, certified, spki })
+        Self::of_chain(signer.to_pkcs8().expose(), vec![der])
     }
 
-    /// The hash by which others recognise this identity.
+    /// The identity of a P-256 key (PKCS#8 DER) under a chain that someone else signed (DER, leaf first), such as an X.509-SVID. It is never renewed;
+    /// [`Identity::of_workload`] is.
+    ///
+    /// # Errors
+    /// When the key cannot be read, or the leaf is over another.
+    pub fn of_chain(pkcs8: &[u8], chain: Vec<Vec<u8>>) -> Result<Self, IdentityFault> {
+        Ok(Self::renewable(Credential::new(pkcs8, chain)?).0)
+    }
+
+    /// One that presents what was sent last. The sender is closed when the last clone is dropped.
+    pub(crate) fn renewable(first: Credential) -> (Self, watch::Sender<Credential>) {
+        let (renewals, current) = watch::channel(first);
+        (Self(current), renewals)
+    }
+
+    /// The hash of its key, by which nodes, operators and agents are recognised.
     #[must_use]
     pub fn spki(&self) -> SpkiHash {
-        self.spki
+        self.0.borrow().spki
     }
 
     /// The same key under a certificate chain that someone else signed: DER, leaf first.
@@ -71,30 +87,53 @@ impl Identity {
     /// # Errors
     /// When the leaf is over another key.
     pub fn with_chain(&self, chain: Vec<Vec<u8>>) -> Result<Arc<CertifiedKey>, IdentityFault> {
-        let leaf = chain.first().ok_or(IdentityFault::OtherKey)?;
-        if ca::spki_hash_of_cert(leaf)? != self.spki {
-            return Err(IdentityFault::OtherKey);
-        }
-        let chain = chain.into_iter().map(CertificateDer::from).collect();
-        Ok(Arc::new(CertifiedKey::new(chain, Arc::clone(&self.key))))
+        let Credential { certified, spki } = self.0.borrow().clone();
+        certify(Arc::clone(&certified.key), spki, chain)
     }
 
-    /// The self-signed certificate and its key.
+    /// The certificate that it presents now, and its key.
     #[must_use]
     pub fn certified(&self) -> Arc<CertifiedKey> {
-        Arc::clone(&self.certified)
+        Arc::clone(&self.0.borrow().certified)
+    }
+}
+
+impl ResolvesClientCert for Identity {
+    fn resolve(&self, _roots: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.certified())
     }
 
-    /// Presents the self-signed certificate to every server that asks.
-    pub(super) fn client_resolver(&self) -> Arc<SingleCertAndKey> {
-        Arc::new(SingleCertAndKey::from(self.certified()))
+    fn has_certs(&self) -> bool {
+        true
     }
 }
 
 impl std::fmt::Debug for Identity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Identity({})", self.spki)
+        write!(f, "Identity({})", self.spki())
     }
+}
+
+impl Credential {
+    /// As [`Identity::of_chain`].
+    pub(crate) fn new(pkcs8: &[u8], chain: Vec<Vec<u8>>) -> Result<Self, IdentityFault> {
+        let signer = P256Signer::from_pkcs8(pkcs8)?;
+        let spki = ca::spki_hash(&signer.spki_der());
+        Ok(Self { certified: certify(Arc::new(HandshakeKey(Arc::new(signer))), spki, chain)?, spki })
+    }
+}
+
+impl PartialEq for Credential {
+    fn eq(&self, other: &Self) -> bool {
+        self.certified.cert == other.certified.cert
+    }
+}
+
+fn certify(key: Arc<dyn SigningKey>, spki: SpkiHash, chain: Vec<Vec<u8>>) -> Result<Arc<CertifiedKey>, IdentityFault> {
+    if ca::spki_hash_of_cert(chain.first().ok_or(IdentityFault::OtherKey)?)? != spki {
+        return Err(IdentityFault::OtherKey);
+    }
+    Ok(Arc::new(CertifiedKey::new(chain.into_iter().map(CertificateDer::from).collect(), key)))
 }
 
 impl CertificateSlot {

@@ -120,10 +120,9 @@ async fn the_api_port_shows_any_key_to_authn() {
 async fn a_certificate_over_a_stolen_name_without_its_key_gets_nowhere() {
     // The victim's certificate presented with another key: what a thief of certificates has.
     let (server, victim, thief) = (identity("nodes/1"), identity("operators/root"), identity("thief"));
-    let forged = Identity { certified: victim.certified(), ..thief };
     let mut stolen = (*victim.certified()).clone();
-    stolen.key = Arc::clone(&forged.key);
-    let forged = Identity { certified: Arc::new(stolen), ..forged };
+    stolen.key = Arc::clone(&thief.certified().key);
+    let (forged, _) = Identity::renewable(Credential { certified: Arc::new(stolen), spki: victim.spki() });
     let seen = handshake(
         CertificateSlot::new(&server),
         AnySelfSigned::required(),

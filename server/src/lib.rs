@@ -44,6 +44,7 @@ mod opening;
 mod peer_unseal;
 mod pinning;
 mod places;
+mod presented;
 mod recorder;
 mod recovery;
 mod rekey;

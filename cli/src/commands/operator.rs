@@ -257,9 +257,16 @@ async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
 }
 
 async fn grant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
-    let binding = binding(args.principal.to_string(), args.role, args.scope);
+    let binding = binding(args.principal.to_string(), args.role, args.scope.clone());
     let request = GrantRoleRequest { binding: Some(binding), ..GrantRoleRequest::default() };
     let granted = context.client().await?.operators().grant_role(request).await?;
+    if let Principal::Workload(id) = &args.principal
+        && let Some(own) = id.namespace().filter(|own| Some(own) != args.scope.as_ref())
+    {
+        note(&format!(
+            "warning: whoever may write entries in `{own}` can pass as this workload, and so reaches beyond `{own}`"
+        ));
+    }
     say(context, "granted", "to", granted)
 }
 

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -21,6 +20,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 use types::{SpkiHash, limits};
 
+use crate::presented::Presented;
+
 /// The preface of HTTP/2 (RFC 9113 §3.4): only after it is a silent connection asked whether it is still there.
 const GREETING_BYTES: usize = 24;
 
@@ -30,7 +31,7 @@ pub(crate) struct ApiConnection {
     /// The peer's address.
     pub source: SocketAddr,
     /// The certificates it presented, leaf first; empty when it presented none.
-    pub certificates: Arc<[CertificateDer<'static>]>,
+    pub certificates: Arc<Presented>,
     /// The hash of the leaf's key: read once, for a connection keeps its certificate. Whose key it is, is asked each time.
     pub spki: Option<SpkiHash>,
 }
@@ -151,7 +152,7 @@ async fn handshake(
     match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT.to_std(), acceptor.accept(tcp)).await {
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-            let certificates = certificates.iter().map(|der| der.clone().into_owned()).collect();
+            let certificates = Arc::new(Presented::new(certificates.iter().map(|der| der.clone().into_owned())));
             let spki = chancery_client::tls::spki_of_peer(stream.get_ref().1);
             let connection = ApiConnection { source, certificates, spki };
             // A connection that says nothing is not kept: it would hold its place for ever.

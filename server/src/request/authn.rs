@@ -6,13 +6,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ca::Bundles;
+use ca::{AuthorityState, Bundle, Bundles};
 use rustls::pki_types::CertificateDer;
 use state::Unrecognised;
 use types::{Principal, Reason, Refusal, SpkiHash};
 
 use crate::core::{StateView, judging_time};
 use crate::net::ApiConnection;
+use crate::presented::{Presented, Svid};
 
 /// An authenticated caller.
 #[derive(Clone, Debug)]
@@ -24,7 +25,7 @@ pub(crate) struct Caller {
     /// From where, when it came over the network.
     pub source: Option<SocketAddr>,
     /// What it was recognised by, for whoever has to ask again.
-    certificates: Arc<[CertificateDer<'static>]>,
+    certificates: Arc<Presented>,
 }
 
 impl Caller {
@@ -50,7 +51,7 @@ impl Caller {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Proof {
     /// The certificates, leaf first; empty when none was presented.
-    pub certificates: Arc<[CertificateDer<'static>]>,
+    pub certificates: Arc<Presented>,
     /// The hash of the leaf's key; none without a certificate.
     pub spki: Option<SpkiHash>,
     /// From where.
@@ -76,8 +77,8 @@ impl Proof {
 
     /// What another member says that a connection to it proved.
     pub(crate) fn forwarded(certificates: Vec<Vec<u8>>, source: Option<SocketAddr>) -> Self {
-        let certificates: Arc<[_]> = certificates.into_iter().map(CertificateDer::from).collect();
         let spki = certificates.first().and_then(|leaf| ca::spki_hash_of_cert(leaf).ok());
+        let certificates = Arc::new(Presented::new(certificates.into_iter().map(CertificateDer::from)));
         Self { certificates, spki, source }
     }
 }
@@ -96,11 +97,22 @@ pub(crate) fn authenticate(state: &StateView, proof: &Proof) -> Result<Caller, R
         Err(Unrecognised::Unknown) => {}
         Err(Unrecognised::Revoked | Unrecognised::Expired) => return Err(rejected()),
     }
-    let bundles = Bundles::new(state.bundle());
-    let id = ca::verify_peer(&proof.certificates, &bundles, now).map_err(|_| rejected())?;
-    let serial = proof.certificates.first().and_then(|leaf| ca::Serial::of_certificate(leaf));
+    let svid = proof.certificates.svid(now, state.bundle_sequence(), || untainted_roots(state));
+    let Svid { id, serial } = svid.ok_or_else(rejected)?;
     state.check_svid(&id, serial.as_ref()).map_err(|_| rejected())?;
+    // It may hold roles outside of its namespace, which must end with that.
+    if id.namespace().is_some_and(|namespace| state.check_not_closed(&namespace).is_err()) {
+        return Err(rejected());
+    }
     Ok(Caller::of(Principal::Workload(id), spki, proof))
+}
+
+/// A tainted root stays in the bundle until workloads can do without it. Keys do not wait for that: its thief could pass as anybody who may use them.
+fn untainted_roots(state: &StateView) -> Bundles {
+    let untainted = state.authorities().filter(|authority| authority.state != AuthorityState::Tainted);
+    Bundles::new(
+        state.trust_domain().map(|own| Bundle::of_authorities(own.clone(), state.bundle_sequence(), untainted)),
+    )
 }
 
 /// The bearer of a join token: nobody yet, but with a key that the connection proved and that will be enrolled.
@@ -115,6 +127,6 @@ pub(crate) fn bearer(proof: &Proof) -> Result<Caller, Refusal> {
 fn rejected() -> Refusal {
     Refusal::new(
         Reason::CredentialRejected,
-        "the credential is unknown, revoked or expired: use an enrolled identity (CHANCERY_IDENTITY)",
+        "the credential is unknown, revoked or expired: use an enrolled identity (CHANCERY_IDENTITY) or a current SVID",
     )
 }

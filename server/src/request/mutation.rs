@@ -224,7 +224,7 @@ async fn forward<M: Mutation>(core: &Core, message: &M, proof: &Proof) -> Result
     let forwarded = ForwardRequest {
         action: M::ACTION.as_str().to_owned(),
         request: message.encode_to_vec(),
-        caller_certificates: proof.certificates.iter().map(|certificate| certificate.to_vec()).collect(),
+        caller_certificates: proof.certificates.to_der(),
         source: proof.source.map(|source| source.to_string()).unwrap_or_default(),
     };
     let mut request = Request::new(forwarded);

@@ -116,7 +116,7 @@ async fn ask<Q: Relayed>(core: &Core, member: NodeId, query: &Q, proof: &Proof) 
     let mut request = Request::new(ForwardRequest {
         action: Q::ACTION.as_str().to_owned(),
         request: query.encode_to_vec(),
-        caller_certificates: proof.certificates.iter().map(|certificate| certificate.to_vec()).collect(),
+        caller_certificates: proof.certificates.to_der(),
         source: proof.source.map(|source| source.to_string()).unwrap_or_default(),
     });
     request.set_timeout(PATIENCE);

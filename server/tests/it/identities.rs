@@ -1,17 +1,19 @@
 //! SVIDs as credentials of their workloads, and what ends them before their time; other trust domains.
 #![expect(clippy::expect_used, reason = "a test that cannot be set up has failed")]
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use chancery_client::freshness::IndexToken;
-use chancery_client::tls::{Connector, PinSet, PinnedServers, channel};
+use chancery_client::tls::{Connector, Identity, PinSet, PinnedServers, channel, client_config};
 use chancery_client::{Client, Error, Stream};
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
-use proto::cluster::v1::{Namespace, UpdateNamespaceRequest, WhoAmIRequest};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use proto::cluster::v1::{
+    CreateNamespaceRequest, DestroyNamespaceRequest, Namespace, UpdateNamespaceRequest, WhoAmIRequest,
+};
+use tonic::transport::Channel;
 use types::{Profile, Reason};
 
 use crate::aliases::operator;
@@ -29,32 +31,34 @@ pub(crate) struct Workload {
     pub(crate) chain: Vec<Vec<u8>>,
     pub(crate) key: P256Signer,
     serial: String,
+    /// One for all its calls: what ends an SVID must end it there too.
+    connection: OnceLock<Channel>,
 }
 
 impl Workload {
     pub(crate) async fn signed(agent: &Client) -> Result<Self, Error> {
+        Self::signed_in(agent, "default").await
+    }
+
+    async fn signed_in(agent: &Client, namespace: &str) -> Result<Self, Error> {
         let key = P256Signer::generate();
         let csr = ::ca::certificate_request(&key).expect("a request");
-        let entry = "namespaces/default/entries/api".to_owned();
+        let entry = format!("namespaces/{namespace}/entries/api");
         let issued = agent.svids().issue_x509(ca::IssueX509SvidRequest { entry, csr, ..Default::default() }).await?;
-        Ok(Self { chain: issued.chain, key, serial: issued.serial })
+        Ok(Self { chain: issued.chain, key, serial: issued.serial, connection: OnceLock::new() })
     }
 
     /// Whom a node takes it for; none when it is turned away.
     async fn who_am_i(&self, nodes: &Cluster) -> Option<String> {
-        let (address, spki) = nodes.api_of(0);
-        let chain = self.chain.iter().map(|der| CertificateDer::from(der.clone())).collect();
-        let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(self.key.to_pkcs8().expose().to_vec()));
-        let mut tls = rustls::ClientConfig::builder_with_provider(crypto::tls::provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .expect("TLS 1.3")
-            .dangerous()
-            .with_custom_certificate_verifier(PinnedServers::new(PinSet::new([spki])))
-            .with_client_auth_cert(chain, key)
-            .expect("a certificate and its key");
-        tls.alpn_protocols = vec![b"h2".to_vec()];
-        let mut node = ClusterServiceClient::new(channel(Connector::new(address, Arc::new(tls))).expect("a channel"));
-        node.who_am_i(WhoAmIRequest {}).await.ok().map(|answer| answer.into_inner().principal)
+        let connection = self.connection.get_or_init(|| {
+            let (address, spki) = nodes.api_of(0);
+            let identity = Identity::of_chain(self.key.to_pkcs8().expose(), self.chain.clone()).expect("its own key");
+            let tls = client_config(&identity, PinnedServers::new(PinSet::new([spki]))).expect("TLS 1.3");
+            channel(Connector::new(address, Arc::new(tls))).expect("a channel")
+        });
+        let mut node = ClusterServiceClient::new(connection.clone());
+        let rejected = |status| assert_eq!(Error::from_status(&status).reason(), Some(Reason::CredentialRejected));
+        node.who_am_i(WhoAmIRequest {}).await.map_err(rejected).ok().map(|answer| answer.into_inner().principal)
     }
 }
 
@@ -82,7 +86,7 @@ pub(crate) async fn certificate(client: &Client, profile: ca::CertificateProfile
     };
     let issued = client.svids().issue_certificate(order).await.expect("signs");
     let key = P256Signer::from_pkcs8(&issued.private_key).expect("a key");
-    Workload { chain: issued.chain, key, serial: issued.serial }
+    Workload { chain: issued.chain, key, serial: issued.serial, connection: OnceLock::new() }
 }
 
 fn which() -> ca::RevokeSvidsRequest {
@@ -107,6 +111,7 @@ async fn an_svid_opens_nothing_after_its_revocation_and_a_quarantined_identity_g
     assert_eq!(second.who_am_i(&nodes).await, None);
 
     let third = Workload::signed(&agent).await.expect("signs");
+    assert_eq!(third.who_am_i(&nodes).await.as_deref(), Some(API));
     let (parent, spiffe_id) = ("namespaces/default".to_owned(), API.to_owned());
     let quarantine = ca::QuarantineIdentityRequest {
         parent: parent.clone(),
@@ -133,6 +138,40 @@ async fn an_svid_opens_nothing_after_its_revocation_and_a_quarantined_identity_g
     let ban = ca::RevokeAgentRequest { name: "agents/edge".to_owned(), ..Default::default() };
     client.agents().revoke(ban).await.expect("bans");
     assert_eq!(fourth.who_am_i(&nodes).await, None, "what a banned agent got goes with it");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_svid_opens_nothing_once_its_authority_is_tainted() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let agent = enrol(&nodes, &client, "edge", &["default"]).await;
+    client.entries().create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
+    let workload = Workload::signed(&agent).await.expect("signs");
+    let authorities = client.authorities().list(ca::ListAuthoritiesRequest {}).await.expect("lists").authorities;
+    assert_eq!(workload.who_am_i(&nodes).await.as_deref(), Some(API));
+    for ca::Authority { name, .. } in authorities {
+        let taint = ca::TaintAuthorityRequest { name, ..Default::default() };
+        client.authorities().taint(taint).await.expect("taints");
+    }
+    assert_eq!(workload.who_am_i(&nodes).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_svid_opens_nothing_once_its_namespace_is_closed() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let create = CreateNamespaceRequest { namespace_id: "gone".to_owned(), ..Default::default() };
+    let name = client.namespaces().create(create).await.expect("creates").name;
+    let agent = enrol(&nodes, &client, "edge", &["gone"]).await;
+    client.entries().create(entry("gone", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
+    let workload = Workload::signed_in(&agent, "gone").await.expect("signs");
+    assert!(workload.who_am_i(&nodes).await.is_some());
+    client
+        .namespaces()
+        .destroy(DestroyNamespaceRequest { name, force: true, ..Default::default() })
+        .await
+        .expect("closes");
+    assert_eq!(workload.who_am_i(&nodes).await, None);
 }
 
 /// What an agent is told next that concerns its beliefs.
@@ -279,7 +318,7 @@ async fn certificates_without_a_spiffe_id_are_for_names_that_the_namespace_owns(
     assert_eq!(refused(&registrar, order(&name, &["10.0.0.7"])).await, Err(Some(Reason::PermissionDenied)));
     assert_eq!(refused(&client, order(&name, &["10.0.0.7"])).await, Ok(()), "an admin of the whole cluster");
     assert_eq!(refused(&client, order(&[], &["10.0.0"])).await, Err(Some(Reason::InvalidArgument)));
-    let stranger = Workload { chain: issued.chain, key, serial: issued.serial };
+    let stranger = Workload { chain: issued.chain, key, serial: issued.serial, connection: OnceLock::new() };
     assert_eq!(stranger.who_am_i(&nodes).await, None, "and it opens nothing here");
 }
 

@@ -5,10 +5,12 @@ use std::path::Path;
 use chancery_client::envelope::{Bound, CacheLimits, CachedKeys, EnvelopeError, ServiceKeys, open_value, seal_value};
 use chancery_client::identity::Folder;
 use chancery_client::proto::kms::v1::{CreateKeyRequest, DecryptStreamStart, DisableKeyRequest, EncryptStreamStart};
+use chancery_client::tls::Identity;
 use chancery_client::workload::socket_path;
-use chancery_client::{Client, Config, Reason};
+use chancery_client::{Client, Config, Reason, SpiffeId};
 
 use crate::dev::Dev;
+use crate::in_process::eventually;
 
 macro_rules! examples {
     ($($name:ident in $file:literal;)*) => {$(
@@ -23,12 +25,14 @@ examples! {
     many_values in "../../../client/examples/many_values.rs";
     mutual_tls in "../../../client/examples/mutual_tls.rs";
     values in "../../../client/examples/values.rs";
+    workload in "../../../client/examples/workload.rs";
 }
 
-/// Runs all of them with the administrator's identity, which a workload has to have been registered for.
-pub async fn all(dev: &Dev, files: &Path) {
+/// Runs all of them with the administrator's identity, or as the workload `id` that this process was registered as.
+pub async fn all(dev: &Dev, files: &Path, id: &str) {
     let folder = Folder::open(dev.admin_key().parent().expect("a folder")).expect("opens");
     let config = Config::from_folder(&folder, &|| Err("dev encrypts no key".to_owned())).expect("is whole");
+    let cluster_key = config.cluster_key_hash.to_hex();
     let client = Client::connect(config).await.expect("connects");
     dev.admin(&["key", "create", "examples"]);
     let key = "namespaces/default/keys/examples";
@@ -44,6 +48,29 @@ pub async fn all(dev: &Dev, files: &Path) {
     streams(&client, key).await;
     kept_keys(&client).await;
     mutual_tls::run(&socket_path(&dev.endpoint()).expect("a socket")).await.expect("mutual TLS");
+    as_a_workload(dev, &cluster_key, id, key).await;
+}
+
+/// One client outlives its SVID, and the stream on which its agent gave it.
+async fn as_a_workload(dev: &Dev, cluster_key: &str, id: &str, key: &str) {
+    let client = workload::connect(&dev.endpoint(), dev.address(), cluster_key).await.expect("connects");
+    let used = || async { workload::run(client.clone(), key).await.ok() };
+    let refusal = async || workload::run(client.clone(), key).await.err()?.downcast_ref::<EnvelopeError>()?.reason();
+    assert_eq!(refusal().await, Some(Reason::NotFound), "it has no role");
+    let warns =
+        |role| dev.shell(&format!("chancery operator grant {id} {role} 2>&1"), Path::new("/")).contains("warning");
+    assert_eq!(["key-user --in default", "key-verifier"].map(warns), [false, true]);
+    assert_eq!(used().await, Some(()));
+    dev.admin(&["identity", "revoke", id, "--reason", "a test"]);
+    eventually("a call with the next SVID", used).await;
+    dev.admin(&["identity", "quarantine", id, "--reason", "a test"]);
+    assert_eq!(refusal().await, Some(Reason::CredentialRejected));
+    dev.admin(&["identity", "release", id, "--reason", "a test"]);
+    eventually("a call after the release", used).await;
+
+    let (socket, other) = (dev.socket(), SpiffeId::parse(&format!("{id}/other")).expect("an id"));
+    let error = Identity::of_workload(&socket, Some(&other)).await.expect_err("it is not that");
+    assert!(error.to_string().contains(&format!("no SVID of {other}")), "{error}");
 }
 
 /// A disabled key is out of use at once where nothing is kept, and with `forget` where data keys are.

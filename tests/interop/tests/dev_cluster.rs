@@ -23,7 +23,7 @@ async fn third_party_clients_work_with_a_real_cluster() {
     quarantine::takes_an_identity_away(&dev).await;
     aliases::typed(&dev, files.path());
     life::of_a_key(&dev);
-    examples::all(&dev, files.path()).await;
+    examples::all(&dev, files.path(), &id).await;
     if openssl::is_there() {
         openssl::verify(files.path());
         openssl::mutual_tls(files.path());

@@ -36,7 +36,8 @@ async fn foreign_revoked_and_expired_credentials_get_one_answer() {
         answers.push(refusal(client.crypto().encrypt(encrypt).await));
         answers.push(refusal(client.keys().rotate(rotate).await));
     }
-    let text = "the credential is unknown, revoked or expired: use an enrolled identity (CHANCERY_IDENTITY)";
+    let text =
+        "the credential is unknown, revoked or expired: use an enrolled identity (CHANCERY_IDENTITY) or a current SVID";
     for answer in answers {
         assert_eq!(answer, (Reason::CredentialRejected, text.to_owned()));
     }

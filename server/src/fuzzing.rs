@@ -11,6 +11,7 @@ pub use crate::audit_store::fuzzing::{
 };
 pub use crate::backup::fuzzing::{manifest, sealed, signed, write_manifest};
 pub use crate::membership::{is_node_file, members_of_file};
+pub use crate::net::fuzzing::framing;
 pub use crate::seal::fuzzing::{is_share, seal_record, write_seal_records, write_share};
 
 use crate::wire;
@@ -40,7 +41,7 @@ pub fn request(which: u8, bytes: &[u8]) -> Option<bool> {
         1 => wire::kms::change(&kms::UpdateKeyRequest::decode(bytes).ok()?).is_ok(),
         2 => {
             let request = kms::EncryptRequest::decode(bytes).ok()?;
-            wire::name::key(&request.name).is_ok() & wire::kms::context(request.context).is_ok()
+            wire::name::key_or_alias(&request.name).is_ok() & wire::kms::context(request.context).is_ok()
         }
         3 => wire::ca::entry_body(&ca::Entry::decode(bytes).ok()?).is_ok(),
         4 => wire::cluster::namespace_settings(&cluster::Namespace::decode(bytes).ok()?).is_ok(),
@@ -64,6 +65,7 @@ pub fn request(which: u8, bytes: &[u8]) -> Option<bool> {
             let names = [
                 wire::name::namespace(text).is_ok(),
                 wire::name::key(text).is_ok(),
+                wire::name::alias(text).is_ok(),
                 wire::name::entry(text).is_ok(),
                 wire::name::agent(text).is_ok(),
                 wire::name::operator(text).is_ok(),

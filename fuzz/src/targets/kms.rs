@@ -3,15 +3,15 @@
 
 use std::sync::OnceLock;
 
-use ::crypto::asymmetric::rsa_public;
-use ::crypto::{Secret, SecretBytes};
+use ::crypto::asymmetric::{KeyType, rsa_public};
+use ::crypto::{Secret, SecretBytes, key_wrap};
 use ::kms::envelope::{ENVELOPE_HEADER_BYTES, encrypt_file};
 use ::kms::wrapping::{self, UnderNamespace, UnderRoot};
 use ::kms::{
     Algorithm, Binding, Ciphertext, EncryptionContext, EnvelopeHeader, HEADER_BYTES, KeyFormat, KeyMaterial, Kind,
     NewMaterial, Origin, Recipient, StreamDecryptor, StreamEncryptor, ToSign,
 };
-use ::types::{ClusterId, KeyId, Labels, NamespaceName};
+use ::types::{ClusterId, KeyId, Labels, NamespaceName, Reason, Refusal};
 
 use super::{piece, pieces, text};
 use crate::engine::Target;
@@ -85,6 +85,15 @@ pub(super) const IMPORT: Target = Target::new("kms-import", import, || {
     b"\"alg\":\"",
     &[2, 1, 0, 0x30],
 ]);
+
+/// What was encrypted to a key of ours: a key that is brought, its first half as a letter, its second by itself.
+pub(super) const BROUGHT: Target = Target::new("kms-brought", brought, || {
+    let wrapped = key_wrap::wrap_to(&KeyType::Rsa3072.public_of(WRAPPING).unwrap(), &[7; 32]).unwrap();
+    let second_halves =
+        [1, 8, 32, 47].map(|bytes| key_wrap::kwp_wrap(&Secret::from_bytes(ROOT), &vec![7; bytes]).unwrap());
+    [wrapped[..3_072 / 8].to_vec(), wrapped].into_iter().chain(second_halves).collect()
+});
+const WRAPPING: &[u8] = include_bytes!("../../../kms/testdata/wrapping-key.der");
 
 /// The public key of whoever a key is handed out to, in DER or PEM.
 pub(super) const RECIPIENT: Target = Target::new("kms-recipient", recipient, || {
@@ -251,9 +260,10 @@ const OTHER: &[u8] = b"pay 900 to alice";
 fn pairs() -> &'static [Pair] {
     static PAIRS: OnceLock<Vec<Pair>> = OnceLock::new();
     PAIRS.get_or_init(|| {
-        let signing = Algorithm::ALL
-            .iter()
-            .filter(|algorithm| algorithm.signature_scheme().is_ok() && !algorithm.is_slow_to_make());
+        // Longer keys of RSA are read by the same code.
+        let is_quick =
+            |algorithm: &&Algorithm| !algorithm.is_slow_to_make() || algorithm.key_type() == Some(KeyType::Rsa2048);
+        let signing = Algorithm::ALL.iter().filter(is_quick).filter(|algorithm| algorithm.signature_scheme().is_ok());
         signing
             .filter_map(|algorithm| {
                 let pair = algorithm.key_type()?.generate().ok()?;
@@ -295,6 +305,21 @@ fn import(input: &[u8]) {
     // Whatever it came as, from now on it has one form.
     let again = read(KeyFormat::of(algorithm), key.secret.expose()).unwrap();
     assert_eq!((again.secret.expose(), again.public), (key.secret.expose(), key.public));
+}
+
+fn brought(input: &[u8]) {
+    let material = |algorithm| KeyMaterial::new(KeyId([1; 16]), 1, algorithm, WRAPPING).unwrap();
+    // One refusal, whichever part was at fault: more would be an oracle (Manger, CRYPTO 2001).
+    let refused = |refusal: Refusal| assert_eq!(refusal.reason, Reason::InvalidCiphertext);
+    let input = &input[..input.len().min(::types::limits::WRAPPED_KEY_BYTES_MAX)];
+    ::kms::unwrap_import(&material(Algorithm::RsaAesKeyWrap3072Sha256), input, Algorithm::Aes256Gcm, KeyFormat::Raw)
+        .map_or_else(refused, |key| assert_eq!((key.secret.expose(), input.len()), (&[7; 32][..], 384 + 40)));
+    ::kms::asymmetric_decrypt(&material(Algorithm::RsaOaep3072Sha256), input)
+        .map_or_else(refused, |letter| assert_eq!((letter.len(), input.len()), (32, 384)));
+    let key = Secret::from_bytes(ROOT);
+    if let Ok(secret) = key_wrap::kwp_unwrap(&key, input) {
+        assert_eq!(key_wrap::kwp_wrap(&key, secret.expose()).unwrap(), input);
+    }
 }
 
 fn recipient(input: &[u8]) {

@@ -42,6 +42,7 @@ pub const ALL: &[Target] = &[
     kms::WRAPPED,
     kms::SIGNATURE,
     kms::IMPORT,
+    kms::BROUGHT,
     kms::RECIPIENT,
     kms::PAIRS,
     ca::REQUEST,
@@ -104,6 +105,8 @@ pub const ALL: &[Target] = &[
     server::REPLY,
     #[cfg(fuzzing)]
     server::FILTER,
+    #[cfg(fuzzing)]
+    server::FRAMING,
     server_config::CONFIG,
 ];
 

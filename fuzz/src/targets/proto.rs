@@ -52,6 +52,14 @@ messages! {
         WatchEntriesResponse IssueCertificateRequest IssueCertificateResponse DeleteAgentRequest BatchWriteEntriesRequest;
     envoy: DiscoveryRequest DeltaDiscoveryRequest Secret;
     cluster: CreateApprovalRequest ApproveRequest SetApprovalRulesRequest Approval;
+    kms: ActivateKeyVersionRequest RestoreKeyRequest CreateAliasRequest UpdateAliasRequest DeleteAliasRequest GetAliasRequest
+        ListAliasesRequest;
+    ca: WatchEntriesRequest ListDistrustedRequest DeleteAttestorRequest ListAttestorsRequest ListAuthoritiesRequest
+        DeleteRelationshipRequest ListRelationshipsRequest;
+    cluster: DeleteApprovalRequest GetApprovalRequest ListApprovalsRequest GetApprovalRulesRequest ListBackupsRequest ListOperatorsRequest
+        ConfirmTimeRequest WhoAmIRequest GetTrustDocumentRequest GetSealStatusRequest CancelApprovalRequest CancelRekeyRequest
+        GetRootKeyRequest DestroyNamespaceRequest RestoreNamespaceRequest GetNamespaceRequest ListNamespacesRequest;
+    member: ListMembersRequest CountUsesRequest;
 }
 
 fn again<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) {

@@ -35,6 +35,14 @@ pub(super) const AUDIT_TOKEN: Target =
     Target::new("server-audit-token", audit_token, || vec![door::write_page_token().into_bytes()])
         .tokens(&[b"_", b"-", b"=", b"A"]);
 
+/// What anybody can send before being authenticated: the time of a call, then its body.
+pub(super) const FRAMING: Target = Target::new(
+    "server-framing",
+    |input| door::framing(piece(input).0, piece(input).1),
+    || vec![[&pieces(&[b"30S"])[..], b"\0\0\0\0\x04\x0a\x02ab"].concat()],
+)
+.tokens(&[b"99999999H", b"\0\0\x40\0\0"]);
+
 /// A backup as it lies in a file.
 pub(super) const BACKUP: Target = Target::new("server-backup", backup, || {
     let manifest = manifest();

@@ -7,6 +7,8 @@ mod brief;
 mod connection;
 #[cfg(test)]
 mod connection_test;
+#[cfg(fuzzing)]
+pub(crate) mod fuzzing;
 mod listener;
 mod services;
 mod settling;

@@ -268,7 +268,7 @@ fn search_folder(needles: &Needles, folder: &Path) {
     }
 }
 
-fn assert_clean(needles: &Needles, file: &Path) {
+pub(crate) fn assert_clean(needles: &Needles, file: &Path) {
     let found = match std::fs::read(file) {
         // A node's environment is for root only (`private_memory` in the command line).
         Err(error) if file.ends_with("environ") && error.kind() == ErrorKind::PermissionDenied => return,

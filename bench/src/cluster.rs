@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use chancery_client::tls::{Connector, Identity, PinSet, PinnedServers, channel, client_config, unix_channel};
 use chancery_client::{Address, Client, Config};
 use crypto::sign::P256Signer;
-use proto::ca::v1::RedeemAgentTokenRequest;
+use proto::ca::v1::{DeleteEntryRequest, IssueX509SvidRequest, RedeemAgentTokenRequest};
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use tonic::transport::Channel;
@@ -88,6 +88,21 @@ impl Cluster {
         let (operator, address) = (self.operator.clone(), self.address.clone());
         let pins: Vec<_> = self.client.trust().pins().collect();
         move || pinned_channel(&operator, address, pins.into_iter())
+    }
+
+    /// The bare channel of a workload that may use keys and shows its SVID. Its entry is gone again, for no later agent to serve.
+    pub(crate) async fn workload(&self, name: &str) -> Result<Channel, Fault> {
+        crate::identities::register(self, name, "unix:uid:1999998").await?;
+        let ((agent, _), key) = (self.agent(name).await?, P256Signer::generate());
+        let (entry, csr) = (format!("{NAMESPACE}/entries/{name}"), ca::certificate_request(&key)?);
+        let svid =
+            agent.svids().issue_x509(IssueX509SvidRequest { entry: entry.clone(), csr, ..Default::default() }).await?;
+        self.client.entries().delete(DeleteEntryRequest { name: entry, ..Default::default() }).await?;
+        let binding =
+            Some(wire::Binding { principal: svid.spiffe_id, role: "key-user".into(), scope: NAMESPACE.into() });
+        self.client.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await?;
+        let identity = Identity::of_chain(key.to_pkcs8().expose(), svid.chain)?;
+        pinned_channel(&identity, self.address.clone(), self.client.trust().pins())
     }
 
     /// A join token for an agent that delivers the identities of the default namespace.

@@ -29,21 +29,26 @@ struct Run {
     rate: [f64; 2],
 }
 
-/// Both calls at each depth on one node, all depths; on a cluster of several, only the middle one.
+/// Both calls at each depth on one node, and a workload's; on a cluster of several, one depth.
 pub(crate) async fn compare(cluster: &Cluster, nodes: usize, effort: Effort) -> Result<Vec<Row>, Fault> {
     let create = wire::CreateKeyRequest { parent: NAMESPACE.into(), key_id: "bench".into(), ..Default::default() };
     cluster.client.keys().create(create).await?;
     let (mut peer, to_peer) = bare_peer(cluster).await?;
-    let channels = [cluster.channel()?, to_peer];
 
     let encrypt = wire::EncryptRequest { name: KEY.into(), plaintext: vec![7; PLAINTEXT_BYTES], ..Default::default() };
     let sealed = CryptoServiceClient::new(cluster.channel()?).encrypt(encrypt.clone()).await?.into_inner();
     let decrypt =
         wire::DecryptRequest { parent: NAMESPACE.into(), ciphertext: sealed.ciphertext, ..Default::default() };
-    let calls = [("Encrypt", Call::Encrypt(encrypt)), ("Decrypt", Call::Decrypt(decrypt))];
     let depths: &[usize] = if nodes == 1 { &[1, 16, 64, 256] } else { &[16] };
+    let (encrypt, decrypt) = (Call::Encrypt(encrypt), Call::Decrypt(decrypt));
+    let mut series =
+        vec![("Encrypt", &encrypt, cluster.channel()?, depths), ("Decrypt", &decrypt, cluster.channel()?, depths)];
+    if nodes == 1 {
+        series.push(("With an SVID, Encrypt", &encrypt, cluster.workload("encrypts").await?, &[64]));
+    }
     let (mut rows, effort) = (Vec::new(), effort.in_short_turns());
-    for (name, call) in calls {
+    for (name, call, ours, depths) in series {
+        let channels = [ours, to_peer.clone()];
         for channel in &channels {
             for _ in 0..effort.warm_up {
                 call.send(channel).await?;
@@ -52,7 +57,7 @@ pub(crate) async fn compare(cluster: &Cluster, nodes: usize, effort: Effort) -> 
         for &depth in depths {
             let mut runs = Vec::new();
             for n in 0..effort.runs {
-                runs.push(run(cluster, &mut peer, &channels, &call, depth, n, effort).await?);
+                runs.push(run(cluster, &mut peer, &channels, call, depth, n, effort).await?);
             }
             let what = format!("{name} {PLAINTEXT_BYTES} B, {depth} in flight, {}", report_nodes(nodes));
             rows.extend(summary(&what, &runs));

@@ -25,6 +25,7 @@ pub(crate) struct KeyView {
     pub(crate) rotation_period: Option<String>,
     pub(crate) next_rotation_time: Option<String>,
     pub(crate) primary_version: u32,
+    pub(crate) primary_state: &'static str,
     pub(crate) enabled: bool,
     pub(crate) key_id: String,
     pub(crate) labels: BTreeMap<String, String>,
@@ -68,6 +69,7 @@ impl From<kms::Key> for KeyView {
             rotation_period: seconds(wire.rotation_period.as_ref()),
             next_rotation_time: rfc3339(wire.next_rotation_time.as_ref()),
             primary_version: wire.primary_version,
+            primary_state: state_name(wire.primary_state()),
             enabled: wire.enabled,
             key_id: wire.key_id.clone(),
             labels: wire.labels.clone().into_iter().collect(),
@@ -149,6 +151,9 @@ impl KeyView {
         match (&self.destroy_time, &self.wire.scheduled_destroy_time) {
             (Some(_), _) => "destroyed".to_owned(),
             (None, Some(due)) => format!("to be destroyed {}", minute(from_wire_time(due))),
+            (None, None) if self.enabled && self.wire.primary_state() == kms::VersionState::Disabled => {
+                "primary disabled".to_owned()
+            }
             (None, None) => state(self.enabled),
         }
     }
@@ -337,14 +342,7 @@ pub(crate) struct VersionView {
 
 impl VersionView {
     pub(crate) fn of(wire: kms::KeyVersion, key: &kms::Key) -> Self {
-        let state = match wire.state() {
-            kms::VersionState::Enabled => "ENABLED",
-            kms::VersionState::Disabled => "DISABLED",
-            kms::VersionState::Destroyed => "DESTROYED",
-            kms::VersionState::PreActive => "PRE_ACTIVE",
-            kms::VersionState::DestroyScheduled => "DESTROY_SCHEDULED",
-            kms::VersionState::Unspecified => "UNSPECIFIED",
-        };
+        let state = state_name(wire.state());
         let cause = cause_name(wire.cause());
         let create_time = rfc3339(wire.create_time.as_ref());
         Self {
@@ -388,6 +386,10 @@ impl Row for VersionView {
             or_dash(&self.check_value),
         ]);
     }
+}
+
+fn state_name(state: kms::VersionState) -> &'static str {
+    state.as_str_name().trim_start_matches("VERSION_STATE_")
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ pub(crate) enum Format {
     /// For people; may change from version to version.
     #[default]
     Table,
-    /// One JSON document.
+    /// One JSON document; audit records and what is followed, one a line.
     Json,
     /// One YAML document.
     Yaml,

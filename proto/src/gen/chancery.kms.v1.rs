@@ -74,6 +74,9 @@ pub struct Key {
     /// Of the primary version, as KeyVersion has it.
     #[prost(string, tag = "25")]
     pub check_value: ::prost::alloc::string::String,
+    /// Nothing new is made unless it is ENABLED, and the key is enabled too.
+    #[prost(enumeration = "VersionState", tag = "26")]
+    pub primary_state: i32,
 }
 /// Bounds on how much one version encrypts, signs or authenticates (docs/spec/usage.md). Zero: none.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -322,6 +322,7 @@ pub(super) fn told_of_its_own(
         let row = state.key_version(&find(state, &namespace, &name)?.id, *made);
         key.etag = row.map(|row| etag(state, row.revision)).unwrap_or_default();
         key.check_value = row.map(kms::check_value).unwrap_or_default();
+        key.set_primary_state(row.map_or(wire::VersionState::Destroyed, |row| kms::state_in(state, &namespace, row)));
         key.primary_version = *made;
     }
     Ok(key)

@@ -37,6 +37,7 @@ pub(crate) fn key(state: &State, ns: &NamespaceName, name: &KeyName, key: &Key) 
         Some(NamespaceLife::Destroyed { at, .. }) => Some(at),
         _ => key.destroyed,
     };
+    let primary = state.key_version(&key.id, key.primary);
     wire::Key {
         name: key_name(ns, name),
         algorithm: wire_algorithm(key.algorithm).into(),
@@ -65,7 +66,8 @@ pub(crate) fn key(state: &State, ns: &NamespaceName, name: &KeyName, key: &Key) 
         usage: usage_of(state, key, key.primary),
         rotation_forecast: forecast(state, ns, key),
         exportable: key.exportable,
-        check_value: state.key_version(&key.id, key.primary).map(check_value).unwrap_or_default(),
+        check_value: primary.map(check_value).unwrap_or_default(),
+        primary_state: primary.map_or(wire::VersionState::Destroyed, |row| state_in(state, ns, row)).into(),
     }
 }
 

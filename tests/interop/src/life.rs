@@ -40,6 +40,7 @@ pub fn of_a_key(dev: &Dev) {
     a_version_is_retired_and_given_back(&reader);
     versions_follow_one_another(&reader);
     a_version_is_destroyed_for_good(&reader);
+    what_only_looks_well_is_said(&reader);
 }
 
 fn a_key_is_made_and_used(reader: &Reader<'_>) {
@@ -93,6 +94,18 @@ fn versions_follow_one_another(reader: &Reader<'_>) {
     assert!(why.contains("VERSION_TOO_OLD"), "{why}");
     reader.types(lower);
     assert_eq!(reader.types(OPEN_OLD), "session.json");
+}
+
+fn what_only_looks_well_is_said(reader: &Reader<'_>) {
+    let listed = reader.types(
+        "chancery key create halted; chancery key disable halted --version 1
+         chancery key list --filter 'primary_state = DISABLED'",
+    );
+    assert!(listed.contains("primary disabled") && !listed.contains("bills"), "{listed}");
+    reader
+        .types("chancery key create door --algorithm rsa-aes-key-wrap-3072-sha-256; head -c 32 /dev/urandom > own.key");
+    let import = || reader.types("chancery key import halted --next-version --wrapping-key door --in own.key 2>&1");
+    assert_eq!([import(), import()].map(|told| told.contains("is no rotation")), [false, true]);
 }
 
 fn a_version_is_destroyed_for_good(reader: &Reader<'_>) {

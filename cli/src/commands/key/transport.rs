@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::proto::kms::v1::{
-    Algorithm, ExportKeyVersionRequest, GetPublicKeyRequest, ImportKeyRequest, ImportKeyVersionRequest, KeyFormat,
-    PublicKey, WrappedKey,
+    Algorithm, ExportKeyVersionRequest, GetKeyRequest, GetPublicKeyRequest, ImportKeyRequest, ImportKeyVersionRequest,
+    KeyFormat, PublicKey, WrappedKey,
 };
 use chancery_client::{key_wrap, private_file};
 use clap::Args;
@@ -141,7 +141,9 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
         let versions = format!("chancery key versions {}", args.wrapping_key);
         Failure::from(error).hint_for(Reason::InvalidCiphertext, versions)
     };
+    let mut before = None;
     let (did, answer) = if args.next_version {
+        before = keys.get(GetKeyRequest { name: name.clone() }).await.ok();
         let pre_active = args.pre_active;
         let request =
             ImportKeyVersionRequest { name: name.clone(), material, validate_only, pre_active, ..Default::default() };
@@ -155,6 +157,12 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
     if args.pre_active && !validate_only {
         let newest = newest_version(&keys, name.clone()).await?;
         (version, check_value) = (newest.version, newest.check_value);
+    }
+    if let Some(before) = before.filter(|key| key.primary_version != version && key.check_value == check_value) {
+        let old = before.primary_version;
+        crate::output::note(&format!(
+            "warning: v{old} has the same check value: the same key once more is no rotation"
+        ));
     }
     let words = match (validate_only, args.pre_active) {
         (true, true) => format!("would be {did} {name}"),

@@ -133,7 +133,7 @@ pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(
         OperatorCommand::Ungrant(args) => ungrant(args, context).await,
         OperatorCommand::Roles(args) => roles(args, context).await,
     };
-    done.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery operator list"))
+    done.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery operator list"))
 }
 
 fn key_new(protection: &KeyProtection, context: &Context) -> Result<(), Failure> {
@@ -273,7 +273,9 @@ async fn grant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
 async fn ungrant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
     let binding = binding(args.principal.to_string(), args.role, args.scope);
     let request = RevokeRoleRequest { binding: Some(binding.clone()), ..RevokeRoleRequest::default() };
-    context.client().await?.operators().revoke_role(request).await?;
+    let taken = context.client().await?.operators().revoke_role(request).await;
+    let hint = "chancery operator roles; nothing was taken, and a role in a namespace needs --in NAMESPACE";
+    taken.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
     say(context, "took", "from", binding)
 }
 
@@ -321,7 +323,7 @@ fn principal(text: &str) -> Result<Principal, String> {
     let bindable =
         |found: &Principal| matches!(found, Principal::Operator(_) | Principal::Workload(_) | Principal::Agent(_));
     Principal::parse(text).filter(bindable).ok_or_else(|| {
-        format!("`{text}` holds no role: use operators/NAME, agents/NAME or the SPIFFE ID of a workload")
+        format!("`{text}` can hold no role: use operators/NAME, agents/NAME or a SPIFFE ID from `chancery entry list`")
     })
 }
 

@@ -159,7 +159,12 @@ impl Query for wire::SearchRequest {
         let end = self.end_time.as_ref().map(|end| time::time("end_time", end)).transpose()?;
         let principal = given(self.principal).map(|text| {
             Principal::parse(&text).ok_or_else(|| {
-                Refusal::new(Reason::InvalidArgument, format!("`{text}` is not a principal: use operators/{{name}}"))
+                Refusal::new(
+                    Reason::InvalidArgument,
+                    format!(
+                        "`{text}` is not a principal: use operators/{{name}}, agents/{{name}} or a whole SPIFFE ID"
+                    ),
+                )
             })
         });
         let context = context_asked(desk, self.context)?;

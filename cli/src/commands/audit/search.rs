@@ -19,10 +19,10 @@ use crate::values::{now, time_or_ago, to_wire_time};
 /// Arguments of `audit search`.
 #[derive(Args, Debug)]
 pub(crate) struct SearchArgs {
-    /// Exactly this principal, for example operators/root
+    /// Exactly this principal, for example operators/root or the SPIFFE ID of a workload
     #[arg(long, value_name = "PRINCIPAL")]
     principal: Option<String>,
-    /// This resource and everything under it
+    /// This resource and everything under it: keys/NAME, entries/NAME, namespaces/NAME, operators/NAME
     #[arg(long, value_name = "RESOURCE")]
     resource: Option<String>,
     /// Not before this time (RFC 3339), or this long ago (1h)
@@ -76,6 +76,7 @@ impl Found {
 }
 
 pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) -> Result<(), Failure> {
+    let is_bare = args.resource.as_ref().is_some_and(|resource| !resource.contains('/'));
     let limit = args.limit;
     let mut left = limit;
     let request = request(args, &context.parent())?;
@@ -102,7 +103,11 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
         }
     }
     if changes.is_empty() && left == limit {
-        note("none found");
+        note(if is_bare {
+            "none found; a resource is named with its kind: --resource keys/NAME"
+        } else {
+            "none found"
+        });
     } else if left == 0 && is_more(&mut members, &changes).await {
         note(&format!(
             "there are more than these {limit}: ask for them with --limit, or for fewer with the other options"

@@ -27,6 +27,7 @@ async fn what_administrators_are_told_about_identities_is_so() {
     an_authority_hands_over_and_a_tainted_one_leaves(&cluster).await;
     a_file_changes_the_entries_that_are_not_as_it_says(&cluster);
     whoever_quarantines_nobody_is_told(&cluster);
+    whoever_names_a_role_or_a_resource_by_half_is_told(&cluster);
     an_attestor_says_how_its_agents_are_started(&cluster);
     another_trust_domain_is_known_until_it_is_deleted(&cluster).await;
     orphans_are_deleted_when_they_are_old_enough(&cluster);
@@ -99,6 +100,19 @@ fn whoever_quarantines_nobody_is_told(cluster: &Cluster) {
         let notes = String::from_utf8_lossy(&told.stderr);
         assert!(told.status.success(), "{identity}: {notes}");
         assert_eq!(notes.contains("no entry of namespace `default`"), !is_somebody, "{identity}: {notes}");
+    }
+}
+
+fn whoever_names_a_role_or_a_resource_by_half_is_told(cluster: &Cluster) {
+    let notes = |arguments: &[&str]| String::from_utf8(cluster.cli(&cluster.root, arguments).stderr).expect("text");
+    let billing = "spiffe://test.chancery/ns/default/billing";
+    done(cluster, &["operator", "grant", billing, "key-user", "--in", "default"]);
+    let told = notes(&["operator", "ungrant", billing, "key-user"]);
+    assert!(told.contains("nothing was taken") && told.contains("--in NAMESPACE"), "{told}");
+    done(cluster, &["operator", "ungrant", billing, "key-user", "--in", "default"]);
+    for (resource, is_bare) in [("orders", true), ("keys/orders", false)] {
+        let told = notes(&["audit", "search", "--resource", resource]);
+        assert!(told.contains("none found") && told.contains("keys/NAME") == is_bare, "{resource}: {told}");
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! It knows what clients are given (data keys, plaintexts, join tokens), what operators give (passphrases, decrypted
 //! outputs), each node's private key, and the root key, which it unwraps with the passphrase, with the keys derived
-//! from it. The material of keys it cannot know: that leaves a node in no form.
+//! from it. Raft's entries and snapshots are opened before they are searched. The material that nodes draw is looked for in [`crate::lives`].
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -17,6 +17,7 @@ use proto::kms::v1 as kms;
 use types::limits::SNAPSHOT_LOG_BYTES_MIN;
 
 use crate::import::{import, wrapped, wrapping_key};
+use crate::support::disk::Disk;
 use crate::support::secrets::NodeKeys;
 use crate::support::{Cluster, Needles, Plan, create_key, files_under, join_token, private, until};
 
@@ -37,8 +38,9 @@ async fn no_secret_is_in_any_log_record_or_file() {
     let mut cluster = Cluster::form(plan).await;
     let mut needles = Needles::default();
     needles.add("the passphrase", PASSPHRASE.as_bytes());
-    for node in &cluster.nodes {
-        add_node_secrets(&mut needles, node.dir());
+    let disks = Disk::all(&cluster);
+    for (node, disk) in cluster.nodes.iter().zip(&disks) {
+        add_node_secrets(&mut needles, node.dir(), &disk.keys);
     }
     use_keys(&cluster, &mut needles).await;
     bring_and_take(&cluster, &mut needles).await;
@@ -58,6 +60,7 @@ async fn no_secret_is_in_any_log_record_or_file() {
         assert!(needles.found_in(log.as_bytes()).is_empty(), "in a log: {:?}", needles.found_in(log.as_bytes()));
         search_folder(&needles, node.dir());
     }
+    disks.iter().for_each(|disk| search_opened(&needles, &disk.opened()));
     let planted = [b"some text, then ".as_slice(), hex::encode(PLAINTEXT).as_bytes(), b" and more"].concat();
     assert_eq!(needles.found_in(&planted).len(), 1, "the search finds what is there");
 }
@@ -68,8 +71,10 @@ async fn no_secret_is_in_a_snapshot() {
     let mut cluster = Cluster::form(Plan { passphrase: Some(PASSPHRASE), ..Plan::of(1) }).await;
     let mut needles = Needles::default();
     needles.add("the passphrase", PASSPHRASE.as_bytes());
-    add_node_secrets(&mut needles, cluster.nodes[0].dir());
+    let disk = Disk::all(&cluster).remove(0);
+    add_node_secrets(&mut needles, cluster.nodes[0].dir(), &disk.keys);
     use_keys(&cluster, &mut needles).await;
+    bring_and_take(&cluster, &mut needles).await;
     make_tokens(&cluster, &mut needles).await;
     let client = cluster.client().await;
     let writers: Vec<_> = (0..WRITERS).map(|n| tokio::spawn(grow_log(client.clone(), n))).collect();
@@ -81,6 +86,7 @@ async fn no_secret_is_in_a_snapshot() {
     until("a snapshot", async || snapshots.exists() && files_under(&snapshots).iter().any(is_snapshot)).await;
     cluster.nodes[0].stop();
     search_folder(&needles, cluster.nodes[0].dir());
+    search_opened(&needles, &disk.snapshots());
 }
 
 /// Writes its part of that, and a little more: batches of long entries, over and over.
@@ -115,13 +121,11 @@ async fn grow_log(client: Client, writer: usize) {
 }
 
 /// The node's private key, and the root key with what is derived from it (docs/spec/seal.md).
-fn add_node_secrets(needles: &mut Needles, folder: &Path) {
+fn add_node_secrets(needles: &mut Needles, folder: &Path, keys: &NodeKeys) {
     let identity = std::fs::read(folder.join("identity.key")).expect("reads");
     // PKCS#8 of an EC key (RFC 5915): the private number is the octet string of 32 bytes.
     let at = identity.windows(2).position(|window| window == [0x04, 0x20]).expect("a private number") + 2;
     needles.add("a node's private key", &identity[at..at + 32]);
-
-    let keys = NodeKeys::open(folder, PASSPHRASE);
     keys.add_kept(needles);
     keys.add_derived(needles);
 }
@@ -266,6 +270,14 @@ fn search_folder(needles: &Needles, folder: &Path) {
     for file in files.iter().filter(|file| !file.ends_with("identity.key")) {
         assert_clean(needles, file);
     }
+}
+
+/// Entries or snapshots, as whoever has the storage key reads them.
+fn search_opened(needles: &Needles, opened: &[Vec<u8>]) {
+    let opened = opened.concat();
+    assert!(String::from_utf8_lossy(&opened).contains("brought-secret"), "names are there in clear");
+    let found = needles.found_in(&opened);
+    assert!(found.is_empty(), "under the storage key alone: {found:?}");
 }
 
 pub(crate) fn assert_clean(needles: &Needles, file: &Path) {

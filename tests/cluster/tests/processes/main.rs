@@ -14,6 +14,7 @@ mod identities;
 mod import;
 mod kill;
 mod ledger;
+mod lives;
 mod membership;
 mod memory;
 mod restart;

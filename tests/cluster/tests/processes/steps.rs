@@ -1,4 +1,6 @@
 //! `kill -9` of the leader at every step of a change: whatever it had done by then, the request is carried out once.
+//!
+//! These tests sweep the time that a change takes, under a client that fails over by itself; [`crate::lives`] aims at each stage of its entry.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -62,13 +64,19 @@ fn ids() -> Vec<String> {
     (0..STEPS).map(|_| chancery_client::api::request_id()).collect()
 }
 
-/// A key in a namespace where nothing has to wait before it is destroyed.
-async fn key(client: &Client) -> String {
+/// Lets keys of the namespace have no waiting period.
+pub(crate) async fn wait_for_nothing(client: &Client) {
     let none = Some(prost_types::Duration::default());
     let namespace = cluster::Namespace { name: PARENT.into(), waiting_period_floor: none, ..Default::default() };
     let update_mask = Some(prost_types::FieldMask { paths: vec!["waiting_period_floor".to_owned()] });
     let lower = cluster::UpdateNamespaceRequest { namespace: Some(namespace), update_mask, ..Default::default() };
     client.namespaces().update(lower).await.expect("has no floor");
+}
+
+/// A key that does not have to wait before it is destroyed.
+async fn key(client: &Client) -> String {
+    wait_for_nothing(client).await;
+    let none = Some(prost_types::Duration::default());
     let create =
         kms::CreateKeyRequest { parent: PARENT.into(), key_id: "k".into(), waiting_period: none, ..Default::default() };
     client.keys().create(create).await.expect("creates").name
@@ -81,7 +89,7 @@ async fn rotate_quickly(client: &Client, name: &str) -> Duration {
 }
 
 /// Each node has these versions of the key, oldest first, and a receipt for each destroyed one.
-async fn assert_everywhere(nodes: &Cluster, name: &str, versions: &[(u32, kms::VersionState)]) {
+pub(crate) async fn assert_everywhere(nodes: &Cluster, name: &str, versions: &[(u32, kms::VersionState)]) {
     for node in 0..3 {
         let own = nodes.client_of(node).await;
         let list = kms::ListKeyVersionsRequest { parent: name.to_owned(), ..Default::default() };

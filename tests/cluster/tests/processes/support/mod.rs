@@ -1,5 +1,6 @@
 //! A cluster of processes and the operators that use it.
 
+pub(crate) mod disk;
 pub(crate) mod memory;
 mod node;
 mod operator;

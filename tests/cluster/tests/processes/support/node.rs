@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use chancery_client::Address;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use super::{PATIENCE, Plan, loopback, private};
 
@@ -133,10 +133,26 @@ impl Node {
         child.wait().expect("ends");
     }
 
+    /// Holds it with SIGSTOP, and returns when all its threads stand still. It must not be held already.
+    pub(crate) fn hold(&self) {
+        let changed = waitpid(Some(self.signal(Signal::STOP)), WaitOptions::UNTRACED).expect("waits");
+        assert!(changed.is_some_and(|(_, status)| status.stopped()), "has ended");
+    }
+
+    /// Lets it go on.
+    pub(crate) fn release(&self) {
+        self.signal(Signal::CONT);
+    }
+
+    fn signal(&self, signal: Signal) -> Pid {
+        let pid = Pid::from_child(self.child.as_ref().expect("runs"));
+        kill_process(pid, signal).expect("signals");
+        pid
+    }
+
     /// Ends it with SIGTERM; it must end well.
     pub(crate) fn stop(&mut self) {
-        let child = self.child.as_ref().expect("runs");
-        kill_process(Pid::from_child(child), Signal::TERM).expect("signals");
+        self.signal(Signal::TERM);
         let status = self.ended();
         assert!(status.success(), "ended with {status}:\n{}", tail(&self.log()));
     }

@@ -38,14 +38,15 @@ impl Needles {
     /// The names of what is in `haystack`.
     pub(crate) fn found_in(&self, haystack: &[u8]) -> BTreeSet<&str> {
         // Most positions are passed over by a look at two bytes: a debug build searches megabytes of logs here.
-        let mut begins = vec![false; 1 << 16];
-        for (_, needle) in &self.forms {
-            begins[usize::from(needle[0]) << 8 | usize::from(needle[1])] = true;
+        let mut begins = vec![Vec::new(); 1 << 16];
+        for (name, needle) in &self.forms {
+            begins[usize::from(needle[0]) << 8 | usize::from(needle[1])].push((name, needle));
         }
         let mut found = BTreeSet::new();
         for (at, pair) in haystack.windows(2).enumerate() {
-            if begins[usize::from(pair[0]) << 8 | usize::from(pair[1])] {
-                let here = self.forms.iter().filter(|(_, needle)| haystack[at..].starts_with(needle));
+            let candidates = &begins[usize::from(pair[0]) << 8 | usize::from(pair[1])];
+            if !candidates.is_empty() {
+                let here = candidates.iter().filter(|(_, needle)| haystack[at..].starts_with(needle));
                 found.extend(here.map(|(name, _)| name.as_str()));
             }
         }

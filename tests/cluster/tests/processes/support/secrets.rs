@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crypto::password::{self, Params};
-use crypto::{Secret, SecretBytes, kdf, sealed_box, wrap};
+use crypto::{Secret, SecretBytes, aead, kdf, sealed_box, wrap};
 
 use super::Needles;
 
@@ -53,6 +53,20 @@ impl NodeKeys {
         let aad = [b"chancery cluster identity key v1".as_slice(), &self.cluster, &self.epoch].concat();
         let cluster_key = unwrapped_somewhere(haystacks, self.root.expose(), &aad, Shape::P256.lengths);
         kdf::extract_sha512(b"chancery cluster key v1", cluster_key.expose()).expand(&[b"audit"])
+    }
+
+    /// Opens `1 | epoch | salt(32) | counter(8) | ciphertext | tag`, if that node wrote it at that place of that kind of file.
+    pub(super) fn open_record(&self, node: u64, kind: u8, place: &[u64], record: &[u8]) -> Option<Vec<u8>> {
+        let (salt, rest) = record.strip_prefix(&[1])?.strip_prefix(&self.epoch)?.split_at_checked(32)?;
+        let (counter, sealed) = rest.split_at_checked(8)?;
+        let node = node.to_be_bytes();
+        let info = [b"chancery storage writer v1".as_slice(), &node, &[kind]];
+        let key = kdf::extract_sha512(salt, self.derived("storage").expose()).expand(&info);
+        let place: Vec<u8> = place.iter().flat_map(|part| part.to_be_bytes()).collect();
+        let aad = [&[kind], self.cluster.as_slice(), &node, &place].concat();
+        let (nonce, mut opened) = ([&[0; 4], counter].concat().try_into().ok()?, sealed.to_vec());
+        aead::Key::new(key.expose()).open(nonce, &aad, &mut opened).ok()?;
+        Some(opened)
     }
 
     fn derived(&self, label: &str) -> Secret<32> {

@@ -280,7 +280,16 @@ fn search_opened(needles: &Needles, opened: &[Vec<u8>]) {
     assert!(found.is_empty(), "under the storage key alone: {found:?}");
 }
 
-pub(crate) fn assert_clean(needles: &Needles, file: &Path) {
+/// What the nodes have printed, and their files as they lie there: entries and snapshots are not opened.
+pub(crate) fn search_nodes(needles: &Needles, cluster: &Cluster) {
+    for node in &cluster.nodes {
+        let found = needles.found_in(node.log().as_bytes());
+        assert!(found.is_empty(), "in what a node printed: {found:?}");
+        files_under(node.dir()).iter().for_each(|file| assert_clean(needles, file));
+    }
+}
+
+fn assert_clean(needles: &Needles, file: &Path) {
     let found = match std::fs::read(file) {
         // A node's environment is for root only (`private_memory` in the command line).
         Err(error) if file.ends_with("environ") && error.kind() == ErrorKind::PermissionDenied => return,

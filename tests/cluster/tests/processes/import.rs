@@ -4,9 +4,9 @@
 use chancery_client::{Client, Error, key_wrap};
 use proto::kms::v1 as kms;
 
-use crate::canary::assert_clean;
+use crate::canary::search_nodes;
 use crate::steps::{STEPS, kill_at_every_step, longest};
-use crate::support::{Cluster, Needles, Node, Plan, files_under};
+use crate::support::{Cluster, Needles, Node, Plan};
 
 const PARENT: &str = "namespaces/default";
 const WRAPPING: &str = "namespaces/default/keys/wrapping";
@@ -105,12 +105,9 @@ async fn the_leader_killed_at_every_step_of_an_import_doubles_and_loses_nothing(
             assert_holds(&own, &format!("brought-{version}"), &[version]).await;
         }
     }
-    // Invariant 1: no death has left any of them behind in clear.
+    // No death has left any of them for whoever reads the disk. What is inside entries is searched in `lives`.
     let mut needles = Needles::default();
     all.iter().for_each(|version| needles.add("a key that was brought", &secret(*version)));
     cluster.nodes.iter_mut().for_each(Node::stop);
-    for node in &cluster.nodes {
-        assert!(needles.found_in(node.log().as_bytes()).is_empty(), "in a log");
-        files_under(node.dir()).iter().for_each(|file| assert_clean(&needles, file));
-    }
+    search_nodes(&needles, &cluster);
 }

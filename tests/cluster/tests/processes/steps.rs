@@ -18,7 +18,7 @@ pub(crate) const STEPS: u32 = 12;
 const FENCED_STEPS: u32 = 4;
 /// Rotations of which nobody dies.
 const QUICK: u32 = 5;
-const PARENT: &str = "namespaces/default";
+pub(crate) const PARENT: &str = "namespaces/default";
 
 /// Has `change` made while its leader dies, a little later into it each time, up to a little beyond `longest`; then asks for the same again. What
 /// came of each, which is the same both times.

@@ -7,9 +7,8 @@ use proto::kms::v1 as kms;
 use proto::kms::v1::VersionState::{self, Destroyed, Disabled, Enabled};
 
 use crate::import::wrapped;
+use crate::steps::PARENT;
 use crate::support::secrets::Shape;
-
-pub(super) const PARENT: &str = "namespaces/default";
 
 /// A key by its place in [`Model::keys`], and the number of a version.
 pub(super) type Version = (usize, u32);

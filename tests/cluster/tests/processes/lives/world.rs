@@ -9,13 +9,13 @@ use proto::kms::v1::VersionState;
 use types::Reason;
 
 use super::death::Death;
-use super::model::{Change, Kind, Model, PARENT, Version, name};
-use crate::canary::assert_clean;
+use super::model::{Change, Kind, Model, Version, name};
+use crate::canary::search_nodes;
 use crate::import::wrapping_key;
-use crate::steps::{assert_everywhere, wait_for_nothing};
+use crate::steps::{PARENT, assert_everywhere, wait_for_nothing};
 use crate::support::disk::Disk;
 use crate::support::secrets::add_material;
-use crate::support::{Cluster, Needles, Node, Plan, files_under, until};
+use crate::support::{Cluster, Needles, Node, Plan, until};
 
 /// All that our own crates say. What their libraries say is tens of megabytes a node here, and is searched in [`crate::canary`].
 const LOG_LEVEL: &str = "warn,server=trace,raft=trace,cli=trace,raft_log=warn";
@@ -124,10 +124,7 @@ impl World {
             add_material(&mut needles, &written, &namespace_key, (id, number), self.model.keys[key].0.shape());
         }
         assert_eq!(needles.found_in(&written.concat()), BTreeSet::new(), "in an entry or a snapshot");
-        for node in &self.cluster.nodes {
-            assert_eq!(needles.found_in(node.log().as_bytes()), BTreeSet::new(), "in what a node printed");
-            files_under(node.dir()).iter().for_each(|file| assert_clean(&needles, file));
-        }
+        search_nodes(&needles, &self.cluster);
     }
 
     async fn assert_as_modelled(&self, key: usize) {

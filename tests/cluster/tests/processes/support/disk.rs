@@ -1,4 +1,4 @@
-//! What Raft has written, read as docs/spec/raft-files.md says, by code that shares nothing with the node's.
+//! What Raft has written, read as docs/spec/raft-files.md says, by code that shares only the primitives with the node's.
 //!
 //! Those files are encrypted as a whole: a search of their bytes finds no secret, even if an entry holds one in clear.
 

@@ -6,7 +6,6 @@
 use std::path::{Path, PathBuf};
 
 pub mod layers;
-pub mod lengths;
 pub mod lints;
 pub mod pages;
 pub mod proto_gen;

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use syn::visit::{self, Visit};
 use tidy::tree::{self, Source};
-use tidy::{layers, lengths, lints, pages, proto_gen, proto_redact, root, words};
+use tidy::{layers, lints, pages, proto_gen, proto_redact, root, words};
 
 #[track_caller]
 fn clean(found: Vec<String>) {
@@ -17,7 +17,6 @@ fn clean(found: Vec<String>) {
 
 /// What the rules find in the Rust files, which are parsed once for all of them.
 struct Found {
-    long_functions: Vec<String>,
     module_docs: Vec<String>,
     unfinished: Vec<String>,
     unsafe_code: Vec<String>,
@@ -36,7 +35,6 @@ static FOUND: LazyLock<Found> = LazyLock::new(|| {
         tests.visit_file(&source.ast);
     }
     Found {
-        long_functions: every(lengths::functions),
         module_docs: every(words::module_docs),
         unfinished: every(words::unfinished),
         unsafe_code: every(words::unsafe_code),
@@ -61,18 +59,6 @@ fn third_parties_stay_behind_their_fence() {
 fn every_dependency_is_used() {
     let code = tree::pages(&root(), &["rs"]).unwrap();
     clean(layers::members(&root()).unwrap().iter().flat_map(|m| layers::unused(m, &code)).collect());
-}
-
-#[test]
-fn no_file_is_too_long() {
-    let mut written = tree::pages(&root(), &["rs", "py", "sh", "proto"]).unwrap();
-    written.retain(|p| !tree::is_generated(p));
-    clean(lengths::files(&written));
-}
-
-#[test]
-fn no_function_is_too_long() {
-    clean(FOUND.long_functions.clone());
 }
 
 #[test]

@@ -27,9 +27,14 @@ pub(crate) struct Node {
     child: Option<Child>,
 }
 
-/// The program under test, without the settings of whoever runs the tests.
+/// The path of the program under test. `CHANCERY_BIN` selects another build, for example one from before a fix.
+pub(crate) fn program() -> PathBuf {
+    std::env::var_os("CHANCERY_BIN").map_or_else(|| env!("CARGO_BIN_EXE_chancery-under-test").into(), PathBuf::from)
+}
+
+/// The program under test, without the caller's `CHANCERY_*` variables.
 pub(crate) fn command() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_chancery-under-test"));
+    let mut command = Command::new(program());
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CHANCERY_") {
             command.env_remove(name);

@@ -217,7 +217,11 @@ impl Core {
             Err(Some(Reason::Sealed | Reason::NotInitialized | Reason::Removed)) => {
                 self.with_leases(|table| table.holds_none(node, asked));
             }
-            Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(_) => {}
+        }
+        // A node can answer at once without having applied, for example when it is sealed. Do not poll it in a busy loop.
+        if !self.has_applied(node, index) {
+            tokio::time::sleep(PAUSE).await;
         }
     }
 

@@ -83,11 +83,12 @@ impl LeaseTable {
         name
     }
 
-    /// A node has applied that entry.
+    /// A node has applied that entry. A node that joined during this term gets its row here, with no lease: it must be
+    /// known to have applied the last fence before its first grant.
     pub(crate) fn has_applied(&mut self, node: NodeId, index: u64) {
-        if let Some(holder) = self.holders.get_mut(&node) {
-            holder.applied = holder.applied.max(index);
-        }
+        let no_lease = Holder { until: Duration::ZERO, granted: Duration::ZERO, newest: None, applied: 0 };
+        let holder = self.holders.entry(node).or_insert(no_lease);
+        holder.applied = holder.applied.max(index);
     }
 
     /// Whether a node is known to have applied that entry.

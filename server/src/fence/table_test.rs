@@ -29,9 +29,21 @@ fn who_has_applied_is_not_waited_for() {
     table.has_applied(NodeId(2), 3);
     assert_eq!(table.waits_for(5, at(101)).into_keys().collect::<Vec<_>>(), [NodeId(3)]);
     assert_eq!(table.waits_for(6, at(101)).len(), 2);
-    // Somebody who was never granted anything holds nothing, and what it says of itself changes nothing.
+}
+
+#[test]
+fn a_node_that_joins_after_a_fence_can_get_a_lease() {
+    let mut table = after_election(100);
+    table.fence(8);
+    table.has_applied(NodeId(4), 7);
+    assert!(!table.has(NodeId(4), table.fenced()));
     table.has_applied(NodeId(4), 9);
-    assert!(!table.has(NodeId(4), 9));
+    assert!(table.has(NodeId(4), table.fenced()));
+    // Fences wait for it only after its first grant.
+    assert!(table.is_over(NodeId(4), at(101)));
+    assert!(!table.waits_for(10, at(101)).contains_key(&NodeId(4)));
+    table.grants(NodeId(4), at(101), LEASE);
+    assert!(table.waits_for(10, at(101)).contains_key(&NodeId(4)));
 }
 
 #[test]

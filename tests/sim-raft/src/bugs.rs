@@ -22,12 +22,14 @@ pub(crate) enum Plant {
     StaleReads,
     /// A revocation is answered as soon as it is committed, while other nodes may serve the state before it.
     FenceTooEarly,
+    /// The leader ignores what a node has applied until that node has had a lease, so one that joins after a fence gets none.
+    NewNodeIgnored,
     /// One replica applies some entries differently.
     Diverge,
 }
 
 /// All of them by the name that the command line takes.
-pub(crate) const ALL: [(&str, Plant); 8] = [
+pub(crate) const ALL: [(&str, Plant); 9] = [
     ("commit-without-quorum", Plant::CommitWithoutQuorum),
     ("acknowledge-on-append", Plant::AcknowledgeOnAppend),
     ("vote-not-synced", Plant::VoteNotSynced),
@@ -35,6 +37,7 @@ pub(crate) const ALL: [(&str, Plant); 8] = [
     ("dedupe-off", Plant::DedupeOff),
     ("stale-reads", Plant::StaleReads),
     ("fence-too-early", Plant::FenceTooEarly),
+    ("new-node-ignored", Plant::NewNodeIgnored),
     ("diverge", Plant::Diverge),
 ];
 

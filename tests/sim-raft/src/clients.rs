@@ -10,7 +10,7 @@ use state::{Command, Reply};
 use types::{KeyName, NodeId, OperatorName, Principal, RequestId, TokenId};
 
 use crate::clocks::Clock;
-use crate::desk::{info, name};
+use crate::desk::{info, name, root};
 use crate::facts::Facts;
 use crate::history::History;
 use crate::node::Site;
@@ -60,6 +60,25 @@ impl Client {
             self.read(&key).await.ok_or_else(|| format!("no read of {key} is answered"))?;
         }
         Ok(())
+    }
+
+    /// Waits until `node` answers a request that needs its lease.
+    pub(crate) async fn await_lease(&self, node: NodeId) {
+        let question = Ask::Serve { operator: root() };
+        while !matches!(wire::ask(node, &question, PATIENCE).await, Ok(Answer::Served { .. })) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// Enrolls an operator and revokes it, which leaves a fence in the leader's lease table.
+    pub(crate) async fn revoke_new_operator(&mut self) {
+        let before = self.served;
+        while self.served == before {
+            self.enrol().await;
+        }
+        while self.served == before + 1 {
+            self.revoke().await;
+        }
     }
 
     async fn rotate(&mut self, key: &KeyName) -> Option<u32> {

@@ -88,8 +88,13 @@ impl Fences {
         let mut known = self.lock();
         let Some(table) = known.table.as_mut().filter(|table| table.term() == term) else { return Answer::Unknown };
         table.holds(asked.node, received, GrantName { term: asked.held.0, number: asked.held.1 }, asked.left);
-        table.has_applied(asked.node, asked.applied);
-        if !table.has(asked.node, table.fenced()) && asked.applied < table.fenced() {
+        // Only a node without a row has a lease that is over at time zero.
+        let ignored = self.plant == Some(Plant::NewNodeIgnored) && table.is_over(asked.node, Duration::ZERO);
+        if !ignored {
+            table.has_applied(asked.node, asked.applied);
+        }
+        // The table alone decides, as in the server. A more lenient condition here would hide the table's bugs.
+        if !table.has(asked.node, table.fenced()) {
             return Answer::Unknown;
         }
         let name = table.grants(asked.node, received, LEASE);

@@ -17,14 +17,14 @@ const PLANT_SEEDS_MAX: u64 = 100;
 /// How a script is run again.
 const SCRIPT: &str = "make sim-build && target/sim/sim/sim-raft script";
 
-const USAGE: &str = "usage: sim-raft one SEED [BUG] | script NAME SEED | many SEEDS BASE | scripts SEEDS BASE | twice SEEDS BASE | plants BASE [BUG]";
+const USAGE: &str = "usage: sim-raft one SEED [BUG] | script NAME SEED [BUG] | many SEEDS BASE | scripts SEEDS BASE | twice SEEDS BASE | plants BASE [BUG]";
 
 pub(crate) fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let done = match words.as_slice() {
         ["one", seed, bug @ ..] => number(seed).and_then(|seed| one(seed, bug.first().copied())),
-        ["script", name, seed] => number(seed).and_then(|seed| script(name, seed)),
+        ["script", name, seed, bug @ ..] => number(seed).and_then(|seed| script(name, seed, bug.first().copied())),
         ["scripts", seeds, base] => number(seeds).and_then(|seeds| scripts(seeds, number(base)?)),
         ["many", seeds, base] => number(seeds).and_then(|seeds| many(seeds, number(base)?)),
         ["twice", seeds, base] => number(seeds).and_then(|seeds| twice(seeds, number(base)?)),
@@ -57,9 +57,10 @@ fn one(seed: u64, bug: Option<&str>) -> Result<(), String> {
 }
 
 /// Runs one script here.
-fn script(name: &str, seed: u64) -> Result<(), String> {
+fn script(name: &str, seed: u64, bug: Option<&str>) -> Result<(), String> {
     let script = Script::find(name)?;
-    let ended = world::run(seed, None, Some(script))
+    let plant = bug.map(str::parse::<Plant>).transpose()?;
+    let ended = world::run(seed, plant, Some(script))
         .map_err(|what| format!("{name}, seed {seed}: {what}\nreplay: {SCRIPT} {name} {seed}"))?;
     tell(&ended);
     Ok(())

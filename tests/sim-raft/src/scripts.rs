@@ -31,6 +31,8 @@ pub(crate) struct Script {
     pub(crate) acts: &'static [(u64, Act)],
     /// The administrator hands leadership on all the time.
     pub(crate) restless: bool,
+    /// The administrator revokes an operator and then adds a learner, under one leader.
+    pub(crate) late_join: bool,
     /// What must have happened, else the script has tested nothing.
     pub(crate) wants: &'static [&'static str],
     /// The violation that must be noticed; none when all must be well.
@@ -44,12 +46,14 @@ pub(crate) struct Script {
 /// openraft#1960: appends and truncations that wait for a slow disk report in their order.
 /// openraft#1500: a follower that lost what was not synced catches up by heartbeat without going back.
 /// openraft#1535: a voter whose log is gone does not come back under its number.
-pub(crate) const ALL: [Script; 7] = [
+/// The last is for a bug of our own: a node that joins after a fence gets a lease without a change of leader.
+pub(crate) const ALL: [Script; 8] = [
     Script {
         name: "a-follower-behind-a-purged-log",
         lasts: 40,
         acts: &[(0, Act::CrashFollower), (36_000, Act::StartAll)],
         restless: false,
+        late_join: false,
         wants: &["snapshots installed"],
         refusal: None,
     },
@@ -58,6 +62,7 @@ pub(crate) const ALL: [Script; 7] = [
         lasts: 40,
         acts: &[(0, Act::IsolateLeader), (36_000, Act::Heal)],
         restless: false,
+        late_join: false,
         wants: &["snapshots installed", "elections"],
         refusal: None,
     },
@@ -75,6 +80,7 @@ pub(crate) const ALL: [Script; 7] = [
             (13_500, Act::Heal),
         ],
         restless: false,
+        late_join: false,
         wants: &["elections", "truncations"],
         refusal: None,
     },
@@ -83,6 +89,7 @@ pub(crate) const ALL: [Script; 7] = [
         lasts: 20,
         acts: &[(5_000, Act::SlowDisks(40)), (10_000, Act::MuteLeader), (12_000, Act::Heal)],
         restless: true,
+        late_join: false,
         wants: &["transfers", "reads"],
         refusal: None,
     },
@@ -99,6 +106,7 @@ pub(crate) const ALL: [Script; 7] = [
             (14_000, Act::Heal),
         ],
         restless: false,
+        late_join: false,
         wants: &["elections", "truncations"],
         refusal: None,
     },
@@ -113,6 +121,7 @@ pub(crate) const ALL: [Script; 7] = [
             (11_500, Act::StartAll),
         ],
         restless: false,
+        late_join: false,
         wants: &["elections", "rotations"],
         refusal: None,
     },
@@ -121,14 +130,24 @@ pub(crate) const ALL: [Script; 7] = [
         lasts: 20,
         acts: &[(2_000, Act::CrashFollower), (2_500, Act::LoseLog), (5_000, Act::StartAll)],
         restless: false,
+        late_join: false,
         wants: &[],
         refusal: Some("is damaged"),
+    },
+    Script {
+        name: "a-node-joins-after-a-fence",
+        lasts: 10,
+        acts: &[],
+        restless: false,
+        late_join: true,
+        wants: &["revocations", "learners"],
+        refusal: None,
     },
 ];
 
 impl Script {
     pub(crate) fn find(name: &str) -> Result<&'static Self, String> {
-        static SCRIPTS: [Script; 7] = ALL;
+        static SCRIPTS: [Script; 8] = ALL;
         let found = SCRIPTS.iter().find(|script| script.name == name);
         found.ok_or_else(|| format!("there is no script `{name}`, choose one of {:?}", ALL.map(|script| script.name)))
     }

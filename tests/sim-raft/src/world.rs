@@ -43,6 +43,8 @@ struct Stage {
     /// 0 forming, 1 weather, 2 calm, 3 served.
     now: Arc<AtomicU8>,
     trouble: Arc<Mutex<Option<String>>>,
+    /// The member whose lease the administrator is waiting for.
+    without_lease: Arc<Mutex<Option<NodeId>>>,
 }
 
 impl Stage {
@@ -56,6 +58,14 @@ impl Stage {
 
     fn fails(&self, what: String) {
         *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = Some(what);
+    }
+
+    fn awaits_lease_of(&self, node: Option<NodeId>) {
+        *self.without_lease.lock().unwrap_or_else(PoisonError::into_inner) = node;
+    }
+
+    fn without_lease(&self) -> Option<NodeId> {
+        *self.without_lease.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn trouble(&self) -> Option<String> {
@@ -118,7 +128,8 @@ impl World<'_> {
             .tcp_capacity(1_024);
         let mut sim = builder.build();
         let (facts, history, windows) = (Facts::default(), History::default(), Windows::default());
-        let sites = sites(voters + if script.is_some() { 0 } else { SPARES }, &facts, &windows, planted);
+        let spares = script.map_or(SPARES, |script| u64::from(script.late_join));
+        let sites = sites(voters + spares, &facts, &windows, planted);
         for site in &sites {
             let site = site.clone();
             Disk::of(site.node).slow(Duration::from_millis(2));
@@ -191,7 +202,9 @@ impl World<'_> {
         while !self.stage.is(3) {
             self.tend()?;
             if self.sim.elapsed() > end {
-                return Err(format!("not served within {RECOVERY:?} after all faults had ended: {}", self.describe()));
+                let what =
+                    self.stage.without_lease().map_or("not served".to_owned(), |node| format!("{node} got no lease"));
+                return Err(format!("{what} within {RECOVERY:?} after all faults had ended: {}", self.describe()));
             }
         }
         Ok(())
@@ -310,6 +323,15 @@ async fn administer(
     stage.set(1);
     let mut spares = sites.iter().skip(voters);
     let mut members: Vec<NodeId> = sites.iter().take(voters).map(|site| site.node).collect();
+    if script.is_some_and(|script| script.late_join)
+        && let Some(site) = spares.next()
+    {
+        admin.revoke_new_operator().await;
+        if admin.admit(site).await.is_ok() {
+            admin.facts.count("learners");
+            members.push(site.node);
+        }
+    }
     while stage.is(1) {
         let restless = script.is_some_and(|script| script.restless);
         tokio::time::sleep(chance::within(Duration::from_millis(if restless { 600 } else { 3_000 }))).await;
@@ -344,6 +366,12 @@ async fn administer(
     // Calm: everything that is asked is answered, or the harness says that it took too long. Of those that were removed nobody asks.
     admin.nodes = members;
     while admin.probe().await.is_err() {}
+    // Changes and reads need no lease, so check separately that every member gets one.
+    for node in &admin.nodes {
+        stage.awaits_lease_of(Some(*node));
+        admin.await_lease(*node).await;
+    }
+    stage.awaits_lease_of(None);
     stage.set(3);
     Ok(())
 }

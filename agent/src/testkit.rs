@@ -30,10 +30,10 @@ impl Host {
         authority.advance(Step::Activate, now, 1).expect("active");
         let order = NodeOrder {
             node: NodeId(1),
-            identity: &key,
+            key: &ca::RequestedKey::from_csr(&ca::certificate_request(&key).expect("a CSR")).expect("is valid"),
             dns_names: &[DnsName::parse(name).expect("a name")],
             addresses: &[Ipv4Addr::LOCALHOST.into()],
-            endpoint: None,
+            spiffe_id: None,
             ttl: Millis::from_hours(1),
             serial: serial(),
             now,

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 use types::limits::DNS_NAME_BYTES_MAX;
 use types::{Reason, Refusal};
 
+/// The TLS server name (SNI) that makes a node present its X.509-SVID instead of its certificate under the API root.
+pub const SPIFFE_SERVER_NAME: &str = "spiffe.chancery.internal";
+
 /// A host name in its canonical spelling: lowercase letters, digits and hyphens in labels of at most 63 (RFC 1035 §2.3.1).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]

@@ -4,6 +4,8 @@
 //! Who may ask is decided before; keys, serial numbers and time are handed in. An [`Issuer`] is made only for an authority
 //! that may sign now; who keeps one asks again before each use.
 
+mod api_root;
+
 use std::net::IpAddr;
 use std::ops::Deref;
 
@@ -24,6 +26,8 @@ use crate::{
     entry::{Grant, check_ttl},
     profile,
 };
+
+pub use api_root::{ApiRootIssuer, generate_api_root};
 
 /// RFC 5280 appendix A.1: `ub-common-name`.
 const COMMON_NAME_MAX: usize = 64;
@@ -77,13 +81,13 @@ pub struct NodeOrder<'a> {
     /// Which node; its common name.
     pub node: NodeId,
     /// The node's identity key, the same one that its peers have pinned.
-    pub identity: &'a P256Signer,
+    pub key: &'a RequestedKey,
     /// Host names that clients use.
     pub dns_names: &'a [DnsName],
     /// Addresses that clients use.
     pub addresses: &'a [IpAddr],
-    /// It is for the node's bundle endpoint, which others recognise by this id ([`endpoint_id`]).
-    pub endpoint: Option<&'a SpiffeId>,
+    /// Makes it an X.509-SVID with this reserved ID: [`server_id`] or [`endpoint_id`].
+    pub spiffe_id: Option<&'a SpiffeId>,
     /// Life, at most [`SVID_TTL_MAX`].
     pub ttl: Millis,
     /// Random.
@@ -219,17 +223,16 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
         Ok(Issued { certificate, serial, not_before, not_after })
     }
 
-    /// Issues a node's server certificate over its identity key: the names that clients dial, and no SPIFFE ID but that of a bundle endpoint.
+    /// Issues a node's server certificate over its identity key: the names that clients dial, and optionally a reserved SPIFFE ID.
     ///
     /// # Errors
     /// `InvalidArgument` when no name is given; a fault when the lint fails.
     pub fn node(&self, order: &NodeOrder<'_>) -> Result<Issued, IssueError> {
-        let NodeOrder { node, identity, dns_names, addresses, endpoint, ttl, serial, now } = *order;
+        let NodeOrder { node, key, dns_names, addresses, spiffe_id: endpoint, ttl, serial, now } = *order;
         if dns_names.is_empty() && addresses.is_empty() {
             let message = "a node's certificate needs a DNS name or an address";
             return Err(Refusal::new(Reason::InvalidArgument, message).into());
         }
-        let key = Signing::new(identity);
         let (not_before, not_after) = self.dates(now, ttl);
         let mut params = self.leaf(serial, not_before, not_after, key.key_identifier());
         params.distinguished_name.push(DnType::CommonName, node.to_string());
@@ -240,9 +243,9 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
         if let Some(id) = endpoint {
             params.subject_alt_names.push(SanType::URI(ia5(&id.to_string())?));
         }
-        let der = self.sign(&params, &key)?;
+        let der = self.sign(&params, key)?;
         let dns_names: Vec<_> = dns_names.iter().map(DnsName::to_string).collect();
-        let spki = &identity.spki_der();
+        let spki = key.spki_der();
         let expected = NodeExpected { spki, dns_names: &dns_names, addresses, endpoint, issuer: &self.facts, now };
         let certificate = lint::node(der, &expected).map_err(Fault::Lint)?;
         Ok(Issued { certificate, serial, not_before, not_after })
@@ -321,6 +324,14 @@ pub(crate) fn may_sign(authority: &Authority, now: Time) -> Result<(), Refusal> 
 /// When the name of the trust domain leaves no room for a path.
 pub fn endpoint_id(trust_domain: &TrustDomain) -> Result<SpiffeId, Fault> {
     trust_domain.workload("/chancery/bundle").map_err(|why| Fault::Encode(why.to_string()))
+}
+
+/// Returns the SPIFFE ID of the API, `spiffe://TRUST_DOMAIN/chancery/server`. No workload can have it (invariant 13).
+///
+/// # Errors
+/// If the trust domain's name is too long to add a path.
+pub fn server_id(trust_domain: &TrustDomain) -> Result<SpiffeId, Fault> {
+    trust_domain.workload("/chancery/server").map_err(|why| Fault::Encode(why.to_string()))
 }
 
 /// The serialNumber attribute makes the name of every authority differ from its predecessor's: path building looks

@@ -39,12 +39,13 @@ pub use bundle::{Bundle, Bundles, JwtKey, certificate_pem};
 pub use csr::{RequestedKey, certificate_request};
 pub use cycle::{Due, Holder, Knowledge, check_activation, check_holder, what_is_due};
 pub use distrust::{Distrust, Distrusted, Whose};
-pub use dns::DnsName;
+pub use dns::{DnsName, SPIFFE_SERVER_NAME};
 pub use entry::{Entry, EntrySpec, Grant, Identity, Parent};
 pub use fault::Fault;
 pub use federation::{Endpoint, EndpointProfile};
 pub use issue::{
-    IssueError, Issued, Issuer, NamedOrder, NodeOrder, Purpose, SvidOrder, endpoint_id, generate_authority,
+    ApiRootIssuer, IssueError, Issued, Issuer, NamedOrder, NodeOrder, Purpose, SvidOrder, endpoint_id,
+    generate_api_root, generate_authority, server_id,
 };
 pub use jwt::{IssuedJwt, JwtOrder, JwtRefusal, JwtSvid};
 pub use keys::{Signing, spki_hash, spki_hash_of_cert};

@@ -70,6 +70,9 @@ const ADMIN: &[Action] = &[
     Action::ListAuthorities,
     Action::TaintAuthority,
     Action::RotateAuthorities,
+    Action::PrepareApiRoot,
+    Action::ActivateApiRoot,
+    Action::SetApiNames,
     Action::GetClusterStatus,
     Action::CreateJoinToken,
     Action::SetLease,
@@ -247,7 +250,7 @@ pub const fn actions(role: Role) -> &'static [Action] {
 }
 
 /// What anybody with a credential in good standing may do.
-pub const EVERYBODY: &[Action] = &[Action::GetBundle, Action::WhoAmI];
+pub const EVERYBODY: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::WhoAmI];
 
 /// What a node does by itself. Which node it may speak for is decided beside this.
 pub const NODE: &[Action] = &[

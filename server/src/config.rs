@@ -4,6 +4,7 @@
 //! [`Config`] is that shape with nothing missing. A typo is an error that names the line and what was expected.
 
 mod ledger;
+mod tls;
 mod token;
 mod web;
 
@@ -15,6 +16,7 @@ use crypto::recipients::{RECIPIENTS_MAX, Recipient};
 use serde::Deserialize;
 
 pub use ledger::LedgerSettings;
+pub use tls::TlsSettings;
 pub use token::{TokenConfig, TokenPlace, TokenSettings};
 pub use web::{WebConfig, WebSettings};
 
@@ -32,6 +34,8 @@ pub struct Settings {
     pub data_dir: Option<PathBuf>,
     /// The gRPC API for workloads, admins and apps.
     pub api: Listener,
+    /// An operator-supplied certificate for the API.
+    pub tls: TlsSettings,
     /// The port that only members use.
     pub peer: Listener,
     /// Health and metrics, plain HTTP.
@@ -138,6 +142,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The gRPC API.
     pub api: Port,
+    /// The files of the operator-supplied API certificate and its key.
+    pub api_certificate: Option<(PathBuf, PathBuf)>,
     /// The port that only members use.
     pub peer: Port,
     /// Health and metrics.
@@ -234,6 +240,9 @@ pub enum ConfigError {
         /// Why not.
         why: String,
     },
+    /// Only one of the API's certificate and key is set.
+    #[error("set both `tls.certificate` and `tls.key` (--tls-certificate, --tls-key), or neither")]
+    IncompleteTls,
     /// The web port cannot be served as it is said.
     #[error("the web port (`[web]`): {0}")]
     Web(String),
@@ -280,6 +289,7 @@ impl Settings {
                 listen: typed("CHANCERY_API_LISTEN", lookup("CHANCERY_API_LISTEN"))?,
                 advertise: lookup("CHANCERY_API_ADVERTISE"),
             },
+            tls: TlsSettings::from_variables(&lookup),
             peer: Listener {
                 listen: typed("CHANCERY_PEER_LISTEN", lookup("CHANCERY_PEER_LISTEN"))?,
                 advertise: lookup("CHANCERY_PEER_ADVERTISE"),
@@ -319,10 +329,11 @@ impl Settings {
     /// What `over` says, and where it says nothing, what this says.
     #[must_use]
     pub fn overridden_by(self, over: Self) -> Self {
-        let Self { data_dir, api, peer, health, web, seal, audit, backup, ledger, log } = self;
+        let Self { data_dir, api, tls, peer, health, web, seal, audit, backup, ledger, log } = self;
         Self {
             data_dir: over.data_dir.or(data_dir),
             api: api.overridden_by(over.api),
+            tls: tls.overridden_by(over.tls),
             peer: peer.overridden_by(over.peer),
             health: health.overridden_by(over.health),
             web: web.overridden_by(over.web),
@@ -419,7 +430,7 @@ impl Config {
     /// # Errors
     /// When no data folder is named.
     pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
-        let Settings { data_dir, api, peer, health, web, seal, audit, backup, ledger, log } = settings;
+        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, ledger, log } = settings;
         let kind = seal.kind.unwrap_or_default();
         if kind != SealKind::Passphrase && seal.passphrase_file.is_some() {
             return Err(ConfigError::PassphraseWithoutSeal);
@@ -433,6 +444,7 @@ impl Config {
             ledger: ledger.resolve(&data_dir)?,
             data_dir,
             api: api.resolve(([0, 0, 0, 0], 7443)),
+            api_certificate: tls.resolve()?,
             peer: peer.resolve(([0, 0, 0, 0], 7444)),
             health: health.resolve(([127, 0, 0, 1], 7445)),
             web: web.resolve().map_err(ConfigError::Web)?,
@@ -491,12 +503,13 @@ mod tests {
     fn the_full_example_parses_and_names_every_setting() {
         let text = include_str!("../../deploy/conf/chancery_full.toml");
         let shipped = Settings::from_toml(text).expect("the shipped example is valid");
-        let Settings { data_dir, api, peer, health, web, seal, audit, backup, ledger, log } = shipped;
+        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, ledger, log } = shipped;
         let web = web.resolve().expect("is whole");
         assert!(web.listen.is_some() && web.issuer.is_some() && web.certificate.is_some() && web.authorities.is_some());
         assert!(backup.folder.is_some() && backup.every.is_some() && backup.keep.is_some());
         assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
         assert!(ledger.file.is_some());
+        assert!(tls.resolve().is_ok_and(|files| files.is_some()));
         assert!(data_dir.is_some() && seal.kind.is_some() && seal.passphrase_file.is_some());
         let token = seal.pkcs11.clone();
         assert!(token.slot.is_none() && token.key.is_some() && token.resolve().is_ok_and(|token| token.is_some()));

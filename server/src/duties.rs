@@ -1,22 +1,20 @@
-//! What an open node does for itself: lease, report, authority, certificate. What it does for the cluster while it leads is
+//! What an open node does for itself: lease, report, authority. What it does for the cluster while it leads is
 //! in `leading`. Every duty is a question to state, asked again on each tick and at each change of the members.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ca::{Authority, AuthorityState, DnsName, NodeOrder, Serial};
-use chancery_client::Address;
+use ca::{Authority, AuthorityState, Serial};
 use crypto::sign::P256Signer;
 use proto::member::v1::RenewLeaseRequest;
 use raft::Members;
 use state::command::NodeReport;
 use state::{Command, State};
 use tokio::sync::watch;
-use types::{Millis, Reason, Refusal, SpiffeId, Time, limits};
+use types::{Reason, Refusal, Time, limits};
 
-use crate::api::{jwt_hash, with_issuer};
+use crate::api::jwt_hash;
 use crate::clock;
 use crate::core::{CaughtUp, Core};
 use crate::fence::{GrantName, Granted};
@@ -33,8 +31,6 @@ const LEASE_RENEWED: Duration = Duration::from_secs(10);
 const STRANGERS: Duration = Duration::from_secs(60);
 /// How long a node is without a lease before it asks whether it was removed, and between two such questions.
 const SHUT_OUT: Duration = Duration::from_secs(10);
-/// Life of the node's own server certificate.
-const SERVER_CERTIFICATE: Millis = limits::SVID_TTL_DEFAULT;
 
 /// The task of one open node.
 pub(crate) struct Duties {
@@ -52,10 +48,6 @@ struct Memory {
     strangers_recorded: Option<Clocks>,
     asked_for_lease: Option<Clocks>,
     lease: Option<Duration>,
-    /// The node's server certificate is good from then on.
-    certificate_from: Time,
-    certificate_until: Time,
-    certificate_of: Option<types::SpkiHash>,
     /// When it was last asked whether the others have shut this node out, or there was last no reason to ask.
     shut_out_asked: Option<Clocks>,
 }
@@ -118,7 +110,6 @@ impl Duties {
         self.watch_clock(&state, memory);
         self.record_strangers(memory).await;
         self.keep_authority(&state).await;
-        self.keep_server_certificate(&state, memory);
     }
 
     /// Whether this node is out, or on its way out. It serves nobody from the entry on that removed it, and closes when
@@ -288,67 +279,6 @@ impl Duties {
             not_after: generated.after(limits::AUTHORITY_LIFE),
         };
         self.core.propose_own(command).await.map(drop)
-    }
-
-    /// The API presents a certificate that foreign clients can check, as soon as this node's own authority may sign one.
-    fn keep_server_certificate(&self, state: &State, memory: &mut Memory) {
-        let Ok(now) = self.core.clock.time_to_sign() else { return };
-        let active = crate::api::own_active(state, self.core.node).map(|authority| authority.key).ok();
-        // One of a clock that was ahead is not valid yet.
-        let holds = memory.certificate_from <= now && now < memory.certificate_until;
-        let fresh = holds && memory.certificate_of == active;
-        let Some(active) = active.filter(|_| !fresh) else { return };
-        let presented = self.certify(state, None).and_then(|until| {
-            let config = &self.node.config.web;
-            // Others recognise the port by an id of its own, unless it has a certificate that everybody believes.
-            let endpoint = state.trust_domain().and_then(|own| ca::endpoint_id(own).ok());
-            match endpoint.filter(|_| config.listen.is_some() && config.certificate.is_none()) {
-                Some(id) => self.certify(state, Some(&id)),
-                None => Ok(until),
-            }
-        });
-        match presented {
-            // Renewed at half its life, as SVIDs are.
-            Ok(until) => {
-                memory.certificate_from = now;
-                memory.certificate_until = Time(now.0 + until.since(now).0 / 2);
-                memory.certificate_of = Some(active);
-            }
-            Err(refusal) => tracing::warn!(%refusal, "the node's server certificate could not be renewed"),
-        }
-    }
-
-    /// Has this node's authority sign the certificate of the API, or that of the web port, which says who it is. Until when it holds.
-    fn certify(&self, state: &State, endpoint: Option<&SpiffeId>) -> Result<Time, Refusal> {
-        let (dns_names, addresses) = self.names();
-        let order = |now| NodeOrder {
-            node: self.core.node,
-            identity: &self.node.signer,
-            dns_names: &dns_names,
-            addresses: &addresses,
-            endpoint,
-            ttl: SERVER_CERTIFICATE,
-            serial: Serial::from_random(crypto::entropy::array()),
-            now,
-        };
-        let issued = with_issuer(&self.core, state, |issuer, now| issuer.node(&order(now)))?;
-        let until = issued.not_after;
-        let certified = self.node.identity.with_chain(vec![issued.certificate.into_der()]);
-        let certified = certified.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))?;
-        let slot = if endpoint.is_some() { &self.node.web_certificate } else { &self.node.certificate };
-        slot.replace(certified);
-        Ok(until)
-    }
-
-    /// The names under which clients dial this node; `localhost` too where it listens on loopback.
-    fn names(&self) -> (Vec<DnsName>, Vec<IpAddr>) {
-        let host =
-            Address::parse(&self.node.api_address).map(|address| address.host().into_owned()).unwrap_or_default();
-        match host.parse::<IpAddr>() {
-            Ok(address) if address.is_loopback() => (DnsName::parse("localhost").into_iter().collect(), vec![address]),
-            Ok(address) => (Vec::new(), vec![address]),
-            Err(_) => (DnsName::parse(&host).into_iter().collect(), Vec::new()),
-        }
     }
 }
 

@@ -272,6 +272,16 @@ impl Keyring {
         opened.map_err(|fault| broken(&fault))
     }
 
+    /// Derives the key that wraps the API roots' private keys. It comes from the cluster key rather than the root key,
+    /// so that a rekey does not have to wrap them again.
+    ///
+    /// # Errors
+    /// If the cluster key cannot be unwrapped.
+    pub(crate) fn api_root_wrapping_key(&self, epoch: u32, cluster_key: &[u8]) -> Result<Secret<32>, Refusal> {
+        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
+        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"api root"]))
+    }
+
     /// The secret half of a join token. Derived, so that a retry of the same request gives the same token although no
     /// secret is stored.
     ///

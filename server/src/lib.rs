@@ -55,6 +55,7 @@ mod round;
 mod run;
 mod seal;
 mod sealed_port;
+mod serving;
 mod skew;
 mod trust;
 mod unwrapped;

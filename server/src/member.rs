@@ -31,6 +31,7 @@ use crate::release::{self, Transfer};
 use crate::request::authn::Proof;
 use crate::request::mutation::NotCarriedOut;
 use crate::request::record::outcome;
+use crate::serving::node_svid;
 use crate::vouched;
 use crate::wire::status::status;
 
@@ -383,6 +384,13 @@ impl MemberService for Member {
 
     async fn retire(&self, request: Request<wire::RetireRequest>) -> Result<Response<wire::RetireResponse>, Status> {
         answer(self.retired(&request).await)
+    }
+
+    async fn sign_node_svid(
+        &self,
+        request: Request<wire::SignNodeSvidRequest>,
+    ) -> Result<Response<wire::SignNodeSvidResponse>, Status> {
+        answer(self.caller(&request).and_then(|(core, caller)| node_svid::sign(&core, caller, request.get_ref())))
     }
 
     async fn count_uses(

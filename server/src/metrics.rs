@@ -31,6 +31,8 @@ pub(crate) struct Metrics {
     pub audit_records: Gauge<i64, AtomicI64>,
     /// Milliseconds by which the node's clock is ahead of most others.
     pub clock_off: Gauge<i64, AtomicI64>,
+    /// When the active API root expires, in Unix seconds.
+    pub api_root_expiry: Gauge<i64, AtomicI64>,
     /// Backups written by schedule, and those that failed.
     pub backups: Counter<u64, AtomicU64>,
     pub backups_failed: Counter<u64, AtomicU64>,
@@ -129,6 +131,7 @@ impl Default for Metrics {
                 "ledger_behind",
                 "1 while the ledger cannot be written and what takes a right away waits",
             ),
+            api_root_expiry: gauge("api_root_expiry_timestamp_seconds", "When the active API root expires"),
             clock_off: gauge("clock_off_milliseconds", "How far the clock is ahead of most others; negative: behind"),
             rotations_due: gauge("rotations_due", "Keys due to rotate that have not yet"),
             backups,

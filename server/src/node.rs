@@ -28,6 +28,7 @@ use crate::places::Places;
 use crate::request::strangers::Strangers;
 use crate::seal::{Place, Shares};
 use crate::sealed_port::SealedPort;
+use crate::serving::ServingCertificates;
 
 /// A running node.
 #[derive(Debug)]
@@ -40,8 +41,8 @@ pub(crate) struct Node {
     pub signer: P256Signer,
     /// The same key with a self-signed certificate over it.
     pub identity: Identity,
-    /// What the API presents: self-signed until an authority has signed it.
-    pub certificate: Arc<CertificateSlot>,
+    /// The certificates of the API port.
+    pub certificates: Arc<ServingCertificates>,
     /// What the web port presents.
     pub web_certificate: Arc<CertificateSlot>,
     /// `host:port` at which clients reach it.
@@ -121,7 +122,7 @@ impl Node {
         } = parts;
         let asks_peers = AtomicBool::new(!by_hand::is_marked(&folder));
         Arc::new(Self {
-            certificate: CertificateSlot::new(&identity),
+            certificates: ServingCertificates::new(&identity),
             web_certificate: CertificateSlot::new(&identity),
             config,
             folder,
@@ -221,7 +222,8 @@ impl Node {
         core.check_alive()?;
         self.check_not_removed(&core)?;
         self.check_not_draining()?;
-        core.lease.check(Clocks::now())
+        core.lease.check(Clocks::now())?;
+        self.certificates.check_verifiable(&core.state(), core.clock.time_of_most())
     }
 
     /// Whether the cluster still knows this node, as far as this node's own state says.
@@ -292,6 +294,9 @@ impl Node {
         self.metrics.lease.set(i64::from(core.lease.check(Clocks::now()).is_ok()));
         self.metrics.audit_records.set(signed(core.audit_head().size));
         self.metrics.rotations_due.set(signed(due_count(&core)));
+        if let Some(tls) = core.state().api_tls() {
+            self.metrics.api_root_expiry.set(signed(tls.active.not_after.as_unix_seconds()));
+        }
         self.metrics.near_ceiling(&core.state().usage_levels());
     }
 }

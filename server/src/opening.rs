@@ -151,6 +151,7 @@ impl Opened {
         core.tasks.spawn(asking.run());
         let duties = Duties { node: Arc::clone(node), core: Arc::clone(&core), members };
         core.tasks.spawn(duties.run());
+        core.tasks.spawn(crate::serving::Renewal::new(Arc::clone(node), Arc::clone(&core)).run());
         let schedule = Schedule { node: Arc::clone(node), core: Arc::clone(&core), stop: core.stop.clone() };
         core.tasks.spawn(schedule.run());
         let leading = Leading { node: Arc::clone(node), core: Arc::clone(&core) };

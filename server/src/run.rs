@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::tls::{AnySelfSigned, CertificateSlot, Identity};
+use chancery_client::tls::{AnySelfSigned, Identity};
 use crypto::sign::P256Signer;
 use futures::future::BoxFuture;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -22,6 +22,7 @@ use crate::formation::Brought;
 use crate::issuing::Signers;
 use crate::membership::{Membership, check_not_removed};
 use crate::node::{Node, Parts, Phase};
+use crate::serving::supplied;
 use crate::{clock, formation, health, join, net, peer_unseal, seal, web};
 
 pub(crate) const IDENTITY_FILE: &str = "identity.key";
@@ -112,6 +113,7 @@ async fn run_here(config: Config, join_token: Option<String>, stop: Cancellation
         stop: CancellationToken::new(),
     };
     let node = Node::new(parts, phase);
+    supplied::load(&node).map_err(RunError::Setup)?;
     tokio::spawn(stop_in_order(stop, Arc::clone(&node)));
     let serving = serve(Arc::clone(&node), api, health, web);
     let opening = open(&node, join_token);
@@ -301,11 +303,14 @@ async fn serve(
 
 async fn serve_api(node: Arc<Node>, listener: TcpListener) -> Result<(), RunError> {
     let setup = |error: &dyn std::fmt::Display| RunError::Setup(error.to_string());
-    let slot: Arc<CertificateSlot> = Arc::clone(&node.certificate);
+    let slot = Arc::clone(&node.certificates);
     let tls = chancery_client::tls::server_config(slot, AnySelfSigned::optional()).map_err(|error| setup(&error))?;
     let routes = api_routes(&node).map_err(|error| setup(&error))?;
     let incoming = net::incoming(listener, Arc::new(tls), node.stop.clone());
-    net::serve(incoming, routes, node.stop.clone()).await;
+    tokio::select! {
+        () = net::serve(incoming, routes, node.stop.clone()) => {}
+        () = supplied::reload(&node) => {}
+    }
     Ok(())
 }
 

@@ -116,7 +116,7 @@ async fn follow_certificate(node: &Node) {
     }
 }
 
-fn read(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, String> {
+pub(crate) fn read(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, String> {
     let failed = |path: &Path, why: &dyn std::fmt::Display| format!("`{}`: {why}", path.display());
     let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let chain = chain.map_err(|error| failed(certificate, &error))?;

@@ -3,7 +3,7 @@
 
 use types::{Principal, Reason, Refusal};
 
-use crate::command::{AttestorChange, BeliefChange, Command, FederationChange, Proposal};
+use crate::command::{ApiTlsChange, AttestorChange, BeliefChange, Command, FederationChange, Proposal};
 
 /// Refuses a command that its actor can never propose.
 pub(crate) fn check(proposal: &Proposal) -> Result<(), Refusal> {
@@ -25,6 +25,7 @@ pub(crate) fn check(proposal: &Proposal) -> Result<(), Refusal> {
         // The leader asks state what is due, and `apply` checks that it is.
         Command::StageRoot { .. } | Command::ActivateRoot { .. } => matches!(actor, Principal::Node(_)),
         Command::AdvanceAuthority { .. }
+        | Command::ApiTls(ApiTlsChange::Initialize(_))
         | Command::SettleLease { .. }
         | Command::SettleDeparture { .. }
         | Command::PruneEntry { .. }

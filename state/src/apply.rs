@@ -10,9 +10,9 @@ use types::{Reason, Refusal, Time};
 
 use crate::command::{BeliefChange, Command, Entry, Proposal, Reply};
 use crate::handlers::{
-    activity, agents, aliases, approvals, attestors, authorities, destroy, distrust, entries, federation, formation,
-    keys, members, namespace_ends, namespaces, nodes, operators, peer_unseal, restore, roles, root_keys, settings,
-    tokens, usage,
+    activity, agents, aliases, api_tls, approvals, attestors, authorities, destroy, distrust, entries, federation,
+    formation, keys, members, namespace_ends, namespaces, nodes, operators, peer_unseal, restore, roles, root_keys,
+    settings, tokens, usage,
 };
 use crate::outcome::{AuditLeaf, Effect, Outcome};
 use crate::requests::{self, Recall};
@@ -175,6 +175,7 @@ fn dispatch(turn: &mut Turn<'_>, proposal: &Proposal) -> Handled {
             entries::handle(turn, command)
         }
         C::WriteEntries(batch) => entries::write_all(turn, batch),
+        C::ApiTls(change) => api_tls::handle(turn, change),
         C::Attestors(change) => attestors::handle(turn, change),
         C::Beliefs(change) => believe(turn, change),
         C::PublishAuthority { .. } | C::AdvanceAuthority { .. } | C::TaintAuthority { .. } | C::RotateAuthorities => {

@@ -6,8 +6,8 @@
 mod parts;
 
 pub use parts::{
-    AttestorChange, AuthorityStep, BeliefChange, DistrustChange, DistrustStep, EntryBatch, EntryBody, FederationChange,
-    JoinKind, NodeInfo, NodeReport, OpenedSeal, Release,
+    ApiTlsChange, AttestorChange, AuthorityStep, BeliefChange, DistrustChange, DistrustStep, EntryBatch, EntryBody,
+    FederationChange, JoinKind, NodeInfo, NodeReport, OpenedSeal, Release,
 };
 
 use std::collections::BTreeMap;
@@ -564,6 +564,8 @@ pub enum Command {
     },
     /// Every authority that signs hands over as soon as its successor may sign.
     RotateAuthorities,
+    /// Changes the API root or the extra API names.
+    ApiTls(ApiTlsChange),
     /// Who may become an agent without a join token, and who does.
     Attestors(AttestorChange),
     /// Whom to believe beside the bundle, and what not although it vouches for it.

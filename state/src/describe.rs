@@ -5,7 +5,8 @@ use kms::{Origin, WrappedMaterial};
 use types::{Action, KeyName, NamespaceName, Reason, Refusal};
 
 use crate::command::{
-    AttestorChange, BeliefChange, Command, DistrustStep, EntryBatch, FederationChange, JoinKind, Release, Reply,
+    ApiTlsChange, AttestorChange, BeliefChange, Command, DistrustStep, EntryBatch, FederationChange, JoinKind, Release,
+    Reply,
 };
 
 /// The call that proposes the command.
@@ -42,6 +43,9 @@ pub(crate) const fn action(command: &Command) -> Action {
         C::PublishAuthority { .. } | C::AdvanceAuthority { .. } => Action::AdvanceAuthority,
         C::TaintAuthority { .. } => Action::TaintAuthority,
         C::RotateAuthorities => Action::RotateAuthorities,
+        C::ApiTls(ApiTlsChange::Initialize(_) | ApiTlsChange::Prepare(_)) => Action::PrepareApiRoot,
+        C::ApiTls(ApiTlsChange::Activate(_)) => Action::ActivateApiRoot,
+        C::ApiTls(ApiTlsChange::SetNames(_)) => Action::SetApiNames,
         C::Attestors(change) => of_attestor(change),
         C::Beliefs(change) => of_beliefs(change),
         C::ReportNode(_) => Action::ReportNode,
@@ -170,6 +174,7 @@ pub(crate) fn resource(command: &Command) -> String {
         | C::RequestApproval { .. }
         | C::SetApprovalRules { .. }
         | C::RotateAuthorities
+        | C::ApiTls(_)
         | C::OpenGeneration { .. } => "cluster".to_owned(),
         C::Approve { approval, .. } | C::DeleteApproval { approval, .. } => format!("approvals/{}", approval.0),
         C::CreateAlias { namespace, name, .. }

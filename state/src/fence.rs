@@ -44,6 +44,7 @@ impl Command {
             | Self::PruneEntry { .. } // It had ended.
             | Self::PruneAgent { .. } // Nobody has heard of it for months.
             | Self::RotateAuthorities // What was signed stays good.
+            | Self::ApiTls(_) // Serving certificates grant no access.
             | Self::CarryOutDestruction { .. } // It was taken away when it was asked for.
             | Self::CarryOutNamespaceDestruction { .. }
             | Self::RestoreKey { .. }

@@ -4,6 +4,7 @@
 pub(crate) mod activity;
 pub(crate) mod agents;
 pub(crate) mod aliases;
+pub(crate) mod api_tls;
 pub(crate) mod approvals;
 pub(crate) mod attestors;
 pub(crate) mod authorities;

@@ -37,8 +37,8 @@ pub const VERSION_NEWEST: u32 = 1;
 
 pub use accounting::Accounted;
 pub use command::{
-    AttestorChange, AuthorityStep, BeliefChange, Command, DistrustChange, DistrustStep, Entry, EntryBatch, EntryBody,
-    FederationChange, JoinKind, NodeInfo, NodeReport, OpenedSeal, Proposal, Release, Reply,
+    ApiTlsChange, AttestorChange, AuthorityStep, BeliefChange, Command, DistrustChange, DistrustStep, Entry,
+    EntryBatch, EntryBody, FederationChange, JoinKind, NodeInfo, NodeReport, OpenedSeal, Proposal, Release, Reply,
 };
 pub use ledger::Untold;
 pub use outcome::{AuditLeaf, Effect, Outcome};

@@ -36,6 +36,12 @@ use crate::rows::{
 use crate::{ROOT_EPOCH_FIRST, State, VERSION_FIRST};
 
 impl State {
+    /// Returns the API roots and extra API names, or `None` until the first leader has generated a root.
+    #[must_use]
+    pub fn api_tls(&self) -> Option<&crate::rows::ApiTls> {
+        self.api_tls_row().get(&())
+    }
+
     /// Whether `init` has been applied.
     #[must_use]
     pub fn is_formed(&self) -> bool {

@@ -67,6 +67,7 @@ impl State {
             | C::PruneAgent { .. }
             | C::TaintAuthority { .. }
             | C::RotateAuthorities
+            | C::ApiTls(_)
             | C::CarryOutDestruction { .. }
             | C::CarryOutNamespaceDestruction { .. }
             | C::OpenGeneration { .. }
@@ -155,6 +156,7 @@ pub(crate) const fn namespace_of(command: &Command) -> Option<&NamespaceName> {
         | C::PruneAgent { .. }
         | C::TaintAuthority { .. }
         | C::RotateAuthorities
+        | C::ApiTls(_)
         | C::Attestors(_)
         | C::AckBundle { .. }
         | C::PublishAuthority { .. }

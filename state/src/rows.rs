@@ -4,6 +4,7 @@
 //! Keys, key versions, entries and authorities are the records of `kms` and `ca`; the rest is here.
 
 mod agents;
+mod api_tls;
 mod beliefs;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use types::{
 use crate::command::{JoinKind, NodeInfo, OpenedSeal, Reply};
 
 pub use agents::{Admission, Agent, Attestor};
+pub use api_tls::{ApiRoot, ApiTls};
 pub use beliefs::{Distrusted, Federation};
 
 /// What `init` fixed for good.

@@ -15,9 +15,9 @@ use types::{
 };
 
 use crate::rows::{
-    Agent, Alias, ApprovalRules, Attestor, Cluster, Counted, Departed, Destruction, Distrusted, Erased, Federation,
-    Granted, Known, LastUse, Lives, Namespace, Node, Operator, PeerUnseal, PendingChange, Progress, Quarantine,
-    Recovery, Report, Request, RootKeys, Settings, Token, Version, VersionKey, Withdrawal,
+    Agent, Alias, ApiTls, ApprovalRules, Attestor, Cluster, Counted, Departed, Destruction, Distrusted, Erased,
+    Federation, Granted, Known, LastUse, Lives, Namespace, Node, Operator, PeerUnseal, PendingChange, Progress,
+    Quarantine, Recovery, Report, Request, RootKeys, Settings, Token, Version, VersionKey, Withdrawal,
 };
 use crate::sum::RowSum;
 use crate::table::{Table, TableId};
@@ -81,6 +81,8 @@ pub struct State {
     distrusted: Table<(NamespaceName, Whose), Distrusted>,
     federations: Table<TrustDomain, Federation>,
     last_uses: Table<NamespaceName, LastUse>,
+    /// Empty until the first leader has generated the API root.
+    api_tls: Table<(), ApiTls>,
     indexes: Indexes,
 }
 
@@ -127,6 +129,7 @@ impl State {
             distrusted: Table::new(TableId::Distrusted),
             federations: Table::new(TableId::Federations),
             last_uses: Table::new(TableId::LastUses),
+            api_tls: Table::new(TableId::ApiTls),
             indexes: Indexes::default(),
         }
     }
@@ -175,7 +178,7 @@ impl State {
     }
 
     /// The sums that the tables keep, one a table.
-    fn sums(&self) -> [(TableId, RowSum); 37] {
+    fn sums(&self) -> [(TableId, RowSum); 38] {
         [
             (self.cluster.id(), *self.cluster.sum()),
             (self.namespaces.id(), *self.namespaces.sum()),
@@ -214,11 +217,12 @@ impl State {
             (self.distrusted.id(), *self.distrusted.sum()),
             (self.federations.id(), *self.federations.sum()),
             (self.last_uses.id(), *self.last_uses.sum()),
+            (self.api_tls.id(), *self.api_tls.sum()),
         ]
     }
 
     /// The progress row changes with every entry, so it is counted in when somebody asks, not on every write.
-    fn with_progress(&self, sums: [(TableId, RowSum); 37]) -> RowSum {
+    fn with_progress(&self, sums: [(TableId, RowSum); 38]) -> RowSum {
         let mut total = RowSum::default();
         for (_, sum) in sums {
             total.merge(&sum);
@@ -291,4 +295,5 @@ tables! {
     distrusted_table = distrusted: (NamespaceName, Whose) => Distrusted;
     federation_table = federations: TrustDomain => Federation;
     last_use_table = last_uses: NamespaceName => LastUse;
+    api_tls_row = api_tls: () => ApiTls;
 }

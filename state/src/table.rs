@@ -64,6 +64,7 @@ pub(crate) enum TableId {
     Distrusted = 36,
     Federations = 37,
     LastUses = 38,
+    ApiTls = 39,
 }
 
 impl TableId {
@@ -109,6 +110,7 @@ impl TableId {
             T::Distrusted,
             T::Federations,
             T::LastUses,
+            T::ApiTls,
         ]
         .into_iter()
         .find(|id| *id as u8 == byte)

@@ -289,6 +289,14 @@ actions! {
     TaintAuthority = "AuthorityService"."TaintAuthority", Mutate;
     /// Have every authority that signs hand over to its successor.
     RotateAuthorities = "AuthorityService"."RotateAuthorities", Mutate;
+    /// Read the API roots and the extra API names.
+    GetApiTls = "AuthorityService"."GetApiTls", Read;
+    /// Generate the next API root. The leader generates the first one by itself.
+    PrepareApiRoot = "AuthorityService"."PrepareApiRoot", Mutate;
+    /// Replace the active API root with the prepared one.
+    ActivateApiRoot = "AuthorityService"."ActivateApiRoot", Mutate;
+    /// Set the extra names in every node's serving certificates.
+    SetApiNames = "AuthorityService"."SetApiNames", Mutate;
     /// The leader removes an agent that has been silent for long.
     PruneAgent = "AgentService"."Prune", Mutate;
     /// Say who may become an agent without a join token.

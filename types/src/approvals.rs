@@ -20,7 +20,7 @@ pub enum Guarded {
     Release,
     /// State time goes back.
     ResetTime,
-    /// The root key is replaced.
+    /// The root key or the API root is replaced.
     Rekey,
     /// Who approves, or how many have to.
     Govern,
@@ -60,7 +60,7 @@ impl Guarded {
             Action::UpdateNamespace => Some(Self::Loosen),
             Action::ReleaseNamespace => Some(Self::Release),
             Action::ResetTime => Some(Self::ResetTime),
-            Action::Rekey => Some(Self::Rekey),
+            Action::Rekey | Action::ActivateApiRoot => Some(Self::Rekey),
             Action::SetApprovalRules | Action::GrantRole | Action::EnrolOperator | Action::CreateJoinToken => {
                 Some(Self::Govern)
             }

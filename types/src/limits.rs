@@ -242,6 +242,12 @@ pub const AUTHORITY_ACTIVE: Millis = Millis::from_hours(60);
 pub const AUTHORITY_STANDBY: Millis = Millis::from_hours(60);
 /// How long an authority drains: no signature, still in the bundle.
 pub const AUTHORITY_DRAINING: Millis = Millis::from_hours(28);
+/// Lifetime of an API root: ten years.
+pub const API_ROOT_LIFETIME: Millis = Millis::from_days(3_653);
+/// Lifetime of a node's certificate under the API root. The node renews it at half of this.
+pub const API_CERTIFICATE_TTL: Millis = Millis::from_hours(24);
+/// Extra DNS names and IP addresses, such as a load balancer's, in every node's serving certificates.
+pub const API_NAMES_MAX: usize = 16;
 /// Most roots in a bundle.
 pub const BUNDLE_ROOTS_MAX: usize = 16;
 /// `spiffe_refresh_hint` of our bundle.

@@ -60,7 +60,7 @@ fn the_profile_of_a_node() {
     let office = Office::new("example.org");
     let identity = P256Signer::generate();
     let (dns_names, addresses) = ([dns("node-1.example")], [IpAddr::from([127, 0, 0, 1])]);
-    let issued = office.issuer(NOW).node(&node_order(&identity, &dns_names, &addresses)).expect("issues");
+    let issued = office.issuer(NOW).node(&node_order(&requested(&identity), &dns_names, &addresses)).expect("issues");
     check_profile(
         issued.certificate.der(),
         expect![[r#"
@@ -85,7 +85,7 @@ fn the_profile_of_a_node() {
 #[test]
 fn a_node_without_a_name_gets_no_certificate() {
     let office = Office::new("example.org");
-    let refused = office.issuer(NOW).node(&node_order(&P256Signer::generate(), &[], &[]));
+    let refused = office.issuer(NOW).node(&node_order(&requested(&P256Signer::generate()), &[], &[]));
     assert!(matches!(refused, Err(IssueError::Refused(r)) if r.reason == Reason::InvalidArgument));
 }
 
@@ -176,7 +176,8 @@ fn openssl_verifies_what_we_issue() {
     let issued = office.issue(&P256Signer::generate());
     let identity = P256Signer::generate();
     let addresses = [IpAddr::from([127, 0, 0, 1])];
-    let node = office.issuer(NOW).node(&node_order(&identity, &[dns("localhost")], &addresses)).expect("issues");
+    let node =
+        office.issuer(NOW).node(&node_order(&requested(&identity), &[dns("localhost")], &addresses)).expect("issues");
     let folder = tempfile::tempdir().expect("a folder");
     let write = |name: &str, der: &[u8]| {
         let path = folder.path().join(name);
@@ -211,9 +212,9 @@ fn svid(office: &Office, entry: &Entry, workload: &P256Signer, now: Time) -> Res
     Issuer::new(&office.authority, &office.signer, now)?.svid(&order)
 }
 
-fn node_order<'a>(identity: &'a P256Signer, dns_names: &'a [DnsName], addresses: &'a [IpAddr]) -> NodeOrder<'a> {
+fn node_order<'a>(key: &'a RequestedKey, dns_names: &'a [DnsName], addresses: &'a [IpAddr]) -> NodeOrder<'a> {
     let ttl = Millis::from_hours(24);
-    NodeOrder { node: NodeId(1), identity, dns_names, addresses, endpoint: None, ttl, serial: serial(), now: NOW }
+    NodeOrder { node: NodeId(1), key, dns_names, addresses, spiffe_id: None, ttl, serial: serial(), now: NOW }
 }
 
 #[test]
@@ -221,13 +222,14 @@ fn p53_the_certificate_of_a_bundle_endpoint_is_an_svid_of_an_id_that_no_workload
     let office = Office::new("example.org");
     let (signer, names) = (P256Signer::generate(), [dns("node-1.example.org")]);
     let id = endpoint_id(&office.trust_domain).expect("an id");
-    let order = NodeOrder { endpoint: Some(&id), ..node_order(&signer, &names, &[]) };
+    let key = requested(&signer);
+    let order = NodeOrder { spiffe_id: Some(&id), ..node_order(&key, &names, &[]) };
     let issued = office.issuer(NOW).node(&order).expect("issues");
     let chain = [rustls::pki_types::CertificateDer::from(issued.certificate.der())];
     let read = crate::verify_peer(&chain, &crate::Bundles::from(office.bundle()), NOW);
     assert_eq!(read.as_ref(), Ok(&id));
     let workload = office.id();
-    let order = NodeOrder { endpoint: Some(&workload), ..order };
+    let order = NodeOrder { spiffe_id: Some(&workload), ..order };
     assert!(office.issuer(NOW).node(&order).is_err(), "a node is no workload");
 }
 

@@ -1,6 +1,7 @@
 //! `chancery ca` and `chancery bundle`.
 
 mod issue;
+mod root;
 
 use std::time::{Duration, Instant};
 
@@ -34,6 +35,12 @@ pub(crate) enum CaCommand {
     Status,
     /// Sign a certificate for a program that knows nothing of SPIFFE: a server by its names, or a client
     Issue(issue::IssueArgs),
+    /// Print the CA file that verifies the API, or rotate the API root
+    #[command(after_help = "Example:\n  chancery ca root > chancery-ca.pem")]
+    Root {
+        #[command(subcommand)]
+        command: Option<root::RootCommand>,
+    },
     /// Have every authority that signs hand over to its successor now, not when its time is over
     Rotate(Wait),
     /// Others may know an authority's key: have all that it signed replaced, and then trust it no more
@@ -152,6 +159,7 @@ pub(crate) async fn run(command: CaCommand, context: &Context) -> Result<(), Fai
             context.print(&List(all(&authorities).await?.into_iter().map(AuthorityView::from).collect()))
         }
         CaCommand::Issue(args) => issue::run(args, context).await,
+        CaCommand::Root { command } => root::run(command, &authorities, context).await,
         CaCommand::Rotate(wait) => rotate(&authorities, wait, context).await,
         CaCommand::Taint { authority, force, wait } => taint(&authorities, &authority, force, wait, context).await,
     }

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 
 use chancery_client::token::JoinToken;
 use clap::{Args, ValueEnum};
-use server::config::{Config, Listener, LogFormat, LogSettings, SealKind, SealSettings, Settings, WebSettings};
+use server::config::{
+    Config, Listener, LogFormat, LogSettings, SealKind, SealSettings, Settings, TlsSettings, WebSettings,
+};
 use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -30,6 +32,12 @@ pub(crate) struct ServerArgs {
     /// End when standard input closes, so that a node never outlives whoever started it
     #[arg(long, hide = true)]
     until_stdin_closes: bool,
+    /// Certificate chain that the API presents to standard TLS clients, instead of the one under the API root
+    #[arg(long, value_name = "FILE")]
+    tls_certificate: Option<PathBuf>,
+    /// Private key for --tls-certificate
+    #[arg(long, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
     /// What is logged, for example info or warn,raft=debug
     #[arg(long, value_name = "FILTER")]
     log_level: Option<String>,
@@ -115,7 +123,8 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
         LogShape::Json => LogFormat::Json,
     });
     let log = LogSettings { level: args.log_level, format };
-    let mut config = args.node.load(Settings { log, ..Settings::default() })?;
+    let tls = TlsSettings { certificate: args.tls_certificate, key: args.tls_key };
+    let mut config = args.node.load(Settings { log, tls, ..Settings::default() })?;
     config.join_as_learner = args.learner;
     // It opens nothing twice, so it may be gone when the node starts again.
     let is_needed = |path: &&PathBuf| path.exists() || !server::belongs_to_a_cluster(&config.data_dir);

@@ -8,17 +8,18 @@ use proto::ca::v1::federation_service_client::FederationServiceClient;
 use proto::ca::v1::identity_service_client::IdentityServiceClient;
 use proto::ca::v1::svid_service_client::SvidServiceClient;
 use proto::ca::v1::{
-    AckBundleRequest, AckBundleResponse, Agent, AttestRequest, Attestor, Authority, BatchWriteEntriesRequest,
-    BatchWriteEntriesResponse, Bundle, CreateEntryRequest, DeleteAgentRequest, DeleteAgentResponse,
-    DeleteAttestorRequest, DeleteAttestorResponse, DeleteEntryRequest, DeleteEntryResponse, DeleteRelationshipRequest,
-    DeleteRelationshipResponse, Distrust, Entry, GetBundleRequest, GetEntryRequest, IssueCertificateRequest,
-    IssueCertificateResponse, IssueJwtSvidRequest, IssueJwtSvidResponse, IssueX509SvidRequest, IssueX509SvidResponse,
-    ListAgentsRequest, ListAgentsResponse, ListAttestorsRequest, ListAttestorsResponse, ListAuthoritiesRequest,
-    ListAuthoritiesResponse, ListDistrustedRequest, ListDistrustedResponse, ListEntriesRequest, ListEntriesResponse,
-    ListRelationshipsRequest, ListRelationshipsResponse, QuarantineIdentityRequest, RedeemAgentTokenRequest,
-    Relationship, ReleaseIdentityRequest, RevokeAgentRequest, RevokeSvidsRequest, RotateAuthoritiesRequest,
-    RotateAuthoritiesResponse, SetAttestorRequest, SetRelationshipRequest, TaintAuthorityRequest, UpdateEntryRequest,
-    WatchEntriesRequest, WatchEntriesResponse, WatchRequest, WatchResponse,
+    AckBundleRequest, AckBundleResponse, ActivateApiRootRequest, Agent, ApiTls, AttestRequest, Attestor, Authority,
+    BatchWriteEntriesRequest, BatchWriteEntriesResponse, Bundle, CreateEntryRequest, DeleteAgentRequest,
+    DeleteAgentResponse, DeleteAttestorRequest, DeleteAttestorResponse, DeleteEntryRequest, DeleteEntryResponse,
+    DeleteRelationshipRequest, DeleteRelationshipResponse, Distrust, Entry, GetApiTlsRequest, GetBundleRequest,
+    GetEntryRequest, IssueCertificateRequest, IssueCertificateResponse, IssueJwtSvidRequest, IssueJwtSvidResponse,
+    IssueX509SvidRequest, IssueX509SvidResponse, ListAgentsRequest, ListAgentsResponse, ListAttestorsRequest,
+    ListAttestorsResponse, ListAuthoritiesRequest, ListAuthoritiesResponse, ListDistrustedRequest,
+    ListDistrustedResponse, ListEntriesRequest, ListEntriesResponse, ListRelationshipsRequest,
+    ListRelationshipsResponse, PrepareApiRootRequest, QuarantineIdentityRequest, RedeemAgentTokenRequest, Relationship,
+    ReleaseIdentityRequest, RevokeAgentRequest, RevokeSvidsRequest, RotateAuthoritiesRequest,
+    RotateAuthoritiesResponse, SetApiNamesRequest, SetAttestorRequest, SetRelationshipRequest, TaintAuthorityRequest,
+    UpdateEntryRequest, WatchEntriesRequest, WatchEntriesResponse, WatchRequest, WatchResponse,
 };
 
 use super::service;
@@ -118,4 +119,12 @@ service! {
     mutate rotate(RotateAuthoritiesRequest) -> RotateAuthoritiesResponse = rotate_authorities;
     /// Says that others may know an authority's key.
     mutate taint(TaintAuthorityRequest) -> Authority = taint_authority;
+    /// Returns the API roots and the extra API names.
+    read api_tls(GetApiTlsRequest) -> ApiTls = get_api_tls;
+    /// Generates the next API root.
+    mutate prepare_api_root(PrepareApiRootRequest) -> ApiTls = prepare_api_root;
+    /// Makes the prepared API root the active one.
+    mutate activate_api_root(ActivateApiRootRequest) -> ApiTls = activate_api_root;
+    /// Replaces the extra names in every node's serving certificates.
+    mutate set_api_names(SetApiNamesRequest) -> ApiTls = set_api_names;
 }

@@ -32,6 +32,10 @@ pub use server_verifier::{DangerousRecordAnyServer, PinnedServers};
 /// The only protocol spoken over our connections: HTTP/2, for gRPC.
 pub const ALPN: &[u8] = b"h2";
 
+/// Offered after [`ALPN`] by a client that pins node keys, and never selected. It tells a node to present its identity
+/// key even if the operator has supplied a certificate for another key.
+pub const ALPN_PINNED: &[u8] = b"chancery-pinned";
+
 /// The configuration of a listener: TLS 1.3, ALPN `h2`, no resumption.
 ///
 /// Resumption is off on both sides because a resumed session does not ask the verifier again, so a key revoked in the
@@ -66,7 +70,7 @@ pub fn client_config(identity: &Identity, servers: Arc<dyn ServerCertVerifier>) 
         .dangerous() // rustls' word for every verifier but its own; ours pins keys, which is stricter than a chain
         .with_custom_certificate_verifier(servers)
         .with_client_cert_resolver(Arc::new(identity.clone()));
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = vec![ALPN.to_vec(), ALPN_PINNED.to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)
 }

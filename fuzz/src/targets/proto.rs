@@ -60,6 +60,8 @@ messages! {
         ConfirmTimeRequest WhoAmIRequest GetTrustDocumentRequest GetSealStatusRequest CancelApprovalRequest CancelRekeyRequest
         GetRootKeyRequest DestroyNamespaceRequest RestoreNamespaceRequest GetNamespaceRequest ListNamespacesRequest;
     member: ListMembersRequest CountUsesRequest;
+    ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
+    member: SignNodeSvidRequest;
 }
 
 fn again<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) {

@@ -679,6 +679,60 @@ pub struct TaintAuthorityRequest {
     #[prost(bool, tag = "4")]
     pub validate_only: bool,
 }
+/// How clients with a CA file verify the API.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiTls {
+    /// Signs the nodes' serving certificates.
+    #[prost(message, optional, tag = "1")]
+    pub active_root: ::core::option::Option<ApiRoot>,
+    /// The next root, if a rotation is in progress. Clients should trust both.
+    #[prost(message, optional, tag = "2")]
+    pub prepared_root: ::core::option::Option<ApiRoot>,
+    /// DNS names and IP addresses in every node's certificates, in addition to the node's own.
+    #[prost(string, repeated, tag = "3")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A long-lived CA that signs only the nodes' serving certificates. It is not in the SPIFFE bundle.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiRoot {
+    /// SHA-256 of its SubjectPublicKeyInfo, in hexadecimal.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// Self-signed, DER.
+    #[prost(bytes = "vec", tag = "2")]
+    pub certificate: ::prost::alloc::vec::Vec<u8>,
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetApiTlsRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrepareApiRootRequest {
+    #[prost(string, tag = "1")]
+    pub request_id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub validate_only: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivateApiRootRequest {
+    /// The id of the prepared root.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetApiNamesRequest {
+    /// DNS names and IP addresses, at most 16. Empty removes all.
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAuthoritiesRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3987,6 +4041,100 @@ pub mod authority_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the API roots and the extra API names. Every authenticated caller may read them.
+        pub async fn get_api_tls(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetApiTlsRequest>,
+        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AuthorityService/GetApiTls",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.ca.v1.AuthorityService", "GetApiTls"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Generates the next API root, replacing any that was prepared earlier. It signs nothing until it is activated.
+        pub async fn prepare_api_root(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PrepareApiRootRequest>,
+        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AuthorityService/PrepareApiRoot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.AuthorityService", "PrepareApiRoot"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes the prepared API root the active one and deletes the previous root. Nodes switch within a second.
+        pub async fn activate_api_root(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ActivateApiRootRequest>,
+        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AuthorityService/ActivateApiRoot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.AuthorityService", "ActivateApiRoot"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces the extra names, such as a load balancer's, in every node's serving certificates.
+        pub async fn set_api_names(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetApiNamesRequest>,
+        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AuthorityService/SetApiNames",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.AuthorityService", "SetApiNames"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4022,6 +4170,26 @@ pub mod authority_service_server {
             &self,
             request: tonic::Request<super::TaintAuthorityRequest>,
         ) -> std::result::Result<tonic::Response<super::Authority>, tonic::Status>;
+        /// Returns the API roots and the extra API names. Every authenticated caller may read them.
+        async fn get_api_tls(
+            &self,
+            request: tonic::Request<super::GetApiTlsRequest>,
+        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status>;
+        /// Generates the next API root, replacing any that was prepared earlier. It signs nothing until it is activated.
+        async fn prepare_api_root(
+            &self,
+            request: tonic::Request<super::PrepareApiRootRequest>,
+        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status>;
+        /// Makes the prepared API root the active one and deletes the previous root. Nodes switch within a second.
+        async fn activate_api_root(
+            &self,
+            request: tonic::Request<super::ActivateApiRootRequest>,
+        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status>;
+        /// Replaces the extra names, such as a load balancer's, in every node's serving certificates.
+        async fn set_api_names(
+            &self,
+            request: tonic::Request<super::SetApiNamesRequest>,
+        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status>;
     }
     /// The voters' authorities. Each makes, begins and ends by itself: these calls are for when that is not soon enough.
     #[derive(Debug)]
@@ -4223,6 +4391,189 @@ pub mod authority_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TaintAuthoritySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AuthorityService/GetApiTls" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetApiTlsSvc<T: AuthorityService>(pub Arc<T>);
+                    impl<
+                        T: AuthorityService,
+                    > tonic::server::UnaryService<super::GetApiTlsRequest>
+                    for GetApiTlsSvc<T> {
+                        type Response = super::ApiTls;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetApiTlsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthorityService>::get_api_tls(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetApiTlsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AuthorityService/PrepareApiRoot" => {
+                    #[allow(non_camel_case_types)]
+                    struct PrepareApiRootSvc<T: AuthorityService>(pub Arc<T>);
+                    impl<
+                        T: AuthorityService,
+                    > tonic::server::UnaryService<super::PrepareApiRootRequest>
+                    for PrepareApiRootSvc<T> {
+                        type Response = super::ApiTls;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PrepareApiRootRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthorityService>::prepare_api_root(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PrepareApiRootSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AuthorityService/ActivateApiRoot" => {
+                    #[allow(non_camel_case_types)]
+                    struct ActivateApiRootSvc<T: AuthorityService>(pub Arc<T>);
+                    impl<
+                        T: AuthorityService,
+                    > tonic::server::UnaryService<super::ActivateApiRootRequest>
+                    for ActivateApiRootSvc<T> {
+                        type Response = super::ApiTls;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ActivateApiRootRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthorityService>::activate_api_root(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ActivateApiRootSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AuthorityService/SetApiNames" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetApiNamesSvc<T: AuthorityService>(pub Arc<T>);
+                    impl<
+                        T: AuthorityService,
+                    > tonic::server::UnaryService<super::SetApiNamesRequest>
+                    for SetApiNamesSvc<T> {
+                        type Response = super::ApiTls;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetApiNamesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuthorityService>::set_api_names(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetApiNamesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -42,6 +42,31 @@ impl AuthorityService for Api {
         mutation::serve(&self.node, request).await
     }
 
+    async fn get_api_tls(&self, request: Request<wire::GetApiTlsRequest>) -> Result<Response<wire::ApiTls>, Status> {
+        query::serve(&self.node, request).await
+    }
+
+    async fn prepare_api_root(
+        &self,
+        request: Request<wire::PrepareApiRootRequest>,
+    ) -> Result<Response<wire::ApiTls>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn activate_api_root(
+        &self,
+        request: Request<wire::ActivateApiRootRequest>,
+    ) -> Result<Response<wire::ApiTls>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn set_api_names(
+        &self,
+        request: Request<wire::SetApiNamesRequest>,
+    ) -> Result<Response<wire::ApiTls>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
     async fn taint_authority(
         &self,
         request: Request<wire::TaintAuthorityRequest>,

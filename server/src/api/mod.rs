@@ -4,6 +4,7 @@
 
 mod agents;
 mod aliases;
+mod api_tls;
 mod approvals;
 mod audit;
 mod authorities;
@@ -46,7 +47,7 @@ pub(crate) use keys::{draw_for, next_version};
 pub(crate) use members::hand_over;
 pub(crate) use removal::close_audit;
 pub(crate) use routes::{admin_routes, api_routes, forwarded};
-pub(crate) use svid::{jwt_hash, own_active, with_issuer};
+pub(crate) use svid::{jwt_hash, who_signs, with_issuer};
 
 use std::sync::Arc;
 

@@ -135,6 +135,7 @@ pub(crate) async fn forwarded(
         ca::CreateEntryRequest, ca::UpdateEntryRequest, ca::DeleteEntryRequest, ca::BatchWriteEntriesRequest,
         ca::RedeemAgentTokenRequest, ca::RevokeAgentRequest, ca::DeleteAgentRequest, ca::AckBundleRequest,
         ca::RotateAuthoritiesRequest, ca::TaintAuthorityRequest,
+        ca::PrepareApiRootRequest, ca::ActivateApiRootRequest, ca::SetApiNamesRequest,
         ca::SetAttestorRequest, ca::DeleteAttestorRequest, ca::AttestRequest,
         ca::SetRelationshipRequest, ca::DeleteRelationshipRequest,
         ca::QuarantineIdentityRequest, ca::ReleaseIdentityRequest, ca::RevokeSvidsRequest,

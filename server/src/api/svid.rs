@@ -84,7 +84,7 @@ impl Relayed for wire::IssueJwtSvidRequest {
 
 /// A learner has no authority, a voter that just came has none that may sign: they ask those that have. The leader comes first, for it was up when
 /// it was last heard of.
-pub(super) fn who_signs(core: &Core) -> Vec<NodeId> {
+pub(crate) fn who_signs(core: &Core) -> Vec<NodeId> {
     let state = core.state();
     if own_active(&state, core.node).is_ok_and(|authority| matches!(issuer_of(core, authority), Ok(Some(_)))) {
         return vec![core.node];

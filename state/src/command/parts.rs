@@ -8,6 +8,19 @@ use types::{
     AgentName, AttestorName, EntryName, Labels, Millis, NamespaceName, NodeId, Revision, SpkiHash, Time, TrustDomain,
 };
 
+/// A change to how clients with a CA file verify the API.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ApiTlsChange {
+    /// Stores the cluster's first API root. The leader proposes it.
+    Initialize(crate::rows::ApiRoot),
+    /// Stores the next root, replacing any that was prepared earlier.
+    Prepare(crate::rows::ApiRoot),
+    /// Makes the prepared root with this id the active one, and deletes the previous root.
+    Activate(types::SpkiHash),
+    /// Replaces the extra DNS names and IP addresses.
+    SetNames(Vec<String>),
+}
+
 /// Where a member is reached and how it is recognised.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeInfo {

@@ -82,6 +82,7 @@ fn guarded(state: &State, command: &Command, reading: Time) -> Option<Guarded> {
         C::ReleaseNamespace { .. } => Some(Guarded::Release),
         C::ResetTime => Some(Guarded::ResetTime),
         C::BeginRekey { .. } => Some(Guarded::Rekey),
+        C::ApiTls(change) => matches!(change, crate::ApiTlsChange::Activate(_)).then_some(Guarded::Rekey),
         C::SetApprovalRules { .. } => Some(Guarded::Govern),
         C::GrantRole(binding) => (binding.role == Role::Admin).then_some(Guarded::Govern),
         // Whoever has the new key, or a key that had ended, could agree in that admin's name.

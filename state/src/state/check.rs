@@ -49,6 +49,7 @@ impl State {
             (TableId::Distrusted, self.distrusted.recomputed()),
             (TableId::Federations, self.federations.recomputed()),
             (TableId::LastUses, self.last_uses.recomputed()),
+            (TableId::ApiTls, self.api_tls.recomputed()),
         ];
         for (kept, fresh) in self.sums().into_iter().zip(recomputed) {
             if kept != fresh {

@@ -13,9 +13,9 @@ use types::{
 use super::State;
 use super::indexes::{count_in, count_out};
 use crate::rows::{
-    Agent, Alias, ApprovalRules, Attestor, Cluster, Counted, Departed, Destruction, Distrusted, Erased, Federation,
-    Granted, Known, LastUse, Lives, Namespace, Node, Operator, PeerUnseal, PendingChange, Progress, Quarantine,
-    Recovery, Report, Request, RootKeys, Settings, Token, Version, VersionKey, Withdrawal,
+    Agent, Alias, ApiTls, ApprovalRules, Attestor, Cluster, Counted, Departed, Destruction, Distrusted, Erased,
+    Federation, Granted, Known, LastUse, Lives, Namespace, Node, Operator, PeerUnseal, PendingChange, Progress,
+    Quarantine, Recovery, Report, Request, RootKeys, Settings, Token, Version, VersionKey, Withdrawal,
 };
 use crate::sum::encode_row;
 use crate::table::{Table, TableId};
@@ -204,6 +204,10 @@ impl State {
         if let Some(old) = self.entries.remove(&(namespace.clone(), name.clone())) {
             self.indexes.remove_entry(namespace, name, &old);
         }
+    }
+
+    pub(crate) fn put_api_tls(&mut self, row: ApiTls) {
+        self.api_tls.put((), row);
     }
 
     pub(crate) fn put_authority(&mut self, row: ca::Authority) {
@@ -411,6 +415,7 @@ impl State {
             TableId::Distrusted => row(table, bytes).map(|((ns, whose), row)| self.put_distrusted(ns, whose, row)),
             TableId::Federations => row(table, bytes).map(|(name, row)| self.put_federation(name, row)),
             TableId::LastUses => row(table, bytes).map(|(namespace, row)| self.put_last_use(namespace, row)),
+            TableId::ApiTls => row(table, bytes).map(|((), row)| self.put_api_tls(row)),
         }
     }
 }
@@ -471,6 +476,7 @@ pub(crate) fn write_rows<E>(state: &State, take: &mut impl FnMut(&[u8]) -> Resul
         distrusted,
         federations,
         last_uses,
+        api_tls,
         indexes: _,
     } = state;
     macro_rules! tables {
@@ -482,7 +488,7 @@ pub(crate) fn write_rows<E>(state: &State, take: &mut impl FnMut(&[u8]) -> Resul
         namespaces operators bindings agents nodes reports tokens spent keys versions entries authorities requests
         horizons version settings quarantines destructions erasures departed root_keys withdrawals lives recoveries
         peer_unseal aliases usages activities counted known approvals approval_rules attestors distrusted
-        federations last_uses
+        federations last_uses api_tls
     }
     Ok(())
 }

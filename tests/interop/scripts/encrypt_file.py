@@ -1,6 +1,6 @@
 """Encrypts and decrypts a file through the API with grpcio and the published protos.
 
-usage: encrypt_file.py PROTO_DIR ADDRESS BUNDLE.pem CERT.pem KEY.pem KEY_NAME FILE
+usage: encrypt_file.py PROTO_DIR ADDRESS API_ROOT.pem CERT.pem KEY.pem KEY_NAME FILE
 """
 import sys
 

@@ -35,7 +35,7 @@ async fn third_party_clients_work_with_a_real_cluster() {
     }
 }
 
-/// grpcio needs the node's certificate to chain to the bundle and to name the address: our own clients look at
+/// grpcio needs the node's certificate to chain to the API root and to name the address: our own clients look at
 /// neither.
 fn grpcio_encrypts_and_decrypts(dev: &Dev, files: &std::path::Path) {
     let Some(python) = python::interpreter("grpcio") else { return };
@@ -48,10 +48,11 @@ fn grpcio_encrypts_and_decrypts(dev: &Dev, files: &std::path::Path) {
         .expect("openssl runs");
     assert!(certificate.status.success(), "{}", String::from_utf8_lossy(&certificate.stderr));
     dev.admin(&["key", "create", "interop"]);
+    std::fs::write(files.join("api-root.pem"), dev.admin(&["ca", "root"])).expect("writes");
     let output = Command::new(python)
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/encrypt_file.py"))
         .arg(workspace().join("proto"))
-        .args([dev.address(), "bundle.pem", "operator.pem"])
+        .args([dev.address(), "api-root.pem", "operator.pem"])
         .arg(dev.admin_key())
         .arg("namespaces/default/keys/interop")
         .arg(workspace().join("README.md"))

@@ -66,6 +66,17 @@ impl Node {
         ["--api-listen".into(), listen(self.ports[0]), "--peer-listen".into(), listen(self.ports[1])]
     }
 
+    /// Returns true if `/readyz` answers 200.
+    pub(crate) fn is_ready(&self) -> bool {
+        use std::io::{Read as _, Write as _};
+        let mut response = String::new();
+        let _ = std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, self.ports[2])).and_then(|mut stream| {
+            stream.write_all(b"GET /readyz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")?;
+            stream.read_to_string(&mut response)
+        });
+        response.starts_with("HTTP/1.1 200")
+    }
+
     /// Everything it has printed so far.
     pub(crate) fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()

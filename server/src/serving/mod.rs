@@ -1,0 +1,149 @@
+//! The certificates that a node presents on its API port (`docs/spec/identities.md` §5).
+//!
+//! A node has a certificate under the API root, for clients with a CA file, and an X.509-SVID, for SPIFFE clients. Both
+//! are for its identity key. The operator may supply a third, which replaces the first for standard TLS clients.
+
+pub(crate) mod api_root;
+pub(crate) mod node_svid;
+mod renewal;
+pub(crate) mod supplied;
+
+use std::net::IpAddr;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use ca::{DnsName, SPIFFE_SERVER_NAME};
+use chancery_client::Address;
+use chancery_client::tls::{ALPN_PINNED, Identity};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use state::State;
+use types::limits::SVID_BACKDATE;
+use types::{NodeId, Reason, Refusal, SpkiHash, Time};
+
+pub(crate) use renewal::Renewal;
+
+/// Selects the API port's certificate for each handshake.
+#[derive(Debug)]
+pub(crate) struct ServingCertificates {
+    /// Presented until the node has been unsealed. Only clients that pin the node's key accept it.
+    self_signed: Arc<CertifiedKey>,
+    current: RwLock<Current>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Current {
+    under_api_root: Option<Arc<Certificate>>,
+    svid: Option<Arc<Certificate>>,
+    /// The operator's certificate and its expiry time.
+    supplied: Option<(Arc<CertifiedKey>, Time)>,
+}
+
+/// A certificate for the node's identity key, with what is needed to decide when to renew it.
+#[derive(Debug)]
+struct Certificate {
+    certified: Arc<CertifiedKey>,
+    issuer: SpkiHash,
+    names: Names,
+    issued: Time,
+    not_after: Time,
+}
+
+/// The subject alternative names of a node's certificates.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Names {
+    dns: Vec<DnsName>,
+    addresses: Vec<IpAddr>,
+}
+
+impl ServingCertificates {
+    pub(crate) fn new(identity: &Identity) -> Arc<Self> {
+        Arc::new(Self { self_signed: identity.certified(), current: RwLock::default() })
+    }
+
+    /// Checks that a client with the current API root, and a client with the current bundle, can both verify this node.
+    ///
+    /// # Errors
+    /// [`Reason::NoAuthority`], naming the certificate that is missing or expired.
+    pub(crate) fn check_verifiable(&self, state: &State, now: Time) -> Result<(), Refusal> {
+        let Current { under_api_root, svid, supplied } = self.current();
+        let is_root = |issuer| state.api_tls().is_some_and(|tls| tls.active.id == issuer);
+        let is_in_bundle = |issuer| state.authority(&issuer).is_some_and(ca::Authority::is_in_bundle);
+        let message = if supplied.as_ref().is_some_and(|(_, not_after)| *not_after <= now) {
+            "the certificate in `tls.certificate` has expired: replace the file"
+        } else if !under_api_root.is_some_and(|held| held.is_valid(now) && is_root(held.issuer)) {
+            "this node has no valid certificate under the API root yet: if this lasts, see the node's log"
+        } else if !svid.is_some_and(|held| held.is_valid(now) && is_in_bundle(held.issuer)) {
+            "this node has no valid X.509-SVID yet: if this lasts, see `chancery ca status`"
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::new(Reason::NoAuthority, message))
+    }
+
+    fn current(&self) -> Current {
+        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Current)) {
+        change(&mut self.current.write().unwrap_or_else(PoisonError::into_inner));
+    }
+}
+
+impl ResolvesServerCert for ServingCertificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let Current { under_api_root, svid, supplied } = self.current();
+        let pins_keys = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == ALPN_PINNED));
+        let own = match supplied {
+            _ if hello.server_name() == Some(SPIFFE_SERVER_NAME) => svid,
+            Some((certified, _)) if !pins_keys => return Some(certified),
+            _ => under_api_root,
+        };
+        Some(Arc::clone(own.as_ref().map_or(&self.self_signed, |held| &held.certified)))
+    }
+}
+
+impl Certificate {
+    fn is_valid(&self, now: Time) -> bool {
+        (self.issued.before(SVID_BACKDATE)..self.not_after).contains(&now)
+    }
+
+    /// Returns true if it has these names and less than half of its lifetime has passed.
+    fn is_fresh(&self, names: &Names, now: Time) -> bool {
+        self.names == *names && self.is_valid(now) && now.since(self.issued) < self.not_after.since(now)
+    }
+}
+
+impl Names {
+    /// Returns the node's advertised host and the cluster's extra names. A node on loopback is also `localhost`.
+    fn of_node(state: &State, node: NodeId) -> Self {
+        let address = state.node(node).and_then(|row| Address::parse(&row.info.api_address).ok());
+        let mut names = Self::default();
+        if let Some(address) = address {
+            names.add(&address.host());
+        }
+        if names.addresses.iter().any(IpAddr::is_loopback) {
+            names.add("localhost");
+        }
+        state.api_tls().into_iter().flat_map(|tls| &tls.names).for_each(|name| names.add(name));
+        names
+    }
+
+    fn add(&mut self, host: &str) {
+        match (host.parse::<IpAddr>(), DnsName::parse(host)) {
+            (Ok(address), _) if !self.addresses.contains(&address) => self.addresses.push(address),
+            (Err(_), Ok(name)) if !self.dns.contains(&name) => self.dns.push(name),
+            _ => {}
+        }
+    }
+}
+
+/// Returns the expiry time of the chain's leaf.
+fn expiry(certified: &CertifiedKey) -> Result<Time, Refusal> {
+    let leaf = certified.end_entity_cert().map_err(internal)?;
+    let parsed = ca::keys::split_certificates(leaf).map_err(internal)?;
+    parsed.first().map(|(_, not_after)| *not_after).ok_or_else(|| internal("the certificate is empty"))
+}
+
+fn internal(error: impl std::fmt::Display) -> Refusal {
+    Refusal::new(Reason::Internal, error.to_string())
+}

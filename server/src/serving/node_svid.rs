@@ -1,0 +1,79 @@
+//! X.509-SVIDs for nodes. A voter signs its own; a node without an active CA asks a voter that has one.
+
+use std::time::Duration;
+
+use ca::{NodeOrder, RequestedKey, SPIFFE_SERVER_NAME, Serial};
+use proto::member::v1::{SignNodeSvidRequest, SignNodeSvidResponse};
+use types::limits::SVID_TTL_DEFAULT;
+use types::{NodeId, Reason, Refusal};
+
+use super::{Names, internal};
+use crate::api::{who_signs, with_issuer};
+use crate::core::Core;
+use crate::lease::Clocks;
+
+/// How long to wait for one voter before asking the next.
+const SIGN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Signs an SVID for `node` with this node's CA. The key must be that node's identity key, and the names come from the
+/// cluster state, so a node cannot obtain a certificate for anything else.
+///
+/// # Errors
+/// If this node has no lease or no active CA, or the CSR is not for the identity key of `node`.
+pub(crate) fn sign(core: &Core, node: NodeId, request: &SignNodeSvidRequest) -> Result<SignNodeSvidResponse, Refusal> {
+    core.lease.check(Clocks::now())?;
+    let state = core.state();
+    let key = RequestedKey::from_csr(&request.csr)?;
+    if state.node(node).is_none_or(|row| row.info.spki != ca::spki_hash(key.spki_der())) {
+        return Err(Refusal::new(Reason::PermissionDenied, "the CSR is not for the calling node's identity key"));
+    }
+    let trust_domain = state.trust_domain().ok_or_else(|| internal("the cluster is not initialized"))?;
+    let mut names = Names::of_node(&state, node);
+    let spiffe_id = if request.bundle_endpoint {
+        ca::endpoint_id(trust_domain)
+    } else {
+        names.add(SPIFFE_SERVER_NAME);
+        ca::server_id(trust_domain)
+    };
+    let spiffe_id = spiffe_id.map_err(internal)?;
+    with_issuer(core, &state, |issuer, now| {
+        let issued = issuer.node(&NodeOrder {
+            node,
+            key: &key,
+            dns_names: &names.dns,
+            addresses: &names.addresses,
+            spiffe_id: Some(&spiffe_id),
+            ttl: SVID_TTL_DEFAULT,
+            serial: Serial::from_random(crypto::entropy::array()),
+            now,
+        })?;
+        Ok(SignNodeSvidResponse { certificate: issued.certificate.into_der(), authority: issuer.key().0.to_vec() })
+    })
+}
+
+/// Obtains an SVID for this node from the first node that can sign one.
+///
+/// # Errors
+/// The last signer's error, or [`Reason::NoAuthority`] if no node has an active CA.
+pub(super) async fn obtain(core: &Core, request: SignNodeSvidRequest) -> Result<SignNodeSvidResponse, Refusal> {
+    let mut result = Err(Refusal::new(Reason::NoAuthority, "no node has an active CA"));
+    for signer in who_signs(core) {
+        result = match signer == core.node {
+            true => sign(core, core.node, &request),
+            false => ask(core, signer, request.clone()).await,
+        };
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+async fn ask(core: &Core, signer: NodeId, request: SignNodeSvidRequest) -> Result<SignNodeSvidResponse, Refusal> {
+    let failed = |why: &str| Refusal::new(Reason::NoAuthority, format!("{signer} did not sign: {why}"));
+    match tokio::time::timeout(SIGN_TIMEOUT, core.member(signer)?.sign_node_svid(request)).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => Err(failed(status.message())),
+        Err(_) => Err(failed("timeout")),
+    }
+}

@@ -1,5 +1,5 @@
 # The targets are a contract: their names stay.
-.PHONY: verify fix proto programs interop bench chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify deny fix proto programs interop bench chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Programs are built as releases. PROFILE=dev takes what `cargo test` has built: with one of its tests selected as well, libraries get the
 # features that they have there.
@@ -12,6 +12,17 @@ verify:
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 	cargo test --workspace --locked
+
+# Checks dependency bans, licenses and sources against deny.toml. Installs cargo-deny under target/: from conda-forge if
+# micromamba is available, otherwise from source.
+DENY_VERSION = 0.19.0
+DENY_PREFIX = $(CURDIR)/target/tools/cargo-deny-$(DENY_VERSION)
+deny: $(DENY_PREFIX)/bin/cargo-deny
+	$< check bans licenses sources
+
+$(DENY_PREFIX)/bin/cargo-deny:
+	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(DENY_PREFIX) -c conda-forge cargo-deny=$(DENY_VERSION); } \
+		|| cargo install --locked --debug --root $(DENY_PREFIX) cargo-deny --version $(DENY_VERSION)
 
 # Mends what a machine can mend.
 fix: proto

@@ -1,11 +1,14 @@
-//! Makes `:authority` of C-core gRPC clients (grpcio, and py-spiffe with it) readable for our HTTP/2 library.
+//! Replaces the `:authority` of every request with a placeholder that the HTTP/2 library accepts.
 //!
-//! On a unix socket those clients send the percent-encoded path, `run%2Fchancery%2Fagent.sock`. RFC 3986 §3.2.2 allows
-//! that; the `http` crate refuses it and the stream is reset before any service sees it. Nothing here reads the
-//! authority, so each `%` in it becomes `-`: a change of content, never of length. Only HPACK literals that are not
-//! Huffman-coded are touched, which is how those clients write it; all else passes as it came.
+//! On a Unix socket, grpc-java sends the socket path as the authority, and C-core clients (grpcio) send it percent-encoded.
+//! The `http` crate rejects both, and the stream is reset before any service sees it. The agent never reads the authority.
+//!
+//! HPACK state stays valid without decoding anything. Table entries are indexed from the newest, and the placeholder is no
+//! longer than any non-empty value, so the library's table keeps every entry that the client's table keeps (RFC 7541 §4.4).
+//! Only fields in the HEADERS frame that name `:authority` by its static index or by a literal are replaced.
 
 use std::io;
+use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -22,6 +25,10 @@ const FLAG_PRIORITY: u8 = 0x20;
 /// HPACK's static table (RFC 7541 appendix A).
 const AUTHORITY_INDEX: usize = 1;
 const AUTHORITY: &[u8] = b":authority";
+/// `:authority` in HPACK's Huffman code (RFC 7541 appendix B).
+const AUTHORITY_HUFFMAN: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+/// An HPACK string literal of one character.
+const PLACEHOLDER: &[u8] = b"\x01a";
 
 /// A connection whose HEADERS frames are mended on the way in.
 #[derive(Debug)]
@@ -50,16 +57,21 @@ impl<S> MendAuthority<S> {
             if self.pass > 0 {
                 return;
             }
-            let Some(frame) = self.buffer.get_mut(self.mended..) else { return };
+            let Some(frame) = self.buffer.get(self.mended..) else { return };
             let Some(&[a, b, c, kind, flags, ..]) = frame.first_chunk::<FRAME_HEADER_BYTES>() else { break };
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
             if kind != HEADERS || length > FRAME_BYTES_MAX {
                 self.pass = FRAME_HEADER_BYTES + length;
                 continue;
             }
-            let Some(payload) = frame.get_mut(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length) else { break };
-            mend_payload(payload, flags);
-            self.mended += FRAME_HEADER_BYTES + length;
+            let Some(payload) = frame.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length) else { break };
+            let payload = mend_payload(payload, flags);
+            let (start, new_length) = (self.mended + FRAME_HEADER_BYTES, payload.len());
+            // HEADERS frames are not flow-controlled, so their length may change.
+            let [.., a, b, c] = new_length.to_be_bytes();
+            self.buffer.splice(start..start + length, payload);
+            self.buffer.splice(self.mended..self.mended + 3, [a, b, c]);
+            self.mended = start + new_length;
         }
         // What is cut off at the end of the connection is the library's to complain about.
         if self.ended {
@@ -69,20 +81,27 @@ impl<S> MendAuthority<S> {
 }
 
 /// RFC 9113 §6.2: padding length and priority come before the field block.
-fn mend_payload(payload: &mut [u8], flags: u8) {
+fn mend_payload(payload: &[u8], flags: u8) -> Vec<u8> {
     let padded = usize::from(flags & FLAG_PADDED != 0);
     let priority = if flags & FLAG_PRIORITY != 0 { 5 } else { 0 };
     let padding = if padded == 1 { payload.first().copied().map_or(0, usize::from) } else { 0 };
     let end = payload.len().saturating_sub(padding);
-    if let Some(block) = payload.get_mut(padded + priority..end) {
-        // A block that cannot be walked is left for the library to refuse.
-        let _ = mend_block(block);
+    let mut values = Vec::new();
+    // The rest of a block that cannot be parsed, or that continues in another frame, is left to the library.
+    let _ = find_authorities(payload.get(..end).unwrap_or_default(), padded + priority, &mut values);
+    let (mut mended, mut copied) = (Vec::with_capacity(payload.len()), 0);
+    for value in values {
+        mended.extend_from_slice(payload.get(copied..value.start).unwrap_or_default());
+        mended.extend_from_slice(PLACEHOLDER);
+        copied = value.end;
     }
+    mended.extend_from_slice(payload.get(copied..).unwrap_or_default());
+    mended
 }
 
-/// Walks an HPACK block (RFC 7541 §6): shapes only, no table is needed to find where each field ends.
-fn mend_block(block: &mut [u8]) -> Option<()> {
-    let mut at = 0;
+/// Collects the positions of the `:authority` values, length prefix included, in the HPACK block that starts at `at`
+/// (RFC 7541 §6). No table is needed to find where each field ends.
+fn find_authorities(block: &[u8], mut at: usize, values: &mut Vec<Range<usize>>) -> Option<()> {
     while let Some(&first) = block.get(at) {
         let prefix_bits = match first {
             0x80.. => 7,
@@ -99,17 +118,14 @@ fn mend_block(block: &mut [u8]) -> Option<()> {
         if index == 0 {
             let name = string(block, at)?;
             at = name.end;
-            is_authority = !name.huffman && block.get(name.start..name.end)? == AUTHORITY;
+            let expected = if name.huffman { AUTHORITY_HUFFMAN } else { AUTHORITY };
+            is_authority = block.get(name.start..name.end)? == expected;
         }
         let value = string(block, at)?;
-        at = value.end;
-        if is_authority && !value.huffman {
-            block
-                .get_mut(value.start..value.end)?
-                .iter_mut()
-                .filter(|byte| **byte == b'%')
-                .for_each(|byte| *byte = b'-');
+        if is_authority {
+            values.push(at..value.end);
         }
+        at = value.end;
     }
     Some(())
 }
@@ -228,7 +244,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_authority_is_mended_and_no_length_changes() {
+    async fn only_the_authority_is_replaced() {
         let path = literal(0x44, b"/a%2Fb");
         let named = [&[0x40, 1, b'%'], &literal(0, b"x%y")[1..]].concat();
         let spelled = |value| [&literal(0x40, b":authority")[..], &literal(0, value)[1..]].concat();
@@ -236,8 +252,9 @@ mod tests {
             let (indexed, never) = (literal(0x41, indexed), literal(0x11, never));
             [&[0x83][..], &path, &indexed, &named, &never, &spelled(value)].concat()
         };
-        let before = block(b"tmp%2Fa.sock", b"%", b"run%2Fb%2Fa.sock");
-        let after = block(b"tmp-2Fa.sock", b"-", b"run-2Fb-2Fa.sock");
+        let huffman_name = [b"\x00\x88", AUTHORITY_HUFFMAN].concat();
+        let before = [&block(b"tmp%2Fa.sock", b"", b"/run/a.sock")[..], &huffman_name, b"\x83\x62\xcb\x6a"].concat();
+        let after = [&block(b"a", b"a", b"a")[..], &huffman_name, PLACEHOLDER].concat();
         let wrap = |block: &[u8]| {
             let padded = [&[2][..], &[0; 5], block, b"%%"].concat();
             let data = literal(0x41, b"%data%");
@@ -252,7 +269,7 @@ mod tests {
     #[tokio::test]
     async fn what_cannot_be_walked_passes_as_it_came() {
         for block in
-            [&b"\x41\x7f\xff\xff\xff\xff\xff"[..], b"\x41\x05%", b"\x41", b"\x41\x81%", b"\xff\xff\xff\xff\xff\xff"]
+            [&b"\x41\x7f\xff\xff\xff\xff\xff"[..], b"\x41\x05%", b"\x41", b"\x41\x82%", b"\xff\xff\xff\xff\xff\xff"]
         {
             let frame = frame(1, 4, block);
             assert_eq!(through(&frame, 64).await, frame);

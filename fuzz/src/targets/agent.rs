@@ -70,8 +70,9 @@ fn authority(input: &[u8]) {
         ::agent::fuzzing::mended(bytes, usize::from(*piece)),
         "what arrives in pieces is another connection"
     );
-    let same = |(now, before): (&u8, &u8)| now == before || (*before, *now) == (b'%', b'-');
-    assert!(mended.len() == bytes.len() && mended.iter().zip(bytes).all(same), "more than a percent sign was changed");
+    assert_eq!(::agent::fuzzing::mended(&mended, mended.len()), mended, "a second pass changed the connection");
+    // An empty authority takes two bytes, and three once it is replaced.
+    assert!(mended.len() <= bytes.len() + bytes.len() / 2, "the connection grew by more than its placeholders");
 }
 
 fn cluster(input: &[u8]) {

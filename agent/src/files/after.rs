@@ -80,9 +80,12 @@ fn send(signal: Signal, pid_file: &Path) -> Result<bool, String> {
         return Err(failed(&"others than its owner may write it: take that from them (chmod go-w)"));
     }
     let writer = metadata.uid();
-    let mut text = String::new();
-    file.take(32).read_to_string(&mut text).map_err(|error| failed(&error))?;
-    let pid = text.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw);
+    let mut bytes = Vec::new();
+    file.take(32).read_to_end(&mut bytes).map_err(|error| failed(&error))?;
+    // PostgreSQL's postmaster.pid has more lines after the pid.
+    let text = String::from_utf8_lossy(&bytes);
+    let pid =
+        text.trim().lines().next().and_then(|line| line.parse().ok()).filter(|pid| *pid > 1).and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| failed(&"it holds no process id"))?;
     // From here on the process is meant and not its number: if it has ended, the signal reaches nobody.
     let process = match pidfd_open(pid, PidfdFlags::empty()) {
@@ -125,7 +128,7 @@ mod tests {
             assert!(send(Signal::HUP, &pid_file).is_err(), "{nobody}");
         }
         let mut child = std::process::Command::new("sleep").arg("600").spawn().expect("a child");
-        std::fs::write(&pid_file, format!("{}\n", child.id())).expect("writes");
+        std::fs::write(&pid_file, format!("{}\n/var/lib/postgresql/données\n", child.id())).expect("writes");
         let permit = |mode| std::fs::set_permissions(&pid_file, std::fs::Permissions::from_mode(mode)).expect("ours");
         permit(0o664);
         assert!(send(Signal::TERM, &pid_file).is_err(), "somebody else may have written it");

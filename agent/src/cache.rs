@@ -33,7 +33,7 @@ const PAUSE_FACTOR: u32 = 20;
 #[derive(Debug)]
 pub struct Cache {
     path: PathBuf,
-    key: Secret<32>,
+    key: Mutex<Secret<32>>,
     /// The cluster does not want this agent: nothing is kept. Held while the file changes.
     refused: Mutex<bool>,
 }
@@ -86,12 +86,21 @@ impl Cache {
     /// The file at that path, for the agent with that private key.
     #[must_use]
     pub fn at(path: PathBuf, agent_key: &SecretBytes) -> Self {
+        Self { path, key: Mutex::new(Self::derive_key(agent_key)), refused: Mutex::default() }
+    }
+
+    /// Encrypts later writes for the agent's new private key.
+    pub(crate) fn set_agent_key(&self, agent_key: &SecretBytes) {
+        *self.key() = Self::derive_key(agent_key);
+    }
+
+    fn derive_key(agent_key: &SecretBytes) -> Secret<32> {
         // The agent's key is as random as a salt would be; the purpose keeps what is derived from it apart.
-        Self {
-            path,
-            key: kdf::extract_sha512(PURPOSE, agent_key.expose()).expand(&[PURPOSE]),
-            refused: Mutex::default(),
-        }
+        kdf::extract_sha512(PURPOSE, agent_key.expose()).expand(&[PURPOSE])
+    }
+
+    fn key(&self) -> MutexGuard<'_, Secret<32>> {
+        self.key.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn refused(&self) -> MutexGuard<'_, bool> {
@@ -108,7 +117,7 @@ impl Cache {
                 return None;
             }
         };
-        let opened = wrap::unwrap(self.key.expose(), PURPOSE, &sealed).ok();
+        let opened = wrap::unwrap(self.key().expose(), PURPOSE, &sealed).ok();
         let recalled = opened.and_then(|plain| postcard::from_bytes::<Stored<'_>>(plain.expose()).ok()?.recall());
         if recalled.is_none() {
             tracing::warn!(path = %self.path.display(), "what was known before the start cannot be read: another agent or version wrote it");
@@ -143,7 +152,7 @@ impl Cache {
         let bytes = postcard::serialize_with_flavor(&stored, Size::default()).map_err(|error| error.to_string())?;
         let plain = postcard::to_extend(&stored, Vec::with_capacity(bytes)).map_err(|error| error.to_string())?;
         let plain = SecretBytes::from_vec(plain);
-        let sealed = wrap::wrap(self.key.expose(), crypto::entropy::array(), PURPOSE, plain.expose());
+        let sealed = wrap::wrap(self.key().expose(), crypto::entropy::array(), PURPOSE, plain.expose());
         let sealed = sealed.map_err(|error| error.to_string())?;
         if sealed.len() as u64 > AGENT_CACHE_BYTES_MAX {
             return Err(format!("it has {} bytes, and {AGENT_CACHE_BYTES_MAX} at most are read again", sealed.len()));

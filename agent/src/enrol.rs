@@ -2,7 +2,7 @@
 //! it. From then on the key alone says who the agent is.
 
 use std::fs::File;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use chancery_client::identity::{Folder, Profile, Protection};
@@ -30,11 +30,11 @@ const CALL_DEADLINE: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Enrolled {
     folder: Folder,
-    identity: Identity,
+    /// The agent's key and a client that presents it. Replaced when the cluster no longer accepts the key.
+    credentials: Mutex<(Identity, Client)>,
     profile: Profile,
     /// Addresses to try first.
     preferred: Vec<Address>,
-    client: Client,
     /// What it shows when the cluster does not know it any more.
     attestation: Option<Attestation>,
     /// For its own name, and perhaps not spent yet.
@@ -56,8 +56,13 @@ impl Enrolled {
     }
 
     /// The connection that enrolment used.
-    pub(crate) fn client(&self) -> &Client {
-        &self.client
+    pub(crate) fn client(&self) -> Client {
+        self.credentials.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
+    }
+
+    /// The agent's current key.
+    pub(crate) fn identity(&self) -> Identity {
+        self.credentials.lock().unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
     /// A connection over these addresses.
@@ -65,7 +70,7 @@ impl Enrolled {
     /// # Errors
     /// When no address is given, or the trust document cannot be had.
     pub(crate) async fn connect(&self, endpoints: Vec<Address>) -> Result<Client, Error> {
-        connect(&self.folder, &self.identity, &self.profile, endpoints).await
+        connect(&self.folder, &self.identity(), &self.profile, endpoints).await
     }
 
     /// Joins again, by what it can show or with a token that was made since: it was removed, or its enrolment has ended.
@@ -73,11 +78,32 @@ impl Enrolled {
     /// # Errors
     /// When it has nothing to show, or is not believed, or would be somebody else.
     pub(crate) async fn join_again(&self) -> Result<(), AgentError> {
+        match self.join_with_current_key().await {
+            Err(error) if is_key_refused(&error) => {
+                tracing::warn!(agent = self.name(), %error, "the cluster refuses this agent's key; joining with a new key");
+                self.replace_key().await?;
+                self.join_with_current_key().await
+            }
+            joined => joined,
+        }
+    }
+
+    /// Stores a new key before it is used, so that a crash cannot lose a key that the cluster has enrolled.
+    async fn replace_key(&self) -> Result<(), AgentError> {
+        let signer = self.folder.replace_key(&Protection::DangerousUnencrypted)?;
+        let identity = Identity::self_signed(&signer, &self.profile.name, clock::now())?;
+        self.cache.set_agent_key(&signer.to_pkcs8());
+        let client = connect(&self.folder, &identity, &self.profile, self.endpoints()).await?;
+        *self.credentials.lock().unwrap_or_else(PoisonError::into_inner) = (identity, client);
+        Ok(())
+    }
+
+    async fn join_with_current_key(&self) -> Result<(), AgentError> {
         let Some(attestation) = &self.attestation else {
             let token = self.join_token.as_ref().ok_or(AgentError::NotEnrolled)?;
-            return redeem(&self.client, token, &self.profile.name).await;
+            return redeem(&self.client(), token, &self.profile.name).await;
         };
-        let name = attest(&self.client, attestation, &self.identity).await?;
+        let name = attest(&self.client(), attestation, &self.identity()).await?;
         if name == self.profile.name {
             return Ok(());
         }
@@ -87,7 +113,7 @@ impl Enrolled {
     /// Where the cluster is, as far as is known: what was configured, what the trust document lists, what the
     /// enrolment remembers.
     pub(crate) fn endpoints(&self) -> Vec<Address> {
-        let trust = self.client.trust();
+        let trust = self.client().trust();
         let listed = trust.statement().nodes.iter().map(|node| node.api_address.clone());
         let mut known: Vec<Address> = Vec::new();
         for address in self.preferred.iter().cloned().chain(listed).chain(self.profile.endpoints.iter().cloned()) {
@@ -148,7 +174,14 @@ pub(crate) async fn enrol(config: &Config, join_token: Option<JoinToken>) -> Res
     let is_own =
         |token: &JoinToken| matches!(&token.kind, TokenKind::Agent(name) if resource_name(name) == profile.name);
     let join_token = join_token.filter(is_own);
-    Ok(Enrolled { folder, identity, profile, preferred, client, attestation, join_token, cache, _lock: lock })
+    let credentials = Mutex::new((identity, client));
+    Ok(Enrolled { folder, credentials, profile, preferred, attestation, join_token, cache, _lock: lock })
+}
+
+/// Whether the cluster accepted the token or evidence but may have refused the key, as it does with one that was replaced.
+/// It never answers this for a key that is still enrolled, so a new key loses nothing.
+fn is_key_refused(error: &AgentError) -> bool {
+    matches!(error, AgentError::Cluster(error) if error.reason() == Some(Reason::PreconditionFailed))
 }
 
 /// How an agent that no cluster knows becomes one.

@@ -19,7 +19,7 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) fn new(enrolled: Enrolled) -> Self {
-        let client = RwLock::new(enrolled.client().clone());
+        let client = RwLock::new(enrolled.client());
         Self { enrolled, client }
     }
 
@@ -52,7 +52,11 @@ impl Upstream for Link {
         if let Err(error) = &states
             && error.reason() == Some(Reason::CredentialRejected)
         {
+            let key = self.enrolled.identity().spki();
             let joined = self.enrolled.join_again().await;
+            if self.enrolled.identity().spki() != key {
+                *self.client.write().await = self.enrolled.client();
+            }
             joined.map_err(|why| UpstreamError::Refused(format!("{error}; joining again: {why}")))?;
             tracing::info!(
                 agent = self.enrolled.name(),

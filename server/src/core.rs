@@ -21,6 +21,7 @@ use crate::activity::ActivityDesk;
 use crate::audit_store::AuditStore;
 use crate::authority::AuthorityDesk;
 use crate::clock;
+use crate::connected_agents::ConnectedAgents;
 use crate::envelope::StorageEnvelope;
 use crate::fence::{Fences, GrantName};
 use crate::introduced::Introduced;
@@ -77,6 +78,8 @@ pub(crate) struct Core {
     pub(crate) usage: UsageDesk,
     /// What keys were used for here, as far as it is not counted yet.
     pub(crate) activity: Arc<ActivityDesk>,
+    /// The agents with a watch stream on this node.
+    pub(crate) connected_agents: Arc<ConnectedAgents>,
     pub(crate) audit: AuditStore,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,

@@ -12,6 +12,7 @@ mod authority;
 pub mod backup;
 mod clock;
 pub mod config;
+mod connected_agents;
 mod core;
 mod duties;
 mod envelope;

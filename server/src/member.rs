@@ -375,6 +375,16 @@ impl MemberService for Member {
         answer(self.applied(&request).await)
     }
 
+    async fn find_agent(
+        &self,
+        request: Request<wire::FindAgentRequest>,
+    ) -> Result<Response<wire::FindAgentResponse>, Status> {
+        let (core, _) = self.caller(&request).map_err(|refusal| status(&refusal))?;
+        let key = request.get_ref().spki_sha256.as_slice().try_into().map(types::SpkiHash);
+        let key = key.map_err(|_| Refusal::new(Reason::InvalidArgument, "`spki_sha256` must have 32 bytes"));
+        answer(key.map(|key| wire::FindAgentResponse { connected: core.connected_agents.contains(key) }))
+    }
+
     async fn fetch_leaves(
         &self,
         request: Request<wire::FetchLeavesRequest>,

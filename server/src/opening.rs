@@ -138,6 +138,7 @@ impl Opened {
             ledger: LedgerDesk::new(node.config.ledger.clone(), &node.metrics),
             usage,
             activity,
+            connected_agents: Arc::default(),
             audit,
             stop: node.stop.child_token(),
             tasks: TaskTracker::new(),

@@ -87,6 +87,16 @@ impl Folder {
         Ok(signer)
     }
 
+    /// Generates a key and atomically replaces the stored one with it.
+    ///
+    /// # Errors
+    /// When it cannot be written; the old key is then unchanged.
+    pub fn replace_key(&self, protection: &Protection<'_>) -> Result<P256Signer, IdentityError> {
+        let signer = P256Signer::generate();
+        private_file::write(&self.0.join(KEY_FILE), seal_key(&signer, protection)?.as_bytes())?;
+        Ok(signer)
+    }
+
     /// Reads the key.
     ///
     /// # Errors

@@ -59,7 +59,7 @@ messages! {
     cluster: DeleteApprovalRequest GetApprovalRequest ListApprovalsRequest GetApprovalRulesRequest ListBackupsRequest ListOperatorsRequest
         ConfirmTimeRequest WhoAmIRequest GetTrustDocumentRequest GetSealStatusRequest CancelApprovalRequest CancelRekeyRequest
         GetRootKeyRequest DestroyNamespaceRequest RestoreNamespaceRequest GetNamespaceRequest ListNamespacesRequest;
-    member: ListMembersRequest CountUsesRequest;
+    member: ListMembersRequest FindAgentRequest CountUsesRequest;
     ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
     member: SignNodeSvidRequest;
 }

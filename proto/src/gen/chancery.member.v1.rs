@@ -226,6 +226,17 @@ pub struct AwaitAppliedResponse {
     #[prost(uint64, tag = "1")]
     pub applied_index: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindAgentRequest {
+    /// SHA-256 of the agent's public key.
+    #[prost(bytes = "vec", tag = "1")]
+    pub spki_sha256: ::prost::alloc::vec::Vec<u8>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindAgentResponse {
+    #[prost(bool, tag = "1")]
+    pub connected: bool,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchLeavesRequest {
     #[prost(uint64, tag = "1")]
@@ -595,6 +606,33 @@ pub mod member_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Whether an agent has a watch stream open on the answering node.
+        pub async fn find_agent(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FindAgentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindAgentResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.member.v1.MemberService/FindAgent",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.member.v1.MemberService", "FindAgent"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Leaves of the cluster's audit log, for a member that lacks them.
         pub async fn fetch_leaves(
             &mut self,
@@ -797,6 +835,14 @@ pub mod member_service_server {
             request: tonic::Request<super::AwaitAppliedRequest>,
         ) -> std::result::Result<
             tonic::Response<super::AwaitAppliedResponse>,
+            tonic::Status,
+        >;
+        /// Whether an agent has a watch stream open on the answering node.
+        async fn find_agent(
+            &self,
+            request: tonic::Request<super::FindAgentRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindAgentResponse>,
             tonic::Status,
         >;
         /// Leaves of the cluster's audit log, for a member that lacks them.
@@ -1255,6 +1301,51 @@ pub mod member_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AwaitAppliedSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.member.v1.MemberService/FindAgent" => {
+                    #[allow(non_camel_case_types)]
+                    struct FindAgentSvc<T: MemberService>(pub Arc<T>);
+                    impl<
+                        T: MemberService,
+                    > tonic::server::UnaryService<super::FindAgentRequest>
+                    for FindAgentSvc<T> {
+                        type Response = super::FindAgentResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FindAgentRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MemberService>::find_agent(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FindAgentSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -248,7 +248,12 @@ impl Query for wire::WatchRequest {
         let agent = calling_agent(desk.caller)?;
         let (sender, receiver) = mpsc::channel(1);
         let mut watch = watch::Watch::new(agent, desk.caller.clone());
-        desk.core.tasks.spawn(Follower::new(desk, sender)?.run(move |state| watch.look(state)));
+        let connected = desk.caller.spki.map(|key| desk.core.connected_agents.register(key));
+        let stream = Follower::new(desk, sender)?.run(move |state| watch.look(state));
+        desk.core.tasks.spawn(async move {
+            stream.await;
+            drop(connected);
+        });
         Ok((Box::pin(ReceiverStream::new(receiver)), Detail::new()))
     }
 }

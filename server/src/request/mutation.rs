@@ -104,6 +104,11 @@ pub(crate) trait Mutation: prost::Message + Default + Clone + 'static {
         async { Ok(Findings::default()) }
     }
 
+    /// A last check that depends on the caller and on other nodes. Runs once, before [`Mutation::prepare`].
+    fn check_with_peers(&self, _core: &Core, _caller: &Caller) -> impl Future<Output = Result<(), Refusal>> + Send {
+        async { Ok(()) }
+    }
+
     /// The command, with ids drawn and material wrapped. May be called again with a newer state.
     fn command(&self, desk: &Desk<'_>) -> Result<Command, Refusal>;
 
@@ -360,7 +365,10 @@ async fn repeat_while_stale<M: Mutation>(
     while left > 0 {
         let admitted = match (request.decide(core, target), findings.clone()) {
             (Ok(_), None) => {
-                let prepared = request.message.prepare(node, core).await;
+                let prepared = match request.message.check_with_peers(core, &request.caller).await {
+                    Ok(()) => request.message.prepare(node, core).await,
+                    Err(refusal) => Err(NotCarriedOut::Answered(refusal)),
+                };
                 // It may have taken long: what became of a first attempt, this leader may have learnt meanwhile.
                 if let Some(answered) = request.answered_before(core, target).await {
                     return answered;

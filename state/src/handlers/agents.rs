@@ -56,6 +56,7 @@ pub(crate) fn enrol(
     if let Some(old) = replaced {
         turn.state.put_spent(old.spki, principal.clone());
         turn.withdraw(Withdrawn::AgentReplaced(name.clone(), old.spki));
+        turn.fact_text("replaced_spki_sha256", &old.spki.to_hex());
     }
     let row = Agent {
         spki,

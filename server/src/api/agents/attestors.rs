@@ -11,7 +11,8 @@ use types::{Action, AttestorName, Reason, Refusal, Time, limits};
 use super::answer;
 use crate::api::macros::request_fields;
 use crate::clock;
-use crate::core::{StateView, judging_time};
+use crate::connected_agents;
+use crate::core::{Core, StateView, judging_time};
 use crate::filter::listed;
 use crate::request::authn::{Caller, Proof, bearer};
 use crate::request::mutation::{self, Mutation};
@@ -166,6 +167,23 @@ impl Mutation for wire::AttestRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
+    }
+
+    /// Evidence can be copied, so it does not replace the key of an agent that is still connected.
+    async fn check_with_peers(&self, core: &Core, caller: &Caller) -> Result<(), Refusal> {
+        let state = core.fresh_state().await?;
+        let Admitted { applicant, attested, .. } = believe(&state, self, caller, state.time().max(clock::now()))?;
+        let agent = attested.agent;
+        let current = state.agent(&agent).filter(|row| row.revoked.is_none() && row.spki != applicant.spki);
+        let Some(key) = current.map(|row| row.spki) else { return Ok(()) };
+        if !connected_agents::is_connected_anywhere(core, key).await {
+            return Ok(());
+        }
+        tracing::warn!(%agent, source = ?caller.source, "refused to replace a connected agent; its evidence may have been copied");
+        let message = format!(
+            "agent `{agent}` is connected with another key: stop that agent, or run `chancery agents evict {agent}`, and try again"
+        );
+        Err(Refusal::new(Reason::AlreadyExists, message))
     }
 
     fn command(&self, desk: &mutation::Desk<'_>) -> Result<Command, Refusal> {

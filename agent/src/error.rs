@@ -12,10 +12,10 @@ use types::{AttestorName, ClusterId};
 /// Why the agent stopped or did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// Without SO_PEERPIDFD nobody can say for sure who is calling.
+    /// Neither `SO_PEERPIDFD` nor `pidfd_open` works, so callers cannot be identified.
     #[error(
-        "this kernel cannot name the process behind a unix socket (SO_PEERPIDFD: {0}); \
-         the agent needs Linux 6.5 or later"
+        "this kernel cannot name the process behind a unix socket ({0}); \
+         the agent needs Linux 5.3 or later, and a seccomp profile that allows pidfd_open"
     )]
     Kernel(io::Error),
     /// The agent's folder.

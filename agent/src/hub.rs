@@ -37,9 +37,10 @@ impl Hub {
         peer: &Arc<Peer>,
         snapshot: &'a Snapshot,
     ) -> Result<Vec<Matched<'a>>, Status> {
-        let mut facts = self.attestor.attest(peer, snapshot.depth()).await.map_err(|error| refuse(&error))?;
-        facts.extend(snapshot.node().iter().cloned());
-        matching(snapshot, &facts)
+        let mut attested = self.attestor.attest(peer, snapshot.depth()).await.map_err(|error| refuse(&error))?;
+        attested.facts.extend(snapshot.node().iter().cloned());
+        let matched = matching(snapshot, &attested.facts);
+        matched.inspect_err(|_| self.attestor.mismatches.report(peer.pid(), &attested, snapshot))
     }
 }
 

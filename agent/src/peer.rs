@@ -2,7 +2,10 @@
 //!
 //! A pidfd (SO_PEERPIDFD, Linux 6.5) names one process for ever, where a pid may be given to another. Whatever is read
 //! under `/proc/{pid}` counts only if the process behind the pidfd was still alive afterwards: then the pid was its own
-//! all the while. Without that socket option there is no way to tell, so the agent does not start (fail closed).
+//! all the while.
+//!
+//! On older kernels the pidfd comes from `pidfd_open` (Linux 5.3) on the pid of `SO_PEERCRED`. That pid may have been reused
+//! since the caller connected, so attestation also rejects a process that started after the connection was accepted.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -12,6 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::socket::{getsockopt, sockopt};
 use rustix::event::{PollFd, PollFlags, Timespec};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -27,7 +32,12 @@ pub(crate) struct FileId {
 pub(crate) struct Peer {
     pid: i32,
     uid: u32,
+    gid: u32,
     pidfd: AsyncFd<OwnedFd>,
+    /// When the connection was accepted, in clock ticks since boot. Only set if the pidfd was opened by pid.
+    accepted: Option<u64>,
+    /// The first verified path of its executable.
+    path: OnceLock<String>,
     /// The program it ran when it was first attested. One that becomes another program is a stranger.
     program: OnceLock<FileId>,
     /// It runs in a container of which the kubelet knew nothing when it was asked last.
@@ -38,13 +48,16 @@ impl Peer {
     /// Who connected this socket. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// When the kernel does not say: no SO_PEERPIDFD, the process is gone, or it lives in a pid namespace that
+    /// When the kernel does not say: no pidfd support, the process is gone, or it lives in a pid namespace that
     /// cannot be seen from here.
     pub(crate) fn of(socket: &impl AsFd) -> io::Result<Self> {
-        let (pid, uid, pidfd) = identify(socket)?;
-        let peer =
-            Self { pid, uid, pidfd: watched(pidfd)?, program: OnceLock::new(), awaits_pod: AtomicBool::new(false) };
+        let peer = Self::new(identify(socket)?)?;
         if peer.is_alive() { Ok(peer) } else { Err(io::Error::other("the process has ended")) }
+    }
+
+    fn new(Identified { pid, uid, gid, pidfd, accepted }: Identified) -> io::Result<Self> {
+        let (path, program, awaits_pod) = (OnceLock::new(), OnceLock::new(), AtomicBool::new(false));
+        Ok(Self { pid, uid, gid, pidfd: watched(pidfd)?, accepted, path, program, awaits_pod })
     }
 
     /// Its process id; meaningful only while [`Peer::is_alive`].
@@ -55,6 +68,21 @@ impl Peer {
     /// Its effective user id when it connected.
     pub(crate) fn uid(&self) -> u32 {
         self.uid
+    }
+
+    /// Its effective group id when it connected.
+    pub(crate) fn gid(&self) -> u32 {
+        self.gid
+    }
+
+    /// Whether a process that started at `started`, in clock ticks since boot, can have made this connection.
+    pub(crate) fn can_have_started_at(&self, started: u64) -> bool {
+        self.accepted.is_none_or(|accepted| started <= accepted)
+    }
+
+    /// The first verified path of its executable, kept for the life of the connection.
+    pub(crate) fn path(&self) -> &OnceLock<String> {
+        &self.path
     }
 
     /// Whether the process still runs: a pidfd becomes readable when it ends.
@@ -97,7 +125,10 @@ impl Peer {
 /// What the kernel answered.
 pub(crate) fn probe() -> io::Result<()> {
     let (one, _other) = StdUnixStream::pair()?;
-    identify(&one).map(drop)
+    if identify(&one)?.accepted.is_some() {
+        tracing::info!("this kernel has no SO_PEERPIDFD (Linux 6.5); identifying callers by pid and start time");
+    }
+    Ok(())
 }
 
 #[expect(
@@ -108,30 +139,52 @@ fn watched(pidfd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(pidfd, Interest::READABLE)
 }
 
-fn identify(socket: &impl AsFd) -> io::Result<(i32, u32, OwnedFd)> {
-    let pidfd = getsockopt(socket, sockopt::PeerPidfd)?;
+/// What the kernel reports about the peer of a socket; see the fields of [`Peer`].
+struct Identified {
+    pid: i32,
+    uid: u32,
+    gid: u32,
+    pidfd: OwnedFd,
+    accepted: Option<u64>,
+}
+
+fn identify(socket: &impl AsFd) -> io::Result<Identified> {
+    let now = ticks_since_boot();
     let credentials = getsockopt(socket, sockopt::PeerCredentials)?;
-    if credentials.pid() <= 0 {
+    let Some(pid) = Pid::from_raw(credentials.pid().max(0)) else {
         return Err(io::Error::other("the process lives in a pid namespace that the agent cannot see into"));
-    }
-    Ok((credentials.pid(), credentials.uid(), pidfd))
+    };
+    let (pidfd, accepted) = match getsockopt(socket, sockopt::PeerPidfd) {
+        Ok(pidfd) => (pidfd, None),
+        Err(nix::errno::Errno::ENOPROTOOPT) => (pidfd_open(pid, PidfdFlags::empty())?, Some(now)),
+        // The caller may have exited, and its pid may be another process's by now: do not fall back.
+        Err(error) => return Err(error.into()),
+    };
+    Ok(Identified { pid: credentials.pid(), uid: credentials.uid(), gid: credentials.gid(), pidfd, accepted })
+}
+
+/// The current time in the unit of a process's start time in `/proc/{pid}/stat`.
+fn ticks_since_boot() -> u64 {
+    let now = clock_gettime(ClockId::Boottime);
+    let [seconds, nanos] = [now.tv_sec, now.tv_nsec].map(|part| u64::try_from(part).unwrap_or_default());
+    let per_second = rustix::param::clock_ticks_per_second();
+    seconds * per_second + nanos * per_second / 1_000_000_000
 }
 
 #[cfg(test)]
 impl Peer {
     /// A child of this test, as if it had connected.
     pub(crate) fn of_child(child: &std::process::Child) -> Self {
-        let pid = rustix::process::Pid::from_child(child);
-        let pidfd = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()).expect("a pidfd");
-        let uid = rustix::process::geteuid().as_raw();
-        let pid = pid.as_raw_nonzero().get();
-        Self {
-            pid,
-            uid,
-            pidfd: watched(pidfd).expect("registers"),
-            program: OnceLock::new(),
-            awaits_pod: AtomicBool::new(false),
-        }
+        let pid = Pid::from_child(child);
+        let pidfd = pidfd_open(pid, PidfdFlags::empty()).expect("a pidfd");
+        let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        let (pid, accepted) = (pid.as_raw_nonzero().get(), Some(ticks_since_boot()));
+        Self::new(Identified { pid, uid, gid, pidfd, accepted }).expect("registers")
+    }
+
+    /// The same peer, as if its connection had been accepted at boot on a kernel without `SO_PEERPIDFD`.
+    pub(crate) fn accepted_at_boot(self) -> Self {
+        Self { accepted: Some(0), ..self }
     }
 }
 

@@ -392,6 +392,12 @@ pub const WORKLOAD_REQUEST_BYTES_MAX: usize = 64 * 1_024;
 pub const EXECUTABLE_BYTES_MAX: u64 = 2 * 1_024 * 1_024 * 1_024;
 /// Executables whose hash an agent remembers.
 pub const EXECUTABLE_HASHES_MAX: usize = 1_024;
+/// Processes whose executable path an agent remembers, in case the file is replaced while they run.
+pub const PROCESS_PATHS_MAX: usize = 4_096;
+/// Distinct unmatched callers that an agent logs within [`MISMATCH_LOG_WINDOW`].
+pub const MISMATCH_LOGS_MAX: usize = 32;
+/// How long an agent waits before it logs the same unmatched caller again.
+pub const MISMATCH_LOG_WINDOW: Millis = Millis::from_secs(60);
 /// Executables that an agent hashes at once, each for another user.
 pub const EXECUTABLE_HASHING_MAX: usize = 2;
 /// Calls for tokens that one user has under way at an agent; more of them wait.

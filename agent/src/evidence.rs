@@ -3,18 +3,23 @@
 use std::path::Path;
 
 use ca::attest::proof_bytes;
+use chancery_client::pki_file::{self, PkiFile};
 use proto::ca::v1::{AttestRequest, MachineProof};
 use rustls::SignatureScheme as S;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use types::SpkiHash;
 
 use crate::config::{Attestation, Evidence};
 use crate::error::AgentError;
 
 /// In the order in which they are preferred.
-const SCHEMES: &[S] =
-    &[S::ECDSA_NISTP256_SHA256, S::ECDSA_NISTP384_SHA384, S::ED25519, S::RSA_PSS_SHA256, S::RSA_PKCS1_SHA256];
+const SCHEMES: &[S] = &[
+    S::ECDSA_NISTP256_SHA256,
+    S::ECDSA_NISTP384_SHA384,
+    S::ECDSA_NISTP521_SHA512,
+    S::ED25519,
+    S::RSA_PSS_SHA256,
+    S::RSA_PKCS1_SHA256,
+];
 
 /// The request that an attestor judges.
 ///
@@ -24,15 +29,13 @@ pub(crate) fn request(attestation: &Attestation, spki: SpkiHash) -> Result<Attes
     let request = AttestRequest { attestor: format!("attestors/{}", attestation.attestor), ..AttestRequest::default() };
     match &attestation.evidence {
         Evidence::Token(path) => {
-            let token = std::fs::read_to_string(path).map_err(|error| unreadable(path, &error))?;
+            let token =
+                PkiFile::open(path).and_then(|file| file.text()).map_err(|error| unreadable(path, &error.why))?;
             Ok(AttestRequest { token: token.trim().to_owned(), ..request })
         }
         Evidence::Machine { chain, key } => {
-            let certificates = CertificateDer::pem_file_iter(chain).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-            let certificates = certificates.map_err(|error| unreadable(chain, &error))?;
-            let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, &error))?;
-            let signer = crypto::tls::provider().key_provider.load_private_key(private_key);
-            let signer = signer.map_err(|error| unreadable(key, &error))?;
+            let certificates = pki_file::certificates(chain).map_err(|error| unreadable(chain, &error.why))?;
+            let signer = pki_file::signing_key(key).map_err(|error| unreadable(key, &error.why))?;
             let signer = signer.choose_scheme(SCHEMES).ok_or_else(|| unreadable(key, &"a key of an unknown kind"))?;
             let proof = proof_bytes(attestation.cluster_id, spki);
             let signature = signer.sign(&proof).map_err(|error| unreadable(key, &error))?;

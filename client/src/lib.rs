@@ -13,6 +13,7 @@ pub mod https;
 pub mod identity;
 pub mod ledger;
 pub mod mtls;
+pub mod pki_file;
 pub mod private_file;
 pub mod signing;
 pub mod tls;

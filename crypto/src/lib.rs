@@ -21,6 +21,7 @@ pub mod key_wrap;
 pub mod locked;
 pub mod mac;
 pub mod password;
+pub mod pki_file;
 pub mod recipients;
 pub mod sealed_box;
 pub mod secret;

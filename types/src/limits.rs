@@ -45,6 +45,10 @@ pub const ISSUANCE_WAITING_SHARE: usize = 3;
 pub const ISSUANCE_PACE: u32 = 1_000;
 /// How long a stream may stand still, because nothing comes or nobody reads, before it is ended.
 pub const CRYPTO_STREAM_PATIENCE: Millis = Millis::from_secs(60);
+/// Shortest HMAC key that can be imported: 128 bits.
+pub const HMAC_KEY_BYTES_MIN: usize = 16;
+/// Longest HMAC key that can be imported.
+pub const HMAC_KEY_BYTES_MAX: usize = 1_024;
 /// Longest wrapped key of an import: a JWK of RSA with 4,096 bits has under 4 KiB.
 pub const WRAPPED_KEY_BYTES_MAX: usize = 16 * 1_024;
 
@@ -209,6 +213,10 @@ pub const BUNDLE_REFRESH_MAX: Millis = Millis::from_hours(24);
 pub const ISSUER_KEYS_REFRESH: Millis = Millis::from_secs(300);
 /// Bundle endpoints that are asked at the same time: a silent one does not hold the others up.
 pub const BUNDLE_FETCHES_MAX: usize = 8;
+/// Longest stored description of a failed fetch from an OIDC issuer or a bundle endpoint.
+pub const FETCH_ERROR_BYTES_MAX: usize = 256;
+/// Most keys of an OIDC issuer that are tried for one token, which bounds the work for an unauthenticated client.
+pub const ISSUER_KEYS_TRIED_MAX: usize = 8;
 /// Most times that a bundle endpoint sends on to another address.
 pub const BUNDLE_REDIRECTS_MAX: usize = 3;
 /// How long an entry that ended by itself is still shown, and can be prolonged.
@@ -254,6 +262,8 @@ pub const BUNDLE_ROOTS_MAX: usize = 16;
 pub const BUNDLE_REFRESH_HINT: Millis = Millis::from_secs(300);
 /// Most certificates that a peer may present; ours present one.
 pub const PEER_CHAIN_MAX: usize = 8;
+/// Largest file of keys, certificates or certificate requests. A system's CA bundle in UTF-16 has about 450 KiB.
+pub const PKI_FILE_BYTES_MAX: usize = 2 * 1_024 * 1_024;
 /// Largest certificate signing request.
 pub const CSR_BYTES_MAX: usize = 4_096;
 

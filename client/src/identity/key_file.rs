@@ -5,6 +5,7 @@
 //! AAD of the wrapping (docs/spec/wrapping.md), so that a cost cannot be lowered in place.
 
 use crypto::password::{self, Params, SALT_BYTES};
+use crypto::pki_file::{self, PkiFileError};
 use crypto::sign::P256Signer;
 use crypto::{SecretBytes, entropy, wrap};
 use zeroize::Zeroizing;
@@ -73,12 +74,16 @@ pub fn seal_key(signer: &P256Signer, protection: &Protection<'_>) -> Result<Zero
 /// # Errors
 /// When it is no key file, or does not open.
 pub fn open_key(text: &[u8], passphrase: &dyn Passphrase) -> Result<P256Signer, KeyFileError> {
-    let file = pem::parse(text).map_err(|_| KeyFileError::Malformed("it is not PEM"))?;
-    let (label, content) = (file.tag().to_owned(), SecretBytes::from_vec(file.into_contents()));
-    let pkcs8 = match label.as_str() {
-        PLAIN => content,
-        ENCRYPTED => decrypt(content.expose(), passphrase)?,
-        _ => return Err(KeyFileError::Malformed("its PEM label is not one of ours")),
+    let pkcs8 = match pki_file::private_key(text) {
+        Ok(pkcs8) => pkcs8,
+        Err(PkiFileError::Encrypted) => {
+            return Err(KeyFileError::Malformed("another tool encrypted it; decrypt it with `openssl pkey`"));
+        }
+        Err(_) => {
+            let file = pem::parse(pki_file::to_utf8(text).expose()).ok().filter(|file| file.tag() == ENCRYPTED);
+            let file = file.ok_or(KeyFileError::Malformed("it does not contain exactly one private key"))?;
+            decrypt(file.contents(), passphrase)?
+        }
     };
     P256Signer::from_pkcs8(pkcs8.expose()).map_err(|_| KeyFileError::Malformed("it holds no P-256 key"))
 }

@@ -7,7 +7,7 @@ use ::crypto::asymmetric::KeyType;
 use ::crypto::recipients::{self, Identity, Recipient};
 use ::crypto::shamir::{self, Share};
 use ::crypto::sign::P256Signer;
-use ::crypto::{Secret, sealed_box};
+use ::crypto::{Secret, pki_file, sealed_box};
 
 use super::{text, texts};
 use crate::engine::Target;
@@ -46,6 +46,18 @@ pub(super) const PRIVATE_KEY: Target = Target::new("crypto-private-key", private
     let made = pairs.into_iter().filter_map(|kind| kind.generate().ok());
     made.map(|pair| pair.private.expose().to_vec()).chain([include_bytes!("nobody.pk8").to_vec()]).collect()
 });
+
+/// Files of keys, certificates and certificate requests from other tools.
+pub(super) const PKI_FILE: Target = Target::new("crypto-pki-file", read_pki_file, || {
+    vec![
+        include_bytes!("../../../tests/fixtures/openssl/p256-sec1.key").to_vec(),
+        include_bytes!("../../../tests/fixtures/openssl/p256-sec1.der").to_vec(),
+        include_bytes!("../../../tests/fixtures/openssl/rsa2048-pkcs1.pub").to_vec(),
+        include_bytes!("../../../tests/fixtures/openssl/p384.csr").to_vec(),
+        include_bytes!("../../../tests/fixtures/openssl/ca.der").to_vec(),
+    ]
+})
+.tokens(&[b"-----BEGIN ", b"-----END ", b"-----", b"\xff\xfe", b"\xef\xbb\xbf", b"Proc-Type:"]);
 
 /// Of nobody.
 const IDENTITY: &str = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
@@ -107,6 +119,24 @@ fn shares(input: &[u8]) {
     assert_eq!(one.is_ok(), other.is_ok(), "the order of shares matters");
     if let (Ok(one), Ok(other)) = (one, other) {
         assert_eq!(one.expose(), other.expose(), "the order of shares matters");
+    }
+}
+
+/// Every extracted object reads back as itself, and only as its own kind.
+fn read_pki_file(input: &[u8]) {
+    if let Ok(key) = pki_file::private_key(input) {
+        let key = key.expose();
+        assert_eq!(pki_file::private_key(key).unwrap().expose(), key);
+        assert!(pki_file::certificate_request(key).is_err() && pki_file::public_key(key).is_err());
+    }
+    if let Ok(request) = pki_file::certificate_request(input) {
+        assert_eq!(pki_file::certificate_request(&request).as_ref(), Ok(&request));
+    }
+    if let Ok(key) = pki_file::public_key(input) {
+        assert_eq!(pki_file::public_key(&key).as_ref(), Ok(&key));
+    }
+    if let Ok(certificates) = pki_file::certificates(input) {
+        assert_eq!(pki_file::certificates(&certificates.concat()), Ok(certificates));
     }
 }
 

@@ -36,6 +36,7 @@ pub const ALL: &[Target] = &[
     crypto::SEALED_BOX,
     crypto::SHARES,
     crypto::PRIVATE_KEY,
+    crypto::PKI_FILE,
     kms::CIPHERTEXT,
     kms::STREAM,
     kms::ENVELOPE,

@@ -89,7 +89,7 @@ impl Pods {
         let token = Zeroizing::new(read?);
         let url = format!("{}/pods", url.trim_end_matches('/'));
         let request = Get { url: &url, tls, bearer: Some(token.trim()), bytes_max: PODS_BYTES_MAX };
-        let answer = https::get(request).await.map_err(|error| error.to_string())?;
+        let answer = https::get_direct(request).await.map_err(|error| error.to_string())?;
         if answer.status != 200 {
             return Err(format!("`{url}` answers {}", answer.status));
         }

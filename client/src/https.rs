@@ -1,26 +1,22 @@
 //! One GET over HTTPS, for documents that others publish: the bundles of other trust domains, the pods of a Kubernetes node. It follows no redirect and
 //! reads no more than it is told to; who the server must be is said by the TLS configuration.
+//!
+//! The other side is third-party software, so this module allows TLS 1.2 as well as TLS 1.3.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Request, Uri, header};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use reqwest::{ClientBuilder, Url, header, redirect};
 use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore};
-use tokio::net::TcpStream;
-use tokio::task::JoinSet;
-use tokio_rustls::TlsConnector;
+use rustls::pki_types::CertificateDer;
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 /// The whole exchange ends within this time.
 const PATIENCE: Duration = Duration::from_secs(10);
-const PORT_DEFAULT: u16 = 443;
+/// Some servers and proxies reject requests without one.
+const USER_AGENT: &str = concat!("chancery/", env!("CARGO_PKG_VERSION"));
 
 /// What is asked for.
 #[derive(Debug)]
@@ -52,12 +48,12 @@ pub enum HttpsError {
     /// Not an address that this can fetch from.
     #[error("`{0}` is not the address of an HTTPS server")]
     Url(String),
-    /// TCP or TLS.
+    /// DNS, TCP, the proxy or TLS.
     #[error("no connection: {0}")]
-    Connect(#[from] std::io::Error),
+    Connect(String),
     /// HTTP.
     #[error("no answer: {0}")]
-    Http(#[from] hyper::Error),
+    Http(String),
     /// The body broke off or is too long.
     #[error("the answer cannot be read: {0}")]
     Body(String),
@@ -66,76 +62,109 @@ pub enum HttpsError {
     TimedOut,
 }
 
-/// Believes servers by these authorities (DER) under the name in the address: TLS 1.3, no client certificate.
+/// Believes servers by these authorities (DER) under the name in the address: no client certificate.
 ///
 /// # Errors
-/// When the provider offers no TLS 1.3. An authority that cannot be read vouches for nobody.
+/// If the provider has no usable cipher suite. An authority that cannot be read vouches for nobody.
 pub fn tls_of_roots(
     roots: impl IntoIterator<Item = CertificateDer<'static>>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
     let mut store = RootCertStore::empty();
     store.add_parsable_certificates(roots);
-    let config = ClientConfig::builder_with_provider(crypto::tls::provider()).with_protocol_versions(&[&TLS13])?;
+    let config =
+        ClientConfig::builder_with_provider(crypto::tls::web_provider()).with_safe_default_protocol_versions()?;
     Ok(Arc::new(config.with_root_certificates(store).with_no_client_auth()))
 }
 
 /// Believes whomever that verifier does.
 ///
 /// # Errors
-/// When the provider offers no TLS 1.3.
+/// If the provider has no usable cipher suite.
 pub fn tls_of_verifier(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, rustls::Error> {
-    let config = ClientConfig::builder_with_provider(crypto::tls::provider()).with_protocol_versions(&[&TLS13])?;
+    let config =
+        ClientConfig::builder_with_provider(crypto::tls::web_provider()).with_safe_default_protocol_versions()?;
     // rustls' word for every verifier but its own.
     let config = config.dangerous().with_custom_certificate_verifier(verifier);
     Ok(Arc::new(config.with_no_client_auth()))
 }
 
-/// Believes the authorities in a PEM file, as [`tls_of_roots`] does.
+/// Believes the authorities in a PEM or DER file, as [`tls_of_roots`] does.
 ///
 /// # Errors
 /// When it cannot be read or holds none.
 pub fn tls_of_file(path: &std::path::Path) -> Result<Arc<ClientConfig>, String> {
-    let shown = path.display();
-    let roots = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let roots = roots.map_err(|error| format!("`{shown}`: {error}"))?;
-    if roots.is_empty() {
-        return Err(format!("`{shown}` holds no certificate"));
-    }
+    let roots = crate::pki_file::certificates(path).map_err(|error| error.to_string())?;
     tls_of_roots(roots).map_err(|error| error.to_string())
 }
 
-/// Fetches a document.
+/// The TLS configuration of a listener for public documents: no client certificates and no session resumption.
+///
+/// # Errors
+/// If the provider has no usable cipher suite.
+pub fn server_config(certificate: Arc<dyn ResolvesServerCert>) -> Result<ServerConfig, rustls::Error> {
+    let config =
+        ServerConfig::builder_with_provider(crypto::tls::web_provider()).with_safe_default_protocol_versions()?;
+    let mut config = config.with_no_client_auth().with_cert_resolver(certificate);
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}
+
+/// Fetches a document, through the proxy in `HTTPS_PROXY` unless `NO_PROXY` lists the host.
 ///
 /// # Errors
 /// When there is no answer, or it is too long. A status that is no success is an answer.
 pub async fn get(request: Get<'_>) -> Result<Answer, HttpsError> {
-    tokio::time::timeout(PATIENCE, exchange(request)).await.unwrap_or(Err(HttpsError::TimedOut))
+    exchange(ClientBuilder::new(), request).await
 }
 
-async fn exchange(Get { url, tls, bearer, bytes_max }: Get<'_>) -> Result<Answer, HttpsError> {
-    let not_a_url = || HttpsError::Url(url.chars().take(120).collect());
-    let uri: Uri = url.parse().map_err(|_| not_a_url())?;
-    let (Some("https"), Some(authority)) = (uri.scheme_str(), uri.authority()) else { return Err(not_a_url()) };
-    let host = authority.host().trim_start_matches('[').trim_end_matches(']');
-    let name = ServerName::try_from(host.to_owned()).map_err(|_| not_a_url())?;
-    let tcp = TcpStream::connect((host, authority.port_u16().unwrap_or(PORT_DEFAULT))).await?;
-    let stream = TlsConnector::from(tls).connect(name, tcp).await?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // Moves the bytes for as long as this call lasts.
-    let mut driver = JoinSet::new();
-    driver.spawn(connection);
+/// Like [`get`], but never uses a proxy. For services on the same host, such as the kubelet.
+///
+/// # Errors
+/// As [`get`].
+pub async fn get_direct(request: Get<'_>) -> Result<Answer, HttpsError> {
+    exchange(ClientBuilder::new().no_proxy(), request).await
+}
 
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    let mut asked =
-        Request::get(path).header(header::HOST, authority.as_str()).header(header::ACCEPT, "application/json");
+async fn exchange(client: ClientBuilder, Get { url, tls, bearer, bytes_max }: Get<'_>) -> Result<Answer, HttpsError> {
+    let parsed = Url::parse(url).ok().filter(|url| url.scheme() == "https");
+    let url = parsed.ok_or_else(|| HttpsError::Url(url.chars().take(120).collect()))?;
+    let client = client
+        .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
+        .redirect(redirect::Policy::none())
+        .timeout(PATIENCE)
+        .user_agent(USER_AGENT)
+        .build()
+        .map_err(classify)?;
+    let mut request = client.get(url).header(header::ACCEPT, "application/json");
     if let Some(token) = bearer {
-        asked = asked.header(header::AUTHORIZATION, format!("Bearer {token}"));
+        request = request.bearer_auth(token);
     }
-    let asked = asked.body(Empty::<Bytes>::new()).map_err(|_| not_a_url())?;
-    let answer = sender.send_request(asked).await?;
-    let status = answer.status().as_u16();
-    let location = answer.headers().get(header::LOCATION).and_then(|to| to.to_str().ok()).map(str::to_owned);
-    let body = Limited::new(answer.into_body(), bytes_max).collect().await;
-    let body = body.map_err(|error| HttpsError::Body(error.to_string()))?.to_bytes().to_vec();
+    let mut response = request.send().await.map_err(classify)?;
+    let status = response.status().as_u16();
+    let location = response.headers().get(header::LOCATION).and_then(|to| to.to_str().ok()).map(str::to_owned);
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(classify)? {
+        if chunk.len() > bytes_max - body.len() {
+            return Err(HttpsError::Body(format!("it is larger than {bytes_max} bytes")));
+        }
+        body.extend_from_slice(&chunk);
+    }
     Ok(Answer { status, location, body })
+}
+
+fn classify(error: reqwest::Error) -> HttpsError {
+    // The outer message only names the stage that failed; its sources have the reason.
+    let sources = std::iter::successors(error.source(), |&source| source.source());
+    let why = sources.map(ToString::to_string).filter(|why| !why.starts_with("client error")).collect::<Vec<_>>();
+    let why = if why.is_empty() { error.to_string() } else { why.join(": ") };
+    if error.is_timeout() {
+        HttpsError::TimedOut
+    } else if error.is_connect() {
+        HttpsError::Connect(why)
+    } else if error.is_body() || error.is_decode() {
+        HttpsError::Body(why)
+    } else {
+        HttpsError::Http(why)
+    }
 }

@@ -1,4 +1,4 @@
-//! The one rustls provider: aws-lc-rs, TLS 1.3 only, post-quantum key exchange preferred.
+//! The rustls providers: aws-lc-rs, post-quantum key exchange preferred, and TLS 1.3 only except for [`web_provider`].
 //!
 //! Certificates, verifiers and sockets are the edges' affair.
 
@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-/// The provider for every client and server configuration.
+/// The provider for every client and server configuration except those of [`web_provider`].
 ///
 /// TLS 1.3 suites only: no renegotiation, no static RSA, no CBC, and both ends are ours or modern. X25519MLKEM768 first,
 /// so that traffic recorded today stays closed to a quantum computer of tomorrow; if ML-KEM should fall, X25519 still
@@ -19,6 +19,14 @@ pub fn provider() -> Arc<CryptoProvider> {
         provider.cipher_suites.retain(|suite| suite.tls13().is_some());
         Arc::new(provider)
     }))
+}
+
+/// The provider for outbound HTTPS and the web port, where the peer is third-party software.
+///
+/// It adds the TLS 1.2 suites of rustls, which all use ECDHE and an AEAD cipher.
+#[must_use]
+pub fn web_provider() -> Arc<CryptoProvider> {
+    Arc::new(aws_lc_rs::default_provider())
 }
 
 /// Makes [`provider`] the process default. Call it first in every binary and test: with two providers in the dependency

@@ -14,9 +14,6 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use ca::Bundle;
 use futures::StreamExt;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
 use rustls::sign::CertifiedKey;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -40,7 +37,7 @@ pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>) -> Result<(), 
         node.web_certificate.replace(read(certificate, key).map_err(RunError::Setup)?);
     }
     let slot = Arc::clone(&node.web_certificate);
-    let tls = chancery_client::tls::server_config(slot, WebPkiClientVerifier::no_client_auth());
+    let tls = chancery_client::https::server_config(slot);
     let mut tls = tls.map_err(|error| RunError::Setup(error.to_string()))?;
     tls.alpn_protocols = vec![HTTP_1.to_vec()];
     let address = listener.local_addr()?;
@@ -117,14 +114,7 @@ async fn follow_certificate(node: &Node) {
 }
 
 pub(crate) fn read(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, String> {
-    let failed = |path: &Path, why: &dyn std::fmt::Display| format!("`{}`: {why}", path.display());
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let chain = chain.map_err(|error| failed(certificate, &error))?;
-    let private_key = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, &error))?;
-    let signing_key = crypto::tls::provider().key_provider.load_private_key(private_key);
-    let certified = CertifiedKey::new(chain, signing_key.map_err(|error| failed(key, &error))?);
-    certified.keys_match().map_err(|error| failed(certificate, &error))?;
-    Ok(Arc::new(certified))
+    chancery_client::pki_file::certified_key(certificate, key).map_err(|error| error.to_string())
 }
 
 /// Connections whose handshake is done, as axum takes them.

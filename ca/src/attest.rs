@@ -128,6 +128,9 @@ impl Attestor {
         let mut values = Values::default();
         for condition in &self.conditions {
             let (name, text) = parse(condition).map_err(|refusal| refusal.message)?;
+            // DNS names and hexadecimal digits are case-insensitive, and these facts are lowercase.
+            let ignores_case = matches!((&self.trusted, name), (Trusted::Roots(_), "dns" | "serial" | "sha256"));
+            let text = if ignores_case { text.into_lowercase() } else { text };
             let holds = facts.get(name).is_some_and(|held| held.iter().any(|one| text.matches(one, &mut values)));
             if !holds {
                 return Err(format!("`{condition}` is not true of it"));

@@ -1,29 +1,36 @@
 //! Certificate signing requests. From one that arrives only the public key is taken, after its own signature has proven
 //! that the sender holds the private half; whatever else it asks for is not even read. Names come from the entry.
 
+use std::ops::RangeInclusive;
+
+use crypto::asymmetric::{SignatureScheme, Signed, rsa_numbers};
+use crypto::hash::HashFunction;
 use crypto::sign::P256Signer;
-use rcgen::{CertificateParams, DistinguishedName, PublicKeyData, SignatureAlgorithm};
+use rcgen::{CertificateParams, DistinguishedName, KeyUsagePurpose, PublicKeyData, SignatureAlgorithm, SigningKey};
 use types::limits::CSR_BYTES_MAX;
 use types::{Reason, Refusal};
 use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::oid_registry::{
+    OID_NIST_HASH_SHA256, OID_NIST_HASH_SHA384, OID_NIST_HASH_SHA512, OID_PKCS1_RSASSAPSS,
+};
 use x509_parser::prelude::FromDer;
+use x509_parser::signature_algorithm::RsaSsaPssParams;
+use x509_parser::x509::AlgorithmIdentifier;
 
 use crate::Fault;
 use crate::keys::Signing;
-use crate::parsed::{ECDSA_SHA256, ECDSA_SHA384, KeyKind, is_wrapped, key_kind};
+use crate::parsed::{ECDSA_SHA256, Facts, KeyKind, is_wrapped, key_kind, tagged, wrap};
 
-/// A public key that somebody has proven to hold: P-256 or P-384.
+/// Accepted sizes of an RSA modulus.
+const RSA_BITS: RangeInclusive<usize> = 2_048..=8_192;
+
+/// A public key whose owner has proven possession: RSA, ECDSA on P-256, P-384 or P-521, or Ed25519.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestedKey {
-    curve: Curve,
+    kind: KeyKind,
+    /// The content of the subjectPublicKey bit string.
     point: Vec<u8>,
     spki: Vec<u8>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Curve {
-    P256,
-    P384,
 }
 
 impl RequestedKey {
@@ -42,23 +49,27 @@ impl RequestedKey {
         }
         let info = &request.certification_request_info;
         let key = Self {
-            curve: match key_kind(&info.subject_pki) {
-                KeyKind::P256 => Curve::P256,
-                KeyKind::P384 => Curve::P384,
-                KeyKind::Other => return Err(refused("its key must be P-256 or P-384, with a named curve")),
-            },
+            kind: key_kind(&info.subject_pki),
             point: info.subject_pki.subject_public_key.data.to_vec(),
             spki: info.subject_pki.raw.to_vec(),
         };
-        let algorithm = match key.curve {
-            Curve::P256 => ECDSA_SHA256,
-            Curve::P384 => ECDSA_SHA384,
-        };
-        let signature = &request.signature_value.data;
-        if !is_wrapped(der, info.raw, algorithm, signature) {
-            return Err(refused("sign it with ECDSA and the hash of its curve: SHA-256 for P-256, SHA-384 for P-384"));
+        if !key.is_supported() {
+            return Err(refused(
+                "its key must be RSA with 2048 to 8192 bits, ECDSA on the named curve P-256, P-384 or P-521, or Ed25519",
+            ));
         }
-        if !key.has_signed(info.raw, signature) {
+        let signature: &[u8] = &request.signature_value.data;
+        let is_signed = if let Some(hash) = pss_hash(&request.signature_algorithm) {
+            SignatureScheme::RsaPss(hash).verify_interoperable(&key.spki, Signed::Message(info.raw), signature).is_ok()
+        } else {
+            let algorithm = webpki::ALL_VERIFICATION_ALGS.iter().find(|algorithm| {
+                Some(algorithm.public_key_alg_id()) == key.kind.algorithm_id()
+                    && is_wrapped(der, info.raw, &tagged(0x30, &algorithm.signature_alg_id()), signature)
+            });
+            let unsupported = || refused("its signature algorithm is not supported; use SHA-256, SHA-384 or SHA-512");
+            algorithm.ok_or_else(unsupported)?.verify_signature(&key.point, info.raw, signature).is_ok()
+        };
+        if !is_signed {
             return Err(refused("its signature is not by its own key"));
         }
         Ok(key)
@@ -74,12 +85,38 @@ impl RequestedKey {
         crate::keys::key_identifier(&self.point)
     }
 
-    fn has_signed(&self, message: &[u8], signature: &[u8]) -> bool {
-        match self.curve {
-            Curve::P256 => crypto::sign::verify_p256_spki(&self.spki, message, signature).is_ok(),
-            Curve::P384 => {
-                webpki::aws_lc_rs::ECDSA_P384_SHA384.verify_signature(&self.point, message, signature).is_ok()
-            }
+    /// Encodes and signs a leaf certificate for this key. The issuer's key is P-256.
+    pub(crate) fn certify(
+        &self,
+        mut params: CertificateParams,
+        issuer: &rcgen::Issuer<'_, impl SigningKey>,
+    ) -> Result<Vec<u8>, Fault> {
+        if self.kind == KeyKind::Rsa {
+            // TLS 1.2 servers that use RSA key exchange need it (RFC 5246 section 7.4.2).
+            params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
+        }
+        let der = params.signed_by(self, issuer)?.der().to_vec();
+        if self.kind != KeyKind::P521 {
+            return Ok(der);
+        }
+        // Without a crypto backend rcgen cannot name P-521, so it wrote P-384, whose identifier has the same length.
+        // Replace the key and sign again. The lint checks the result.
+        let (mut signed_part, written) =
+            (Facts::read(&der).map_err(Fault::Parse)?.signed_part, self.subject_public_key_info());
+        let start = signed_part.windows(written.len()).position(|window| window == written);
+        let start = start.ok_or_else(|| Fault::Encode("the public key is missing".to_owned()))?;
+        signed_part.splice(start..start + written.len(), self.spki.iter().copied());
+        Ok(wrap(&signed_part, ECDSA_SHA256, &issuer.key().sign(&signed_part)?))
+    }
+
+    fn is_supported(&self) -> bool {
+        match self.kind {
+            KeyKind::Rsa => rsa_numbers(&self.spki).is_some_and(|(modulus, _)| {
+                let unused = modulus.first().map_or(0, |first| first.leading_zeros() as usize);
+                RSA_BITS.contains(&(8 * modulus.len() - unused))
+            }),
+            KeyKind::P256 | KeyKind::P384 | KeyKind::P521 | KeyKind::Ed25519 => true,
+            KeyKind::Other => false,
         }
     }
 }
@@ -90,9 +127,12 @@ impl PublicKeyData for RequestedKey {
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
-        match self.curve {
-            Curve::P256 => &rcgen::PKCS_ECDSA_P256_SHA256,
-            Curve::P384 => &rcgen::PKCS_ECDSA_P384_SHA384,
+        match self.kind {
+            KeyKind::P256 | KeyKind::Other => &rcgen::PKCS_ECDSA_P256_SHA256,
+            // For P-521, see `certify`.
+            KeyKind::P384 | KeyKind::P521 => &rcgen::PKCS_ECDSA_P384_SHA384,
+            KeyKind::Ed25519 => &rcgen::PKCS_ED25519,
+            KeyKind::Rsa => &rcgen::PKCS_RSA_SHA256,
         }
     }
 }
@@ -105,6 +145,19 @@ pub fn certificate_request(signer: &P256Signer) -> Result<Vec<u8>, Fault> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     Ok(params.serialize_request(&Signing::new(signer))?.der().to_vec())
+}
+
+/// The hash of an RSASSA-PSS algorithm identifier (RFC 4055 section 3.1), if it is one of SHA-2.
+fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
+    let parameters = algorithm.parameters.as_ref().filter(|_| algorithm.algorithm == OID_PKCS1_RSASSAPSS)?;
+    let parameters = RsaSsaPssParams::try_from(parameters).ok()?;
+    let hashes = [
+        (OID_NIST_HASH_SHA256, HashFunction::Sha256),
+        (OID_NIST_HASH_SHA384, HashFunction::Sha384),
+        (OID_NIST_HASH_SHA512, HashFunction::Sha512),
+    ];
+    let named = &parameters.hash_algorithm()?.algorithm;
+    hashes.into_iter().find(|(oid, _)| oid.as_bytes() == named.as_bytes()).map(|(_, hash)| hash)
 }
 
 fn refused(why: &str) -> Refusal {
@@ -154,19 +207,36 @@ mod tests {
         assert!(RequestedKey::from_csr(&[0x30; CSR_BYTES_MAX + 1]).expect_err("too long").message.contains("4096"));
     }
 
-    /// `openssl req -new -newkey {…} -nodes -subj / -outform DER | base64`: keys that no leaf of ours may have, and P-384.
+    fn fixture(name: &str) -> Vec<u8> {
+        let file = std::fs::read(format!("{}/../tests/fixtures/openssl/{name}.csr", env!("CARGO_MANIFEST_DIR")));
+        crypto::pki_file::certificate_request(&file.expect(name)).expect(name)
+    }
+
     #[test]
-    fn p90_leaf_keys_are_p256_or_p384() {
-        let read = |text: &str| {
-            use base64::Engine as _;
-            let der = base64::engine::general_purpose::STANDARD.decode(text).expect("base64");
-            RequestedKey::from_csr(&der)
-        };
-        let p384 = read(include_str!("testdata/p384.csr.b64").trim()).expect("P-384 is welcome");
-        assert_eq!(p384.curve, Curve::P384);
-        for other in [include_str!("testdata/ed25519.csr.b64"), include_str!("testdata/rsa2048.csr.b64")] {
-            let refusal = read(other.trim()).expect_err("another kind of key");
-            assert!(refusal.message.contains("P-256 or P-384"), "{refusal}");
+    fn p90_common_key_types_and_hashes_are_certified() {
+        use crate::testkit::{NOW, Office, only, serial};
+        let office = Office::new("example.org");
+        let identity = &only(&office.entry(&["db.pay.example"], types::limits::SVID_TTL_DEFAULT));
+        let rsa = ["rsa2048", "rsa4096-sha512", "rsa2048-pss", "rsa2048-pss-max-salt"];
+        for name in rsa.into_iter().chain(["p256-sha512", "p384", "p521", "ed25519"]) {
+            let mut der = fixture(name);
+            let key = &RequestedKey::from_csr(&der).expect(name);
+            let order = crate::SvidOrder { identity, grant: office.grant(), key, serial: serial(), now: NOW };
+            let issued = office.issuer(NOW).svid(&order).expect(name);
+            assert_eq!(Facts::read(issued.certificate.der()).expect(name).spki, key.spki_der(), "{name}");
+            let chain = [rustls::pki_types::CertificateDer::from(issued.certificate.der())];
+            assert_eq!(crate::verify_peer(&chain, &office.bundle().into(), NOW).expect(name), office.id());
+
+            *der.last_mut().expect("a signature") ^= 1;
+            assert!(RequestedKey::from_csr(&der).expect_err(name).message.contains("not by its own key"), "{name}");
+        }
+    }
+
+    #[test]
+    fn weak_keys_and_hashes_are_refused() {
+        for (name, hint) in [("weak-rsa1024", "2048 to 8192"), ("weak-p192", "P-256"), ("weak-sha1", "SHA-256")] {
+            let refusal = RequestedKey::from_csr(&fixture(name)).expect_err(name);
+            assert!(refusal.message.contains(hint), "{name}: {refusal}");
         }
     }
 }

@@ -13,11 +13,19 @@ pub const SPIFFE_SERVER_NAME: &str = "spiffe.chancery.internal";
 pub struct DnsName(String);
 
 impl DnsName {
-    /// Checks and takes a name.
+    /// Parses a name and converts it to lowercase, since DNS names are case-insensitive (RFC 4343).
+    ///
+    /// # Errors
+    /// `InvalidArgument` when it is not a host name.
+    pub fn parse(text: &str) -> Result<Self, Refusal> {
+        Self::parse_canonical(&text.to_ascii_lowercase())
+    }
+
+    /// Parses a name that must already be lowercase.
     ///
     /// # Errors
     /// `InvalidArgument` when it is not a host name in lowercase.
-    pub fn parse(text: &str) -> Result<Self, Refusal> {
+    pub fn parse_canonical(text: &str) -> Result<Self, Refusal> {
         if is_host_name(text) {
             return Ok(Self(text.to_owned()));
         }
@@ -116,8 +124,9 @@ mod tests {
             &"a".repeat(64),
             &long,
         ] {
-            assert!(DnsName::parse(bad).is_err(), "{bad}");
+            assert!(DnsName::parse_canonical(bad).is_err(), "{bad}");
         }
+        assert_eq!(DnsName::parse("DB.Example.org").expect("a name").as_str(), "db.example.org");
     }
 
     #[test]

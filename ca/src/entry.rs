@@ -113,7 +113,10 @@ impl EntrySpec {
             parent,
             selectors: selectors.iter().map(|text| Pattern::parse(text)).collect::<Result<_, _>>()?,
             svid_ttl: SVID_TTL_DEFAULT,
-            dns_names: dns_names.iter().map(|text| Template::parse(text)).collect::<Result<_, _>>()?,
+            dns_names: dns_names
+                .iter()
+                .map(|text| Template::parse(text).map(Template::into_lowercase))
+                .collect::<Result<_, _>>()?,
             hint: String::new(),
             expires: None,
             labels: Labels::default(),
@@ -138,7 +141,8 @@ impl EntrySpec {
             let shown: String = id.chars().take(120).collect();
             Refusal::new(Reason::InvalidArgument, format!("`{shown}` is not the id of a workload: {why}"))
         })?;
-        let dns_names = self.dns_names.iter().map(|name| DnsName::parse(&name.fill(values)?));
+        // Values are not converted to lowercase: the distinct workloads `API` and `api` must not share a DNS name.
+        let dns_names = self.dns_names.iter().map(|name| DnsName::parse_canonical(&name.fill(values)?));
         let dns_names = dns_names.collect::<Result<_, Refusal>>()?;
         Ok(Identity { spiffe_id, dns_names, svid_ttl: self.svid_ttl, expires: self.expires })
     }

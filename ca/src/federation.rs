@@ -31,7 +31,8 @@ impl Endpoint {
     /// # Errors
     /// `InvalidArgument`, with what a URL of an endpoint is.
     pub fn check(&self) -> Result<(), Refusal> {
-        let authority = self.url.strip_prefix("https://").map(|rest| rest.split('/').next().unwrap_or_default());
+        let https = self.url.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("https"));
+        let authority = https.map(|(_, rest)| rest.split('/').next().unwrap_or_default());
         // No user and no fragment (§5.1); what is not plain ASCII is written otherwise in a URL.
         let is_plain = self.url.len() <= ENDPOINT_URL_BYTES_MAX && self.url.bytes().all(|byte| byte.is_ascii_graphic());
         let is_host = |host: &str| !host.is_empty() && !host.contains('@') && !host.starts_with(':');
@@ -77,6 +78,7 @@ mod tests {
         for (url, good) in [
             ("https://example.org/bundle", true),
             ("https://example.org:8443", true),
+            ("HTTPS://Example.org", true),
             ("https://[::1]:8443/bundle?a=b", true),
             ("http://example.org/bundle", false),
             ("https://admin@example.org/bundle", false),

@@ -197,7 +197,7 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
         Ok(())
     }
 
-    /// Issues an X.509-SVID for an entry's id to a key: P-256 or P-384, an empty subject, one URI name.
+    /// Issues an X.509-SVID for an entry's id to a key: one URI name, and the first DNS name as the common name.
     ///
     /// # Errors
     /// `OutsideNamespace` when the namespace no longer owns what the entry names; `NotFound` when the entry has expired; a fault when the lint fails.
@@ -216,7 +216,10 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
         for name in &identity.dns_names {
             params.subject_alt_names.push(SanType::DnsName(ia5(name.as_str())?));
         }
-        let der = self.sign(&params, key)?;
+        if let Some(name) = common_name(&identity.dns_names) {
+            params.distinguished_name.push(DnType::CommonName, name);
+        }
+        let der = key.certify(params, &self.rcgen)?;
         let verifies = serial.as_bytes().first().is_some_and(|random| random % SIGNATURES_PER_CHECK == 0);
         let expected = SvidExpected { spki: key.spki_der(), identity, grant, issuer: &self.facts, now, verifies };
         let certificate = lint::svid(der, &expected).map_err(Fault::Lint)?;
@@ -273,14 +276,14 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
             Purpose::Server => ExtendedKeyUsagePurpose::ServerAuth,
             Purpose::Client => ExtendedKeyUsagePurpose::ClientAuth,
         }];
-        if let Some(name) = dns_names.first().filter(|name| name.as_str().len() <= COMMON_NAME_MAX) {
-            params.distinguished_name.push(DnType::CommonName, name.as_str());
+        if let Some(name) = common_name(dns_names) {
+            params.distinguished_name.push(DnType::CommonName, name);
         }
         for name in dns_names {
             params.subject_alt_names.push(SanType::DnsName(ia5(name.as_str())?));
         }
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
-        let der = self.sign(&params, key)?;
+        let der = key.certify(params, &self.rcgen)?;
         let expected = NamedExpected { order, issuer: &self.facts };
         let certificate = lint::named(der, &expected).map_err(Fault::Lint)?;
         Ok(Issued { certificate, serial, not_before, not_after })
@@ -307,6 +310,12 @@ impl<S> std::fmt::Debug for Issuer<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Issuer({}, redacted)", self.key)
     }
+}
+
+/// The common name of a leaf: its first DNS name, unless that is too long for the attribute. Some servers, such as
+/// PostgreSQL, identify a client only by its common name.
+pub(crate) fn common_name(dns_names: &[DnsName]) -> Option<&str> {
+    dns_names.first().map(DnsName::as_str).filter(|name| name.len() <= COMMON_NAME_MAX)
 }
 
 /// Whether an authority signs at that moment: certificates, and tokens.

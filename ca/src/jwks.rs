@@ -55,6 +55,7 @@ struct Key {
 enum Numbers {
     Curve { crv: String, x: String, y: String },
     Rsa { n: String, e: String },
+    Edwards { crv: String, x: String },
 }
 
 /// A plain JWK set.
@@ -141,6 +142,7 @@ const fn algorithm(key: &PublicKey) -> Option<&'static str> {
         PublicKey::P256(_) => Some("ES256"),
         PublicKey::P384(_) => Some("ES384"),
         PublicKey::P521(_) => Some("ES512"),
+        PublicKey::Ed25519(_) => Some("EdDSA"),
         PublicKey::Rsa { .. } => None,
     }
 }
@@ -168,9 +170,10 @@ fn key(root: &[u8]) -> Result<Key, Fault> {
     let (kty, numbers) = match facts.key_kind {
         KeyKind::P256 => curve("P-256"),
         KeyKind::P384 => curve("P-384"),
-        KeyKind::Other => {
+        KeyKind::P521 => curve("P-521"),
+        KeyKind::Rsa | KeyKind::Ed25519 | KeyKind::Other => {
             let (modulus, exponent) =
-                rsa_numbers(root).ok_or_else(|| fault("a root's key is neither RSA nor on P-256 or P-384"))?;
+                rsa_numbers(root).ok_or_else(|| fault("a root's key is neither RSA nor on P-256, P-384 or P-521"))?;
             ("RSA", Numbers::Rsa { n: URL_SAFE_NO_PAD.encode(modulus), e: URL_SAFE_NO_PAD.encode(exponent) })
         }
     };
@@ -186,6 +189,9 @@ fn jwt_key(key: &JwtKey) -> Key {
         PublicKey::P256(point) => curve("P-256", point),
         PublicKey::P384(point) => curve("P-384", point),
         PublicKey::P521(point) => curve("P-521", point),
+        PublicKey::Ed25519(key) => {
+            ("OKP", Numbers::Edwards { crv: "Ed25519".to_owned(), x: URL_SAFE_NO_PAD.encode(key) })
+        }
         PublicKey::Rsa { modulus, exponent } => {
             ("RSA", Numbers::Rsa { n: URL_SAFE_NO_PAD.encode(modulus), e: URL_SAFE_NO_PAD.encode(exponent) })
         }
@@ -196,13 +202,15 @@ fn jwt_key(key: &JwtKey) -> Key {
 /// A key for tokens, when it is one and has a name: without, no token could say that it is meant (JWT-SVID §6.1).
 fn received_jwt_key(value: &serde_json::Value) -> Option<JwtKey> {
     let ReceivedJwtKey { kty, usage, kid, numbers } = ReceivedJwtKey::deserialize(value).ok()?;
-    if usage != JWT_SVID || kid.is_empty() {
+    // JWT-SVID §3 does not allow EdDSA.
+    if usage != JWT_SVID || kid.is_empty() || kty == "OKP" {
         return None;
     }
     public_key(&kty, numbers).map(|key| JwtKey { key_id: kid, key })
 }
 
 /// The keys of a plain JWK set (RFC 7517 §5) that sign tokens, as an OpenID Connect issuer publishes it. Others are passed over.
+/// A key without a `kid` gets an empty key ID.
 pub(crate) fn read_signers(json: &str) -> Result<Vec<JwtKey>, Fault> {
     #[derive(Deserialize)]
     struct Set {
@@ -213,25 +221,33 @@ pub(crate) fn read_signers(json: &str) -> Result<Vec<JwtKey>, Fault> {
         kty: String,
         #[serde(rename = "use")]
         usage: Option<String>,
-        kid: String,
+        kid: Option<String>,
         #[serde(flatten)]
         numbers: Numbers,
     }
-    let Set { keys } = serde_json::from_str(json).map_err(fault)?;
+    let Set { keys } = serde_json::from_str(json.trim_start_matches('\u{feff}')).map_err(fault)?;
     let signer = |value: serde_json::Value| {
         let Signer { kty, usage, kid, numbers } = serde_json::from_value(value).ok()?;
-        let signs = usage.is_none_or(|usage| usage == SIGNATURE) && !kid.is_empty();
-        public_key(&kty, numbers).filter(|_| signs).map(|key| JwtKey { key_id: kid, key })
+        let signs = usage.is_none_or(|usage| usage == SIGNATURE);
+        let key = public_key(&kty, numbers).filter(|key| signs && key.has_supported_size())?;
+        Some(JwtKey { key_id: kid.unwrap_or_default(), key })
     };
     Ok(keys.into_iter().filter_map(signer).collect())
 }
 
+/// Reads a key as mainstream JWT libraries do. Issuers deviate from RFC 7518 §6 by adding or dropping leading zero bytes,
+/// and by using padding or the standard base64 alphabet. None of that changes the key.
 fn public_key(kty: &str, numbers: Numbers) -> Option<PublicKey> {
-    let decode = |text: &str| URL_SAFE_NO_PAD.decode(text).ok();
+    let decode =
+        |text: &str| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=').replace('+', "-").replace('/', "_")).ok();
+    let number = |text: &str| Some(decode(text)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
     match (kty, numbers) {
         ("EC", Numbers::Curve { crv, x, y }) => {
-            let (x, y) = (decode(&x)?, decode(&y)?);
-            let point = |field: usize| (x.len() == field && y.len() == field).then(|| [&[4], &x[..], &y].concat());
+            let (x, y) = (number(&x)?, number(&y)?);
+            let padded = |digits: &[u8], field: usize| {
+                Some([vec![0; field.checked_sub(digits.len())?], digits.to_vec()].concat())
+            };
+            let point = |field: usize| Some([vec![4], padded(&x, field)?, padded(&y, field)?].concat());
             match crv.as_str() {
                 "P-256" => point(32).map(PublicKey::P256),
                 "P-384" => point(48).map(PublicKey::P384),
@@ -239,7 +255,10 @@ fn public_key(kty: &str, numbers: Numbers) -> Option<PublicKey> {
                 _ => None,
             }
         }
-        ("RSA", Numbers::Rsa { n, e }) => Some(PublicKey::Rsa { modulus: decode(&n)?, exponent: decode(&e)? }),
+        ("RSA", Numbers::Rsa { n, e }) => Some(PublicKey::Rsa { modulus: number(&n)?, exponent: number(&e)? }),
+        ("OKP", Numbers::Edwards { crv, x }) if crv == "Ed25519" => {
+            decode(&x).filter(|key| key.len() == 32).map(PublicKey::Ed25519)
+        }
         _ => None,
     }
 }

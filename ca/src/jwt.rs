@@ -7,7 +7,9 @@ use crypto::jws::{self, Algorithm};
 use crypto::sign::P256Signer;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, JWT_BYTES_MAX, JWT_LEEWAY, JWT_SVID_TTL};
+use types::limits::{
+    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, ISSUER_KEYS_TRIED_MAX, JWT_BYTES_MAX, JWT_LEEWAY, JWT_SVID_TTL,
+};
 use types::{Reason, Refusal, SpiffeId, Time};
 
 use crate::authority::Authority;
@@ -157,7 +159,7 @@ pub fn check_audience(audience: &[String]) -> Result<(), Refusal> {
 /// Why it is not believed.
 pub fn verify(token: &str, audience: &str, bundles: &[&Bundle], now: Time) -> Result<JwtSvid, JwtRefusal> {
     use JwtRefusal as R;
-    let token = Unverified::read(token)?;
+    let token = Unverified::read(token, Rules::JwtSvid)?;
     let subject = token.claims.get("sub").and_then(Value::as_str).and_then(|sub| SpiffeId::parse(sub).ok());
     let spiffe_id = subject.ok_or(R::Malformed("its subject is no SPIFFE ID"))?;
     let bundle = bundles.iter().find(|bundle| bundle.trust_domain == *spiffe_id.trust_domain());
@@ -166,18 +168,46 @@ pub fn verify(token: &str, audience: &str, bundles: &[&Bundle], now: Time) -> Re
     Ok(JwtSvid { spiffe_id, expires, claims })
 }
 
+/// Which header rules apply to a token. Signature, audience and time are checked in the same way under both.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rules {
+    /// JWT-SVID §2 and §3: `typ` is `JWT` or `JOSE`, `kid` is present, and EdDSA is not allowed.
+    JwtSvid,
+    /// Tokens of OpenID Connect issuers: `kid` is optional, EdDSA is allowed, and `typ` is almost unrestricted.
+    Oidc,
+}
+
+impl Rules {
+    fn algorithm(self, name: &str) -> Option<Algorithm> {
+        match (self, name) {
+            (Self::Oidc, "EdDSA" | "Ed25519") => Some(Algorithm::EdDsa),
+            _ => Algorithm::parse(name),
+        }
+    }
+
+    fn allows_type(self, typ: &str) -> bool {
+        match self {
+            Self::JwtSvid => typ == "JWT" || typ == "JOSE",
+            // These report an event about the subject and are not credentials (RFC 8417 §4).
+            Self::Oidc => {
+                !matches!(typ.to_ascii_lowercase().trim_start_matches("application/"), "logout+jwt" | "secevent+jwt")
+            }
+        }
+    }
+}
+
 /// A token of which only the form is known.
 pub(crate) struct Unverified<'a> {
     signed: &'a str,
     algorithm: Algorithm,
-    key_id: String,
+    key_id: Option<String>,
     signature: Vec<u8>,
     /// What it says, and perhaps nobody has signed.
     pub(crate) claims: Map<String, Value>,
 }
 
 impl<'a> Unverified<'a> {
-    pub(crate) fn read(token: &'a str) -> Result<Self, JwtRefusal> {
+    pub(crate) fn read(token: &'a str, rules: Rules) -> Result<Self, JwtRefusal> {
         use JwtRefusal as R;
         if token.len() > JWT_BYTES_MAX {
             return Err(R::Malformed("it is too long"));
@@ -186,11 +216,14 @@ impl<'a> Unverified<'a> {
         let (header, claims) = signed.split_once('.').ok_or(R::Malformed("it has not three parts"))?;
         let header: Header = decode(header).ok_or(R::Malformed("its header cannot be read"))?;
         let algorithm =
-            Algorithm::parse(&header.alg).ok_or(R::Malformed("it is signed in a way that is not allowed"))?;
-        if header.crit.is_some() || header.typ.is_some_and(|typ| typ != "JWT" && typ != "JOSE") {
+            rules.algorithm(&header.alg).ok_or(R::Malformed("it is signed in a way that is not allowed"))?;
+        if header.crit.is_some() || header.typ.is_some_and(|typ| !rules.allows_type(&typ)) {
             return Err(R::Malformed("it is something else"));
         }
-        let key_id = header.kid.ok_or(R::Malformed("it does not say which key signed it"))?;
+        let key_id = header.kid;
+        if key_id.is_none() && rules == Rules::JwtSvid {
+            return Err(R::Malformed("it does not say which key signed it"));
+        }
         let claims = decode(claims).ok_or(R::Malformed("its claims cannot be read"))?;
         let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| R::Malformed("its signature cannot be read"))?;
         Ok(Self { signed, algorithm, key_id, signature, claims })
@@ -204,8 +237,13 @@ impl<'a> Unverified<'a> {
         now: Time,
     ) -> Result<(Map<String, Value>, Time), JwtRefusal> {
         use JwtRefusal as R;
-        let key = keys.iter().find(|key| key.key_id == self.key_id).ok_or(R::Signature)?;
-        key.key.verify(self.algorithm, self.signed.as_bytes(), &self.signature).map_err(|_| R::Signature)?;
+        // Key IDs are optional and need not be unique (RFC 7517 §4.5). Keys of SPIFFE bundles always have one.
+        let is_candidate =
+            |key: &&JwtKey| key.key_id.is_empty() || self.key_id.as_ref().is_none_or(|id| *id == key.key_id);
+        let has_signed = |key: &JwtKey| key.key.verify(self.algorithm, self.signed.as_bytes(), &self.signature).is_ok();
+        if !keys.iter().filter(is_candidate).take(ISSUER_KEYS_TRIED_MAX).any(has_signed) {
+            return Err(R::Signature);
+        }
         if !is_for(audience, self.claims.get("aud")) {
             return Err(R::Audience);
         }

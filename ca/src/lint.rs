@@ -11,7 +11,7 @@ use types::limits::{AUTHORITY_LIFE, SPIFFE_ID_BYTES_MAX, SVID_BACKDATE, SVID_TTL
 use types::{Millis, SpiffeId, SpkiHash, Time, TrustDomain};
 
 use crate::entry::{Grant, Identity};
-use crate::issue::{NamedOrder, Purpose};
+use crate::issue::{NamedOrder, Purpose, common_name};
 use crate::keys::{key_identifier, spki_hash};
 use crate::parsed::{Facts, KeyKind, Names, usage};
 
@@ -138,9 +138,17 @@ pub(crate) fn svid(der: Vec<u8>, expected: &SvidExpected<'_>) -> Result<Linted, 
     if *verifies {
         signature(&facts, issuer)?;
     }
-    ensure(facts.subject_is_empty, "identities §4", "an SVID's subject is empty")?;
+    let subject_is_right = match common_name(&identity.dns_names) {
+        Some(name) => facts.sole_common_name.as_deref() == Some(name),
+        None => facts.subject_is_empty,
+    };
+    ensure(subject_is_right, "identities §4", "an SVID's subject is its first DNS name, or empty")?;
     let names = names(&facts)?;
-    ensure(names.critical, "RFC 5280 §4.2.1.6", "the subject is empty, so the alternative names must be critical")?;
+    ensure(
+        !facts.subject_is_empty || names.critical,
+        "RFC 5280 §4.2.1.6",
+        "the subject is empty, so the alternative names must be critical",
+    )?;
     svid_names(names, identity, *grant)?;
     let ttl = identity.svid_ttl.min(SVID_TTL_MAX);
     lifetime(&facts, ttl)?;
@@ -226,10 +234,11 @@ fn leaf(facts: &Facts, issuer: &Facts, spki: &[u8]) -> Result<(), LintFailure> {
 fn leaf_for(facts: &Facts, issuer: &Facts, spki: &[u8], sides: (bool, bool)) -> Result<(), LintFailure> {
     encoding(facts)?;
     ensure(facts.spki == spki, "X509-SVID §2", "it certifies another key")?;
-    ensure(matches!(facts.key_kind, KeyKind::P256 | KeyKind::P384), "identities §4", "a leaf key is P-256 or P-384")?;
+    ensure(facts.key_kind != KeyKind::Other, "identities §4", "the leaf key is of an unsupported type")?;
     ensure(facts.issuer == issuer.subject, "RFC 5280 §4.1.2.4", "its issuer is not the authority's subject")?;
     ensure(facts.basic.as_ref().is_none_or(|basic| !basic.is_ca), "X509-SVID §4.1", "a leaf is no authority")?;
-    key_usage(facts, usage::DIGITAL_SIGNATURE)?;
+    let encipherment = if facts.key_kind == KeyKind::Rsa { usage::KEY_ENCIPHERMENT } else { 0 };
+    key_usage(facts, usage::DIGITAL_SIGNATURE | encipherment)?;
     let purposes = facts.purposes.as_ref().ok_or_else(|| failure("X509-SVID §4.4", "extended key usage is missing"))?;
     ensure(
         (purposes.server, purposes.client) == sides && !purposes.others,

@@ -3,12 +3,11 @@
 
 use std::net::IpAddr;
 
+use rustls::pki_types::alg_id;
 use types::Time;
-use x509_parser::der_parser::asn1_rs::{Any, Oid};
+use x509_parser::der_parser::asn1_rs::Oid;
 use x509_parser::extensions::{ExtendedKeyUsage, GeneralName, ParsedExtension};
-use x509_parser::oid_registry::{
-    OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIST_EC_P384, OID_SIG_ECDSA_WITH_SHA256, OID_X509_SERIALNUMBER,
-};
+use x509_parser::oid_registry::{OID_SIG_ECDSA_WITH_SHA256, OID_X509_SERIALNUMBER};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
@@ -16,6 +15,7 @@ use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 /// Key usage bits (RFC 5280 §4.2.1.3), as the parser numbers them.
 pub(crate) mod usage {
     pub(crate) const DIGITAL_SIGNATURE: u16 = 1;
+    pub(crate) const KEY_ENCIPHERMENT: u16 = 1 << 2;
     pub(crate) const KEY_CERT_SIGN: u16 = 1 << 5;
     pub(crate) const CRL_SIGN: u16 = 1 << 6;
 }
@@ -33,8 +33,25 @@ pub(crate) fn rsa_numbers(der: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
 pub(crate) enum KeyKind {
     P256,
     P384,
+    P521,
+    Ed25519,
+    Rsa,
     /// Anything else; foreign authorities may have it, nothing of ours may.
     Other,
+}
+
+impl KeyKind {
+    /// The content of the AlgorithmIdentifier in a SubjectPublicKeyInfo of this kind.
+    pub(crate) const fn algorithm_id(self) -> Option<alg_id::AlgorithmIdentifier> {
+        match self {
+            Self::P256 => Some(alg_id::ECDSA_P256),
+            Self::P384 => Some(alg_id::ECDSA_P384),
+            Self::P521 => Some(alg_id::ECDSA_P521),
+            Self::Ed25519 => Some(alg_id::ED25519),
+            Self::Rsa => Some(alg_id::RSA_ENCRYPTION),
+            Self::Other => None,
+        }
+    }
 }
 
 /// Subject alternative names by kind.
@@ -79,6 +96,8 @@ pub(crate) struct Facts {
     pub(crate) issuer: Vec<u8>,
     pub(crate) subject: Vec<u8>,
     pub(crate) subject_is_empty: bool,
+    /// The common name, if it is the only attribute of the subject.
+    pub(crate) sole_common_name: Option<String>,
     /// The serialNumber attribute of the subject (X.520), not the certificate's own.
     pub(crate) subject_serial_number: bool,
     pub(crate) not_before: Time,
@@ -120,6 +139,9 @@ impl Facts {
             issuer: tbs.issuer.as_raw().to_vec(),
             subject: tbs.subject.as_raw().to_vec(),
             subject_is_empty: tbs.subject.iter().next().is_none(),
+            sole_common_name: (tbs.subject.iter_common_name().next())
+                .filter(|_| tbs.subject.iter_attributes().count() == 1)
+                .and_then(|name| name.as_str().ok().map(str::to_owned)),
             subject_serial_number: tbs.subject.iter_by_oid(&OID_X509_SERIALNUMBER).next().is_some(),
             not_before: time(tbs.validity.not_before.timestamp()),
             not_after: time(tbs.validity.not_after.timestamp()),
@@ -176,19 +198,23 @@ impl Facts {
     }
 }
 
-/// ecdsa-with-SHA256 and ecdsa-with-SHA384 as DER AlgorithmIdentifiers (RFC 5758 §3.2: no parameters).
+/// ecdsa-with-SHA256 as a DER AlgorithmIdentifier (RFC 5758 §3.2: no parameters).
 pub(crate) const ECDSA_SHA256: &[u8] = &[0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02];
-pub(crate) const ECDSA_SHA384: &[u8] = &[0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x03];
 
 /// Whether a signed document (certificate or request) is wrapped in exactly one way: `SEQUENCE { signed part, algorithm,
 /// BIT STRING }` in DER. The signature does not cover the wrapping, and the parser is lenient about it.
 pub(crate) fn is_wrapped(der: &[u8], signed_part: &[u8], algorithm: &[u8], signature: &[u8]) -> bool {
+    der == wrap(signed_part, algorithm, signature)
+}
+
+/// Encodes a signed document from its parts.
+pub(crate) fn wrap(signed_part: &[u8], algorithm: &[u8], signature: &[u8]) -> Vec<u8> {
     let bits = tagged(0x03, &[&[0], signature].concat());
-    der == tagged(0x30, &[signed_part, algorithm, &bits].concat())
+    tagged(0x30, &[signed_part, algorithm, &bits].concat())
 }
 
 /// One DER value.
-fn tagged(tag: u8, content: &[u8]) -> Vec<u8> {
+pub(crate) fn tagged(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len().to_be_bytes();
     let significant: Vec<u8> = length.into_iter().skip_while(|byte| *byte == 0).collect();
     let mut der = vec![tag];
@@ -205,18 +231,20 @@ fn tagged(tag: u8, content: &[u8]) -> Vec<u8> {
     der
 }
 
-/// The kind of a public key. The curve is named (RFC 5480 §2.1.1) and the point uncompressed; all else is `Other`.
+/// The kind of a public key. It must be in canonical DER, with a named curve (RFC 5480 §2.1.1) and an uncompressed
+/// point; all else is `Other`.
 pub(crate) fn key_kind(spki: &SubjectPublicKeyInfo<'_>) -> KeyKind {
-    let point = spki.subject_public_key.data.as_ref();
-    if spki.algorithm.algorithm != OID_KEY_TYPE_EC_PUBLIC_KEY || point.first() != Some(&4) {
-        return KeyKind::Other;
-    }
-    let curve = spki.algorithm.parameters.as_ref().and_then(|any: &Any<'_>| any.as_oid().ok());
-    match (curve, point.len()) {
-        (Some(curve), 65) if curve == OID_EC_P256 => KeyKind::P256,
-        (Some(curve), 97) if curve == OID_NIST_EC_P384 => KeyKind::P384,
-        _ => KeyKind::Other,
-    }
+    let key: &[u8] = spki.subject_public_key.data.as_ref();
+    let kind = match (key.first(), key.len()) {
+        (Some(4), 65) => KeyKind::P256,
+        (Some(4), 97) => KeyKind::P384,
+        (Some(4), 133) => KeyKind::P521,
+        (_, 32) => KeyKind::Ed25519,
+        _ => KeyKind::Rsa,
+    };
+    // A SubjectPublicKeyInfo has the layout of a signed document without the signed part.
+    let is_canonical = kind.algorithm_id().is_some_and(|id| is_wrapped(spki.raw, &[], &tagged(0x30, &id), key));
+    if is_canonical { kind } else { KeyKind::Other }
 }
 
 fn time(seconds: i64) -> Time {

@@ -36,7 +36,7 @@ type Shape = (fn(&str) -> bool, &'static str);
 /// Each that a manager of processes can say, and what follows it. Of one process each is said once, labels once for each key.
 const MANAGED: [(&str, Shape); 7] = [
     ("systemd:unit:", (is_unit, "a service of systemd, such as `nginx.service`")),
-    ("container:id:", (is_container, "a container's id: 64 lowercase hexadecimal digits")),
+    ("container:id:", (is_container, "a container's id: 64 hexadecimal digits")),
     ("k8s:ns:", (is_value, "a namespace of Kubernetes")),
     ("k8s:sa:", (is_value, "a service account")),
     ("k8s:pod:", (is_value, "the name of a pod")),
@@ -56,6 +56,10 @@ impl Selector {
         if text.len() > SELECTOR_BYTES_MAX {
             return Err(refused(text, "it is too long"));
         }
+        // Hexadecimal is case-insensitive, and some tools print it in uppercase.
+        let is_hexadecimal = text.starts_with("unix:sha256:") || text.starts_with("container:id:");
+        let lowercase = is_hexadecimal.then(|| text.to_ascii_lowercase());
+        let text = lowercase.as_deref().unwrap_or(text);
         if let Some(of_node) = text.strip_prefix("node:") {
             let found = of_node.split_once(':').filter(|(variable, value)| is_variable(variable) && is_value(value));
             let node =
@@ -84,7 +88,7 @@ impl Selector {
             "path" => Err(refused(text, "a path is absolute and has no empty, `.` or `..` part")),
             "sha256" => types::SpkiHash::from_hex(value)
                 .map(|hash| Self::UnixSha256(hash.0))
-                .ok_or_else(|| refused(text, "a sha256 is 64 lowercase hexadecimal digits")),
+                .ok_or_else(|| refused(text, "a sha256 is 64 hexadecimal digits")),
             _ => Err(refused(text, "the kinds are `uid`, `gid`, `path` and `sha256`")),
         }
     }
@@ -220,7 +224,7 @@ mod tests {
             "unix:path:/a\0",
             "unix:sha256:00",
             &hash.to_uppercase(),
-            &format!("unix:sha256:{}", "0F".repeat(32)),
+            &format!("unix:sha256:{}", "0G".repeat(32)),
             &format!("unix:path:/{}", "a".repeat(SELECTOR_BYTES_MAX)),
         ] {
             assert_eq!(Selector::parse(bad).expect_err(bad).reason, Reason::InvalidArgument, "{bad}");

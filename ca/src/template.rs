@@ -71,6 +71,11 @@ impl Template {
         &self.0
     }
 
+    /// Converts the text to lowercase. Variable names are lowercase already.
+    pub(crate) fn into_lowercase(self) -> Self {
+        Self(self.0.to_ascii_lowercase())
+    }
+
     /// The variables that stand in it.
     #[must_use]
     pub fn variables(&self) -> BTreeSet<&str> {

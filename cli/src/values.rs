@@ -200,14 +200,19 @@ pub(crate) fn parent_agent(text: &str) -> Result<String, String> {
     }
 }
 
+/// A case-insensitive value, such as a DNS name, in the form that the cluster stores.
+pub(crate) fn lowercase(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(text.to_ascii_lowercase())
+}
+
 /// A cluster's id.
 pub(crate) fn cluster_id(text: &str) -> Result<ClusterId, String> {
-    ClusterId::from_hex(text).ok_or_else(|| "a cluster id is 32 lowercase hexadecimal digits".to_owned())
+    ClusterId::from_hex(&text.to_ascii_lowercase()).ok_or_else(|| "a cluster id is 32 hexadecimal digits".to_owned())
 }
 
 /// The hash of a cluster's key.
 pub(crate) fn key_hash(text: &str) -> Result<SpkiHash, String> {
-    SpkiHash::from_hex(text).ok_or_else(|| "a key hash is 64 lowercase hexadecimal digits".to_owned())
+    SpkiHash::from_hex(&text.to_ascii_lowercase()).ok_or_else(|| "a key hash is 64 hexadecimal digits".to_owned())
 }
 
 /// The last part of a resource name.

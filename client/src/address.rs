@@ -32,6 +32,9 @@ impl Address {
         if text.len() > ADDRESS_BYTES_MAX {
             return Err(error());
         }
+        // Host names and the digits of IPv6 addresses are case-insensitive.
+        let lowercase = text.to_ascii_lowercase();
+        let text = lowercase.as_str();
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
                 (host, port.parse::<u16>().map_err(|_| error())?)
@@ -113,6 +116,7 @@ mod tests {
         ];
         for (given, dialled) in table {
             assert_eq!(Address::parse(given).expect(given).as_str(), dialled);
+            assert_eq!(Address::parse(&given.to_uppercase()), Address::parse(given));
         }
         for wrong in ["", ":7443", "a:b", "a:0", "a:65536", "::1", "::1:7443", "[::1", "[localhost]:1", "a b:1", "a/b"]
         {

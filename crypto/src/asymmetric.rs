@@ -198,7 +198,29 @@ impl SignatureScheme {
     /// # Errors
     /// When the key is of another kind or weaker than 2,048 bits, or the signature is not by it.
     pub fn verify(self, public: &[u8], signed: Signed<'_>, signature: &[u8]) -> Result<(), Unverified> {
-        let key = UnparsedPublicKey::new(self.verification(), public);
+        self.verify_with(self.verification(), public, signed, signature)
+    }
+
+    /// Like [`verify`](Self::verify), but also accepts RSA-PSS signatures with the longest possible salt, which is the
+    /// default of OpenSSL 3.0 and of Go.
+    ///
+    /// # Errors
+    /// As [`verify`](Self::verify).
+    pub fn verify_interoperable(self, public: &[u8], signed: Signed<'_>, signature: &[u8]) -> Result<(), Unverified> {
+        self.verify(public, signed, signature).or_else(|error| match self {
+            Self::RsaPss(hash) => self.verify_with(rsa::pss_max_salt(hash), public, signed, signature),
+            _ => Err(error),
+        })
+    }
+
+    fn verify_with(
+        self,
+        algorithm: &'static dyn VerificationAlgorithm,
+        public: &[u8],
+        signed: Signed<'_>,
+        signature: &[u8],
+    ) -> Result<(), Unverified> {
+        let key = UnparsedPublicKey::new(algorithm, public);
         match (signed, self.hash()) {
             (Signed::Message(message), _) => key.verify(message, signature),
             (Signed::Digest(digest), Some(hash)) => key.verify_digest(&imported(hash, digest)?, signature),

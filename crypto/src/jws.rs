@@ -1,7 +1,7 @@
 //! Signatures as JSON Web Signatures have them (RFC 7518 §3): an ECDSA signature is `r ‖ s`, each as long as the curve's field.
 
 use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ECDSA_P521_SHA512_FIXED, EcdsaVerificationAlgorithm,
+    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ECDSA_P521_SHA512_FIXED, ED25519, EcdsaVerificationAlgorithm,
     RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256,
     RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
@@ -30,6 +30,8 @@ pub enum Algorithm {
     Ps384,
     /// The same with SHA-512.
     Ps512,
+    /// Ed25519 (RFC 8037). JWT-SVIDs may not use it, so [`Algorithm::parse`] does not return it.
+    EdDsa,
 }
 
 /// A public key in the numbers that a JSON Web Key has.
@@ -41,6 +43,8 @@ pub enum PublicKey {
     P384(Vec<u8>),
     /// On P-521, likewise.
     P521(Vec<u8>),
+    /// The 32 bytes of an Ed25519 key.
+    Ed25519(Vec<u8>),
     /// Big-endian, without leading zeros.
     Rsa {
         /// The modulus.
@@ -70,6 +74,15 @@ impl Algorithm {
 }
 
 impl PublicKey {
+    /// Whether the key has a size that [`verify`](Self::verify) accepts: 2,048 to 8,192 bits for RSA.
+    #[must_use]
+    pub fn has_supported_size(&self) -> bool {
+        match self {
+            Self::Rsa { modulus, .. } => (256..=1_024).contains(&modulus.len()),
+            _ => true,
+        }
+    }
+
     /// Checks a signature. ECDSA signatures are malleable: never use one as an identifier.
     ///
     /// # Errors
@@ -79,6 +92,9 @@ impl PublicKey {
             (Self::P256(point), Algorithm::Es256) => ecdsa(&ECDSA_P256_SHA256_FIXED, point, message, signature),
             (Self::P384(point), Algorithm::Es384) => ecdsa(&ECDSA_P384_SHA384_FIXED, point, message, signature),
             (Self::P521(point), Algorithm::Es512) => ecdsa(&ECDSA_P521_SHA512_FIXED, point, message, signature),
+            (Self::Ed25519(key), Algorithm::EdDsa) => {
+                UnparsedPublicKey::new(&ED25519, key).verify(message, signature).map_err(|_| Unverified)
+            }
             (Self::Rsa { modulus, exponent }, algorithm) => {
                 let parameters = rsa(algorithm).ok_or(Unverified)?;
                 let key = RsaPublicKeyComponents { n: modulus, e: exponent };
@@ -106,7 +122,7 @@ fn rsa(algorithm: Algorithm) -> Option<&'static RsaParameters> {
         Algorithm::Ps256 => &RSA_PSS_2048_8192_SHA256,
         Algorithm::Ps384 => &RSA_PSS_2048_8192_SHA384,
         Algorithm::Ps512 => &RSA_PSS_2048_8192_SHA512,
-        Algorithm::Es256 | Algorithm::Es384 | Algorithm::Es512 => return None,
+        Algorithm::Es256 | Algorithm::Es384 | Algorithm::Es512 | Algorithm::EdDsa => return None,
     })
 }
 
@@ -120,17 +136,42 @@ pub fn sign_es256(signer: &P256Signer, message: &[u8]) -> [u8; 64] {
     fixed(&signer.sign(message)).expect("a signature that was just made")
 }
 
-/// `r ‖ s` of an ASN.1 signature: a sequence of two integers, each without leading zeros but for the one that keeps it positive.
-fn fixed(der: &[u8]) -> Option<[u8; 64]> {
-    let (mut signature, mut rest) = ([0; 64], der.get(2..)?);
-    for half in signature.chunks_exact_mut(32) {
+/// Converts an ECDSA signature from ASN.1 DER to `r ‖ s`, each padded to `field_bytes` (at most 48).
+///
+/// The encoding is not validated: use this only for signatures that this crate has made.
+#[must_use]
+pub fn ecdsa_der_to_raw(der: &[u8], field_bytes: usize) -> Option<Vec<u8>> {
+    let (mut signature, mut rest) = (Vec::with_capacity(2 * field_bytes), der.get(2..)?);
+    for _ in 0..2 {
         let (&[_integer, length], after) = rest.split_first_chunk::<2>()?;
         let (number, after) = after.split_at_checked(usize::from(length))?;
         let digits = number.strip_prefix(&[0]).unwrap_or(number);
-        half.get_mut(32_usize.checked_sub(digits.len())?..)?.copy_from_slice(digits);
+        signature.extend(std::iter::repeat_n(0, field_bytes.checked_sub(digits.len())?));
+        signature.extend_from_slice(digits);
         rest = after;
     }
     Some(signature)
+}
+
+/// Converts an ECDSA signature from `r ‖ s`, each `field_bytes` long (at most 48), to ASN.1 DER.
+///
+/// Returns `None` if the signature has another length.
+#[must_use]
+pub fn ecdsa_raw_to_der(raw: &[u8], field_bytes: usize) -> Option<Vec<u8>> {
+    let (r, s) = raw.split_at_checked(field_bytes).filter(|(_, s)| s.len() == field_bytes)?;
+    let value = |tag: u8, content: &[u8]| Some([&[tag, u8::try_from(content.len()).ok()?], content].concat());
+    let integer = |number: &[u8]| {
+        let mut digits: Vec<u8> = number.iter().copied().skip_while(|digit| *digit == 0).collect();
+        if digits.first().is_none_or(|first| *first >= 0x80) {
+            digits.insert(0, 0);
+        }
+        value(0x02, &digits)
+    };
+    value(0x30, &[integer(r)?, integer(s)?].concat())
+}
+
+fn fixed(der: &[u8]) -> Option<[u8; 64]> {
+    ecdsa_der_to_raw(der, 32)?.try_into().ok()
 }
 
 #[cfg(test)]
@@ -162,6 +203,8 @@ mod tests {
         let signature = fixed(&der).expect("two numbers");
         assert_eq!((signature[30..32].to_vec(), signature[62..].to_vec()), (vec![0, 0x80], vec![1, 2]));
         assert_eq!(signature.iter().map(|byte| u32::from(*byte)).sum::<u32>(), 0x83);
+        assert_eq!(ecdsa_raw_to_der(&signature, 32), Some(der.to_vec()));
+        assert_eq!(ecdsa_raw_to_der(&signature[1..], 32), None);
         assert_eq!((fixed(&der[..9]), fixed(&[])), (None, None));
     }
 

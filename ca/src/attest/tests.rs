@@ -77,6 +77,73 @@ fn a_token_of_the_platform_makes_an_agent_with_its_nodes_name() {
     assert!(attestor.attest(&machine, &APPLICANT, NOW).is_err(), "another kind of evidence");
 }
 
+/// Whether an issuer with these JWKs accepts a token with this header.
+fn accepts(keys: &[Value], header: &Value, sign: &dyn Fn(&[u8]) -> Vec<u8>) -> bool {
+    let (issuer, audience, keys) = ("https://k8s".to_owned(), "chancery".to_owned(), json!({"keys": keys}).to_string());
+    let trusted = Trusted::Issuer(TokenIssuer { issuer, audience, keys, discovered: false });
+    let signed = [header, &claims()].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(sign(signed.as_bytes())));
+    attestor(trusted, KUBERNETES, "k8s-{node}").attest(&Evidence::Token(&token), &APPLICANT, NOW).is_ok()
+}
+
+#[test]
+fn oidc_tokens_are_not_held_to_the_jwt_svid_rules() {
+    use base64::engine::general_purpose::STANDARD;
+    use crypto::asymmetric::{KeyType, SignatureScheme, Signed, rsa_numbers};
+
+    let [rsa, other, ed25519] =
+        [KeyType::Rsa2048, KeyType::Rsa2048, KeyType::Ed25519].map(|kind| kind.generate().expect("generates"));
+    let rs256 = |message: &[u8]| {
+        let scheme = SignatureScheme::RsaPkcs1(crypto::hash::HashFunction::Sha256);
+        scheme.sign(rsa.private.expose(), Signed::Message(message)).expect("signs")
+    };
+    let [modulus, other] = [&rsa, &other].map(|pair| rsa_numbers(&pair.public).expect("RSA").0);
+    let jwk = |kid: Option<&str>, n: String| json!({"kty": "RSA", "kid": kid, "n": n, "e": "AQAB"});
+    let [own, other] = [&modulus, &other].map(|n| jwk(Some("k1"), URL_SAFE_NO_PAD.encode(n)));
+    let header = json!({"alg": "RS256", "kid": "k1"});
+
+    for keys in [
+        vec![jwk(Some("k1"), URL_SAFE_NO_PAD.encode([&[0], &modulus[..]].concat()))],
+        vec![jwk(Some("k1"), STANDARD.encode(&modulus))],
+        vec![jwk(None, URL_SAFE_NO_PAD.encode(&modulus))],
+        vec![other.clone(), own.clone()],
+    ] {
+        assert!(accepts(&keys, &header, &rs256), "{keys:?}");
+    }
+    assert!(!accepts(std::slice::from_ref(&other), &json!({"alg": "RS256"}), &rs256));
+    let keys = [other, own];
+    for (name, value, accepted) in [
+        ("typ", json!("at+jwt"), true),
+        ("typ", json!("application/at+JWT"), true),
+        ("typ", json!("jwt"), true),
+        ("kid", Value::Null, true),
+        ("typ", json!("logout+jwt"), false),
+        ("kid", json!("k2"), false),
+        ("crit", json!(["exp"]), false),
+        ("alg", json!("none"), false),
+        ("alg", json!("HS256"), false),
+        ("alg", json!("PS256"), false),
+        ("alg", json!("EdDSA"), false),
+    ] {
+        let mut header = header.clone();
+        header[name] = value;
+        assert_eq!(accepts(&keys, &header, &rs256), accepted, "{header}");
+    }
+
+    let keys = [json!({"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(&ed25519.public[12..])})];
+    let eddsa = |message: &[u8]| {
+        SignatureScheme::Ed25519.sign(ed25519.private.expose(), Signed::Message(message)).expect("signs")
+    };
+    assert!(accepts(&keys, &json!({"alg": "EdDSA"}), &eddsa));
+    assert!(!accepts(&keys, &json!({"alg": "EdDSA"}), &|_| eddsa(b"another message")));
+}
+
+#[test]
+fn a_short_rsa_key_is_not_counted_as_usable() {
+    let keys = json!({"keys": [{"kty": "RSA", "kid": "k1", "n": URL_SAFE_NO_PAD.encode([0xff; 128]), "e": "AQAB"}]});
+    assert_eq!(TokenIssuer::read_keys(&keys.to_string()), Ok(0));
+}
+
 #[test]
 fn a_machine_shows_its_certificate_and_that_it_has_the_key() {
     let (root, signer) = (P256Signer::generate(), P256Signer::generate());
@@ -93,10 +160,10 @@ fn a_machine_shows_its_certificate_and_that_it_has_the_key() {
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let root_der = authority.self_signed(&root).expect("a certificate").der().to_vec();
     let issuer = rcgen::Issuer::from_params(&authority, &root);
-    let leaf = parameters(&["web-1.dc.example"]).signed_by(&key, &issuer).expect("a certificate").der().to_vec();
+    let leaf = parameters(&["WEB-1.dc.example"]).signed_by(&key, &issuer).expect("a certificate").der().to_vec();
 
     let trusted = |roots| Trusted::Roots(MachineRoots { roots });
-    let attestor = |roots| attestor(trusted(roots), &["dns={host}.dc.example"], "{host}");
+    let attestor = |roots| attestor(trusted(roots), &["dns={host}.DC.example"], "{host}");
     let own = attestor(vec![root_der]);
     own.check().expect("sound");
     let sign = |cluster, spki| signer.sign(&proof_bytes(cluster, spki));

@@ -7,7 +7,7 @@ use types::{Reason, Refusal, Time};
 use super::{Applicant, Attest, Evidence, Facts, check_size};
 use crate::federation::{Endpoint, EndpointProfile};
 use crate::jwks;
-use crate::jwt::Unverified;
+use crate::jwt::{Rules, Unverified};
 
 /// How deep claims may lie in one another; nobody asks for deeper ones.
 const DEPTH_MAX: usize = 8;
@@ -42,7 +42,7 @@ impl TokenIssuer {
             issuer: String,
             jwks_uri: String,
         }
-        let found: Configuration = serde_json::from_str(configuration)
+        let found: Configuration = serde_json::from_str(configuration.trim_start_matches('\u{feff}'))
             .map_err(|error| format!("its configuration cannot be read: {error}"))?;
         if found.issuer != self.issuer {
             return Err("its configuration is that of another issuer".to_owned());
@@ -50,7 +50,7 @@ impl TokenIssuer {
         Ok(found.jwks_uri)
     }
 
-    /// How many keys there are that sign tokens and have a `kid`. An issuer that has withdrawn all of them has none.
+    /// How many keys there are that can verify tokens. An issuer that has withdrawn all of them has none.
     ///
     /// # Errors
     /// `InvalidArgument` or `LimitExceeded` for what is no JWK set.
@@ -69,7 +69,7 @@ impl Attest for TokenIssuer {
             return Err("the issuer has not said yet what its keys are".to_owned());
         }
         let keys = jwks::read_signers(&self.keys).map_err(|fault| fault.to_string())?;
-        let unverified = Unverified::read(token).map_err(|why| why.to_string())?;
+        let unverified = Unverified::read(token, Rules::Oidc).map_err(|why| why.to_string())?;
         let (claims, _) = unverified.verify(&keys, &self.audience, now).map_err(|why| why.to_string())?;
         if claims.get("iss").and_then(Value::as_str) != Some(&self.issuer) {
             return Err("another issuer has signed the token".to_owned());
@@ -93,7 +93,10 @@ impl Attest for TokenIssuer {
         if self.discovered && self.keys.is_empty() || Self::read_keys(&self.keys)? > 0 {
             return Ok(());
         }
-        invalid("there is no key in the JWK set that signs tokens and has a `kid`".to_owned())
+        invalid(
+            "the JWK set has no usable signing key: RSA with at least 2048 bits, P-256, P-384, P-521 or Ed25519"
+                .to_owned(),
+        )
     }
 }
 

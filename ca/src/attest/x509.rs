@@ -74,7 +74,7 @@ fn facts(leaf: &[u8]) -> Result<Facts, String> {
         ("sha256".to_owned(), [hexadecimal(&crypto::hash::sha256(leaf))].into()),
     ]);
     if let Some(names) = read.names {
-        facts.insert("dns".to_owned(), names.dns.into_iter().collect());
+        facts.insert("dns".to_owned(), names.dns.iter().map(|name| name.to_ascii_lowercase()).collect());
         facts.insert("uri".to_owned(), names.uris.into_iter().collect());
     }
     Ok(facts)

@@ -23,11 +23,11 @@ fn p18_p21_p22_p23_p24_the_profile_of_an_svid() {
         issued.certificate.der(),
         expect![[r#"
         issuer: O=Chancery, CN=node-1, serialNumber=(key id)
-        subject: 
+        subject: CN=api.pay.example
         serial: 20 bytes
         validity: -60 s to 3600 s from now
         authority key id: 20 bytes
-        alternative names: URI(spiffe://example.org/ns/pay/api), DNSName(api.pay.example), DNSName(pay.example) (critical)
+        alternative names: URI(spiffe://example.org/ns/pay/api), DNSName(api.pay.example), DNSName(pay.example)
         key usage: Digital Signature (critical)
         extended key usage: server true, client true
         subject key id: 20 bytes
@@ -35,6 +35,19 @@ fn p18_p21_p22_p23_p24_the_profile_of_an_svid() {
     "#]],
     );
     assert_eq!((issued.not_before, issued.not_after), (Time(NOW.0 - 60_000), Time(NOW.0 + 3_600_000)));
+}
+
+#[test]
+fn an_svid_without_a_usable_common_name_has_an_empty_subject() {
+    let (office, key) = (Office::new("example.org"), &requested(&P256Signer::generate()));
+    let too_long = format!("{}.pay.example", "a".repeat(53));
+    for dns_names in [&[][..], &[too_long.as_str(), "api.pay.example"]] {
+        let identity = &only(&office.entry(dns_names, SVID_TTL_MAX));
+        let order = SvidOrder { identity, grant: office.grant(), key, serial: serial(), now: NOW };
+        let issued = office.issuer(NOW).svid(&order).expect("issues");
+        let facts = Facts::read(issued.certificate.der()).expect("reads");
+        assert!(facts.subject_is_empty && facts.names.is_some_and(|names| names.critical));
+    }
 }
 
 #[test]
@@ -87,19 +100,6 @@ fn a_node_without_a_name_gets_no_certificate() {
     let office = Office::new("example.org");
     let refused = office.issuer(NOW).node(&node_order(&requested(&P256Signer::generate()), &[], &[]));
     assert!(matches!(refused, Err(IssueError::Refused(r)) if r.reason == Reason::InvalidArgument));
-}
-
-#[test]
-fn p90_a_p384_key_is_certified() {
-    let office = Office::new("example.org");
-    let csr = include_str!("../testdata/p384.csr.b64").trim();
-    let csr = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, csr).expect("base64");
-    let key = RequestedKey::from_csr(&csr).expect("a good request");
-    let entry = office.entry(&[], SVID_TTL_DEFAULT);
-    let order = SvidOrder { identity: &only(&entry), grant: office.grant(), key: &key, serial: serial(), now: NOW };
-    let issued = office.issuer(NOW).svid(&order).expect("issues");
-    let chain = [issued.certificate.der().into()];
-    assert_eq!(crate::verify_peer(&chain, &office.bundle().into(), NOW), Ok(office.id()));
 }
 
 #[test]

@@ -97,16 +97,20 @@ impl Show for Applied {
 
 /// Reads a file in YAML or JSON; `-` is stdin.
 pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     let opened: std::io::Result<Box<dyn std::io::Read>> = match path.to_str() {
         Some("-") => Ok(Box::new(std::io::stdin())),
         _ => std::fs::File::open(path).map(|file| Box::new(file) as Box<dyn std::io::Read>),
     };
-    let read = opened.and_then(|from| from.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
+    let read = opened.and_then(|from| from.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     let failed = |why: String| Failure::new(Exit::Invalid, format!("`{}` cannot be read: {why}", path.display()));
     match read {
         Err(error) => Err(failed(error.to_string())),
         Ok(length) if length as u64 > FILE_BYTES_MAX => Err(failed("it is longer than 16 MiB".to_owned())),
-        Ok(_) => serde_saphyr::from_str(&text).map_err(|error| failed(error.to_string())),
+        Ok(_) => {
+            let text = crypto::pki_file::to_utf8(&bytes);
+            let text = str::from_utf8(text.expose()).map_err(|error| failed(error.to_string()))?;
+            serde_saphyr::from_str(text).map_err(|error| failed(error.to_string()))
+        }
     }
 }

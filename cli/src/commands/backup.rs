@@ -293,7 +293,7 @@ impl From<BackupError> for Failure {
 }
 
 fn hash(text: &str) -> Result<SpkiHash, String> {
-    SpkiHash::from_hex(text).ok_or_else(|| format!("`{text}` is not a SHA-256 in hexadecimal"))
+    SpkiHash::from_hex(&text.to_ascii_lowercase()).ok_or_else(|| format!("`{text}` is not a SHA-256 in hexadecimal"))
 }
 
 /// How long ago that was, for people.

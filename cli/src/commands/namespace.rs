@@ -97,7 +97,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     rotation_floor: Option<Millis>,
     /// DNS suffix that its entries may use; may be repeated
-    #[arg(long = "dns-suffix", value_name = "SUFFIX")]
+    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = crate::values::lowercase)]
     dns_suffixes: Vec<String>,
     /// No key of it is destroyed sooner after `key destroy`, for example 7d; 24h when a namespace is made without
     #[arg(long, value_name = "DURATION", value_parser = duration)]
@@ -133,10 +133,10 @@ pub(crate) struct Changes {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     rotation_floor: Option<Millis>,
     /// Let its entries use this DNS suffix beside those that they may use; may be repeated
-    #[arg(long = "dns-suffix", value_name = "SUFFIX")]
+    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = crate::values::lowercase)]
     dns_suffixes: Vec<String>,
     /// Take this DNS suffix back; may be repeated
-    #[arg(long = "remove-dns-suffix", value_name = "SUFFIX")]
+    #[arg(long = "remove-dns-suffix", value_name = "SUFFIX", value_parser = crate::values::lowercase)]
     removed: Vec<String>,
     /// No key of it is destroyed sooner after `key destroy`, for example 7d
     #[arg(long, value_name = "DURATION", value_parser = duration)]

@@ -181,15 +181,23 @@ impl DeclaredEntry {
         changes.text("parent_agent", &mut wanted.parent_agent, self.parent(declared)?);
         // Which order they are written in does not matter, and the cluster has its own.
         let sorted = |list: &[String]| list.iter().cloned().collect::<std::collections::BTreeSet<_>>();
-        let selectors = self.selectors.clone().filter(|new| sorted(new) != sorted(&held.selectors));
+        // The cluster stores case-insensitive values in lowercase, so a difference in case is not a change.
+        let lowercase = |list: &Vec<String>| list.iter().map(|text| text.to_ascii_lowercase()).collect::<Vec<_>>();
+        let canonical = |selector: &String| {
+            let is_hexadecimal = selector.starts_with("unix:sha256:") || selector.starts_with("container:id:");
+            if is_hexadecimal { selector.to_ascii_lowercase() } else { selector.clone() }
+        };
+        let selectors = self.selectors.as_ref().map(|list| list.iter().map(canonical).collect::<Vec<_>>());
+        let selectors = selectors.filter(|new| sorted(new) != sorted(&held.selectors));
         changes.list("selectors", &mut wanted.selectors, selectors);
         let ttl = held.svid_ttl.as_ref().map_or(Millis::ZERO, from_wire_duration);
         let length =
             self.svid_ttl.map(|Length(length)| Length(if length == Millis::ZERO { SVID_TTL_DEFAULT } else { length }));
         changes.length("svid_ttl", ttl, length);
-        changes.list("dns_names", &mut wanted.dns_names, self.dns_names.clone());
+        changes.list("dns_names", &mut wanted.dns_names, self.dns_names.as_ref().map(lowercase));
         changes.text("hint", &mut wanted.hint, self.hint.clone());
-        let others = self.federates_with.clone().filter(|new| sorted(new) != sorted(&held.federates_with));
+        let others =
+            self.federates_with.as_ref().map(lowercase).filter(|new| sorted(new) != sorted(&held.federates_with));
         changes.list("federates_with", &mut wanted.federates_with, others);
         let words = |end: &End| end.as_ref().map_or_else(|| "none".to_owned(), |end| from_wire_time(end).to_rfc3339());
         if let Some(end) = self.expire_time.filter(|end| *end != held.expire_time) {

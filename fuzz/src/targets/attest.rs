@@ -171,13 +171,21 @@ fn keys(input: &[u8]) {
     assert_eq!(attestor.check().is_ok(), count > 0);
     let believed = attestor.attest(&Evidence::Token(&platform().token), &APPLICANT, NOW).is_ok();
     let Ok(said) = serde_json::from_str::<Value>(text) else { return };
-    let signs = |key: &&Value| key["kid"].is_string() && (key["use"].is_null() || key["use"] == "sig");
+    let signs = |key: &&Value| key["use"].is_null() || key["use"] == "sig";
     let signers: Vec<&Value> = elements(field(&said, "keys", 0)).iter().filter(signs).collect();
-    assert!(count <= signers.len(), "a key without a name, or for another use");
+    assert!(count <= signers.len(), "a key for another use");
     if believed {
         let own: Value = serde_json::from_str(&platform().keys).unwrap();
-        let is_own =
-            |key: &Value| ["kty", "kid", "crv", "x", "y"].into_iter().all(|part| key[part] == own["keys"][0][part]);
+        // A coordinate has several accepted encodings.
+        let number = |key: &Value, part: &str| {
+            let text = key[part].as_str()?.trim_end_matches('=').replace('+', "-").replace('/', "_");
+            Some(URL_SAFE_NO_PAD.decode(text).ok()?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<_>>())
+        };
+        let own = &own["keys"][0];
+        let is_own = |key: &Value| {
+            ["kty", "crv"].into_iter().all(|part| key[part] == own[part])
+                && ["x", "y"].into_iter().all(|part| number(key, part) == number(own, part))
+        };
         assert!(signers.into_iter().any(is_own), "believed without the key that signed");
     }
 }

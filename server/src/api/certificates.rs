@@ -59,7 +59,8 @@ impl Query for wire::IssueCertificateRequest {
         let address = |text: &String| text.parse().map_err(|_| invalid(format!("`{text}` is not an IP address")));
         let addresses = self.ip_addresses.iter().map(address).collect::<Result<Vec<IpAddr>, _>>()?;
         let ttl = self.ttl.as_ref().map(|ttl| millis("ttl", ttl)).transpose()?.unwrap_or(SVID_TTL_DEFAULT);
-        let names = self.dns_names.iter().chain(&self.ip_addresses).map(String::as_str).collect::<Vec<_>>().join(" ");
+        let names = dns_names.iter().map(DnsName::as_str).chain(self.ip_addresses.iter().map(String::as_str));
+        let names = names.collect::<Vec<_>>().join(" ");
         let (core, caller, target) = (desk.node.core()?, desk.caller.clone(), desk.target.clone());
         let line = ns.clone();
         let sign = move || {

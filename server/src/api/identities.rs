@@ -54,10 +54,15 @@ fn whose(spiffe_id: &str, serial: &str) -> Result<Whose, Refusal> {
     let invalid = |text: &str| Refusal::new(Reason::InvalidArgument, text);
     match (spiffe_id, serial) {
         ("", "") => Err(invalid("say which: `spiffe_id`, or `serial`")),
-        ("", serial) => Serial::from_hex(serial)
+        // OpenSSL prints serial numbers in uppercase, and with colons in `x509 -text`.
+        ("", serial) => Serial::from_hex(&serial.replace(':', "").to_ascii_lowercase())
             .map(Whose::Serial)
-            .ok_or_else(|| invalid("`serial` is not a serial number of ours: 40 lowercase hexadecimal digits")),
-        (ids, "") => Whose::parse(ids),
+            .ok_or_else(|| invalid("`serial` is not a serial number of ours: 40 hexadecimal digits")),
+        (ids, "") => {
+            // The scheme and the trust domain are case-insensitive; the path is not.
+            let (prefix, path) = ids.split_at(ids.match_indices('/').nth(2).map_or(ids.len(), |(start, _)| start));
+            Whose::parse(&(prefix.to_ascii_lowercase() + path))
+        }
         _ => Err(invalid("say one of `spiffe_id` and `serial`")),
     }
 }

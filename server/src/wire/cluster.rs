@@ -70,7 +70,7 @@ pub(crate) fn namespace_settings(wire: &wire::Namespace) -> Result<NamespaceSett
     let waiting = wire.waiting_period_floor.as_ref().map(|floor| millis("waiting_period_floor", floor)).transpose()?;
     Ok(NamespaceSettings {
         rotation_floor: floor.unwrap_or(limits::ROTATION_FLOOR_DEFAULT),
-        dns_suffixes: wire.dns_suffixes.clone(),
+        dns_suffixes: wire.dns_suffixes.iter().map(|suffix| suffix.to_ascii_lowercase()).collect(),
         waiting_period_floor: waiting.unwrap_or(limits::WAITING_PERIOD_FLOOR_DEFAULT),
         keys_max: wire.max_keys,
         entries_max: wire.max_entries,

@@ -80,7 +80,7 @@ pub(crate) fn check(settings: &NamespaceSettings) -> Result<(), Refusal> {
     if selectors.len() > SELECTORS_MAX {
         return refuse(Reason::LimitExceeded, format!("a namespace has at most {SELECTORS_MAX} selectors"));
     }
-    dns_suffixes.iter().try_for_each(|suffix| ca::DnsName::parse(suffix).map(drop))?;
+    dns_suffixes.iter().try_for_each(|suffix| ca::DnsName::parse_canonical(suffix).map(drop))?;
     selectors.iter().try_for_each(|selector| ca::Selector::parse(selector).map(drop))
 }
 

@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn every_algorithm_can_be_typed_as_it_is_printed() {
         let all: Vec<_> = (1..).map_while(|number| kms::Algorithm::try_from(number).ok()).collect();
-        assert_eq!(all.len(), 19);
+        assert_eq!(all.len(), 21);
         for algorithm in all {
             let printed = algorithm_name(algorithm).replace('_', "-");
             assert_eq!(parse_algorithm(&printed.to_lowercase()), algorithm);

@@ -2,6 +2,7 @@
 
 use chancery_client::envelope::EnvelopeError;
 use chancery_client::identity::{IdentityError, KeyFileError};
+use chancery_client::pki_file::LoadError;
 use chancery_client::private_file::FileError;
 use chancery_client::workload::WorkloadError;
 use prost_types::FieldMask;
@@ -177,6 +178,12 @@ impl From<EnvelopeError> for Failure {
             }
             error @ EnvelopeError::Io { .. } => Self::new(Exit::Failed, error.to_string()),
         }
+    }
+}
+
+impl From<LoadError> for Failure {
+    fn from(error: LoadError) -> Self {
+        Self::new(if error.is_io { Exit::Failed } else { Exit::Invalid }, error.to_string())
     }
 }
 

@@ -11,6 +11,7 @@ mod declared;
 mod dev;
 mod exit;
 mod failure;
+mod jwks_file;
 mod key_views;
 mod namespace_views;
 mod output;

@@ -305,6 +305,11 @@ pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
+/// The status column for something that the cluster fetches, with the reason if the last fetch failed.
+pub(crate) fn fetch_status(status: &str, error: &str) -> String {
+    if error.is_empty() { status.to_owned() } else { format!("{status} ({error})") }
+}
+
 pub(crate) fn state(enabled: bool) -> String {
     if enabled { "enabled" } else { "disabled" }.to_owned()
 }

@@ -3,7 +3,9 @@
 
 use crypto::asymmetric::MessageHasher;
 use crypto::hash::HashFunction;
-use proto::kms::v1::{Algorithm, GetKeyRequest, SignRequest, SignResponse, VerifyRequest, VerifyResponse};
+use proto::kms::v1::{
+    Algorithm, GetKeyRequest, SignRequest, SignResponse, SignatureFormat, VerifyRequest, VerifyResponse,
+};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 use types::{Reason, Refusal};
@@ -46,8 +48,23 @@ pub async fn sign(
     version: u32,
     message: impl AsyncRead + Unpin,
 ) -> Result<SignResponse, SigningError> {
+    sign_with_format(client, key, version, message, SignatureFormat::Unspecified).await
+}
+
+/// Like [`sign`], with a choice of encoding. JWS needs [`SignatureFormat::Raw`].
+///
+/// # Errors
+/// As [`SigningError`] lists.
+pub async fn sign_with_format(
+    client: &Client,
+    key: &str,
+    version: u32,
+    message: impl AsyncRead + Unpin,
+    format: SignatureFormat,
+) -> Result<SignResponse, SigningError> {
     let Input { name, message, digest } = input(client, key, message).await?;
-    Ok(client.crypto().sign(SignRequest { name, version, message, digest, ..Default::default() }).await?)
+    let request = SignRequest { name, version, message, digest, signature_format: format.into(), ..Default::default() };
+    Ok(client.crypto().sign(request).await?)
 }
 
 /// Checks a signature of what the reader gives.
@@ -61,8 +78,31 @@ pub async fn verify(
     message: impl AsyncRead + Unpin,
     signature: Vec<u8>,
 ) -> Result<VerifyResponse, SigningError> {
+    verify_with_format(client, key, version, message, signature, SignatureFormat::Unspecified).await
+}
+
+/// Like [`verify`], for a signature in the given encoding.
+///
+/// # Errors
+/// As [`verify`].
+pub async fn verify_with_format(
+    client: &Client,
+    key: &str,
+    version: u32,
+    message: impl AsyncRead + Unpin,
+    signature: Vec<u8>,
+    format: SignatureFormat,
+) -> Result<VerifyResponse, SigningError> {
     let Input { name, message, digest } = input(client, key, message).await?;
-    let request = VerifyRequest { name, version, message, digest, signature, ..Default::default() };
+    let request = VerifyRequest {
+        name,
+        version,
+        message,
+        digest,
+        signature,
+        signature_format: format.into(),
+        ..Default::default()
+    };
     Ok(client.crypto().verify(request).await?)
 }
 

@@ -1,9 +1,12 @@
 //! What a key can do, as a table: a new algorithm of a primitive that is there is one row here, one value in the API and one line in
 //! docs/spec/keys.md. A new primitive is a file in `crypto` beside it, and the compiler asks for each arm that it needs.
 
+use std::ops::RangeInclusive;
+
 use crypto::asymmetric::{KeyType, SignatureScheme};
 use crypto::hash::HashFunction;
 use serde::{Deserialize, Serialize};
+use types::limits::{HMAC_KEY_BYTES_MAX, HMAC_KEY_BYTES_MIN};
 use types::{Reason, Refusal};
 
 use crate::Suite;
@@ -117,6 +120,10 @@ algorithms! {
     RsaAesKeyWrap3072Sha256 = "RSA_AES_KEY_WRAP_3072_SHA_256", 17, Primitive::KeyWrap(KeyType::Rsa3072);
     /// Unwraps imported keys, 4,096 bits, SHA-256.
     RsaAesKeyWrap4096Sha256 = "RSA_AES_KEY_WRAP_4096_SHA_256", 18, Primitive::KeyWrap(KeyType::Rsa4096);
+    /// RSASSA-PSS, 4,096 bits, SHA-256.
+    RsaPss4096Sha256 = "RSA_PSS_4096_SHA_256", 19, Primitive::Sign(KeyType::Rsa4096, SignatureScheme::RsaPss(HashFunction::Sha256));
+    /// RSASSA-PKCS1-v1_5, 4,096 bits, SHA-256.
+    RsaPkcs14096Sha256 = "RSA_PKCS1_4096_SHA_256", 20, Primitive::Sign(KeyType::Rsa4096, SignatureScheme::RsaPkcs1(HashFunction::Sha256));
 }
 
 impl Algorithm {
@@ -139,6 +146,16 @@ impl Algorithm {
             Primitive::Encrypt(_) => Some(32),
             Primitive::Mac(hash) => Some(hash.bytes()),
             Primitive::Sign(..) | Primitive::Oaep(_) | Primitive::KeyWrap(_) => None,
+        }
+    }
+
+    /// The lengths in bytes that an imported secret may have, or `None` for key pairs. HMAC accepts keys of any length
+    /// (RFC 2104 section 3), so it is not limited to the length of generated keys.
+    #[must_use]
+    pub fn secret_lengths(self) -> Option<RangeInclusive<usize>> {
+        match self.primitive() {
+            Primitive::Mac(_) => Some(HMAC_KEY_BYTES_MIN..=HMAC_KEY_BYTES_MAX),
+            _ => self.secret_bytes().map(|bytes| bytes..=bytes),
         }
     }
 
@@ -278,7 +295,9 @@ mod tests {
 15 RSA_OAEP_3072_SHA_256 ASYMMETRIC_DECRYPT
 16 RSA_OAEP_4096_SHA_256 ASYMMETRIC_DECRYPT
 17 RSA_AES_KEY_WRAP_3072_SHA_256 IMPORT
-18 RSA_AES_KEY_WRAP_4096_SHA_256 IMPORT";
+18 RSA_AES_KEY_WRAP_4096_SHA_256 IMPORT
+19 RSA_PSS_4096_SHA_256 SIGN_VERIFY
+20 RSA_PKCS1_4096_SHA_256 SIGN_VERIFY";
         assert_eq!(table.join("\n"), expected);
         for (at, algorithm) in Algorithm::ALL.iter().enumerate() {
             assert_eq!(usize::from(algorithm.number()), at);

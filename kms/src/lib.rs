@@ -4,7 +4,7 @@
 //!   change; called from `apply`, so deterministic;
 //! - material: [`generate`], [`material`], [`wrapping`] — how a key version is made, wrapped at rest and held in locked memory;
 //! - material from and to elsewhere: [`transport`], [`check_value`] (`docs/spec/import.md`);
-//! - other verbs: [`mac`], [`signature`], [`public`] (`docs/spec/keys.md`);
+//! - other verbs: [`mac`], [`signature`], [`signature_format`], [`public`] (`docs/spec/keys.md`);
 //! - ciphertext v1 (`docs/spec/ciphertext.md`): [`context`], [`binding`], [`header`], [`unary`], [`stream`],
 //!   [`envelope`].
 //!
@@ -28,6 +28,7 @@ pub mod public;
 pub mod rotation;
 pub mod settings;
 pub mod signature;
+pub mod signature_format;
 pub mod stream;
 pub mod transport;
 pub mod unary;
@@ -55,6 +56,7 @@ pub use refuse::check_message;
 pub use rotation::{Rotation, RotationCause};
 pub use settings::{Floors, KeyChange, KeySettings};
 pub use signature::{ToSign, asymmetric_decrypt, check_to_sign, sign, verify};
+pub use signature_format::SignatureFormat;
 pub use stream::{StreamDecryptor, StreamEncryptor};
 pub use transport::{KeyFormat, Recipient, unwrap_import, wrap_export};
 pub use unary::{decrypt, encrypt, re_encrypt};

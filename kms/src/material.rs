@@ -21,7 +21,7 @@ impl KeyMaterial {
     /// # Errors
     /// When no more memory can be locked, or the material has another length than its algorithm's.
     pub fn new(key_id: KeyId, version: u32, algorithm: Algorithm, material: &[u8]) -> Result<Self, WrappingFault> {
-        if algorithm.secret_bytes().is_some_and(|bytes| bytes != material.len()) {
+        if algorithm.secret_lengths().is_some_and(|lengths| !lengths.contains(&material.len())) {
             return Err(WrappingFault::DoesNotOpen);
         }
         Ok(Self { key_id, version, algorithm, secret: LockedBytes::new(material)? })

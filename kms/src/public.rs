@@ -68,7 +68,7 @@ pub(crate) fn jose_names(algorithm: Algorithm) -> (Option<&'static str>, &'stati
 /// The DER SubjectPublicKeyInfo in a text of somebody's (RFC 7468).
 #[must_use]
 pub fn from_pem(text: &[u8]) -> Option<Vec<u8>> {
-    pem::parse(text).ok().filter(|pem| pem.tag() == "PUBLIC KEY").map(Pem::into_contents)
+    crypto::pki_file::public_key(text).ok()
 }
 
 #[cfg(test)]
@@ -122,7 +122,7 @@ mod tests {
         }
         let names: Vec<_> = Algorithm::ALL.iter().filter_map(|algorithm| jose_names(*algorithm).0).collect();
         let expected = "A256GCM HS256 HS384 HS512 EdDSA ES256 ES384 PS256 PS256 PS512 RS256 RS256 RS512 RSA-OAEP-256 \
-                        RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256";
+                        RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 PS256 RS256";
         assert_eq!(names.join(" "), expected);
     }
 

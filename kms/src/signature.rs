@@ -33,7 +33,7 @@ pub fn sign(material: &KeyMaterial, what: ToSign<'_>) -> Result<Vec<u8>, Refusal
 /// `InvalidSignature` when it is another's; else as [`sign`].
 pub fn verify(algorithm: Algorithm, public: &[u8], what: ToSign<'_>, signature: &[u8]) -> Result<(), Refusal> {
     let scheme = algorithm.signature_scheme()?;
-    let verified = scheme.verify(public, checked(algorithm, what)?, signature);
+    let verified = scheme.verify_interoperable(public, checked(algorithm, what)?, signature);
     verified.map_err(|_| {
         Refusal::new(Reason::InvalidSignature, "the signature is not one of this message by this version of the key")
     })

@@ -117,8 +117,10 @@ impl NewMaterial {
                 (locked(pair.private.expose())?, pair.public)
             }
         };
-        match algorithm.secret_bytes() {
-            Some(bytes) if bytes != secret.expose().len() => {
+        match algorithm.secret_lengths() {
+            Some(lengths) if !lengths.contains(&secret.expose().len()) => {
+                let (min, max) = lengths.into_inner();
+                let bytes = if min == max { min.to_string() } else { format!("{min} to {max}") };
                 let message =
                     format!("a key for {algorithm} has {bytes} bytes, this one has {}", secret.expose().len());
                 Err(refuse::invalid(message))

@@ -92,12 +92,15 @@ fn a_recipient_in_der_is_not_replaced_by_one_in_pem_behind_it() {
 #[test]
 fn a_secret_has_its_length_and_no_other() {
     for algorithm in Algorithm::ALL.iter().copied() {
-        let Some(bytes) = algorithm.secret_bytes() else { continue };
-        let secret: Vec<u8> = (0..).take(bytes).collect();
-        assert_eq!(read(algorithm, KeyFormat::Raw, &secret).expect("reads").secret.expose(), secret, "{algorithm}");
+        let Some((min, bytes)) = algorithm.secret_lengths().map(|lengths| lengths.into_inner()) else { continue };
+        let secret: Vec<u8> = (0..=u8::MAX).cycle().take(bytes).collect();
+        for secret in [&secret[..min], &secret] {
+            assert_eq!(read(algorithm, KeyFormat::Raw, secret).expect("reads").secret.expose(), secret, "{algorithm}");
+            assert!(KeyMaterial::new(KeyId([1; 16]), 1, algorithm, secret).is_ok(), "{algorithm}");
+        }
         // A line break at the end of a file is the usual slip.
         refused(algorithm, KeyFormat::Raw, &[&secret[..], b"\n"].concat(), &format!("this one has {}", bytes + 1));
-        refused(algorithm, KeyFormat::Raw, &secret[1..], &format!("this one has {}", bytes - 1));
+        refused(algorithm, KeyFormat::Raw, &secret[1..min], &format!("this one has {}", min - 1));
         refused(algorithm, KeyFormat::Raw, &[], "no key");
         refused(algorithm, KeyFormat::Pkcs8, &secret, "no private keys");
     }
@@ -168,7 +171,7 @@ fn a_jwk_is_the_key_that_it_says() {
     let hmac = r#"{"kty":"oct","k":"AyM1SysPpbyDfgZld3umj1qzKObwVMkoqQ-EstJQLr_T-1qS0gZH75aKtMN3Yj0iPS4hcgUuTwjAzZr1Z9CAow","kid":"HMAC key used in JWS spec Appendix A.1 example"}"#;
     assert_eq!(jwk(Algorithm::HmacSha512, hmac).expect("reads").secret.expose()[..4], [3, 0x23, 0x35, 0x4b]);
 
-    refused(Algorithm::HmacSha256, KeyFormat::Jwk, hmac.as_bytes(), "this one has 64");
+    refused(Algorithm::Aes256Gcm, KeyFormat::Jwk, hmac.as_bytes(), "this one has 64");
     for (algorithm, text) in [
         (Algorithm::HmacSha512, hmac.replace("\"k\":\"A", "\"k\":\"A=")),
         (Algorithm::HmacSha512, hmac.replace("\"k\":\"A", "\"k\":\"\\u0041")),

@@ -15,7 +15,7 @@ use rustls::ClientConfig;
 use state::{BeliefChange, Command, FederationChange, State, rows};
 use types::limits::{
     BUNDLE_FETCHES_MAX, BUNDLE_REDIRECTS_MAX, BUNDLE_REFRESH_HINT, BUNDLE_REFRESH_MAX, BUNDLE_REFRESH_MIN,
-    FEDERATED_BUNDLE_BYTES_MAX,
+    FEDERATED_BUNDLE_BYTES_MAX, FETCH_ERROR_BYTES_MAX,
 };
 use types::{Action, Principal, Reason, Refusal, Revision, TrustDomain};
 
@@ -75,6 +75,12 @@ impl Leading {
         if self.core.record(event).await.is_err() {
             return;
         }
+        let error = read.as_ref().err().map(|why| fetch_error(why));
+        if error != due.row.fetch_error {
+            let change =
+                FederationChange::SetFetchError { trust_domain: due.name.clone(), revision: due.row.revision, error };
+            self.store_fetch_error(Command::Beliefs(BeliefChange::Federate(change))).await;
+        }
         let Ok((document, bundle)) = read else { return };
         let held = read_bundle(&due.name, &due.row.document);
         if held.is_ok_and(|held| !is_newer(&bundle, &held)) {
@@ -87,6 +93,14 @@ impl Leading {
         match proposed.and_then(|applied| applied.reply) {
             Ok(_) => tracing::info!(trust_domain = %due.name, sequence = bundle.sequence, "a newer bundle is known"),
             Err(refusal) => tracing::debug!(trust_domain = %due.name, %refusal, "a bundle was not taken"),
+        }
+    }
+
+    /// Proposes a `SetFetchError` change. If that fails, the next fetch proposes it again.
+    pub(crate) async fn store_fetch_error(&self, command: Command) {
+        let proposed = self.core.propose(&own_proposal(self.core.node, command)).await;
+        if let Err(refusal) = proposed.map_err(Refusal::from).and_then(|applied| applied.reply) {
+            tracing::debug!(%refusal, "the result of a fetch was not stored");
         }
     }
 
@@ -130,6 +144,12 @@ impl Leading {
             }
         }
     }
+}
+
+/// Prepares an error for storage and display. It may quote the remote server, so it is shortened and only printable
+/// ASCII is kept.
+pub(crate) fn fetch_error(why: &str) -> String {
+    why.chars().map(|c| if c.is_ascii_graphic() { c } else { ' ' }).take(FETCH_ERROR_BYTES_MAX).collect()
 }
 
 /// `https://host[:port]` of a URL.
@@ -176,7 +196,8 @@ mod tests {
         let is_due = |document: &str, set: u64, secs: u64| {
             let endpoint = Endpoint { url: "https://there.example".to_owned(), profile: EndpointProfile::Web };
             let (document, revision) = (document.to_owned(), Revision(set));
-            let row = rows::Federation { endpoint: Some(endpoint), document, changed: Time(0), revision };
+            let row =
+                rows::Federation { endpoint: Some(endpoint), document, changed: Time(0), revision, fetch_error: None };
             let asked = Instant::now().checked_sub(Duration::from_secs(secs)).expect("a time");
             due(&name, &row, Some(&(Revision(7), asked))).is_some()
         };

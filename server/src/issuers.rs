@@ -14,6 +14,7 @@ use types::{Action, AttestorName, Principal, Reason, Refusal, Revision};
 
 use crate::clock;
 use crate::core::{StateView, own_proposal};
+use crate::federating::fetch_error;
 use crate::leading::Leading;
 
 /// How often it is looked whom to ask.
@@ -51,6 +52,11 @@ impl Leading {
         issuer: &TokenIssuer,
     ) -> bool {
         let fetched = self.keys_of(state, issuer).await;
+        let error = fetched.as_ref().err().map(|why| fetch_error(why));
+        if error != row.fetch_error {
+            let change = AttestorChange::SetFetchError { name: name.clone(), revision: row.revision, error };
+            self.store_fetch_error(Command::Attestors(change)).await;
+        }
         let keys = match fetched {
             Ok(keys) if keys == issuer.keys => return true,
             Ok(keys) => keys,
@@ -76,10 +82,11 @@ impl Leading {
 
     async fn keys_of(&self, state: &StateView, issuer: &TokenIssuer) -> Result<String, String> {
         let at = |url| Endpoint { url, profile: EndpointProfile::Web };
-        let configuration = self.fetch(state, &at(issuer.configuration_url())).await?;
+        let configuration = self.fetch(state, &at(issuer.configuration_url())).await;
+        let configuration = configuration.map_err(|why| format!("discovery document: {why}"))?;
         let keys = at(issuer.keys_url(&configuration)?);
         keys.check().map_err(|refusal| refusal.message)?;
-        let keys = self.fetch(state, &keys).await?;
+        let keys = self.fetch(state, &keys).await.map_err(|why| format!("JWKS at {}: {why}", keys.url))?;
         TokenIssuer::read_keys(&keys).map_err(|refusal| refusal.message)?;
         Ok(keys)
     }

@@ -35,8 +35,10 @@ pub(crate) fn check(proposal: &Proposal) -> Result<(), Refusal> {
         // The leader removes whom a replacement was admitted for; `nodes::remove` checks that there is one.
         Command::RemoveNode { .. } if matches!(actor, Principal::Node(_)) => true,
         // Whoever leads asks the endpoints of others.
-        Command::Attestors(AttestorChange::LearnKeys { .. })
-        | Command::Beliefs(BeliefChange::Federate(FederationChange::Learn { .. })) => {
+        Command::Attestors(AttestorChange::LearnKeys { .. } | AttestorChange::SetFetchError { .. })
+        | Command::Beliefs(BeliefChange::Federate(
+            FederationChange::Learn { .. } | FederationChange::SetFetchError { .. },
+        )) => {
             matches!(actor, Principal::Node(_))
         }
         Command::AckBundle { agent, .. } => *actor == Principal::Agent(agent.clone()),

@@ -89,7 +89,7 @@ const fn of_attestor(change: &AttestorChange) -> Action {
         AttestorChange::Set { .. } => Action::SetAttestor,
         AttestorChange::Delete { .. } => Action::DeleteAttestor,
         AttestorChange::Admit { .. } => Action::Attest,
-        AttestorChange::LearnKeys { .. } => Action::LearnKeys,
+        AttestorChange::LearnKeys { .. } | AttestorChange::SetFetchError { .. } => Action::LearnKeys,
     }
 }
 
@@ -102,7 +102,9 @@ const fn of_beliefs(change: &BeliefChange) -> Action {
         },
         BeliefChange::Federate(FederationChange::Set { .. }) => Action::SetRelationship,
         BeliefChange::Federate(FederationChange::Delete { .. }) => Action::DeleteRelationship,
-        BeliefChange::Federate(FederationChange::Learn { .. }) => Action::LearnBundle,
+        BeliefChange::Federate(FederationChange::Learn { .. } | FederationChange::SetFetchError { .. }) => {
+            Action::LearnBundle
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use chancery_client::pki_file::PkiFile;
 use chancery_client::proto::ca::v1::attestor::Trusted;
 use chancery_client::proto::ca::v1::{
     Attestor, DeleteAttestorRequest, ListAttestorsRequest, MachineRoots, SetAttestorRequest, TokenIssuer,
@@ -16,7 +17,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Format, Table, line, note};
 use crate::values::short;
-use crate::views::{List, Row, rfc3339};
+use crate::views::{List, Row, fetch_status, rfc3339};
 
 /// The verbs of `agents attestor`.
 #[derive(Subcommand, Debug)]
@@ -46,7 +47,7 @@ pub(crate) struct SetArgs {
     /// File with the issuer's keys, a JWK set; left out, the cluster asks the issuer for them, and again every five minutes
     #[arg(long, value_name = "FILE", requires = "issuer")]
     jwks: Option<PathBuf>,
-    /// Believe certificates of machines under those in this file, PEM
+    /// Believe certificates of machines under those in this file, PEM or DER
     #[arg(long, value_name = "FILE", required_unless_present = "issuer")]
     roots: Option<PathBuf>,
     /// What must be true of an applicant, NAME=VALUE, with one {variable} where machines differ; may be repeated, all must hold
@@ -64,6 +65,9 @@ pub(crate) struct SetArgs {
 #[derive(Serialize)]
 pub(super) struct AttestorView {
     name: String,
+    status: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    fetch_error: String,
     issuer: Option<IssuerView>,
     /// How many.
     roots: usize,
@@ -90,6 +94,8 @@ impl From<TokenIssuer> for IssuerView {
 
 impl From<Attestor> for AttestorView {
     fn from(wire: Attestor) -> Self {
+        let status =
+            wire.status().as_str_name().trim_start_matches("ATTESTOR_STATUS_").to_lowercase().replace('_', "-");
         let (issuer, roots) = match wire.trusted {
             Some(Trusted::Issuer(trusted)) => (Some(IssuerView::from(trusted)), 0),
             Some(Trusted::Roots(trusted)) => (None, trusted.certificates.len()),
@@ -97,6 +103,8 @@ impl From<Attestor> for AttestorView {
         };
         Self {
             name: wire.name,
+            status,
+            fetch_error: wire.fetch_error,
             issuer,
             roots,
             conditions: wire.conditions,
@@ -110,7 +118,7 @@ impl From<Attestor> for AttestorView {
 
 impl Row for AttestorView {
     fn table() -> Table {
-        Table::new(["NAME", "BELIEVES", "AGENT", "DELIVERS", "CONDITIONS"])
+        Table::new(["NAME", "BELIEVES", "AGENT", "DELIVERS", "CONDITIONS", "STATUS"])
     }
 
     fn add(&self, table: &mut Table) {
@@ -122,6 +130,7 @@ impl Row for AttestorView {
             self.agent_id.clone(),
             delivers.join(" "),
             self.conditions.join(" "),
+            fetch_status(&self.status, &self.fetch_error),
         ]);
     }
 }
@@ -184,21 +193,14 @@ fn trusted(
     jwks: Option<PathBuf>,
     roots: Option<PathBuf>,
 ) -> Result<Trusted, Failure> {
-    let read = |path: &PathBuf| {
-        std::fs::read_to_string(path)
-            .map_err(|error| Failure::new(Exit::Failed, format!("`{}`: {error}", path.display())))
-    };
     match (issuer, audience, jwks, roots) {
         (Some(issuer), Some(audience), jwks, _) => {
             let discovered = jwks.is_none();
-            let jwks = jwks.as_ref().map(read).transpose()?.unwrap_or_default();
+            let jwks = jwks.as_deref().map(crate::jwks_file::read).transpose()?.unwrap_or_default();
             Ok(Trusted::Issuer(TokenIssuer { issuer, audience, jwks, discovered }))
         }
         (_, _, _, Some(path)) => {
-            let blocks = pem::parse_many(read(&path)?).map_err(|error| {
-                Failure::new(Exit::Invalid, format!("`{}` holds no certificates in PEM: {error}", path.display()))
-            })?;
-            let certificates = blocks.into_iter().map(pem::Pem::into_contents).collect();
+            let certificates = PkiFile::open(&path)?.parse(crypto::pki_file::certificates)?;
             Ok(Trusted::Roots(MachineRoots { certificates }))
         }
         _ => Err(Failure::new(Exit::Usage, "say whom it believes").hint("--issuer URL, or --roots FILE")),

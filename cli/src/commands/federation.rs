@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Format, Table, line, note};
-use crate::views::{List, Row, at, or_dash, rfc3339};
+use crate::views::{List, Row, at, fetch_status, or_dash, rfc3339};
 
 /// The verbs of `federation`.
 #[derive(Subcommand, Debug)]
@@ -67,6 +67,9 @@ pub(super) struct RelationshipView {
     #[serde(skip_serializing_if = "String::is_empty")]
     endpoint_spiffe_id: String,
     sequence: u64,
+    status: &'static str,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    fetch_error: String,
     update_time: Option<String>,
     etag: String,
     #[serde(skip)]
@@ -80,8 +83,16 @@ impl From<Relationship> for RelationshipView {
             EndpointProfile::HttpsWeb => "https_web",
             EndpointProfile::HttpsSpiffe => "https_spiffe",
         };
+        let status = match (wire.bundle.is_empty(), wire.fetch_error.is_empty()) {
+            (false, true) => "ready",
+            (false, false) => "stale",
+            (true, true) => "pending",
+            (true, false) => "fetch-failed",
+        };
         Self {
             endpoint_profile,
+            status,
+            fetch_error: wire.fetch_error,
             trust_domain: wire.trust_domain,
             endpoint_url: wire.endpoint_url,
             endpoint_spiffe_id: wire.endpoint_spiffe_id,
@@ -95,13 +106,19 @@ impl From<Relationship> for RelationshipView {
 
 impl Row for RelationshipView {
     fn table() -> Table {
-        Table::new(["TRUST DOMAIN", "PROFILE", "ENDPOINT", "BUNDLE OF"])
+        Table::new(["TRUST DOMAIN", "PROFILE", "ENDPOINT", "BUNDLE OF", "STATUS"])
     }
 
     fn add(&self, table: &mut Table) {
         let updated = if self.update_time.is_none() { "none yet".to_owned() } else { at(self.updated.as_ref()) };
         let url = or_dash(&self.endpoint_url);
-        table.row([self.trust_domain.clone(), self.endpoint_profile.to_owned(), url, updated]);
+        table.row([
+            self.trust_domain.clone(),
+            self.endpoint_profile.to_owned(),
+            url,
+            updated,
+            fetch_status(self.status, &self.fetch_error),
+        ]);
     }
 }
 
@@ -162,10 +179,6 @@ async fn listed(federations: &Federations, args: &Filtered) -> Result<Vec<Relati
 }
 
 fn relationship(args: SetArgs) -> Result<Relationship, Failure> {
-    let read = |path: PathBuf| {
-        std::fs::read_to_string(&path)
-            .map_err(|error| Failure::new(Exit::Failed, format!("`{}`: {error}", path.display())))
-    };
     let profile = match (&args.url, &args.endpoint_id) {
         (None, _) => EndpointProfile::Unspecified,
         (Some(_), None) => EndpointProfile::HttpsWeb,
@@ -176,7 +189,7 @@ fn relationship(args: SetArgs) -> Result<Relationship, Failure> {
         endpoint_profile: profile.into(),
         endpoint_url: args.url.unwrap_or_default(),
         endpoint_spiffe_id: args.endpoint_id.map(|id| id.to_string()).unwrap_or_default(),
-        bundle: args.bundle.map(read).transpose()?.unwrap_or_default(),
+        bundle: args.bundle.as_deref().map(crate::jwks_file::read).transpose()?.unwrap_or_default(),
         ..Relationship::default()
     })
 }

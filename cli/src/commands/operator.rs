@@ -303,13 +303,13 @@ fn binding(principal: String, role: Role, scope: Option<NamespaceName>) -> Bindi
 }
 
 fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
-    let text = match file {
-        Some(path) => std::fs::read_to_string(path)
-            .map_err(|error| Failure::new(Exit::Failed, format!("`{}` could not be read: {error}", path.display())))?,
-        None => std::io::read_to_string(std::io::stdin())
-            .map_err(|error| Failure::new(Exit::Failed, format!("stdin could not be read: {error}")))?,
+    let file = chancery_client::pki_file::PkiFile::open_or_stdin(file.map(PathBuf::as_path))?;
+    let der = if crypto::pki_file::is_pem_or_der(file.bytes()) {
+        Some(file.parse(crypto::pki_file::public_key)?)
+    } else {
+        file.text().ok().and_then(|text| STANDARD.decode(text.split_whitespace().collect::<String>()).ok())
     };
-    let der = STANDARD.decode(text.trim()).ok().filter(|der| crypto::sign::point_of_spki(der).is_some());
+    let der = der.filter(|der| crypto::sign::point_of_spki(der).is_some());
     der.ok_or_else(|| {
         Failure::new(Exit::Invalid, "this is not the public key of an operator").hint("chancery operator key new")
     })

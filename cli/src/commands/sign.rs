@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::proto::kms::v1::{SignRequest, SignResponse, VerifyRequest, VerifyResponse};
+use chancery_client::proto::kms::v1::{SignRequest, SignResponse, SignatureFormat, VerifyRequest, VerifyResponse};
 use chancery_client::signing::SigningError;
 use chancery_client::{private_file, signing};
 use clap::Args;
@@ -31,6 +31,24 @@ pub(crate) struct Signed {
     digest: Option<String>,
 }
 
+/// The encoding of a signature.
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+enum Encoding {
+    /// ASN.1 DER, as in OpenSSL and X.509; ECDSA only
+    Der,
+    /// As in JWS, WebCrypto and PKCS#11: r and s concatenated for ECDSA
+    #[value(alias = "jws", alias = "p1363")]
+    Raw,
+}
+
+const fn wire_format(encoding: Option<Encoding>) -> SignatureFormat {
+    match encoding {
+        None => SignatureFormat::Unspecified,
+        Some(Encoding::Der) => SignatureFormat::Der,
+        Some(Encoding::Raw) => SignatureFormat::Raw,
+    }
+}
+
 /// Arguments of `sign`.
 #[derive(Args, Debug)]
 pub(crate) struct SignArgs {
@@ -44,6 +62,9 @@ pub(crate) struct SignArgs {
     /// Write the signature to this file as it is; without it it is printed in base64
     #[arg(id = "out", long = "out", value_name = "FILE")]
     output: Option<PathBuf>,
+    /// Encoding of the signature [default: der for ECDSA, raw otherwise]
+    #[arg(long, value_enum, value_name = "FORMAT")]
+    signature_format: Option<Encoding>,
 }
 
 /// Arguments of `verify`.
@@ -58,6 +79,9 @@ pub(crate) struct VerifyArgs {
     signed: Signed,
     #[command(flatten)]
     signature: Given,
+    /// Encoding of the signature [default: der for ECDSA, raw otherwise]
+    #[arg(long, value_enum, value_name = "FORMAT")]
+    signature_format: Option<Encoding>,
 }
 
 /// A signature that is checked.
@@ -98,12 +122,19 @@ pub(crate) async fn run(args: SignArgs, context: &Context) -> Result<(), Failure
         private_file::check_replaceable(path)?;
     }
     let (client, version) = (context.client().await?, args.version.unwrap_or(0));
+    let format = wire_format(args.signature_format);
     let answer: Result<SignResponse, SigningError> = match args.signed.read().await? {
         Read::Digest(digest) => {
-            let request = SignRequest { name: named.clone(), version, digest: Some(digest), ..SignRequest::default() };
+            let request = SignRequest {
+                name: named.clone(),
+                version,
+                digest: Some(digest),
+                signature_format: format.into(),
+                ..SignRequest::default()
+            };
             client.crypto().sign(request).await.map_err(SigningError::from)
         }
-        Read::Message(message) => signing::sign(&client, &named, version, message).await,
+        Read::Message(message) => signing::sign_with_format(&client, &named, version, message, format).await,
     };
     let answer = answer.map_err(|error| told(error, &args.key))?;
     let (version, algorithm) = (answer.version, algorithm_name(answer.algorithm()));
@@ -129,6 +160,7 @@ pub(crate) async fn run_verify(args: VerifyArgs, context: &Context) -> Result<()
     let (key, version) = (context.key_or_alias(&args.key)?, args.version);
     let signature = args.signature.read()?;
     let client = context.client().await?;
+    let format = wire_format(args.signature_format);
     let answer: Result<VerifyResponse, SigningError> = match args.signed.read().await? {
         Read::Digest(digest) => {
             let request = VerifyRequest {
@@ -136,11 +168,12 @@ pub(crate) async fn run_verify(args: VerifyArgs, context: &Context) -> Result<()
                 version,
                 signature,
                 digest: Some(digest),
+                signature_format: format.into(),
                 ..VerifyRequest::default()
             };
             client.crypto().verify(request).await.map_err(SigningError::from)
         }
-        Read::Message(message) => signing::verify(&client, &key, version, message, signature).await,
+        Read::Message(message) => signing::verify_with_format(&client, &key, version, message, signature, format).await,
     };
     let algorithm = algorithm_name(answer.map_err(|error| told(error, &args.key))?.algorithm());
     let words = format!("good signature by {} v{version}, {algorithm}", called(&key));

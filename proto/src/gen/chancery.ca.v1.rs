@@ -304,6 +304,12 @@ pub struct Attestor {
     /// It changes when somebody sets the attestor, not with the keys that the cluster learns.
     #[prost(string, tag = "8")]
     pub etag: ::prost::alloc::string::String,
+    /// Output only.
+    #[prost(enumeration = "AttestorStatus", tag = "9")]
+    pub status: i32,
+    /// Output only. Why the last fetch of the issuer's keys failed; empty if it did not.
+    #[prost(string, tag = "10")]
+    pub fetch_error: ::prost::alloc::string::String,
     #[prost(oneof = "attestor::Trusted", tags = "2, 3")]
     pub trusted: ::core::option::Option<attestor::Trusted>,
 }
@@ -771,6 +777,50 @@ impl EntryState {
             "ENTRY_STATE_DELIVERED" => Some(Self::Delivered),
             "ENTRY_STATE_ORPHANED" => Some(Self::Orphaned),
             "ENTRY_STATE_EXPIRED" => Some(Self::Expired),
+            _ => None,
+        }
+    }
+}
+/// Whether an attestor can admit agents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AttestorStatus {
+    Unspecified = 0,
+    /// It can.
+    Ready = 1,
+    /// It cannot yet: the issuer's keys have not been fetched.
+    Pending = 2,
+    /// It cannot: the last fetch failed, and there are no usable keys from an earlier one.
+    FetchFailed = 3,
+    /// It cannot: the issuer's JWK set has no supported signing key.
+    NoUsableKey = 4,
+    /// The last fetch failed. Keys from an earlier one are in use, so tokens signed with newer keys are rejected.
+    Stale = 5,
+}
+impl AttestorStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ATTESTOR_STATUS_UNSPECIFIED",
+            Self::Ready => "ATTESTOR_STATUS_READY",
+            Self::Pending => "ATTESTOR_STATUS_PENDING",
+            Self::FetchFailed => "ATTESTOR_STATUS_FETCH_FAILED",
+            Self::NoUsableKey => "ATTESTOR_STATUS_NO_USABLE_KEY",
+            Self::Stale => "ATTESTOR_STATUS_STALE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ATTESTOR_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
+            "ATTESTOR_STATUS_READY" => Some(Self::Ready),
+            "ATTESTOR_STATUS_PENDING" => Some(Self::Pending),
+            "ATTESTOR_STATUS_FETCH_FAILED" => Some(Self::FetchFailed),
+            "ATTESTOR_STATUS_NO_USABLE_KEY" => Some(Self::NoUsableKey),
+            "ATTESTOR_STATUS_STALE" => Some(Self::Stale),
             _ => None,
         }
     }
@@ -4652,6 +4702,9 @@ pub struct Relationship {
     /// It changes when somebody sets the relationship, not with the bundles that are fetched.
     #[prost(string, tag = "8")]
     pub etag: ::prost::alloc::string::String,
+    /// Output only. Why the last fetch from the endpoint failed; empty if it did not.
+    #[prost(string, tag = "9")]
+    pub fetch_error: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetRelationshipRequest {

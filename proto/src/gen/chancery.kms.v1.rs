@@ -648,6 +648,8 @@ pub enum Algorithm {
     RsaOaep4096Sha256 = 17,
     RsaAesKeyWrap3072Sha256 = 18,
     RsaAesKeyWrap4096Sha256 = 19,
+    RsaPss4096Sha256 = 20,
+    RsaPkcs14096Sha256 = 21,
 }
 impl Algorithm {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -676,6 +678,8 @@ impl Algorithm {
             Self::RsaOaep4096Sha256 => "ALGORITHM_RSA_OAEP_4096_SHA_256",
             Self::RsaAesKeyWrap3072Sha256 => "ALGORITHM_RSA_AES_KEY_WRAP_3072_SHA_256",
             Self::RsaAesKeyWrap4096Sha256 => "ALGORITHM_RSA_AES_KEY_WRAP_4096_SHA_256",
+            Self::RsaPss4096Sha256 => "ALGORITHM_RSA_PSS_4096_SHA_256",
+            Self::RsaPkcs14096Sha256 => "ALGORITHM_RSA_PKCS1_4096_SHA_256",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -705,6 +709,8 @@ impl Algorithm {
             "ALGORITHM_RSA_AES_KEY_WRAP_4096_SHA_256" => {
                 Some(Self::RsaAesKeyWrap4096Sha256)
             }
+            "ALGORITHM_RSA_PSS_4096_SHA_256" => Some(Self::RsaPss4096Sha256),
+            "ALGORITHM_RSA_PKCS1_4096_SHA_256" => Some(Self::RsaPkcs14096Sha256),
             _ => None,
         }
     }
@@ -2801,10 +2807,12 @@ pub struct SignRequest {
     pub message_crc32c: ::core::option::Option<u32>,
     #[prost(fixed32, optional, tag = "6")]
     pub digest_crc32c: ::core::option::Option<u32>,
+    #[prost(enumeration = "SignatureFormat", tag = "7")]
+    pub signature_format: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignResponse {
-    /// Ed25519: R || S (RFC 8032). ECDSA: ASN.1 DER (RFC 3279). RSA: as long as the modulus (RFC 8017).
+    /// Ed25519: R || S (RFC 8032). ECDSA: as signature_format requested. RSA: as long as the modulus (RFC 8017).
     #[prost(bytes = "vec", tag = "1")]
     pub signature: ::prost::alloc::vec::Vec<u8>,
     /// What Verify has to be told.
@@ -2841,6 +2849,8 @@ pub struct VerifyRequest {
     pub digest_crc32c: ::core::option::Option<u32>,
     #[prost(fixed32, optional, tag = "8")]
     pub signature_crc32c: ::core::option::Option<u32>,
+    #[prost(enumeration = "SignatureFormat", tag = "9")]
+    pub signature_format: i32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyResponse {
@@ -3149,6 +3159,8 @@ pub struct SignItem {
     pub message_crc32c: ::core::option::Option<u32>,
     #[prost(fixed32, optional, tag = "4")]
     pub digest_crc32c: ::core::option::Option<u32>,
+    #[prost(enumeration = "SignatureFormat", tag = "5")]
+    pub signature_format: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchSignResponse {
@@ -3198,6 +3210,8 @@ pub struct VerifyItem {
     pub digest_crc32c: ::core::option::Option<u32>,
     #[prost(fixed32, optional, tag = "7")]
     pub signature_crc32c: ::core::option::Option<u32>,
+    #[prost(enumeration = "SignatureFormat", tag = "8")]
+    pub signature_format: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BatchVerifyResponse {
@@ -3437,6 +3451,39 @@ pub struct DecryptStreamResponse {
     pub key: ::prost::alloc::string::String,
     #[prost(uint32, tag = "4")]
     pub version: u32,
+}
+/// How a signature is encoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SignatureFormat {
+    /// DER for ECDSA. Ed25519 and RSA have only one encoding.
+    Unspecified = 0,
+    /// ASN.1 DER (RFC 3279), as in X.509 and OpenSSL. ECDSA only.
+    Der = 1,
+    /// As in JWS (RFC 7518), WebCrypto and PKCS#11: r || s for ECDSA, and the only encoding for Ed25519 and RSA.
+    Raw = 2,
+}
+impl SignatureFormat {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SIGNATURE_FORMAT_UNSPECIFIED",
+            Self::Der => "SIGNATURE_FORMAT_DER",
+            Self::Raw => "SIGNATURE_FORMAT_RAW",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SIGNATURE_FORMAT_UNSPECIFIED" => Some(Self::Unspecified),
+            "SIGNATURE_FORMAT_DER" => Some(Self::Der),
+            "SIGNATURE_FORMAT_RAW" => Some(Self::Raw),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod crypto_service_client {
@@ -5408,6 +5455,7 @@ impl ::core::fmt::Debug for SignRequest {
             .field("digest", &self.digest)
             .field("message_crc32c", &::core::format_args!("<redacted>"))
             .field("digest_crc32c", &self.digest_crc32c)
+            .field("signature_format", &self.signature_format)
             .finish()
     }
 }
@@ -5423,6 +5471,7 @@ impl ::core::fmt::Debug for VerifyRequest {
             .field("message_crc32c", &::core::format_args!("<redacted>"))
             .field("digest_crc32c", &self.digest_crc32c)
             .field("signature_crc32c", &self.signature_crc32c)
+            .field("signature_format", &self.signature_format)
             .finish()
     }
 }
@@ -5490,6 +5539,7 @@ impl ::core::fmt::Debug for SignItem {
             .field("digest", &self.digest)
             .field("message_crc32c", &::core::format_args!("<redacted>"))
             .field("digest_crc32c", &self.digest_crc32c)
+            .field("signature_format", &self.signature_format)
             .finish()
     }
 }
@@ -5504,6 +5554,7 @@ impl ::core::fmt::Debug for VerifyItem {
             .field("message_crc32c", &::core::format_args!("<redacted>"))
             .field("digest_crc32c", &self.digest_crc32c)
             .field("signature_crc32c", &self.signature_crc32c)
+            .field("signature_format", &self.signature_format)
             .finish()
     }
 }

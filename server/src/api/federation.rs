@@ -61,6 +61,7 @@ fn shown(state: &State, name: &TrustDomain, row: &rows::Federation) -> wire::Rel
         bundle: row.document.clone(),
         update_time: Some(row).filter(|row| !row.document.is_empty()).and_then(|row| timestamp(row.changed)),
         etag: etag(state, row.revision),
+        fetch_error: row.fetch_error.clone().unwrap_or_default(),
     }
 }
 

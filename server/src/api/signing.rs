@@ -1,6 +1,6 @@
 //! The part of `CryptoService` that makes and checks signatures and MACs, and decrypts what was encrypted to a public key; one item or many.
 
-use ::kms::{Key, KeyMaterial, KeyVersion, ToSign};
+use ::kms::{Key, KeyMaterial, KeyVersion, SignatureFormat, ToSign};
 use audit::{BatchItem, Detail};
 use chancery_client::checksums::Checksummed;
 use crypto::SecretBytes;
@@ -168,6 +168,17 @@ async fn in_turn<I: Send + 'static, T: Send + 'static>(
     Ok((version, done?))
 }
 
+fn signature_format(number: i32) -> Result<SignatureFormat, Refusal> {
+    match wire::SignatureFormat::try_from(number) {
+        Ok(wire::SignatureFormat::Unspecified) => Ok(SignatureFormat::Default),
+        Ok(wire::SignatureFormat::Der) => Ok(SignatureFormat::Der),
+        Ok(wire::SignatureFormat::Raw) => Ok(SignatureFormat::Raw),
+        Err(_) => {
+            Err(Refusal::new(Reason::InvalidArgument, format!("unknown `signature_format` {number}; use DER or RAW")))
+        }
+    }
+}
+
 /// The version that a call names; zero is none.
 fn named(version: u32) -> Option<u32> {
     (version != 0).then_some(version)
@@ -196,13 +207,15 @@ async fn sign(
     let check = |item: wire::SignItem| {
         let input = Input::of(item.message, item.digest)?;
         ::kms::check_to_sign(algorithm, input.as_signed())?;
-        Ok((input.stand_in(desk, id)?, input))
+        let format = signature_format(item.signature_format)?;
+        format.check(algorithm)?;
+        Ok((input.stand_in(desk, id)?, input, format))
     };
     let items = each(items, check).await;
     let spending = Spending { action, target: desk.target, key: (&ns, &key), version: named(version) };
-    let (now, items) = spend_each(desk, spending, items, |(_, input)| input.len()).await?;
-    let work = |material: &KeyMaterial, (signed, input): ([u8; 32], Input)| {
-        Ok((signed, ::kms::sign(material, input.as_signed())?))
+    let (now, items) = spend_each(desk, spending, items, |(_, input, _)| input.len()).await?;
+    let work = |material: &KeyMaterial, (signed, input, format): ([u8; 32], Input, SignatureFormat)| {
+        Ok((signed, format.encode(material.algorithm(), ::kms::sign(material, input.as_signed())?)?))
     };
     let signatures = use_each(&now, action, (&ns, &key), items, work).await?;
     let (key, algorithm) = (kms::key_name(&ns, &key), kms::wire_algorithm(algorithm).into());
@@ -218,8 +231,14 @@ async fn verify(desk: &Desk<'_>, items: Each<wire::VerifyItem>) -> Result<All<wi
     let work = |item: wire::VerifyItem| {
         let version = version_given(desk, (&ns, &key), item.version)?;
         let input = Input::of(item.message, item.digest)?;
+        let format = signature_format(item.signature_format)?;
         let check = |(key, row): (&Key, &KeyVersion)| {
-            ::kms::verify(key.algorithm, &row.public, input.as_signed(), &item.signature)
+            ::kms::verify(
+                key.algorithm,
+                &row.public,
+                input.as_signed(),
+                &format.decode(key.algorithm, &item.signature)?,
+            )
         };
         let (key, row) = usable(desk, &ns, &key, version).inspect_err(|refusal| {
             if refused(desk, (&ns, &key), version, refusal).is_some_and(|version| check(version).is_ok()) {
@@ -311,8 +330,8 @@ impl Query for wire::SignRequest {
 
     async fn answer(self, desk: &Desk<'_>) -> Result<(wire::SignResponse, Detail), Refusal> {
         self.check_sums()?;
-        let Self { version, message, digest, .. } = self;
-        let item = wire::SignItem { message, digest, ..Default::default() };
+        let Self { version, message, digest, signature_format, .. } = self;
+        let item = wire::SignItem { message, digest, signature_format, ..Default::default() };
         sign(desk, Self::ACTION, version, vec![Ok(item)]).await?.only()
     }
 }
@@ -337,8 +356,8 @@ impl Query for wire::VerifyRequest {
 
     async fn answer(self, desk: &Desk<'_>) -> Result<(wire::VerifyResponse, Detail), Refusal> {
         self.check_sums()?;
-        let Self { version, message, digest, signature, .. } = self;
-        let item = wire::VerifyItem { version, message, digest, signature, ..Default::default() };
+        let Self { version, message, digest, signature, signature_format, .. } = self;
+        let item = wire::VerifyItem { version, message, digest, signature, signature_format, ..Default::default() };
         verify(desk, vec![Ok(item)]).await?.only()
     }
 }

@@ -214,7 +214,6 @@ async fn what_is_no_key_for_it_is_refused_and_makes_nothing() {
             of(&|material| material.wrapping_key = "namespaces/pay/keys/wrapping".into()),
             Reason::InvalidArgument,
         ),
-        ("a longer secret", as_a(Algorithm::HmacSha512), Reason::InvalidArgument),
         ("a private key", as_a(Algorithm::Ed25519), Reason::InvalidArgument),
         ("a wrapping key", as_a(Algorithm::RsaAesKeyWrap3072Sha256), Reason::InvalidArgument),
     ] {

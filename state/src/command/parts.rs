@@ -208,6 +208,15 @@ pub enum AttestorChange {
         /// A JWK set, JSON.
         keys: String,
     },
+    /// Records that fetching the issuer's keys failed, or works again.
+    SetFetchError {
+        /// The attestor.
+        name: AttestorName,
+        /// Its revision when the fetch started.
+        revision: Revision,
+        /// Why the fetch failed, or `None` if it succeeded.
+        error: Option<String>,
+    },
 }
 
 impl AttestorChange {
@@ -218,6 +227,7 @@ impl AttestorChange {
             Self::Set { name, .. }
             | Self::Delete { name }
             | Self::Admit { name, .. }
+            | Self::SetFetchError { name, .. }
             | Self::LearnKeys { name, .. } => name,
         }
     }
@@ -299,6 +309,15 @@ pub enum FederationChange {
         /// The bundle.
         document: String,
     },
+    /// Records that fetching the bundle failed, or works again.
+    SetFetchError {
+        /// The trust domain.
+        trust_domain: TrustDomain,
+        /// Its revision when the fetch started.
+        revision: Revision,
+        /// Why the fetch failed, or `None` if it succeeded.
+        error: Option<String>,
+    },
 }
 
 impl FederationChange {
@@ -306,9 +325,10 @@ impl FederationChange {
     #[must_use]
     pub const fn trust_domain(&self) -> &TrustDomain {
         match self {
-            Self::Set { trust_domain, .. } | Self::Delete { trust_domain } | Self::Learn { trust_domain, .. } => {
-                trust_domain
-            }
+            Self::Set { trust_domain, .. }
+            | Self::Delete { trust_domain }
+            | Self::Learn { trust_domain, .. }
+            | Self::SetFetchError { trust_domain, .. } => trust_domain,
         }
     }
 }

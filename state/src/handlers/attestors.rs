@@ -16,6 +16,9 @@ pub(crate) fn handle(turn: &mut Turn<'_>, change: &AttestorChange) -> Handled {
         AttestorChange::Delete { name } => Err(Refusal::not_found("attestor", name)),
         AttestorChange::Admit { .. } => admit(turn, change),
         AttestorChange::LearnKeys { name, revision, keys } => learn_keys(turn, name, *revision, keys),
+        AttestorChange::SetFetchError { name, revision, error } => {
+            set_fetch_error(turn, name, *revision, error.as_deref())
+        }
     }
 }
 
@@ -34,7 +37,7 @@ fn set(turn: &mut Turn<'_>, name: &AttestorName, attestor: &ca::Attestor) -> Han
     turn.fact_text("conditions", &attestor.conditions.join(" "));
     let (set, revision, mut attestor) = (turn.now, turn.revision, attestor.clone());
     keep_keys(&mut attestor, turn.state.attestor(name));
-    turn.state.put_attestor(name.clone(), Attestor { attestor, set, revision });
+    turn.state.put_attestor(name.clone(), Attestor { attestor, set, revision, fetch_error: None });
     Ok(Reply::Done)
 }
 
@@ -48,6 +51,16 @@ fn keep_keys(attestor: &mut ca::Attestor, old: Option<&Attestor>) {
     {
         issuer.keys.clone_from(&known.keys);
     }
+}
+
+fn set_fetch_error(turn: &mut Turn<'_>, name: &AttestorName, revision: Revision, error: Option<&str>) -> Handled {
+    let Some(row) = turn.state.attestor(name).filter(|row| row.revision == revision).cloned() else {
+        return refuse(Reason::NotDue, "the attestor has changed since the fetch started");
+    };
+    let fetch_error = checks::fetch_error(error)?;
+    turn.fact_text("fetch_error", error.unwrap_or("none"));
+    turn.state.put_attestor(name.clone(), Attestor { fetch_error, ..row });
+    Ok(Reply::Done)
 }
 
 /// The keys that an issuer has now. Whoever has joined by it is not touched.

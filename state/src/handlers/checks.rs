@@ -2,7 +2,9 @@
 
 use kms::public::PUBLIC_BYTES_MAX;
 use kms::{Algorithm, RotationCause, WrappedMaterial};
-use types::limits::{DESTROYED_KEY_KEPT, ENROLMENT_MAX, ENTRIES_QUOTA_DEFAULT, KEYS_QUOTA_DEFAULT};
+use types::limits::{
+    DESTROYED_KEY_KEPT, ENROLMENT_MAX, ENTRIES_QUOTA_DEFAULT, FETCH_ERROR_BYTES_MAX, KEYS_QUOTA_DEFAULT,
+};
 use types::{Millis, NamespaceName, Principal, Reason, Refusal, SpkiHash, Time};
 
 use crate::State;
@@ -92,6 +94,15 @@ pub(crate) fn wrapped(bytes: &[u8]) -> Result<(), Refusal> {
         1..=WRAPPED_BYTES_MAX => Ok(()),
         _ => Err(Refusal::new(Reason::LimitExceeded, format!("a wrapped key has at most {WRAPPED_BYTES_MAX} bytes"))),
     }
+}
+
+/// Checks the length of the description of a failed fetch.
+pub(crate) fn fetch_error(error: Option<&str>) -> Result<Option<String>, Refusal> {
+    if error.is_some_and(|error| error.len() > FETCH_ERROR_BYTES_MAX) {
+        let message = format!("a fetch error has at most {FETCH_ERROR_BYTES_MAX} bytes");
+        return Err(Refusal::new(Reason::LimitExceeded, message));
+    }
+    Ok(error.map(str::to_owned))
 }
 
 /// One more of something that has a bound.

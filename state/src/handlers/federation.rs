@@ -3,7 +3,7 @@
 use ca::EndpointProfile;
 use ca::federation::{is_newer, read_bundle};
 use types::limits::FEDERATIONS_MAX;
-use types::{Reason, Refusal, TrustDomain};
+use types::{Reason, Refusal, Revision, TrustDomain};
 
 use super::checks;
 use crate::command::{FederationChange, Reply};
@@ -18,6 +18,9 @@ pub(crate) fn handle(turn: &mut Turn<'_>, change: &FederationChange) -> Handled 
         FederationChange::Delete { trust_domain } if turn.state.remove_federation(trust_domain) => Ok(Reply::Done),
         FederationChange::Delete { trust_domain } => Err(Refusal::not_found("trust domain", trust_domain)),
         FederationChange::Learn { .. } => learn(turn, change),
+        FederationChange::SetFetchError { trust_domain, revision, error } => {
+            set_fetch_error(turn, trust_domain, *revision, error.as_deref())
+        }
     }
 }
 
@@ -53,8 +56,24 @@ fn set(
     }
     turn.fact_text("endpoint", endpoint.map_or("none", |endpoint| &endpoint.url));
     let changed = held.filter(|row| row.document == known).map_or(turn.now, |row| row.changed);
-    let row = Federation { endpoint: endpoint.cloned(), document: known, changed, revision: turn.revision };
+    let row = Federation {
+        endpoint: endpoint.cloned(),
+        document: known,
+        changed,
+        revision: turn.revision,
+        fetch_error: None,
+    };
     turn.state.put_federation(trust_domain.clone(), row);
+    Ok(Reply::Done)
+}
+
+fn set_fetch_error(turn: &mut Turn<'_>, name: &TrustDomain, revision: Revision, error: Option<&str>) -> Handled {
+    let Some(row) = turn.state.federation(name).filter(|row| row.revision == revision).cloned() else {
+        return refuse(Reason::NotDue, "the relationship has changed since the fetch started");
+    };
+    let fetch_error = checks::fetch_error(error)?;
+    turn.fact_text("fetch_error", error.unwrap_or("none"));
+    turn.state.put_federation(name.clone(), Federation { fetch_error, ..row });
     Ok(Reply::Done)
 }
 

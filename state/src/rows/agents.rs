@@ -14,6 +14,8 @@ pub struct Attestor {
     pub set: Time,
     /// The entry that did it.
     pub revision: Revision,
+    /// Why the last fetch of the issuer's keys failed, if it did.
+    pub fetch_error: Option<String>,
 }
 
 /// How an agent joined without a join token.

@@ -39,4 +39,6 @@ pub struct Federation {
     pub changed: Time,
     /// The entry that last set it; bundles that are learnt do not count.
     pub revision: Revision,
+    /// Why the last fetch from the endpoint failed, if it did.
+    pub fetch_error: Option<String>,
 }

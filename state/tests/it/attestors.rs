@@ -44,6 +44,24 @@ fn known(cluster: &Cluster) -> &str {
 }
 
 #[test]
+fn a_fetch_error_is_stored_until_it_is_cleared() {
+    let mut cluster = Cluster::formed();
+    set(&mut cluster, "https://ci.example");
+    let current = revision(&cluster);
+    let mut report = |actor, revision, error: Option<&str>| {
+        let change = AttestorChange::SetFetchError { name: name(), revision, error: error.map(str::to_owned) };
+        let accepted = cluster.propose(proposal(actor, Command::Attestors(change))).reply.is_ok();
+        (accepted, cluster.state.attestor(&name()).expect("exists").fetch_error.clone())
+    };
+    let node = || Principal::Node(NodeId(1));
+    assert_eq!(report(Principal::JoinToken, current, Some("timeout")), (false, None));
+    assert_eq!(report(node(), Revision(1), Some("timeout")), (false, None));
+    assert_eq!(report(node(), current, Some(&"x".repeat(1_000))), (false, None));
+    assert_eq!(report(node(), current, Some("timeout")), (true, Some("timeout".to_owned())));
+    assert_eq!(report(node(), current, None), (true, None));
+}
+
+#[test]
 fn an_issuers_keys_are_learnt_while_its_attestor_is_what_it_was() {
     let mut cluster = Cluster::formed();
     set(&mut cluster, "https://ci.example");

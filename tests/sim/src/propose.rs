@@ -156,8 +156,10 @@ fn actor(rng: &mut Rng, command: &Command) -> Principal {
         | Command::ActivateRoot { .. }
         | Command::PruneEntry { .. }
         | Command::PruneAgent { .. }
-        | Command::Beliefs(BeliefChange::Federate(FederationChange::Learn { .. }))
-        | Command::Attestors(AttestorChange::LearnKeys { .. })
+        | Command::Beliefs(BeliefChange::Federate(
+            FederationChange::Learn { .. } | FederationChange::SetFetchError { .. },
+        ))
+        | Command::Attestors(AttestorChange::LearnKeys { .. } | AttestorChange::SetFetchError { .. })
         | Command::CarryOutDestruction { .. }
         | Command::CarryOutNamespaceDestruction { .. }
         | Command::AddKeyVersion { cause: RotationCause::Schedule | RotationCause::Count, .. } => {

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use chancery_client::pki_file::PkiFile;
 use chancery_client::private_file;
 use chancery_client::proto::ca::v1::{CertificateProfile, GetBundleRequest, IssueCertificateRequest};
 use clap::{Args, ValueEnum};
@@ -34,7 +35,7 @@ pub(crate) struct IssueArgs {
     /// What it is for
     profile: Profile,
     /// A name under a DNS suffix of the namespace; may be repeated
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = crate::values::lowercase)]
     dns: Vec<String>,
     /// An address, for admins of the whole cluster; may be repeated
     #[arg(long, value_name = "ADDRESS")]
@@ -71,6 +72,7 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
     if context.only_checks() {
         return Err(Failure::new(Exit::Usage, "`ca issue` changes nothing that could be checked first"));
     }
+    let csr = args.csr.as_deref().map(read_csr).transpose()?.unwrap_or_default();
     let client = context.client().await?;
     let names: Vec<_> = args.dns.iter().cloned().chain(args.ip.iter().map(ToString::to_string)).collect();
     let request = IssueCertificateRequest {
@@ -83,7 +85,7 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
         dns_names: args.dns,
         ip_addresses: args.ip.iter().map(ToString::to_string).collect(),
         ttl: args.ttl.map(to_wire_duration),
-        csr: args.csr.as_deref().map(read_csr).transpose()?.unwrap_or_default(),
+        csr,
     };
     let issued = client.svids().issue_certificate(request).await.map_err(|error| {
         let grant = format!("chancery namespace update {} --dns-suffix SUFFIX", context.namespace());
@@ -110,8 +112,6 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
 }
 
 fn read_csr(path: &Path) -> Result<Vec<u8>, Failure> {
-    let content = std::fs::read(path)
-        .map_err(|error| Failure::new(Exit::Invalid, format!("`{}` cannot be read: {error}", path.display())))?;
-    // What is no PEM is DER, or refused by the node.
-    Ok(pem::parse(&content).map(pem::Pem::into_contents).unwrap_or(content))
+    // The file may also hold the private key, which must not leave this machine.
+    Ok(PkiFile::open(path)?.parse(crypto::pki_file::certificate_request)?)
 }

@@ -1,18 +1,18 @@
 //! `chancery key import` and `chancery key export`: keys from elsewhere, and to there (docs/spec/import.md). What is brought is wrapped on this
 //! machine; what is taken leaves the cluster wrapped.
 
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use chancery_client::pki_file::PkiFile;
 use chancery_client::proto::kms::v1::{
     Algorithm, ExportKeyVersionRequest, GetKeyRequest, GetPublicKeyRequest, ImportKeyRequest, ImportKeyVersionRequest,
     KeyFormat, PublicKey, WrappedKey,
 };
 use chancery_client::{key_wrap, private_file};
 use clap::Args;
-use crypto::SecretBytes;
+use crypto::{SecretBytes, pki_file};
 use serde::Serialize;
 use types::Reason;
 use types::limits::WRAPPED_KEY_BYTES_MAX;
@@ -49,7 +49,7 @@ pub(crate) struct ImportArgs {
     /// The key of this namespace that it is wrapped to, made with --algorithm rsa-aes-key-wrap-3072-sha-256
     #[arg(long, value_name = "KEY")]
     wrapping_key: String,
-    /// How it is written: raw for secrets and pkcs8 for private keys when absent, which may be PEM
+    /// Format of the key; by default PEM, DER and JWK files are recognized, and anything else is raw
     #[arg(long, value_enum)]
     format: Option<WrittenAs>,
     /// Read it from this file instead of stdin
@@ -73,7 +73,7 @@ pub(crate) struct ImportArgs {
 enum WrittenAs {
     /// The bytes of a secret
     Raw,
-    /// A private key, RFC 5208
+    /// A private key in PEM or DER; SEC1 and PKCS#1 are converted unless --wrapped is given
     Pkcs8,
     /// JSON Web Key, RFC 7517
     Jwk,
@@ -119,7 +119,7 @@ impl Show for Exported {
 
 /// Brings a key.
 pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Failure> {
-    let given = read_key(args.input.as_deref(), args.wrapped)?;
+    let (given, format) = read_key(&PkiFile::open_or_stdin(args.input.as_deref())?, args.format, args.wrapped)?;
     let keys = context.client().await?.keys();
     let wrapping_key = context.key(&args.wrapping_key)?;
     let version = args.wrapping_version.unwrap_or_default();
@@ -129,7 +129,7 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
     let material = Some(WrappedKey {
         wrapping_key,
         wrapping_version: wrapping.version,
-        format: written_as(args.format).into(),
+        format: format.into(),
         wrapped: match args.wrapped {
             true => given.expose().to_vec(),
             false => key_wrap::wrap_to(&wrapping.der, given.expose())
@@ -183,12 +183,13 @@ pub(super) async fn export(args: ExportArgs, context: &Context) -> Result<(), Fa
             "an export cannot be tried: it changes nothing, and whoever is answered has the key; nothing was asked for";
         return Err(Failure::new(Exit::Usage, message).hint("leave `--validate-only` out"));
     }
-    let (name, recipient) = (context.key(&args.key)?, read(&args.recipient_key)?);
+    let name = context.key(&args.key)?;
+    // The file may also hold the private key, which must not leave this machine.
+    let recipient = PkiFile::open(&args.recipient_key)?.parse(pki_file::public_key)?;
     if let Some(path) = &args.output {
         private_file::check_replaceable(path)?;
     }
     let version = args.version.unwrap_or_default();
-    let recipient = recipient.expose().to_vec();
     let request = ExportKeyVersionRequest { name: name.clone(), version, recipient, ..Default::default() };
     let answer = context.client().await?.keys().export_version(request).await;
     let answer = answer.map_err(|error| see_versions(error, &args.key))?;
@@ -223,54 +224,43 @@ fn check_wrapping(key: &PublicKey, typed: &str) -> Result<(), Failure> {
     }
 }
 
-const fn written_as(format: Option<WrittenAs>) -> KeyFormat {
-    match format {
-        None => KeyFormat::Unspecified,
+/// Extracts the key from a file and determines its format.
+///
+/// Without `--format`, PEM, DER and JWK files are recognized and sent with an explicit format. HMAC keys may have any
+/// length, so the node would otherwise accept such a file as a raw secret.
+fn read_key(file: &PkiFile, format: Option<WrittenAs>, wrapped: bool) -> Result<(SecretBytes, KeyFormat), Failure> {
+    let text = pki_file::to_utf8(file.bytes());
+    let format = match format {
         Some(WrittenAs::Raw) => KeyFormat::Raw,
         Some(WrittenAs::Pkcs8) => KeyFormat::Pkcs8,
         Some(WrittenAs::Jwk) => KeyFormat::Jwk,
-    }
-}
-
-/// A key from a file or stdin. OpenSSL writes private keys as PEM; what travels is what is inside.
-fn read_key(path: Option<&Path>, wrapped: bool) -> Result<SecretBytes, Failure> {
-    let given = match path {
-        Some(path) => read(path)?,
-        None => read_all(std::io::stdin().lock(), "stdin")?,
+        None if wrapped => KeyFormat::Unspecified,
+        None if is_json_object(text.expose()) => KeyFormat::Jwk,
+        None if pki_file::is_pem_or_der(file.bytes()) => KeyFormat::Pkcs8,
+        None if is_line_of_text(text.expose()) => {
+            let failure = file.invalid("it is text that ends with a line break, which would become part of the key");
+            let hint = "decode it or remove the line break, or pass `--format raw` to import these exact bytes";
+            return Err(Failure::from(failure).hint(hint));
+        }
+        None => KeyFormat::Unspecified,
     };
-    if wrapped || !given.expose().starts_with(b"-----BEGIN ") {
-        return Ok(given);
+    let key = match format {
+        KeyFormat::Pkcs8 if !wrapped => file.parse(pki_file::private_key)?,
+        KeyFormat::Jwk if !wrapped => text,
+        _ => SecretBytes::from_vec(file.bytes().to_vec()),
+    };
+    if key.len() > WRAPPED_KEY_BYTES_MAX {
+        return Err(file.invalid(format!("the key is larger than {WRAPPED_KEY_BYTES_MAX} bytes")).into());
     }
-    let of_file = path.map(|path| format!(" -in {}", path.display())).unwrap_or_default();
-    match pem::parse(given.expose()) {
-        Ok(pem) if pem.tag() == "PRIVATE KEY" => Ok(SecretBytes::from_vec(pem.into_contents())),
-        // An older form, or an encrypted one.
-        Ok(pem) => Err(Failure::new(Exit::Invalid, format!("this PEM holds a `{}`, not a `PRIVATE KEY`", pem.tag()))
-            .hint(format!("openssl pkcs8 -topk8 -nocrypt{of_file}"))),
-        Err(error) => Err(Failure::new(Exit::Invalid, format!("this PEM cannot be read: {error}"))),
-    }
+    Ok((key, format))
 }
 
-fn read(path: &Path) -> Result<SecretBytes, Failure> {
-    let name = format!("`{}`", path.display());
-    let file = std::fs::File::open(path)
-        .map_err(|error| Failure::new(Exit::Failed, format!("{name} could not be opened: {error}")))?;
-    read_all(file, &name)
+fn is_json_object(text: &[u8]) -> bool {
+    text.trim_ascii_start().starts_with(b"{") && serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok()
 }
 
-/// Into room that is large enough from the start, so that nothing is left behind by growing.
-fn read_all(from: impl std::io::Read, name: &str) -> Result<SecretBytes, Failure> {
-    let mut bytes = Vec::with_capacity(2 * WRAPPED_KEY_BYTES_MAX);
-    let read = from.take(WRAPPED_KEY_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
-    let bytes = SecretBytes::from_vec(bytes);
-    read.map_err(|error| Failure::new(Exit::Failed, format!("{name} could not be read: {error}")))?;
-    if bytes.len() > WRAPPED_KEY_BYTES_MAX {
-        return Err(Failure::new(
-            Exit::Invalid,
-            format!("{name} holds more than a key has: {WRAPPED_KEY_BYTES_MAX} bytes"),
-        ));
-    }
-    Ok(bytes)
+fn is_line_of_text(text: &[u8]) -> bool {
+    text.ends_with(b"\n") && text.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace())
 }
 
 #[cfg(test)]
@@ -289,21 +279,23 @@ mod tests {
     }
 
     #[test]
-    fn a_private_key_is_taken_out_of_its_pem() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let given = |content: &str| {
-            let path = folder.path().join("key");
+    fn the_format_of_a_key_file_is_recognized() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let read = |content: &[u8], format, wrapped| {
+            let path = directory.path().join("key");
             std::fs::write(&path, content).expect("writes");
-            read_key(Some(&path), false)
+            let read = read_key(&PkiFile::open(&path).expect("opens"), format, wrapped);
+            read.map(|(key, format)| (key.expose().to_vec(), format)).ok()
         };
-        let pem = |tag: &str| format!("-----BEGIN {tag}-----\nAQID\n-----END {tag}-----\n");
-        assert_eq!(given(&pem("PRIVATE KEY")).expect("reads").expose(), [1, 2, 3]);
-        assert_eq!(given("no pem").expect("reads").expose(), b"no pem");
-        for tag in ["EC PRIVATE KEY", "ENCRYPTED PRIVATE KEY"] {
-            let failure = format!("{:?}", given(&pem(tag)).expect_err("is none"));
-            assert!(failure.contains(tag) && failure.contains("openssl pkcs8 -topk8 -nocrypt -in "), "{failure}");
-        }
-        assert!(given(&"x".repeat(WRAPPED_KEY_BYTES_MAX)).is_ok());
-        assert!(given(&"x".repeat(WRAPPED_KEY_BYTES_MAX + 1)).is_err());
+        let pem = include_bytes!("../../../../tests/fixtures/openssl/p256.key");
+        let der = include_bytes!("../../../../tests/fixtures/openssl/p256-pkcs8.der");
+        assert_eq!(read(pem, None, false), Some((der.to_vec(), KeyFormat::Pkcs8)));
+        assert_eq!(read(pem, Some(WrittenAs::Raw), false), Some((pem.to_vec(), KeyFormat::Raw)));
+        assert_eq!(read(pem, Some(WrittenAs::Pkcs8), true), Some((pem.to_vec(), KeyFormat::Pkcs8)));
+        assert_eq!(read(b"\xef\xbb\xbf{}\n", None, false), Some((b"{}\n".to_vec(), KeyFormat::Jwk)));
+        assert_eq!(read(b"secret", None, false), Some((b"secret".to_vec(), KeyFormat::Unspecified)));
+        assert_eq!(read(b"secret\n", None, false), None);
+        assert!(read(&[b'x'; WRAPPED_KEY_BYTES_MAX], None, false).is_some());
+        assert!(read(&[b'x'; WRAPPED_KEY_BYTES_MAX + 1], None, false).is_none());
     }
 }

@@ -45,6 +45,20 @@ fn shown(state: &State, name: &AttestorName, row: &rows::Attestor) -> wire::Atte
         delivers: delivers.iter().map(|namespace| format!("namespaces/{namespace}")).collect(),
         update_time: timestamp(row.set),
         etag: etag(state, row.revision),
+        status: status(row).into(),
+        fetch_error: row.fetch_error.clone().unwrap_or_default(),
+    }
+}
+
+fn status(row: &rows::Attestor) -> wire::AttestorStatus {
+    let Trusted::Issuer(issuer) = &row.attestor.trusted else { return wire::AttestorStatus::Ready };
+    let has_usable_key = TokenIssuer::read_keys(&issuer.keys).is_ok_and(|count| count > 0);
+    match (has_usable_key, &row.fetch_error) {
+        (true, None) => wire::AttestorStatus::Ready,
+        (true, Some(_)) => wire::AttestorStatus::Stale,
+        (false, Some(_)) => wire::AttestorStatus::FetchFailed,
+        (false, None) if issuer.keys.is_empty() => wire::AttestorStatus::Pending,
+        (false, None) => wire::AttestorStatus::NoUsableKey,
     }
 }
 

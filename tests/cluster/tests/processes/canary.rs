@@ -197,7 +197,7 @@ async fn bring_and_take(cluster: &Cluster, needles: &mut Needles) {
         let import = import(id, algorithm, wrapped(&to, key));
         // What a refused one held is as secret.
         let mut wrong = import.clone();
-        wrong.key.as_mut().expect("is there").algorithm = kms::Algorithm::HmacSha512.into();
+        wrong.key.as_mut().expect("is there").algorithm = kms::Algorithm::Ed25519.into();
         client.keys().import(wrong).await.expect_err("is no such key");
         let name = client.keys().import(import).await.expect("imports").name;
         for node in 0..cluster.nodes.len() {

@@ -22,6 +22,10 @@ fn of_beliefs(rng: &mut Rng, view: &State) -> Command {
         return Command::Beliefs(BeliefChange::Federate(match rng.below(4) {
             0 => FederationChange::Delete { trust_domain },
             1 => FederationChange::Set { trust_domain, endpoint: None, document: Some(document) },
+            2 if rng.chance(30) => {
+                let error = rng.chance(50).then(|| "no connection".to_owned());
+                FederationChange::SetFetchError { trust_domain, revision, error }
+            }
             _ => FederationChange::Learn { trust_domain, revision, document },
         }));
     }
@@ -80,6 +84,10 @@ fn of_attestors(rng: &mut Rng, view: &State, spki: SpkiHash, expires: Time) -> C
     let name = attestor(rng);
     let change = match (rng.below(10), view.attestor(&name)) {
         (0, _) => AttestorChange::Delete { name },
+        (1, Some(row)) if rng.chance(30) => {
+            let error = rng.chance(50).then(|| "no connection".to_owned());
+            AttestorChange::SetFetchError { name, revision: row.revision, error }
+        }
         (1, Some(row)) => {
             let keys = if rng.chance(50) { r#"{"keys":[]}"# } else { "none" }.to_owned();
             AttestorChange::LearnKeys { name, revision: row.revision, keys }

@@ -23,5 +23,6 @@ mod restart;
 mod rolling;
 mod steps;
 mod support;
+mod third_party;
 mod token;
 mod usage;

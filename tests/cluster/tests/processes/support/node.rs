@@ -25,6 +25,8 @@ pub(crate) struct Node {
     log: PathBuf,
     plan: Plan,
     child: Option<Child>,
+    /// Additional environment variables for the next start.
+    pub(crate) env: Vec<(&'static str, String)>,
 }
 
 /// The path of the program under test. `CHANCERY_BIN` selects another build, for example one from before a fix.
@@ -47,7 +49,14 @@ impl Node {
     pub(crate) fn new(folder: &Path, number: usize, plan: Plan) -> Self {
         let name = format!("node-{number}");
         let ports = [free_port(), free_port(), free_port()];
-        Self { dir: folder.join(&name), ports, log: folder.join(format!("{name}.log")), plan, child: None }
+        Self {
+            dir: folder.join(&name),
+            ports,
+            log: folder.join(format!("{name}.log")),
+            plan,
+            child: None,
+            env: Vec::new(),
+        }
     }
 
     /// Its data folder.
@@ -75,6 +84,11 @@ impl Node {
             stream.read_to_string(&mut response)
         });
         response.starts_with("HTTP/1.1 200")
+    }
+
+    /// Where other nodes reach it.
+    pub(crate) fn peer(&self) -> Address {
+        loopback(self.ports[1])
     }
 
     /// Everything it has printed so far.
@@ -123,6 +137,7 @@ impl Node {
             .args(flags)
             .env("CHANCERY_AUDIT_RESERVE_BYTES", "1048576")
             .env("CHANCERY_LOG_LEVEL", self.plan.log_level)
+            .envs(self.env.clone())
             // Held open: a node may take a closed standard input for the end of whoever started it.
             .stdin(Stdio::piped())
             .stdout(log.try_clone().expect("duplicates"))
@@ -212,7 +227,7 @@ impl Drop for Node {
     }
 }
 
-fn free_port() -> u16 {
+pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let span = PORTS.end - PORTS.start;
     // Test binaries that run at the same time begin at different places.

@@ -100,6 +100,16 @@ pub fn check_activation(
     if has(authorities, authority.node, |other| other.state == AuthorityState::Active && now < served_until(other)) {
         return waits(format!("authority `{}` stands by until its predecessor has served", authority.key));
     }
+    // Even without agents, the predecessor has signed the bundle endpoint's SVID. A trust domain that has not fetched the
+    // new root before the switch can no longer authenticate the endpoint to fetch it.
+    let fetched = published.after(fetch_delay(knowledge));
+    let has_predecessor = has(authorities, authority.node, |other| other.state == AuthorityState::Active);
+    if has_predecessor && knowledge.others_ask > Millis::ZERO && now < fetched {
+        return waits(format!(
+            "authority `{}` waits until {fetched} for other trust domains to fetch its root",
+            authority.key
+        ));
+    }
     if no_svid_can_exist(now, authorities, knowledge, published) {
         return Ok(());
     }
@@ -225,7 +235,12 @@ fn live_until(holder: &Holder, published: Time, knowledge: Knowledge<'_>) -> Tim
 
 /// From when on a root is known wherever somebody asks for the bundle.
 fn settled(published: Time, knowledge: Knowledge<'_>) -> Time {
-    published.after(knowledge.svid_ttl_max.max(Millis(knowledge.others_ask.0.saturating_mul(3))))
+    published.after(knowledge.svid_ttl_max.max(fetch_delay(knowledge)))
+}
+
+/// How long other trust domains get to fetch a new root: three of their refresh intervals.
+fn fetch_delay(knowledge: Knowledge<'_>) -> Millis {
+    Millis(knowledge.others_ask.0.saturating_mul(3))
 }
 
 #[cfg(test)]

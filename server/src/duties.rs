@@ -63,6 +63,7 @@ pub(crate) fn own_report(node: &Node, core: &Core) -> NodeReport {
         audit_root: head.root.0,
         api_address: node.api_address.clone(),
         supports: node.config.state_version,
+        serves_bundle: node.config.web.listen.is_some(),
     }
 }
 

@@ -439,6 +439,8 @@ pub struct Report {
     pub audit_root: [u8; 32],
     /// The newest state-machine version that its build knows.
     pub supports: u32,
+    /// Whether it serves a bundle endpoint.
+    pub serves_bundle: bool,
     /// The entry that brought it.
     pub revision: Revision,
 }

@@ -115,6 +115,7 @@ fn commands() -> Vec<Command> {
         audit_root: [1; 32],
         api_address: "127.0.0.1:7443".to_owned(),
         supports: 1,
+        serves_bundle: false,
     };
     let binding = || Binding {
         principal: Principal::Operator(root()),

@@ -143,6 +143,8 @@ pub struct NodeReport {
     pub api_address: String,
     /// The newest state-machine version that its build knows.
     pub supports: u32,
+    /// Whether it serves a bundle endpoint, which other trust domains may poll.
+    pub serves_bundle: bool,
 }
 
 /// A root key on its way to a member that has restarted, as the leader that hands it out saw it.

@@ -77,7 +77,7 @@ fn admitted_before(turn: &Turn<'_>, info: &NodeInfo) -> Option<NodeId> {
 
 /// Anchors a node's audit head, takes its clock into state time, and follows its API address.
 pub(crate) fn report(turn: &mut Turn<'_>, report: &NodeReport) -> Handled {
-    let NodeReport { node, clock, audit_size, audit_root, api_address, supports } = report;
+    let NodeReport { node, clock, audit_size, audit_root, api_address, supports, serves_bundle } = report;
     let Some(row) = turn.state.node_table().get(node).cloned() else {
         return Err(Refusal::not_found("node", node));
     };
@@ -102,6 +102,7 @@ pub(crate) fn report(turn: &mut Turn<'_>, report: &NodeReport) -> Handled {
         audit_size: *audit_size,
         audit_root: *audit_root,
         supports: *supports,
+        serves_bundle: *serves_bundle,
         revision: turn.revision,
     };
     turn.state.put_report(*node, anchored);

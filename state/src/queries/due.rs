@@ -260,7 +260,10 @@ impl State {
     fn with_knowledge<T>(&self, now: Time, ask: impl FnOnce(&[Authority], Knowledge<'_>) -> T) -> T {
         let authorities: Vec<_> = self.authorities().cloned().collect();
         let (voters, holders) = (self.voters(), self.holders(now));
-        let others_ask = if self.federations().next().is_some() { BUNDLE_REFRESH_HINT } else { Millis::ZERO };
+        // Federation can be one-way: another trust domain may poll our endpoint although we follow none.
+        let serves_bundle = self.nodes().any(|(id, _)| self.report(id).is_some_and(|report| report.serves_bundle));
+        let others_ask =
+            if serves_bundle || self.federations().next().is_some() { BUNDLE_REFRESH_HINT } else { Millis::ZERO };
         let svid_ttl_max = self.svid_ttl_max(now);
         ask(&authorities, Knowledge { voters: &voters, holders: &holders, svid_ttl_max, others_ask })
     }

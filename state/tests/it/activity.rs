@@ -36,7 +36,8 @@ fn with_key() -> Cluster {
 /// The node has anchored so many records.
 fn anchor(cluster: &mut Cluster, clock: Time, audit_size: u64) {
     let (audit_root, api_address) = ([0; 32], "127.0.0.1:7443".to_owned());
-    let report = NodeReport { node: NODE, clock, audit_size, audit_root, api_address, supports: 1 };
+    let report =
+        NodeReport { node: NODE, clock, audit_size, audit_root, api_address, supports: 1, serves_bundle: false };
     cluster.propose(proposal(Principal::Node(NODE), Command::ReportNode(report))).reply.expect("a report");
 }
 

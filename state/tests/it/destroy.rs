@@ -324,6 +324,7 @@ fn a_compromised_node_leaves_a_tainted_authority_behind() {
         audit_root: [0; 32],
         api_address: "a:2".to_owned(),
         supports: 1,
+        serves_bundle: false,
     };
     cluster.propose(proposal(Principal::Node(two), Command::ReportNode(report))).reply.expect("a report");
     let command = Command::RemoveNode { node: two, audit_closed: Some(0), forced: false, compromised: true };

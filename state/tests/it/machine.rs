@@ -50,6 +50,7 @@ fn report(cluster: &mut Cluster, node: u64, clock: Time, audit_size: u64) -> Res
         audit_root: [u8::try_from(audit_size).expect("small"); 32],
         api_address: "127.0.0.1:7443".to_owned(),
         supports: 1,
+        serves_bundle: false,
     };
     cluster.propose(proposal(Principal::Node(NodeId(node)), Command::ReportNode(report))).reply
 }
@@ -210,6 +211,7 @@ fn an_audit_log_never_goes_back() {
         audit_root: [0xff; 32],
         api_address: "127.0.0.1:7443".to_owned(),
         supports: 1,
+        serves_bundle: false,
     };
     let forked = cluster.propose(proposal(Principal::Node(NodeId(1)), Command::ReportNode(forked)));
     assert_eq!(why(forked.reply), Some(Reason::PreconditionFailed));
@@ -221,6 +223,7 @@ fn an_audit_log_never_goes_back() {
         audit_root: [0; 32],
         api_address: "a:1".into(),
         supports: 1,
+        serves_bundle: false,
     };
     let other = proposal(Principal::Node(NodeId(2)), Command::ReportNode(other));
     assert_eq!(why(cluster.propose(other).reply), Some(Reason::PermissionDenied));

@@ -41,7 +41,7 @@ fn join(cluster: &mut Cluster, number: u8, learner: bool) -> NodeId {
 
 fn report(cluster: &mut Cluster, node: NodeId, audit_size: u64, supports: u32) {
     let (clock, audit_root, api_address) = (FORMED, [0; 32], "a:2".to_owned());
-    let report = NodeReport { node, clock, audit_size, audit_root, api_address, supports };
+    let report = NodeReport { node, clock, audit_size, audit_root, api_address, supports, serves_bundle: false };
     cluster.propose(proposal(Principal::Node(node), Command::ReportNode(report))).reply.expect("a report");
 }
 
@@ -74,6 +74,7 @@ fn a_removed_node_is_gone_and_its_key_and_number_never_come_back() {
         audit_root: [1; 32],
         api_address: "a:2".to_owned(),
         supports: 1,
+        serves_bundle: false,
     };
     let late = cluster.propose(proposal(Principal::Node(two), Command::ReportNode(late)));
     assert_eq!(why(late.reply), Some(Reason::NotFound));

@@ -40,7 +40,15 @@ fn report(cluster: &mut Cluster, nodes: &[u64], clock: Time) {
 
 fn said(clock: Time) -> NodeReport {
     let api_address = "a:1".to_owned();
-    NodeReport { node: LEADER, clock, audit_size: 0, audit_root: empty(), api_address, supports: 1 }
+    NodeReport {
+        node: LEADER,
+        clock,
+        audit_size: 0,
+        audit_root: empty(),
+        api_address,
+        supports: 1,
+        serves_bundle: false,
+    }
 }
 
 fn empty() -> [u8; 32] {

@@ -125,6 +125,7 @@ fn whom_a_recovered_admin_makes_an_admin_vouches_for_nobody_either() {
         audit_root: crypto::hash::sha256(b""),
         api_address: "a:1".to_owned(),
         supports: 1,
+        serves_bundle: false,
     };
     cluster.propose(proposal(Principal::Node(NodeId(1)), Command::ReportNode(report))).reply.expect("reports");
     ask_as(&mut cluster, "rescue", enrol("gone", 83)).expect("enrols");

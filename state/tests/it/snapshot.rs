@@ -46,7 +46,15 @@ fn some_state() -> State {
     cluster.ask(Command::CreateEntry { namespace, name, body }).expect("an entry");
     cluster.ask(Command::RevokeAgent { name: agent, ban: true }).expect("revoked");
     let (node, api_address) = (NodeId(1), "127.0.0.1:7443".to_owned());
-    let report = NodeReport { node, clock: FORMED, audit_size: 3, audit_root: [0x0b; 32], api_address, supports: 1 };
+    let report = NodeReport {
+        node,
+        clock: FORMED,
+        audit_size: 3,
+        audit_root: [0x0b; 32],
+        api_address,
+        supports: 1,
+        serves_bundle: false,
+    };
     cluster.propose(proposal(Principal::Node(node), Command::ReportNode(report))).reply.expect("reported");
     cluster.state
 }

@@ -37,6 +37,7 @@ fn say(cluster: &mut Cluster, node: u64, clock: Time) {
         audit_size: 0,
         audit_root: [0; 32],
         supports: 1,
+        serves_bundle: false,
         api_address: format!("127.0.0.{node}:7443"),
     };
     let said = cluster.propose(proposal(Principal::Node(NodeId(node)), Command::ReportNode(report))).reply;

@@ -139,6 +139,7 @@ impl Site {
                 audit_root: [0; 32],
                 api_address: info(self.node).api_address,
                 supports: state::VERSION_NEWEST,
+                serves_bundle: false,
             };
             let command = Box::new(Command::ReportNode(report));
             let question = Ask::Own { actor: Principal::Node(self.node), command };

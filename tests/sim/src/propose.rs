@@ -254,7 +254,7 @@ fn report(world: &mut World, view: &State) -> Command {
     let rng = &mut world.rng;
     let port = 7_443 + rng.below(2);
     let (api_address, supports) = (format!("127.0.0.1:{port}"), 1 + u32::from(rng.chance(97)));
-    Command::ReportNode(NodeReport { node, clock, audit_size, audit_root, api_address, supports })
+    Command::ReportNode(NodeReport { node, clock, audit_size, audit_root, api_address, supports, serves_bundle: false })
 }
 
 fn of_keys(world: &mut World, view: &State) -> Command {

@@ -59,7 +59,7 @@ impl Cluster {
     /// One member reports that clock.
     pub(crate) fn report(&mut self, node: NodeId, clock: Time) {
         let (audit_size, audit_root, api_address) = (0, [0; 32], "127.0.0.1:7443".to_owned());
-        let report = NodeReport { node, clock, audit_size, audit_root, api_address, supports: 1 };
+        let report = NodeReport { node, clock, audit_size, audit_root, api_address, supports: 1, serves_bundle: false };
         let reported = self.propose(proposal(Principal::Node(node), Command::ReportNode(report)));
         reported.reply.expect("a report");
     }

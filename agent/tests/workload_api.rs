@@ -535,6 +535,7 @@ async fn p67_health_and_reflection_answer_without_the_header() {
     let answer = answers.message().await.expect("a message").expect("one").message_response;
     let Some(MessageResponse::ListServicesResponse(list)) = answer else { panic!("{answer:?}") };
     assert!(list.service.iter().any(|service| service.name == "SpiffeWorkloadAPI"), "{list:?}");
+    assert!(list.service.iter().any(|service| service.name == "grpc.health.v1.Health"), "{list:?}");
 }
 
 #[tokio::test]

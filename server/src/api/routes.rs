@@ -42,14 +42,11 @@ macro_rules! bounded {
 /// When the descriptors for reflection cannot be read.
 pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Services, tonic_reflection::server::Error> {
     let api = Api { node: Arc::clone(node) };
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
-        .build_v1()?;
     let asked = Arc::clone(node);
     let is_known = move |proved: &http::Extensions| {
         asked.core().is_ok_and(|core| authenticate(&core.state(), &Proof::among(proved)).is_ok())
     };
-    Ok(Services::new(is_known)
+    let services = Services::new(is_known)
         .with_methods(bounded!(kms::crypto_service_server::CryptoServiceServer::<Api>, api.clone()), STREAMS)
         // One symmetric operation each.
         .brief_query(&api, |api, request| api.encrypt(request))
@@ -58,7 +55,6 @@ pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Services, tonic_reflection:
         .brief_query(&api, |api, request| api.re_encrypt(request))
         .brief_query(&api, |api, request| api.generate_mac(request))
         .brief_query(&api, |api, request| api.verify_mac(request))
-        .with_methods(reflection.max_decoding_message_size(limits::OPEN_REQUEST_BYTES_MAX), REFLECTION)
         .with(Health::service(node).max_decoding_message_size(limits::OPEN_REQUEST_BYTES_MAX))
         .with(bounded!(kms::key_service_server::KeyServiceServer::<Api>, api.clone()))
         .with(bounded!(ca::entry_service_server::EntryServiceServer::<Api>, api.clone()))
@@ -78,7 +74,28 @@ pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Services, tonic_reflection:
         .with(bounded!(cluster::operator_service_server::OperatorServiceServer::<Api>, api.clone()))
         .with(bounded!(cluster::approval_service_server::ApprovalServiceServer::<Api>, api.clone()))
         .with(bounded!(cluster::backup_service_server::BackupServiceServer::<Api>, api.clone()))
-        .with(bounded!(AuditServiceServer::<Api>, api)))
+        .with(bounded!(AuditServiceServer::<Api>, api));
+    with_reflection(services)
+}
+
+/// Adds both versions of gRPC reflection. They list exactly the services of this port, and also describe the
+/// `google.rpc` types in error details.
+fn with_reflection(services: Services) -> Result<Services, tonic_reflection::server::Error> {
+    use tonic_reflection::pb::{v1, v1alpha};
+    let own = [v1::server_reflection_server::SERVICE_NAME, v1alpha::server_reflection_server::SERVICE_NAME];
+    let builder = || {
+        let builder = tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(v1alpha::FILE_DESCRIPTOR_SET);
+        services.names().chain(own).fold(builder, tonic_reflection::server::Builder::with_service_name)
+    };
+    let (current, alpha) = (builder().build_v1()?, builder().build_v1alpha()?);
+    Ok(services
+        .with_methods(current.max_decoding_message_size(limits::OPEN_REQUEST_BYTES_MAX), REFLECTION)
+        .with_methods(alpha.max_decoding_message_size(limits::OPEN_REQUEST_BYTES_MAX), REFLECTION))
 }
 
 impl Services {

@@ -76,6 +76,11 @@ impl Services {
         self
     }
 
+    /// The full names of the services added so far.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.routes.iter().map(|route| route.service)
+    }
+
     /// Says of `Service.Method`, whose service has been added, that it computes for microseconds: handing a call over would cost more.
     pub(crate) fn brief<S, Q, A>(mut self, name: &'static str, service: S, method: Unary<S, Q, A>) -> Self
     where

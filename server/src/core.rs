@@ -199,6 +199,34 @@ impl Core {
         }
     }
 
+    /// Checks that the audit log accepts records. Without a record, no request is answered.
+    ///
+    /// # Errors
+    /// [`Reason::AuditUnavailable`], with the cause.
+    pub(crate) fn check_audit_writable(&self) -> Result<(), Refusal> {
+        let text = if self.audit.has_failed() {
+            "this node's audit log has stopped after a disk error: check the disk, then restart the node"
+        } else if self.audit.is_out_of_room() {
+            "this node's disk is full and its audit reserve is used up: free space in its data directory"
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::new(Reason::AuditUnavailable, text))
+    }
+
+    /// Checks that the data directory has enough free space to accept changes.
+    ///
+    /// # Errors
+    /// [`Reason::DiskFull`].
+    pub(crate) fn check_disk_space(&self) -> Result<(), Refusal> {
+        if self.raft.status().room == raft::Room::Enough {
+            return Ok(());
+        }
+        let needed = limits::DISK_ENOUGH_BYTES / (1_024 * 1_024);
+        let text = format!("this node's disk is full or nearly full: its data directory needs {needed} MiB free");
+        Err(Refusal::new(Reason::DiskFull, text))
+    }
+
     /// Whether this node leads, as far as it knows.
     #[must_use]
     pub(crate) fn leads(&self) -> bool {

@@ -22,6 +22,7 @@ use crate::clock;
 use crate::core::{Core, no_leader, own_proposal, sealed_proposal};
 use crate::fence::Granted;
 use crate::introduced;
+use crate::lease::Clocks;
 use crate::leaving;
 use crate::ledger::LedgerStatus;
 use crate::machine::whole;
@@ -46,6 +47,8 @@ pub(crate) struct Member {
 
 /// What this node says of itself.
 pub(crate) fn hello(node: &Node) -> wire::HelloResponse {
+    let not_ready = node.ready().err();
+    let (ready, not_ready_reason) = (not_ready.is_none(), not_ready.map(|why| why.message).unwrap_or_default());
     match node.phase() {
         Phase::Open(core) => {
             let status = core.raft.status();
@@ -66,16 +69,30 @@ pub(crate) fn hello(node: &Node) -> wire::HelloResponse {
                 term: status.term,
                 draining: node.is_draining(),
                 ledger: Some(ledger(&core.ledger.status())),
+                ready,
+                not_ready_reason,
+                signers: signers(&core),
             }
         }
         Phase::Sealed(membership) | Phase::Admitted(membership) => wire::HelloResponse {
             node: membership.node().0,
             cluster_id: membership.cluster().0.to_vec(),
             sealed: true,
+            not_ready_reason,
             ..Default::default()
         },
-        Phase::Empty | Phase::Removed(_) => wire::HelloResponse { sealed: true, ..Default::default() },
+        Phase::Empty | Phase::Removed(_) => {
+            wire::HelloResponse { sealed: true, not_ready_reason, ..Default::default() }
+        }
     }
+}
+
+/// The members that sign when this node is asked to issue. Empty if this node cannot serve.
+fn signers(core: &Core) -> Vec<u64> {
+    if core.lease.check(Clocks::now()).is_err() || core.check_audit_writable().is_err() {
+        return Vec::new();
+    }
+    api::who_signs(core).into_iter().map(|node| node.0).collect()
 }
 
 fn ledger(status: &LedgerStatus) -> wire::LedgerStatus {

@@ -18,8 +18,10 @@ use rustls::sign::CertifiedKey;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::ReceiverStream;
+use types::Action;
 use types::limits::WEB_CONNECTION_LIFE;
 
+use crate::lease::Clocks;
 use crate::net::{self, ApiStream};
 use crate::node::Node;
 use crate::run::RunError;
@@ -89,7 +91,9 @@ async fn discovery(Shared(node): Shared<Arc<Node>>) -> Response {
 
 /// From the state of a node that is in touch with the others: one that is cut off does not know what has been taken from the bundle.
 fn answer(node: &Node, write: impl FnOnce(&Bundle) -> Option<String>) -> Response {
-    let bundle = node.ready().and_then(|()| node.core()).ok().and_then(|core| core.state().bundle());
+    // Not `Node::ready`: this writes nothing, so it continues on a full disk.
+    let core = node.serving(Action::GetBundle).ok().filter(|core| core.lease.check(Clocks::now()).is_ok());
+    let bundle = core.and_then(|core| core.state().bundle());
     match bundle.as_ref().and_then(write) {
         Some(document) => as_json(document),
         None => (StatusCode::SERVICE_UNAVAILABLE, "this node cannot say now what is to be believed: ask another\n")

@@ -13,8 +13,9 @@ use zeroize::Zeroizing;
 
 use super::{members, settings};
 use crate::context::Context;
+use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::{Show, Table};
+use crate::output::{Show, Table, printable};
 use crate::values::{duration, from_wire_time, minute, node, now, to_wire_duration};
 use crate::views::{or_dash, rfc3339};
 
@@ -22,6 +23,8 @@ use crate::views::{or_dash, rfc3339};
 #[derive(Subcommand, Debug)]
 pub(crate) enum ClusterCommand {
     /// What each member is doing
+    ///
+    /// Exits with 8 unless there is a leader and every node is healthy, that is, would answer a request now.
     Status,
     /// Make a one-time join token
     Token(TokenArgs),
@@ -170,6 +173,8 @@ struct StatusView {
 struct NodeView {
     node: u64,
     role: &'static str,
+    healthy: bool,
+    unhealthy_reason: Option<String>,
     reachable: bool,
     sealed: bool,
     draining: bool,
@@ -201,7 +206,9 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
     match command {
         ClusterCommand::Status => {
             let answer = context.client().await?.cluster().status(GetStatusRequest {}).await?;
-            context.print(&StatusView::from(answer))
+            let status = StatusView::from(answer);
+            context.print(&status)?;
+            status.check_healthy()
         }
         ClusterCommand::Token(args) => {
             let kind = match args.kind {
@@ -293,6 +300,8 @@ impl From<NodeStatus> for NodeView {
         Self {
             node: wire.node,
             role,
+            healthy: wire.healthy,
+            unhealthy_reason: (!wire.healthy).then_some(wire.unhealthy_reason),
             reachable: wire.reachable,
             sealed: wire.sealed,
             draining: wire.draining,
@@ -316,9 +325,24 @@ impl From<NodeStatus> for NodeView {
     }
 }
 
+impl StatusView {
+    /// Fails unless every node is healthy and the cluster has a leader.
+    fn check_healthy(&self) -> Result<(), Failure> {
+        let unhealthy = self.nodes.iter().filter(|node| !node.healthy);
+        let unhealthy: Vec<String> = unhealthy.map(|node| NodeId(node.node).to_string()).collect();
+        if !unhealthy.is_empty() {
+            return Err(Failure::new(Exit::Unavailable, format!("not healthy: {}", unhealthy.join(", "))));
+        }
+        if self.leader == 0 {
+            return Err(Failure::new(Exit::Unavailable, "the cluster has no leader").hint("the same command again"));
+        }
+        Ok(())
+    }
+}
+
 impl Show for StatusView {
     fn text(&self) -> String {
-        let mut table = Table::new(["NODE", "ROLE", "APPLIED", "LAG", "SEAL", "AUTHORITY"]);
+        let mut table = Table::new(["NODE", "ROLE", "APPLIED", "LAG", "SEAL", "AUTHORITY", "HEALTH"]);
         for node in &self.nodes {
             let seal = match (node.reachable, node.sealed) {
                 (false, _) => "unreachable",
@@ -334,15 +358,18 @@ impl Show for StatusView {
                 said(node.lag),
                 seal.to_owned(),
                 node.authority.clone(),
+                node.unhealthy_reason
+                    .as_deref()
+                    .map_or_else(|| "healthy".to_owned(), |why| format!("unhealthy: {}", printable(why))),
             ]);
         }
-        let healthy = self.nodes.iter().filter(|node| node.reachable && !node.sealed).count();
+        let healthy = self.nodes.iter().filter(|node| node.healthy).count();
         let voters = self.nodes.iter().filter(|node| node.votes);
         let (all, up) =
             voters.fold((0, 0), |(all, up), node| (all + 1, up + usize::from(node.reachable && !node.sealed)));
         let needed = all / 2 + 1;
         if up < needed {
-            return format!("{}\nno quorum: {up} of {all} healthy, {needed} needed", table.text());
+            return format!("{}\nno quorum: {up} of {all} voters up, {needed} needed", table.text());
         }
         let survives = match (self.leader, self.failures_tolerated) {
             (0, _) => "no leader, so nothing can change".to_owned(),
@@ -380,7 +407,7 @@ mod tests {
             ..ClusterStatus::default()
         };
         let text = StatusView::from(status).text();
-        assert!(text.ends_with("\nno quorum: 1 of 3 healthy, 2 needed"), "{text}");
+        assert!(text.ends_with("\nno quorum: 1 of 3 voters up, 2 needed"), "{text}");
     }
 
     #[test]
@@ -414,6 +441,8 @@ mod tests {
             role: role.into(),
             applied_index: 412,
             reachable,
+            healthy: reachable,
+            unhealthy_reason: "no answer".to_owned(),
             votes: true,
             authority_state: "active".to_owned(),
             ..NodeStatus::default()
@@ -429,10 +458,10 @@ mod tests {
             ..ClusterStatus::default()
         };
         expect_test::expect![[r#"
-            NODE    ROLE      APPLIED  LAG  SEAL         AUTHORITY
-            node-1  follower  412      0    unsealed     active
-            node-2  follower  -        -    unreachable  active
-            node-3  leader    412      0    unsealed     active
+            NODE    ROLE      APPLIED  LAG  SEAL         AUTHORITY  HEALTH
+            node-1  follower  412      0    unsealed     active     healthy
+            node-2  follower  -        -    unreachable  active     unhealthy: no answer
+            node-3  leader    412      0    unsealed     active     healthy
             2 of 3 healthy: survives 1 failure"#]]
         .assert_eq(&StatusView::from(status).text());
     }

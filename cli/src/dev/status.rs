@@ -34,7 +34,9 @@ pub(crate) fn missing(status: &ClusterStatus, count: usize) -> Option<String> {
         match node.role() {
             _ if node.sealed => Some(format!("{name} is sealed")),
             _ if !node.reachable => Some(format!("{name} is not reachable")),
-            NodeRole::Leader | NodeRole::Follower => None,
+            NodeRole::Leader | NodeRole::Follower => {
+                (!node.healthy).then(|| format!("{name} is not healthy: {}", node.unhealthy_reason))
+            }
             NodeRole::Learner => Some(format!("{name} is a learner")),
             NodeRole::Leaving => Some(format!("{name} is leaving")),
             NodeRole::Candidate | NodeRole::Unspecified => Some(format!("{name} has no part yet")),
@@ -64,6 +66,7 @@ mod tests {
             node,
             role: role.into(),
             reachable: true,
+            healthy: true,
             authority_state: "active".to_owned(),
             ..NodeStatus::default()
         }
@@ -87,6 +90,7 @@ mod tests {
             (missing(&ClusterStatus { leader: 0, ..status(whole.clone()) }, 2), "nobody leads"),
             (missing(&with(|node| node.sealed = true), 2), "node-2 is sealed"),
             (missing(&with(|node| node.reachable = false), 2), "node-2 is not reachable"),
+            (missing(&with(|node| node.healthy = false), 2), "node-2 is not healthy: "),
             (missing(&with(|node| node.set_role(NodeRole::Learner)), 2), "node-2 is a learner"),
             (without_authority(&with(|node| node.authority_state.clear())), "the authority of node-2 is ``"),
         ];

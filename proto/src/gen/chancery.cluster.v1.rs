@@ -2230,7 +2230,7 @@ pub struct ClusterStatus {
     /// The node that answered.
     #[prost(uint64, tag = "6")]
     pub answered_by: u64,
-    /// How many more nodes may fail before writes stop.
+    /// How many more nodes may fail before writes stop. Only healthy voters count.
     #[prost(uint32, tag = "7")]
     pub failures_tolerated: u32,
     /// Commit index of the answering node.
@@ -2372,6 +2372,12 @@ pub struct NodeStatus {
     /// Whether it votes now: its answer counts towards a quorum.
     #[prost(bool, tag = "16")]
     pub votes: bool,
+    /// Whether it would answer a request now: it is ready, as on /readyz, and can issue certificates itself or through a voter.
+    #[prost(bool, tag = "17")]
+    pub healthy: bool,
+    /// Why it is not healthy. For people; empty when it is healthy.
+    #[prost(string, tag = "18")]
+    pub unhealthy_reason: ::prost::alloc::string::String,
 }
 /// The file that says what a restore must not bring back.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -41,6 +41,16 @@ pub struct HelloResponse {
     pub draining: bool,
     #[prost(message, optional, tag = "9")]
     pub ledger: ::core::option::Option<LedgerStatus>,
+    /// Whether it would answer a request now, as on /readyz.
+    #[prost(bool, tag = "10")]
+    pub ready: bool,
+    /// Why it is not ready. Also set while sealed.
+    #[prost(string, tag = "11")]
+    pub not_ready_reason: ::prost::alloc::string::String,
+    /// The members that sign when this node is asked to issue: itself if it can, else those that it forwards to. Empty without
+    /// a lease.
+    #[prost(uint64, repeated, tag = "12")]
+    pub signers: ::prost::alloc::vec::Vec<u64>,
 }
 /// What a node says of its ledger; a copy of that in cluster.proto.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

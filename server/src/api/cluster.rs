@@ -296,12 +296,20 @@ impl Query for wire::GetStatusRequest {
             desk.state.nodes().map(|(id, node)| async move { (id, node, hello(desk.node, desk.core, id).await) });
         let found = join_all(asked).await;
         let raft = desk.core.raft.status();
-        let status = |(id, node, hello): &(NodeId, &Row, Option<member::HelloResponse>)| wire::NodeStatus {
-            votes: raft.members.is_voter(*id),
-            ..node_status(&desk.state, *id, node, hello.as_ref())
+        let hellos = found.iter().filter_map(|(_, _, hello)| hello.as_ref());
+        let signing: Vec<u64> =
+            hellos.filter(|hello| hello.signers.contains(&hello.node)).map(|hello| hello.node).collect();
+        let status = |(id, node, hello): &(NodeId, &Row, Option<member::HelloResponse>)| {
+            let health = check_health(hello.as_ref(), &signing);
+            wire::NodeStatus {
+                votes: raft.members.is_voter(*id),
+                healthy: health.is_ok(),
+                unhealthy_reason: health.err().unwrap_or_default().to_owned(),
+                ..node_status(&desk.state, *id, node, hello.as_ref())
+            }
         };
         let mut nodes: Vec<_> = found.iter().map(status).collect();
-        let healthy = nodes.iter().filter(|node| node.reachable && !node.sealed && node.votes).count();
+        let healthy = nodes.iter().filter(|node| node.healthy && node.votes).count();
         // Removed, and not yet out of Raft's membership.
         let leaving = raft.members.all.iter().filter(|(id, _)| desk.state.node(**id).is_none());
         nodes.extend(leaving.map(|(id, member)| wire::NodeStatus {
@@ -309,6 +317,7 @@ impl Query for wire::GetStatusRequest {
             peer_address: member.address.clone(),
             spki_sha256: member.spki.to_hex(),
             role: wire::NodeRole::Leaving.into(),
+            unhealthy_reason: "this node is being removed".to_owned(),
             votes: raft.members.is_voter(*id),
             ..Default::default()
         }));
@@ -336,6 +345,22 @@ impl Query for wire::GetStatusRequest {
         };
         Ok((answer, Detail::new()))
     }
+}
+
+/// Checks that a node would answer a request now, or returns the reason why not. `signing` lists the reachable nodes that
+/// can sign with their own CA.
+fn check_health<'a>(hello: Option<&'a member::HelloResponse>, signing: &[u64]) -> Result<(), &'a str> {
+    let hello = hello.ok_or("this node does not answer on its peer port")?;
+    if !hello.ready {
+        return Err(&hello.not_ready_reason);
+    }
+    // Not part of `Node::ready`: it depends on other nodes, and a new CA may wait for agents, which must reach the cluster.
+    if !hello.signers.iter().any(|signer| signing.contains(signer)) {
+        return Err(
+            "this node cannot issue certificates, because no reachable voter can sign: see `chancery ca status`",
+        );
+    }
+    Ok(())
 }
 
 /// The admins whom only a seal vouches for, and not more of them than anybody reads.
@@ -385,6 +410,8 @@ fn node_status(state: &State, id: NodeId, row: &Row, hello: Option<&member::Hell
         draining: hello.is_some_and(|hello| hello.draining),
         voter: row.votes,
         votes: false,
+        healthy: false,
+        unhealthy_reason: String::new(),
         replaces: row.replaces.map_or(0, |old| old.0),
         ledger: hello.and_then(|hello| hello.ledger.as_ref()).filter(|ledger| ledger.kept).map(|ledger| {
             let since = Some(ledger.behind_since_ms).filter(|since| *since > 0);

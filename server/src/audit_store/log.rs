@@ -1,7 +1,7 @@
 //! One log with its thread: queue in front, files behind, the durable head beside it.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::Thread;
 
@@ -25,6 +25,7 @@ pub(super) struct Log {
     head: watch::Receiver<Head>,
     pub(super) blocks: BlockRoots,
     orders: Arc<AtomicU32>,
+    failed: Arc<AtomicBool>,
     /// `None` once the log is closed.
     jobs: Mutex<Option<mpsc::Sender<Job>>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
@@ -76,7 +77,7 @@ impl Log {
         }
         let (writer, files) = Writer::new(disk, reserve, recovered);
         let writer = configure(writer);
-        let orders = writer.orders();
+        let (orders, failed) = (writer.orders(), writer.failed());
         let (head_in, head) = watch::channel(writer.head());
         let (jobs, waiting) = mpsc::channel(AUDIT_QUEUE_MAX);
         let name = anchored.log;
@@ -86,12 +87,17 @@ impl Log {
             .map_err(OpenError::io(dir))?;
         let (jobs, writer) = (Mutex::new(Some(jobs)), thread.thread().clone());
         let (blocks, thread) = (BlockRoots::default(), Mutex::new(Some(thread)));
-        Ok(Self { name, files, head, blocks, orders, jobs, thread, writer })
+        Ok(Self { name, files, head, blocks, orders, failed, jobs, thread, writer })
     }
 
     /// The durable head.
     pub(super) fn head(&self) -> Head {
         *self.head.borrow()
+    }
+
+    /// Whether the writer has stopped accepting records after a disk error.
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed.load(Ordering::Relaxed)
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Head> {

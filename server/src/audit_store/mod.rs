@@ -155,6 +155,12 @@ impl AuditStore {
         self.shared.reserve.is_spent()
     }
 
+    /// Whether a log accepts no more records until the node restarts, for example after a failed sync.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        self.shared.logs.values().any(Log::has_failed)
+    }
+
     /// The durable head of a log that this node holds: what may be anchored.
     #[must_use]
     pub fn head(&self, log: LogName) -> Option<Head> {

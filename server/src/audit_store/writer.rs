@@ -5,7 +5,7 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -76,6 +76,8 @@ pub(super) struct Writer {
     orders_wait: (Duration, Duration),
     /// Why nothing is recorded any more.
     broken: Option<String>,
+    /// Set together with `broken`, for other threads.
+    failed: Arc<AtomicBool>,
 }
 
 /// Records on their way to the disk.
@@ -111,6 +113,7 @@ impl Writer {
             orders: Arc::default(),
             orders_wait: ORDERS_WAIT,
             broken: None,
+            failed: Arc::default(),
         };
         (writer, files)
     }
@@ -118,6 +121,11 @@ impl Writer {
     /// To be counted up and down by whoever knows of orders before their records are made.
     pub(super) fn orders(&self) -> Arc<AtomicU32> {
         Arc::clone(&self.orders)
+    }
+
+    /// A flag that is set once this writer accepts no more records.
+    pub(super) fn failed(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.failed)
     }
 
     /// Begins a new file after fewer bytes.
@@ -295,6 +303,7 @@ impl Writer {
     fn end(&mut self, why: String) -> AuditUnavailable {
         tracing::error!(log = %self.log, why, "the audit log takes no more records");
         self.broken = Some(why.clone());
+        self.failed.store(true, Ordering::Relaxed);
         self.refusal(why)
     }
 

@@ -137,6 +137,7 @@ const fn another_may_answer(reason: Reason) -> bool {
             | Reason::AuditUnavailable
             | Reason::Unimplemented
             | Reason::Draining
+            | Reason::Removed
     )
 }
 

@@ -167,9 +167,11 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
     let dir = tempfile::tempdir().expect("a folder");
     let (store, _, plan) = faulty(dir.path(), u64::MAX);
     fill(&store, 0, 3).await;
+    assert!(!store.has_failed());
     plan.sync_fails.store(1, Ordering::SeqCst);
     let refused = store.append(event(3)).await.expect_err("the sync failed");
     assert!(refused.why.contains("sync failed: injected"), "{refused}");
+    assert!(store.has_failed());
     // The disk is well again, but what the failed sync dropped nobody knows: the log stays closed until restart.
     for n in 3..6 {
         store.append(event(n)).await.expect_err("still refused");

@@ -10,7 +10,7 @@ use chancery_client::{Address, Client, Config};
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
 use etcetera::BaseStrategy as _;
-use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, Reason};
+use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason};
 
 use crate::args::Globals;
 use crate::exit::Exit;
@@ -199,16 +199,27 @@ impl Context {
     pub(crate) async fn members(&self, client: &Client) -> Vec<(Address, Client)> {
         let mut addresses: Vec<Address> = self.addresses().to_vec();
         if addresses.is_empty() {
-            // Without an answer the cached document has to do: sealing and verifying are also for clusters in trouble.
-            let refreshed = tokio::time::timeout(REFRESH_PATIENCE, client.refresh_trust()).await;
-            if !matches!(refreshed, Ok(Ok(()))) {
-                output::note("note: the list of members could not be refreshed; members added lately may be missing");
-            }
+            self.refresh_members(client).await;
             let trust = client.trust();
             addresses = trust.statement().nodes.iter().map(|node| node.api_address.clone()).collect();
         }
         let one = |address: Address| client.at(&address).ok().map(|client| (address, client));
         addresses.into_iter().filter_map(one).collect()
+    }
+
+    /// The nodes in the trust document of this command's client. Empty if the command has made no client.
+    pub(crate) fn known_nodes(&self) -> Vec<NodeId> {
+        let trust = self.client.get().map(Client::trust);
+        trust.iter().flat_map(|trust| &trust.statement().nodes).map(|member| member.node).collect()
+    }
+
+    /// Updates the client's list of nodes, and prints a note if that fails.
+    pub(crate) async fn refresh_members(&self, client: &Client) {
+        // Without an answer the cached document has to do: sealing and verifying are also for clusters in trouble.
+        let refreshed = tokio::time::timeout(REFRESH_PATIENCE, client.refresh_trust()).await;
+        if !matches!(refreshed, Ok(Ok(()))) {
+            output::note("note: the list of members could not be refreshed; members added lately may be missing");
+        }
     }
 
     /// Says so when there is no such namespace: an empty list looks the same.

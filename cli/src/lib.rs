@@ -14,6 +14,7 @@ mod failure;
 mod jwks_file;
 mod key_views;
 mod namespace_views;
+mod nodes;
 mod output;
 mod passphrase;
 mod private_memory;

@@ -13,11 +13,13 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use types::NodeId;
 
 use super::pages::PAGE_SIZE;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, of_one_node};
+use crate::nodes::{MISSING_HINT, Nodes, ReachedNode};
 use crate::output::{self, Format, Show, Table, line, note, printable};
 use crate::views::rfc3339;
 
@@ -165,6 +167,7 @@ impl Show for VerifyReport {
 
 /// What one member says, or why it says nothing.
 struct Member {
+    id: NodeId,
     address: String,
     client: Client,
     heads: Result<GetHeadsResponse, Error>,
@@ -172,9 +175,10 @@ struct Member {
 
 async fn verify(client: &Client, context: &Context) -> Result<(), Failure> {
     let mut members = Vec::new();
-    for (address, client) in context.members(client).await {
+    let Nodes { reached, missing } = Nodes::connect(client, context).await;
+    for ReachedNode { id, address, client, .. } in reached {
         let heads = client.audit().heads(GetHeadsRequest {}).await;
-        members.push(Member { address: address.to_string(), client, heads });
+        members.push(Member { id, address: address.to_string(), client, heads });
     }
     // Every node's word on what is anchored is held against every log: a node that lies alone is found out.
     let said = members.iter().filter_map(|member| member.heads.as_ref().ok());
@@ -182,6 +186,9 @@ async fn verify(client: &Client, context: &Context) -> Result<(), Failure> {
     let mut logs = Vec::new();
     for member in members {
         logs.extend(verify_node(member, &anchored, context).await);
+    }
+    for node in missing {
+        logs.push(LogReport::not_read(node.address.as_str(), &LogName::Node(node.id).to_string(), node.why));
     }
     conclude(VerifyReport::of(logs), context)
 }
@@ -199,21 +206,26 @@ fn conclude(report: VerifyReport, context: &Context) -> Result<(), Failure> {
         }
     }
     if findings.is_empty() {
-        let unread = report.logs.iter().filter(|log| log.error.is_some()).count();
-        return Err(Failure::new(Exit::Unavailable, format!("{unread} could not be read, so not all is verified"))
-            .hint("chancery cluster status"));
+        let unread = report.logs.iter().filter(|log| log.error.is_some());
+        let unread: Vec<String> = unread.map(|log| format!("`{}` at {}", log.log, log.node)).collect();
+        let message = format!("{} could not be read, so not all is verified", unread.join(", "));
+        return Err(Failure::new(Exit::Unavailable, message).hint(MISSING_HINT));
     }
     Err(Failure::new(Exit::Unverified, "the audit logs do not verify"))
 }
 
 /// Verifies each log of one node; what could not be read is a row too, and the others are still verified.
 async fn verify_node(member: Member, anchored: &[AuditHead], context: &Context) -> Vec<LogReport> {
-    let Member { address, client, heads } = member;
+    let Member { id, address, client, heads } = member;
+    let own = LogName::Node(id).to_string();
     let heads = match heads {
         Ok(heads) => caught_up(&client, heads, anchored, context.timeout()).await,
-        Err(error) => return vec![LogReport::unread(&address, "-", &error)],
+        Err(error) => return vec![LogReport::unread(&address, &own, &error)],
     };
     let mut reports = Vec::new();
+    if !heads.held.iter().any(|held| held.log == own) {
+        reports.push(LogReport::not_read(&address, &own, "the node does not list its own log".to_owned()));
+    }
     for held in &heads.held {
         let Some(log) = LogName::parse(&held.log) else {
             note(&format!("{address} holds a log of the unknown name `{}`", printable(&held.log)));
@@ -264,6 +276,10 @@ impl VerifyReport {
 impl LogReport {
     /// What stands in the place of a log, or of a whole node, that could not be read.
     fn unread(address: &str, log: &str, error: &Error) -> Self {
+        Self::not_read(address, log, of_one_node(error))
+    }
+
+    fn not_read(address: &str, log: &str, why: String) -> Self {
         Self {
             node: address.to_owned(),
             log: log.to_owned(),
@@ -273,7 +289,7 @@ impl LogReport {
             root: String::new(),
             sound: false,
             findings: Vec::new(),
-            error: Some(of_one_node(error)),
+            error: Some(why),
         }
     }
 

@@ -21,6 +21,7 @@ use super::restore::{self, RestoreArgs};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::nodes::{Nodes, ReachedNode};
 use crate::output::Show;
 use crate::progress::Progress;
 use crate::values::now;
@@ -159,7 +160,11 @@ async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
 async fn list(context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let mut view = ListView::default();
-    for (address, member) in context.members(&client).await {
+    let Nodes { reached, missing } = Nodes::connect(&client, context).await;
+    for node in missing {
+        view.add_silent(&node.name(), node.why);
+    }
+    for ReachedNode { address, client: member, .. } in reached {
         let backups = member.backups();
         let fetch = async |page_token| {
             let request = ListBackupsRequest { page_size: PAGE_SIZE, page_token, ..ListBackupsRequest::default() };

@@ -8,6 +8,7 @@ use chancery_client::proto::cluster::v1::{GetSealStatusRequest, SealRequest, Sea
 use chancery_client::{Address, Client, Error};
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use types::NodeId;
 
 use super::init::admin_channel;
 use super::peers;
@@ -158,6 +159,7 @@ pub(crate) async fn run(command: SealCommand, context: &Context) -> Result<(), F
             {
                 note(&key.text());
             }
+            note_other_nodes(&rows, context);
             finish(context, rows)
         }
         SealCommand::Add(args) => slots::add(args, context).await,
@@ -199,7 +201,18 @@ async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
         let text = text.map(|text| String::from_utf8_lossy(text.expose()).into_owned()).unwrap_or_default();
         rows.push(NodeSeal::new(node.name(), node.unseal(words, text).await));
     }
+    note_other_nodes(&rows, context);
     finish(context, rows)
+}
+
+/// Names the nodes that `--addr` left out, so that the rows are not mistaken for the whole cluster.
+fn note_other_nodes(rows: &[NodeSeal], context: &Context) {
+    let is_shown = |id: &NodeId| rows.iter().any(|row| row.node == Some(id.0));
+    let others: Vec<String> =
+        context.known_nodes().iter().filter(|id| !is_shown(id)).map(ToString::to_string).collect();
+    if !context.addresses().is_empty() && !others.is_empty() {
+        note(&format!("note: not reached through the addresses of --addr: {}", others.join(", ")));
+    }
 }
 
 async fn seal(at: &Where, context: &Context) -> Result<(), Failure> {

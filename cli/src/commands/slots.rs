@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 
+use chancery_client::Client;
 use chancery_client::api::request_id;
 use chancery_client::proto::cluster::v1::add_seal_request::Seal;
 use chancery_client::proto::cluster::v1::{AddSealRequest, DropSealRequest, FileSeal, PassphraseSeal, Pkcs11Seal};
 use clap::{Args, ValueEnum};
+use types::NodeId;
 use types::limits::SEAL_SHARES_MAX;
 
 use super::root_key::write_shares;
@@ -13,8 +15,9 @@ use super::seal::{NodeSeal, finish};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::nodes::{Nodes, ReachedNode};
 use crate::output::{Format, note};
-use crate::passphrase;
+use crate::{passphrase, values};
 
 /// Arguments of `seal add`.
 #[derive(Args, Debug)]
@@ -34,6 +37,9 @@ pub(crate) struct AddArgs {
     /// How many of them open a node
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
     threshold: u8,
+    /// Add the seal only to this node, for example 2 or node-2; may be repeated [default: every node]
+    #[arg(long, value_name = "NODE", value_parser = values::node)]
+    node: Vec<NodeId>,
 }
 
 /// The seals that can be added.
@@ -56,9 +62,10 @@ pub(crate) struct DropArgs {
     slot: u32,
 }
 
-/// Adds a seal to every node that is known, or to those that `--addr` names.
+/// Adds a seal to every node that is known, or to those that `--node` names.
 pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
+    let nodes = nodes_to_change(&args.node, &client, context).await?;
     let seal = match args.kind {
         Kind::File => Seal::File(FileSeal {}),
         Kind::Pkcs11 => Seal::Pkcs11(Pkcs11Seal {}),
@@ -85,10 +92,32 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
     };
     let request = AddSealRequest { seal: Some(seal), request_id: request_id(), ..AddSealRequest::default() };
     let mut rows = Vec::new();
-    for (address, node) in context.members(&client).await {
+    for ReachedNode { address, client: node, .. } in nodes {
         rows.push(NodeSeal::new(address.to_string(), node.seal().add(request.clone()).await));
     }
     finish(context, rows)
+}
+
+/// The nodes in `named`, or all nodes if it is empty. Fails before anything changes if one is unreachable or sealed.
+async fn nodes_to_change(named: &[NodeId], client: &Client, context: &Context) -> Result<Vec<ReachedNode>, Failure> {
+    let Nodes { mut reached, mut missing } = Nodes::connect(client, context).await;
+    let exists = |id: &NodeId| reached.iter().any(|node| node.id == *id) || missing.iter().any(|node| node.id == *id);
+    if let Some(unknown) = named.iter().find(|id| !exists(id)) {
+        let message = format!("{unknown} is not a node of this cluster");
+        return Err(Failure::new(Exit::NotFound, message).hint("chancery cluster status"));
+    }
+    if !named.is_empty() {
+        reached.retain(|node| named.contains(&node.id));
+        missing.retain(|node| named.contains(&node.id));
+    }
+    let sealed = reached.iter().filter(|node| node.sealed).map(|node| format!("{} is sealed", node.id));
+    let unavailable: Vec<String> = missing.iter().map(ToString::to_string).chain(sealed).collect();
+    if unavailable.is_empty() {
+        return Ok(reached);
+    }
+    let message = format!("no seal was added, because not every node is available: {}", unavailable.join("; "));
+    let hint = "pass one address per node with --addr HOST:PORT,HOST:PORT, or choose nodes with --node";
+    Err(Failure::new(Exit::Unavailable, message).hint(hint))
 }
 
 /// Drops a seal of one node.

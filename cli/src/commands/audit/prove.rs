@@ -13,6 +13,7 @@ use super::{CATCH_UP_PAUSE, RecordView, head};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::nodes::{MISSING_HINT, Nodes};
 use crate::output::Show;
 
 /// A record, as `tail` and `search` print it: `#431` of the cluster's log, `#node-1/431` of a node's.
@@ -54,8 +55,8 @@ impl Show for ProofView {
 
 /// Has the record proven for the newest head that Raft has anchored, by whoever holds its log, and checks that proof here.
 pub(super) async fn run(place: Place, client: &Client, context: &Context) -> Result<(), Failure> {
+    let members: Vec<_> = Nodes::connect(client, context).await.reached.into_iter().map(|node| node.client).collect();
     let started = Instant::now();
-    let members: Vec<_> = context.members(client).await.into_iter().map(|(_, member)| member).collect();
     let (anchored, said) = loop {
         let mut said = Vec::new();
         for member in &members {
@@ -81,7 +82,7 @@ pub(super) async fn run(place: Place, client: &Client, context: &Context) -> Res
         }
     }
     let message = format!("no node that answers holds the log `{}`", place.log);
-    Err(Failure::new(Exit::Unavailable, message).hint("chancery cluster status"))
+    Err(Failure::new(Exit::Unavailable, message).hint(MISSING_HINT))
 }
 
 /// The newest anchored head that holds the record.

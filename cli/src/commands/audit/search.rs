@@ -13,6 +13,7 @@ use crate::commands::pages::PAGE_SIZE;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, of_one_node};
+use crate::nodes::{MISSING_HINT, Nodes, ReachedNode};
 use crate::output::{self, note};
 use crate::values::{now, time_or_ago, to_wire_time};
 
@@ -80,12 +81,14 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
     let limit = args.limit;
     let mut left = limit;
     let request = request(args, &context.parent())?;
-    let found = |(address, client): (chancery_client::Address, Client)| {
+    let found = |ReachedNode { address, client, .. }| {
         let (address, request) = (address.to_string(), request.clone());
         Found { address, client, request, records: VecDeque::new(), ended: false }
     };
-    let mut members: Vec<Found> = context.members(client).await.into_iter().map(found).collect();
-    let (mut unread, mut changes) = (Vec::new(), BTreeSet::new());
+    let Nodes { reached, missing } = Nodes::connect(client, context).await;
+    let mut members: Vec<Found> = reached.into_iter().map(found).collect();
+    let mut unread: Vec<String> = missing.iter().map(ToString::to_string).collect();
+    let mut changes = BTreeSet::new();
     while left > 0 {
         let mut read = Vec::with_capacity(members.len());
         for mut member in members {
@@ -117,7 +120,7 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
         return Ok(());
     }
     let message = format!("the records of {} are missing above; {}", count(unread.len()), unread.join("; "));
-    Err(Failure::new(Exit::Unavailable, message).hint("chancery cluster status"))
+    Err(Failure::new(Exit::Unavailable, message).hint(MISSING_HINT))
 }
 
 /// Whether any member has a record that was not shown.

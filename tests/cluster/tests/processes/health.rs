@@ -1,0 +1,219 @@
+//! What the cluster reports about itself is true: node health, commands that cover every node, gRPC reflection, and the
+//! time that other trust domains get to fetch a new root.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use chancery_client::tls::{self, Connector, DangerousRecordAnyServer};
+use proto::audit::v1 as audit;
+use proto::ca::v1 as ca_wire;
+use proto::kms::v1 as kms;
+use tonic_reflection::pb::v1::ServerReflectionRequest;
+use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
+
+use crate::backup::{json, text};
+use crate::support::{Cluster, Operator, Plan, create_key, join_token, private, until};
+
+const UNAVAILABLE: i32 = 8;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_joins_after_a_key_was_disabled_gets_a_lease() {
+    let mut cluster = Cluster::form(Plan::of(1)).await;
+    let client = cluster.client().await;
+    let name = create_key(&client, "orders").await;
+    create_key(&client, "z").await;
+    run(&cluster, &["key", "disable", "z"], 0);
+    let learner = join_learner(&mut cluster).await;
+    let request = kms::EncryptRequest { name, plaintext: b"x".to_vec(), ..Default::default() };
+    cluster.client_of(learner).await.crypto().encrypt(request).await.expect("encrypts");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_fails_with_the_reason_while_a_node_is_draining_or_down() {
+    let mut cluster = Cluster::form(Plan::of(1)).await;
+    let learner = join_learner(&mut cluster).await;
+    await_status(&cluster, 0, "2 of 2 healthy").await;
+    run(&cluster, &["cluster", "drain", "2"], 0);
+    await_status(&cluster, UNAVAILABLE, "unhealthy: this node is about to stop").await;
+    cluster.nodes[learner].kill();
+    let output = await_status(&cluster, UNAVAILABLE, "unhealthy: this node does not answer").await;
+    assert!(output.contains("1 of 2 healthy") && output.contains("not healthy: node-2"), "{output}");
+    let output = run(&cluster, &["cluster", "status", "-o", "json"], UNAVAILABLE);
+    assert!(output.contains("\"unhealthy_reason\""), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_fails_while_no_ca_can_sign() {
+    let cluster = Cluster::form(Plan::of(1)).await;
+    await_status(&cluster, 0, "1 of 1 healthy").await;
+    // The next CA waits for this agent, which never acknowledges a bundle.
+    let token = join_token(&cluster.client().await, Some("edge")).await;
+    let agent = cluster.client_to(&Operator::new(&cluster.scratch().join("edge"), "agents/edge"), &[0]).await;
+    let request = ca_wire::RedeemAgentTokenRequest { token, ..Default::default() };
+    agent.agents().redeem_token(request).await.expect("enrolls");
+    run(&cluster, &["ca", "taint", "nodes/1", "--wait", "0s"], 0);
+    await_status(&cluster, UNAVAILABLE, "cannot issue certificates").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(clippy::print_stderr, reason = "a skipped test says so")]
+async fn a_node_with_a_full_disk_is_neither_ready_nor_healthy() {
+    let mut cluster = Cluster::form(Plan::of(1)).await;
+    let Some(disk) = Tmpfs::mount(cluster.scratch().join("node-2")) else {
+        eprintln!("SKIPPED: a tmpfs cannot be mounted here; run as root");
+        return;
+    };
+    let learner = join_learner(&mut cluster).await;
+    await_status(&cluster, 0, "2 of 2 healthy").await;
+    assert!(disk.resize("64m"));
+    await_status(&cluster, UNAVAILABLE, "disk is full").await;
+    assert!(!cluster.nodes[learner].is_ready());
+    assert!(disk.resize("320m"));
+    await_status(&cluster, 0, "2 of 2 healthy").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_for_every_node_reach_all_of_them_or_name_the_missing_ones() {
+    let mut cluster = Cluster::form(Plan::of(1)).await;
+    let learner = join_learner(&mut cluster).await;
+    let first = cluster.nodes[0].api().to_string();
+    let output = run(&cluster, &["audit", "verify", "--addr", &first], 0);
+    assert!(output.contains("4 of 4 logs verified"), "{output}");
+
+    // As behind a port forward: the address that node-2 advertises does not lead to it.
+    cluster.nodes[learner].stop();
+    cluster.nodes[learner].start(&["--api-advertise", "127.0.0.1:1"]);
+    until("the new address", async || {
+        let output = cluster.cli(&cluster.root, &["cluster", "status", "-o", "json"]);
+        output.status.success() && String::from_utf8_lossy(&output.stdout).contains("\"127.0.0.1:1\"")
+    })
+    .await;
+    let passphrase = private(cluster.scratch().join("passphrase"), "correct horse battery staple");
+    let add = ["seal", "add", "--type", "passphrase", "--seal-passphrase-file", text(&passphrase)];
+    for command in [&["audit", "verify"][..], &["audit", "search"], &["backup", "list"], &add] {
+        let output = run(&cluster, &[command, &["--addr", &first]].concat(), UNAVAILABLE);
+        let error = output.lines().find(|line| line.starts_with("error: ")).unwrap_or_default();
+        assert!(error.contains("node-2"), "{command:?}: {output}");
+    }
+    let output = run(&cluster, &["seal", "status", "--addr", &first], 0);
+    assert!(!output.contains("passphrase") && output.contains("--addr: node-2"), "{output}");
+
+    // With an address for each node, everything works.
+    assert!(run(&cluster, &["audit", "verify"], 0).contains("4 of 4 logs verified"));
+    run(&cluster, &[&add[..], &["--node", "3"]].concat(), 3);
+    run(&cluster, &[&add[..], &["--node", "2"]].concat(), 0);
+    assert_eq!(run(&cluster, &["seal", "status"], 0).matches("passphrase").count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reflection_describes_the_services_of_the_port_and_error_details() {
+    let cluster = Cluster::form(Plan::of(1)).await;
+    let config = tls::client_config(&cluster.root.identity(), DangerousRecordAnyServer::new()).expect("a config");
+    let channel = tls::channel(Connector::new(cluster.nodes[0].api(), Arc::new(config))).expect("a channel");
+    let mut reflection = ServerReflectionClient::new(channel);
+    let mut ask = async |request| {
+        let request = ServerReflectionRequest { host: String::new(), message_request: Some(request) };
+        let answers = reflection.server_reflection_info(tonic::codegen::tokio_stream::once(request)).await;
+        let answer = answers.expect("answers").into_inner().message().await;
+        answer.ok().flatten().and_then(|answer| answer.message_response)
+    };
+    let Some(MessageResponse::ListServicesResponse(list)) = ask(MessageRequest::ListServices(String::new())).await
+    else {
+        panic!("no list of services");
+    };
+    let names: BTreeSet<String> = list.service.into_iter().map(|service| service.name).collect();
+    for served in ["grpc.health.v1.Health", "chancery.kms.v1.CryptoService", "grpc.reflection.v1alpha.ServerReflection"]
+    {
+        assert!(names.contains(served), "{served} is not in {names:?}");
+    }
+    for other in ["chancery.raft.", "chancery.member.", "Spiffe", "envoy."] {
+        assert!(!names.iter().any(|name| name.starts_with(other)), "{other} is in {names:?}");
+    }
+    for symbol in names.into_iter().chain(["google.rpc.ErrorInfo".to_owned(), "google.rpc.RetryInfo".to_owned()]) {
+        let answer = ask(MessageRequest::FileContainingSymbol(symbol.clone())).await;
+        assert!(matches!(answer, Some(MessageResponse::FileDescriptorResponse(_))), "{symbol}: {answer:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_ca_waits_for_other_trust_domains_while_a_bundle_endpoint_is_served() {
+    let mut cluster = Cluster::form(Plan::of(1)).await;
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start(&["--web-listen", "127.0.0.1:0"]);
+    let client = cluster.client().await;
+    // The report that anchors a record written after the restart also announces the endpoint.
+    let heads = async || client.audit().heads(audit::GetHeadsRequest {}).await.expect("heads");
+    let size = |heads: &[audit::Head]| heads.iter().find(|head| head.log == "node-1").map_or(0, |head| head.size);
+    let written = size(&heads().await.held);
+    until("a report after the restart", async || size(&heads().await.anchored) > written).await;
+    let authority = |state: &str| {
+        let all = json(&cluster.cli(&cluster.root, &["ca", "status", "-o", "json"]));
+        all.as_array().expect("a list").iter().find(|authority| authority["state"] == state).cloned()
+    };
+    until("an active CA and its successor", async || authority("ACTIVE").and(authority("PUBLISHED")).is_some()).await;
+
+    let output = run(&cluster, &["ca", "rotate", "--wait", "1s"], UNAVAILABLE);
+    assert!(output.contains("for other trust domains to fetch its root"), "{output}");
+}
+
+/// Runs a command, checks its exit code, and returns stdout followed by stderr.
+#[track_caller]
+fn run(cluster: &Cluster, command: &[&str], code: i32) -> String {
+    let (actual, output) = outcome(cluster, command);
+    assert_eq!(actual, Some(code), "{command:?}: {output}");
+    output
+}
+
+fn outcome(cluster: &Cluster, command: &[&str]) -> (Option<i32>, String) {
+    let output = cluster.cli(&cluster.root, command);
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+/// Waits until `cluster status` exits with `code` and prints `expected`, and returns its output.
+async fn await_status(cluster: &Cluster, code: i32, expected: &str) -> String {
+    let mut last = (None, String::new());
+    until(&format!("`cluster status` to exit with {code} and print `{expected}`"), async || {
+        last = outcome(cluster, &["cluster", "status"]);
+        last.0 == Some(code) && last.1.contains(expected)
+    })
+    .await;
+    last.1
+}
+
+/// Adds a learner, waits until it is ready, and returns its index.
+async fn join_learner(cluster: &mut Cluster) -> usize {
+    let token = join_token(&cluster.client().await, None).await;
+    let learner = cluster.join(&token, &["--learner"]);
+    until("the learner to be ready", async || cluster.nodes[learner].is_ready()).await;
+    learner
+}
+
+/// A small file system, unmounted on drop.
+struct Tmpfs(PathBuf);
+
+impl Tmpfs {
+    fn mount(path: PathBuf) -> Option<Self> {
+        std::fs::create_dir(&path).expect("creates the mount point");
+        let disk = Self(path);
+        disk.run("mount", &["-t", "tmpfs", "-o", "size=320m,mode=0700", "tmpfs"]).then_some(disk)
+    }
+
+    fn resize(&self, size: &str) -> bool {
+        self.run("mount", &["-o", &format!("remount,size={size}")])
+    }
+
+    fn run(&self, program: &str, arguments: &[&str]) -> bool {
+        let status = Command::new(program).args(arguments).arg(&self.0).stderr(Stdio::null()).status();
+        status.is_ok_and(|status| status.success())
+    }
+}
+
+impl Drop for Tmpfs {
+    fn drop(&mut self) {
+        self.run("umount", &["-l"]);
+    }
+}

@@ -1,0 +1,124 @@
+//! A gRPC client without our SDK: rustls's WebPKI verifier with one CA file, host name checking, no retry and no fail-over.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use chancery_client::Address;
+use chancery_client::tls::{self, DangerousRecordAnyServer, Identity};
+use hyper_util::rt::TokioIo;
+use proto::ca::v1 as ca_wire;
+use proto::ca::v1::bundle_service_client::BundleServiceClient;
+use proto::ca::v1::svid_service_client::SvidServiceClient;
+use proto::kms::v1 as kms;
+use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+use types::{Time, TrustDomain};
+
+use crate::support::PATIENCE;
+
+/// The address that test certificates are issued for (RFC 5737).
+const SUBJECT: &str = "192.0.2.1";
+/// The TLS server name for which a node presents its SVID.
+const SPIFFE_SERVER_NAME: &str = "spiffe.chancery.internal";
+const TRUST_DOMAIN: &str = "test.chancery";
+
+/// One connection to one node.
+pub(super) struct TlsClient {
+    channel: Channel,
+    address: Address,
+    identity: Identity,
+}
+
+impl TlsClient {
+    /// Connects as `identity`, and verifies the node's certificate against `ca_file` and the host of `address`.
+    pub(super) async fn connect(address: Address, ca_file: &Path, identity: Identity) -> Result<Self, String> {
+        let roots = CertificateDer::pem_file_iter(ca_file).expect("reads the CA file").map(|root| root.expect("PEM"));
+        let mut config = ClientConfig::builder_with_provider(crypto::tls::provider())
+            .with_safe_default_protocol_versions()
+            .expect("protocol versions")
+            .with_root_certificates(root_store(roots))
+            .with_client_cert_resolver(Arc::new(identity.clone()));
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let (config, target) = (Arc::new(config), address.clone());
+        let connector = tower::service_fn(move |_| {
+            let (config, target) = (Arc::clone(&config), target.clone());
+            async move { handshake(&target, target.host().into_owned(), config).await.map(TokioIo::new) }
+        });
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a URI").timeout(PATIENCE);
+        let channel = endpoint.connect_with_connector(connector).await.map_err(|error| format!("{error:?}"))?;
+        Ok(Self { channel, address, identity })
+    }
+
+    /// Decrypts a ciphertext of the namespace `default`.
+    pub(super) async fn decrypt(&self, ciphertext: &[u8]) -> Result<Vec<u8>, Status> {
+        let parent = "namespaces/default".to_owned();
+        let request = kms::DecryptRequest { parent, ciphertext: ciphertext.to_vec(), ..Default::default() };
+        Ok(CryptoServiceClient::new(self.channel.clone()).decrypt(request).await?.into_inner().plaintext)
+    }
+
+    /// Requests a server certificate, and verifies it against the bundle that the same node returns.
+    pub(super) async fn issue(&self) -> Result<(), String> {
+        let request = ca_wire::IssueCertificateRequest {
+            parent: "namespaces/default".into(),
+            profile: ca_wire::CertificateProfile::Server.into(),
+            ip_addresses: vec![SUBJECT.into()],
+            ..Default::default()
+        };
+        let issued = SvidServiceClient::new(self.channel.clone()).issue_certificate(request).await;
+        let chain = issued.map_err(|status| status.to_string())?.into_inner().chain;
+        let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
+        let roots = root_store(self.bundle().await?.x509_authorities.into_iter().map(CertificateDer::from));
+        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto::tls::provider()).build();
+        let name = ServerName::try_from(SUBJECT).expect("an address");
+        let verified =
+            verifier.expect("a verifier").verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now());
+        verified.map(drop).map_err(|error| format!("the issued certificate does not verify: {error}"))
+    }
+
+    /// Checks that the node presents the server's SVID to a SPIFFE client, and that it verifies against the bundle.
+    pub(super) async fn verify_svid(&self) -> Result<(), String> {
+        // The handshake only collects the chain, which is verified below.
+        let config = tls::client_config(&self.identity, DangerousRecordAnyServer::new()).expect("a config");
+        let stream = handshake(&self.address, SPIFFE_SERVER_NAME.to_owned(), Arc::new(config)).await;
+        let stream = stream.map_err(|error| error.to_string())?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let trust_domain = TrustDomain::parse(TRUST_DOMAIN).expect("a trust domain");
+        let bundle = ca::Bundle::from_json(trust_domain, &self.bundle().await?.document).expect("a bundle");
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis();
+        let id = ca::verify_peer(chain, &ca::Bundles::new([bundle]), Time(u64::try_from(now).expect("fits")));
+        let id = id.map_err(|refusal| refusal.to_string())?;
+        assert_eq!(id.to_string(), format!("spiffe://{TRUST_DOMAIN}/chancery/server"));
+        Ok(())
+    }
+
+    async fn bundle(&self) -> Result<ca_wire::Bundle, String> {
+        let bundle = BundleServiceClient::new(self.channel.clone()).get_bundle(ca_wire::GetBundleRequest {}).await;
+        bundle.map(tonic::Response::into_inner).map_err(|status| status.to_string())
+    }
+}
+
+fn root_store(roots: impl Iterator<Item = CertificateDer<'static>>) -> RootCertStore {
+    let mut store = RootCertStore::empty();
+    roots.for_each(|root| store.add(root).expect("a root certificate"));
+    store
+}
+
+async fn handshake(
+    address: &Address,
+    name: String,
+    config: Arc<ClientConfig>,
+) -> std::io::Result<TlsStream<TcpStream>> {
+    let tcp = TcpStream::connect(address.as_str()).await?;
+    tcp.set_nodelay(true)?;
+    TlsConnector::from(config).connect(ServerName::try_from(name).expect("a server name"), tcp).await
+}

@@ -47,7 +47,9 @@ pub(crate) struct Member {
 
 /// What this node says of itself.
 pub(crate) fn hello(node: &Node) -> wire::HelloResponse {
-    let not_ready = node.ready().err();
+    // Low disk space makes a node unhealthy but leaves `/readyz` alone: the node still decrypts, and a load balancer
+    // would otherwise drop every node when all disks fill at the same rate.
+    let not_ready = node.ready().and_then(|()| node.core()?.check_disk_space()).err();
     let (ready, not_ready_reason) = (not_ready.is_none(), not_ready.map(|why| why.message).unwrap_or_default());
     match node.phase() {
         Phase::Open(core) => {

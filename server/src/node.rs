@@ -224,7 +224,6 @@ impl Node {
         self.check_not_draining()?;
         // Before the lease: a node that cannot record gives up its lease, and the cause is more useful than the effect.
         core.check_audit_writable()?;
-        core.check_disk_space()?;
         core.lease.check(Clocks::now())?;
         self.certificates.check_verifiable(&core.state(), core.clock.time_of_most())
     }

@@ -91,7 +91,7 @@ async fn discovery(Shared(node): Shared<Arc<Node>>) -> Response {
 
 /// From the state of a node that is in touch with the others: one that is cut off does not know what has been taken from the bundle.
 fn answer(node: &Node, write: impl FnOnce(&Bundle) -> Option<String>) -> Response {
-    // Not `Node::ready`: this writes nothing, so it continues on a full disk.
+    // Not `Node::ready`: this writes nothing, so it continues when the audit log cannot be written.
     let core = node.serving(Action::GetBundle).ok().filter(|core| core.lease.check(Clocks::now()).is_ok());
     let bundle = core.and_then(|core| core.state().bundle());
     match bundle.as_ref().and_then(write) {

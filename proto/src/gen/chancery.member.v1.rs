@@ -41,7 +41,7 @@ pub struct HelloResponse {
     pub draining: bool,
     #[prost(message, optional, tag = "9")]
     pub ledger: ::core::option::Option<LedgerStatus>,
-    /// Whether it would answer a request now, as on /readyz.
+    /// Whether it is ready, as on /readyz, and has enough disk space.
     #[prost(bool, tag = "10")]
     pub ready: bool,
     /// Why it is not ready. Also set while sealed.

@@ -61,7 +61,7 @@ async fn status_fails_while_no_ca_can_sign() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[expect(clippy::print_stderr, reason = "a skipped test says so")]
-async fn a_node_with_a_full_disk_is_neither_ready_nor_healthy() {
+async fn a_node_with_a_nearly_full_disk_is_unhealthy_but_stays_ready() {
     let mut cluster = Cluster::form(Plan::of(1)).await;
     let Some(disk) = Tmpfs::mount(cluster.scratch().join("node-2")) else {
         eprintln!("SKIPPED: a tmpfs cannot be mounted here; run as root");
@@ -71,7 +71,7 @@ async fn a_node_with_a_full_disk_is_neither_ready_nor_healthy() {
     await_status(&cluster, 0, "2 of 2 healthy").await;
     assert!(disk.resize("64m"));
     await_status(&cluster, UNAVAILABLE, "disk is full").await;
-    assert!(!cluster.nodes[learner].is_ready());
+    assert!(cluster.nodes[learner].is_ready());
     assert!(disk.resize("320m"));
     await_status(&cluster, 0, "2 of 2 healthy").await;
 }

@@ -29,7 +29,7 @@ use crate::log::Released;
 use crate::machine::{Machine, View};
 use crate::member::{Member, Members};
 use crate::opening::{self, Disk};
-use crate::peer::{self, Gate, Inbox, NetworkFactory, PeerService, Peering, Pool, serve_peers};
+use crate::peer::{self, Gate, Inbox, NetworkFactory, PeerAddresses, PeerService, Peering, Pool, serve_peers};
 use crate::room::{Gauge, Room};
 use crate::snapshot::Shelf;
 use crate::status::{Role, Status};
@@ -369,6 +369,12 @@ impl<M: Machine> RaftHandle<M> {
     pub fn channel(&self, id: NodeId) -> Option<Channel> {
         let members = self.membership();
         members.get(id).map(|member| self.inner.pool.lanes(id, member).control)
+    }
+
+    /// The addresses at which this node dials its peers.
+    #[must_use]
+    pub fn peer_addresses(&self) -> &PeerAddresses {
+        self.inner.pool.addresses()
     }
 
     /// Stops: no more entries, calls, connections or tasks. The listener stays open for whoever shares it.

@@ -59,7 +59,7 @@ pub(crate) async fn open<M: Machine>(
     Ok(Disk { log, shelf, gauge, applier })
 }
 
-fn open_files(
+pub(crate) fn open_files(
     config: &Config,
     envelope: Arc<dyn Envelope>,
 ) -> Result<(LogStore, Shelf, Option<SnapshotFile>), OpenError> {

@@ -5,6 +5,7 @@
 //! cluster, sender and receiver are who they say, `convert` is the only place where wire types meet openraft's. TLS
 //! configurations are handed in; certificates are not looked into here.
 
+mod addresses;
 mod convert;
 mod fetch;
 #[cfg(fuzzing)]
@@ -29,6 +30,7 @@ use types::{NodeId, SpkiHash};
 use crate::member::{Member, Members};
 use crate::system::TcpListener;
 
+pub use addresses::PeerAddresses;
 pub(crate) use fetch::fetch;
 pub(crate) use gate::{Gate, stamp};
 pub use gate::{Names, check_names};

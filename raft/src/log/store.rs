@@ -231,7 +231,7 @@ impl LogStore {
     }
 
     /// Entries from `from` up to before `to`, cut after `bytes_max` but never empty if there is one.
-    fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
+    pub(crate) fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let mut sealed = Vec::new();
         let mut bytes = 0;
         for record in self.log().read(from, to) {

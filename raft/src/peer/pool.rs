@@ -15,8 +15,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Endpoint};
 use types::{NodeId, limits};
 
-use super::ClientTls;
 use super::vouch::{Vouch, Vouched};
+use super::{ClientTls, PeerAddresses};
 use crate::config::PEER_MESSAGE_BYTES_MAX;
 use crate::envelope::Owner;
 use crate::member::Member;
@@ -40,6 +40,7 @@ struct Shared {
     client_tls: ClientTls,
     vouch: Arc<dyn Vouch>,
     channels: Mutex<BTreeMap<NodeId, Lanes>>,
+    addresses: PeerAddresses,
 }
 
 /// The two connections to one member.
@@ -56,7 +57,12 @@ impl Pool {
     /// Connections of the scheduler that this is called on.
     pub(crate) fn new(owner: Owner, client_tls: ClientTls, vouch: Arc<dyn Vouch>) -> Self {
         let (channels, home) = (Mutex::default(), tokio::runtime::Handle::current());
-        Self { shared: Arc::new(Shared { owner, home, client_tls, vouch, channels }) }
+        let addresses = PeerAddresses::default();
+        Self { shared: Arc::new(Shared { owner, home, client_tls, vouch, channels, addresses }) }
+    }
+
+    pub(crate) fn addresses(&self) -> &PeerAddresses {
+        &self.shared.addresses
     }
 
     pub(crate) fn owner(&self) -> &Owner {
@@ -83,9 +89,11 @@ impl Pool {
 
     fn channel(&self, id: NodeId, member: &Member) -> Channel {
         let tls = Arc::clone(&self.shared.client_tls);
-        let member = member.clone();
+        let (member, addresses) = (member.clone(), self.shared.addresses.clone());
         let connector = tower::service_fn(move |_| {
-            let (tls, member) = (Arc::clone(&tls), member.clone());
+            // Looked up for each connection: openraft keeps its channels while a node moves.
+            let address = addresses.get(id).unwrap_or_else(|| member.address.clone());
+            let (tls, member) = (Arc::clone(&tls), Member { address, spki: member.spki });
             async move {
                 let tls = tls(id, &member);
                 // A task: the channel goes on with a connection only while somebody waits for it, and nobody waits as long

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use server::Config;
-use server::config::{Listener, Settings};
+use server::config::{Listener, SealKind, SealSettings, Settings};
 
 use crate::{Fault, child};
 
@@ -16,6 +16,7 @@ pub(crate) async fn serve(data_dir: PathBuf, join: bool) -> Result<(), Fault> {
         api: any_port(),
         peer: any_port(),
         health: any_port(),
+        seal: SealSettings { kind: Some(SealKind::File), ..SealSettings::default() },
         ..Settings::default()
     };
     let config = Config::resolve(settings)?;

@@ -380,6 +380,7 @@ fn init() -> Result<Command, Fault> {
             spki: SpkiHash([4; 32]),
             peer_address: "127.0.0.1:7444".to_owned(),
             api_address: "127.0.0.1:7443".to_owned(),
+            seals: [state::SealKind::File].into(),
         },
         operator: OperatorName::parse("root").map_err(|_| "not a name")?,
         operator_spki: SpkiHash([5; 32]),

@@ -145,6 +145,10 @@ impl From<chancery_client::Error> for Failure {
                 Some("check `--identity`; an admin sees who is enrolled with `chancery operator list`")
             }
             (_, Some(Reason::NotInitialized)) => Some("chancery init"),
+            (_, Some(Reason::NoQuorum | Reason::LeaseExpired)) => Some(
+                "`chancery cluster status`, then start and unseal the missing nodes; if a majority is lost for good, \
+                 `chancery cluster recover --help`",
+            ),
             (_, Some(Reason::Stale)) => Some("the same command again"),
             (_, Some(Reason::LedgerPending)) => {
                 Some("make the ledger writable on the leader; `chancery cluster status` shows why it is not")

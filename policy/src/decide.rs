@@ -110,9 +110,10 @@ fn judge(question: &Question<'_>) -> Result<Why, Why> {
             let why = own(AGENT.contains(action) || granted.is_some(), resource.agent == Some(name))?;
             Ok(granted.map_or(why, |binding| Why::Role(binding.role, binding.scope.clone())))
         }
-        // Only a report is a node's word on itself; the leader moves every authority and rotates every key.
+        // Only reports and updates are limited to the node itself; the leader moves every authority and rotates every key.
         Principal::Node(id) => {
-            let own_or_shared = resource.node == Some(*id) || *action != types::Action::ReportNode;
+            let own_or_shared =
+                resource.node == Some(*id) || !matches!(action, types::Action::ReportNode | types::Action::UpdateNode);
             own(NODE.contains(action), own_or_shared)
         }
         Principal::JoinToken => own(JOIN_TOKEN.contains(action), true),

@@ -16,6 +16,7 @@ use crypto::recipients::{RECIPIENTS_MAX, Recipient};
 use serde::Deserialize;
 
 pub use ledger::LedgerSettings;
+pub use state::SealKind;
 pub use tls::TlsSettings;
 pub use token::{TokenConfig, TokenPlace, TokenSettings};
 pub use web::{WebConfig, WebSettings};
@@ -77,21 +78,6 @@ pub struct SealSettings {
     pub pkcs11: TokenSettings,
 }
 
-/// The seals there are.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum SealKind {
-    /// A key file in the data folder: for development only.
-    #[default]
-    File,
-    /// A passphrase through argon2id.
-    Passphrase,
-    /// A key in shares, some of which have to meet.
-    Shamir,
-    /// A key in a token.
-    Pkcs11,
-}
-
 /// The audit log's room on the disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -150,8 +136,8 @@ pub struct Config {
     pub health: Port,
     /// What others may know of this trust domain, and whom it believes on the web.
     pub web: WebConfig,
-    /// Which seal.
-    pub seal: SealKind,
+    /// The seal type for a node that has no seal yet. There is no default: `init` or the joined cluster decides.
+    pub seal: Option<SealKind>,
     /// Where the passphrase seal reads its passphrase at start.
     pub passphrase_file: Option<PathBuf>,
     /// The token of the pkcs11 seal, whichever seal the node was made with.
@@ -223,9 +209,19 @@ pub enum ConfigError {
     },
     /// A passphrase for a seal that takes none.
     #[error(
-        "a passphrase file was given, but the seal is `file`: set `seal.type` to \"passphrase\" (--seal passphrase)"
+        "a passphrase file was given, but the seal is `{0}`: set `seal.type` to \"passphrase\" (--seal passphrase)"
     )]
-    PassphraseWithoutSeal,
+    PassphraseWithoutSeal(SealKind),
+    /// An advertised address is not `host:port`.
+    #[error(
+        "`{port}.advertise` (--{port}-advertise) must be host:port, for example node-1.example.org:7443, not `{text}`"
+    )]
+    Advertise {
+        /// `api` or `peer`.
+        port: &'static str,
+        /// The value that was given.
+        text: String,
+    },
     /// The token is not said whole.
     #[error("the token of the pkcs11 seal (`[seal.pkcs11]`): {0}")]
     Token(String),
@@ -389,6 +385,11 @@ impl BackupSettings {
     }
 }
 
+/// Whether the text is an address with an explicit port.
+pub(crate) fn is_host_and_port(text: &str) -> bool {
+    chancery_client::Address::parse(text).is_ok_and(|address| address.as_str().eq_ignore_ascii_case(text))
+}
+
 /// A number with `m`, `h` or `d`.
 fn interval(text: &str) -> Result<Duration, String> {
     let wrong = || format!("`every`: `{text}` is not an interval: use a number with m, h or d, for example 6h");
@@ -407,6 +408,13 @@ fn interval(text: &str) -> Result<Duration, String> {
 impl Listener {
     fn overridden_by(self, over: Self) -> Self {
         Self { listen: over.listen.or(self.listen), advertise: over.advertise.or(self.advertise) }
+    }
+
+    fn check_advertise(&self, port: &'static str) -> Result<(), ConfigError> {
+        match &self.advertise {
+            Some(text) if !is_host_and_port(text) => Err(ConfigError::Advertise { port, text: text.clone() }),
+            _ => Ok(()),
+        }
     }
 
     fn resolve(self, default: ([u8; 4], u16)) -> Port {
@@ -431,12 +439,15 @@ impl Config {
     /// When no data folder is named.
     pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
         let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, ledger, log } = settings;
-        let kind = seal.kind.unwrap_or_default();
-        if kind != SealKind::Passphrase && seal.passphrase_file.is_some() {
-            return Err(ConfigError::PassphraseWithoutSeal);
-        }
+        let kind = match (seal.kind, &seal.passphrase_file) {
+            (None | Some(SealKind::Passphrase), Some(_)) => Some(SealKind::Passphrase),
+            (Some(other), Some(_)) => return Err(ConfigError::PassphraseWithoutSeal(other)),
+            (kind, None) => kind,
+        };
+        api.check_advertise("api")?;
+        peer.check_advertise("peer")?;
         let token = seal.pkcs11.resolve().map_err(ConfigError::Token)?;
-        if kind == SealKind::Pkcs11 && token.is_none() {
+        if kind == Some(SealKind::Pkcs11) && token.is_none() {
             return Err(ConfigError::Token("nothing is said of it, and the seal is `pkcs11`".to_owned()));
         }
         let data_dir = data_dir.ok_or(ConfigError::NoDataDir)?;
@@ -489,7 +500,7 @@ mod tests {
                 .expect("resolves");
         assert_eq!(config.data_dir, PathBuf::from("/flag"));
         assert_eq!(config.log_level, "debug");
-        assert_eq!(config.seal, SealKind::Passphrase);
+        assert_eq!(config.seal, Some(SealKind::Passphrase));
     }
 
     #[test]
@@ -564,8 +575,9 @@ mod tests {
 
     #[test]
     fn a_passphrase_for_the_file_seal_is_refused() {
-        let settings = Settings::from_toml("data_dir = \"/d\"\n[seal]\npassphrase_file = \"/p\"\n").expect("valid");
-        assert!(matches!(Config::resolve(settings), Err(ConfigError::PassphraseWithoutSeal)));
+        let settings = Settings::from_toml("data_dir = \"/d\"\n[seal]\ntype = \"file\"\npassphrase_file = \"/p\"\n")
+            .expect("valid");
+        assert!(matches!(Config::resolve(settings), Err(ConfigError::PassphraseWithoutSeal(SealKind::File))));
     }
 
     #[test]
@@ -575,7 +587,7 @@ mod tests {
         assert!(matches!(bare, Err(ConfigError::Token(_))));
         let whole = "[seal.pkcs11]\nmodule = \"/lib/token.so\"\ntoken = \"kms\"\npin_file = \"/run/pin\"\n";
         let beside = Config::resolve(settings(whole)).expect("resolves");
-        assert!(beside.seal == SealKind::File && beside.token.is_some(), "beside another seal");
+        assert!(beside.seal.is_none() && beside.token.is_some(), "beside another seal");
     }
 
     #[test]

@@ -201,6 +201,7 @@ impl Duties {
         if memory.reported.is_some_and(|last| now.boot.saturating_sub(last.boot) < interval) {
             return;
         }
+        crate::addresses::record_own(&self.node, &self.core).await;
         let report = own_report(&self.node, &self.core);
         match self.core.propose_own(Command::ReportNode(report)).await {
             Ok(_) => memory.reported = Some(now),

@@ -56,7 +56,8 @@ pub(crate) async fn form(node: &Arc<Node>, mut request: InitRequest) -> Result<I
     if let (true, Some(path)) = (passphrase.is_empty(), &node.config.passphrase_file) {
         passphrase = read_passphrase(path)?;
     }
-    check_seal(node.config.seal, &passphrase, seal_shares, seal_threshold)?;
+    let seal = first_seal(node.config.seal, !passphrase.is_empty(), seal_shares != 0)?;
+    check_seal(seal, &passphrase, seal_shares, seal_threshold)?;
     let trust_domain = TrustDomain::parse(&trust_domain)
         .map_err(|error| Refusal::new(Reason::InvalidArgument, format!("`{trust_domain}`: {error}")))?;
     let operator = if operator_name.is_empty() { "root" } else { &operator_name };
@@ -67,7 +68,7 @@ pub(crate) async fn form(node: &Arc<Node>, mut request: InitRequest) -> Result<I
     }
     let cluster = ClusterId(crypto::entropy::array());
     let root = Root::draw(FIRST_EPOCH).map_err(|error| internal(&error))?;
-    let (with, shares) = match node.config.seal {
+    let (with, shares) = match seal {
         SealKind::File => (NewSeal::File, Vec::new()),
         SealKind::Passphrase => (NewSeal::Passphrase(passphrase.expose()), Vec::new()),
         SealKind::Pkcs11 => (NewSeal::Pkcs11, Vec::new()),
@@ -77,7 +78,7 @@ pub(crate) async fn form(node: &Arc<Node>, mut request: InitRequest) -> Result<I
         }
     };
     seal::seal(node.seal_place(cluster), with, &root).map_err(|error| refused(&error))?;
-    let first = First { cluster, trust_domain, operator, operator_spki: ca::spki_hash(&operator_spki) };
+    let first = First { cluster, trust_domain, operator, operator_spki: ca::spki_hash(&operator_spki), seal };
     let core = open_first(node, first.clone(), root).await.map_err(|error| internal(&error))??;
     let state = core.state();
     let row = state.cluster().ok_or_else(|| Refusal::new(Reason::Internal, "the cluster was not formed"))?;
@@ -92,6 +93,20 @@ pub(crate) async fn form(node: &Arc<Node>, mut request: InitRequest) -> Result<I
     node.turn(Phase::Open(core));
     tracing::info!(cluster = %cluster, "the cluster was formed");
     Ok(response)
+}
+
+/// The seal type of a new cluster: the configured one, or else the one that the arguments of `init` imply.
+fn first_seal(configured: Option<SealKind>, has_passphrase: bool, has_shares: bool) -> Result<SealKind, Refusal> {
+    match configured {
+        Some(kind) => Ok(kind),
+        None if has_shares => Ok(SealKind::Shamir),
+        None if has_passphrase => Ok(SealKind::Passphrase),
+        None => {
+            let text = "no seal type was chosen for the cluster: run `chancery init` with --seal-shares-dir (shamir) or \
+                        --seal-passphrase-file, or restart the node with `--seal pkcs11`, or `--seal file` for development";
+            Err(Refusal::new(Reason::InvalidArgument, text))
+        }
+    }
 }
 
 /// Refuses what the node's seal has no use for, before anything is made.
@@ -134,6 +149,7 @@ struct First {
     trust_domain: TrustDomain,
     operator: OperatorName,
     operator_spki: types::SpkiHash,
+    seal: SealKind,
 }
 
 /// Starts Raft as the only voter, commits the first entry, and only then writes `node.json`: a crash before that leaves a
@@ -215,6 +231,7 @@ fn init_command(node: &Node, first: First, keyring: &Keyring) -> Result<Command,
             spki: node.identity.spki(),
             peer_address: node.peer_address.clone(),
             api_address: node.api_address.clone(),
+            seals: [first.seal].into(),
         },
         operator: first.operator,
         operator_spki: first.operator_spki,
@@ -305,6 +322,7 @@ async fn turn_open(node: &Arc<Node>, membership: Membership, roots: Vec<Root>, o
             node.ask_no_peers();
             // Another member opens none that has it.
             by_hand::unmark(&node.folder);
+            crate::trust::remove_stored(&node.folder);
             node.turn(Phase::Open(core));
         }
         Err(refusal) => {

@@ -5,9 +5,11 @@
 //! Only who has the root key is believed, and being named opens the peer port's door to a key and no more: every call carries
 //! that proof too (docs/spec/membership.md).
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::join_all;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{ListMembersRequest, ListMembersResponse, MemberName};
 use raft::{Member, Members, Names};
@@ -15,6 +17,7 @@ use tonic::Response;
 use types::limits::NODES_MAX;
 use types::{NodeId, Reason, Refusal, SpkiHash};
 
+use crate::addresses;
 use crate::core::{Core, no_leader};
 use crate::join::dial;
 use crate::node::Node;
@@ -80,7 +83,7 @@ impl Introduced {
     }
 }
 
-/// The task of one open node that asks, whenever it is out of touch.
+/// The task of one open node that asks, whenever it is out of touch or a peer address has changed.
 pub(crate) struct Asking {
     pub(crate) node: Arc<Node>,
     pub(crate) core: Arc<Core>,
@@ -97,28 +100,71 @@ impl Asking {
 
     async fn keep_asking(&self) {
         let mut turn: usize = 0;
+        if self.has_moved() {
+            tracing::warn!(
+                address = %self.node.peer_address,
+                "this node's peer address has changed and is being announced to the other nodes; if all of them have moved \
+                 too, stop the nodes and run `chancery cluster set-addresses` on each"
+            );
+        }
         loop {
+            if self.has_moved() {
+                join_all(self.peers().iter().map(|(id, member)| self.ask(*id, member))).await;
+            }
             tokio::time::sleep(PERIOD).await;
-            if !self.core.is_in_touch() {
-                self.ask(turn).await;
+            let mut peers = self.peers();
+            if self.core.is_in_touch() {
+                peers.retain(|id, _| self.addresses_of(*id).len() > 1);
+            }
+            if let Some((id, member)) = peers.iter().nth(turn % peers.len().max(1)) {
+                self.ask(*id, member).await;
                 turn = turn.wrapping_add(1);
             }
         }
     }
 
-    /// One member after the other, whoever is there.
-    async fn ask(&self, turn: usize) {
+    /// Whether this node advertises another peer address than its own state records.
+    fn has_moved(&self) -> bool {
+        self.core.state().node(self.core.node).is_some_and(|own| own.info.peer_address != self.node.peer_address)
+    }
+
+    /// Every other node that this one knows of.
+    fn peers(&self) -> BTreeMap<NodeId, Member> {
         let state = self.core.state();
         let mut known = self.core.introduced.members().all;
         known.extend(self.core.raft.membership().all.clone());
         known.retain(|id, member| *id != self.core.node && !state.is_spent(&member.spki));
-        let Some((id, member)) = known.iter().nth(turn % known.len().max(1)) else { return };
-        match tokio::time::timeout(PATIENCE, self.members_of(*id, member)).await {
-            Ok(Ok(members)) => self.core.introduced.learn(members),
-            Ok(Err(refusal)) => {
-                tracing::debug!(node = %id, %refusal, "a member could not be asked who the members are")
+        known
+    }
+
+    /// The addresses at which a peer may be: the one in use, the one in the state, and the one that another node reported.
+    fn addresses_of(&self, id: NodeId) -> BTreeSet<String> {
+        let recorded = self.core.state().node(id).map(|node| node.info.peer_address.clone());
+        let reported = self.core.introduced.told().since.get(id).map(|member| member.address.clone());
+        [self.core.raft.peer_addresses().get(id), recorded, reported].into_iter().flatten().collect()
+    }
+
+    /// Announces this node's address to a peer, and learns the peer's address and who the members are.
+    async fn ask(&self, id: NodeId, member: &Member) {
+        let mut addresses = self.addresses_of(id);
+        if addresses.is_empty() {
+            addresses.insert(member.address.clone());
+        }
+        for address in addresses {
+            let member = Member { address, spki: member.spki };
+            match tokio::time::timeout(PATIENCE, self.members_of(id, &member)).await {
+                Ok(Ok(members)) => {
+                    if let Some(peer) = members.get(id) {
+                        addresses::learn(&self.core, id, &peer.address);
+                    }
+                    self.core.introduced.learn(members);
+                    return;
+                }
+                Ok(Err(refusal)) => {
+                    tracing::debug!(node = %id, %refusal, "a member could not be asked who the members are")
+                }
+                Err(_) => tracing::debug!(node = %id, "a member did not say in time who the members are"),
             }
-            Err(_) => tracing::debug!(node = %id, "a member did not say in time who the members are"),
         }
     }
 
@@ -128,7 +174,7 @@ impl Asking {
         let vouched = Vouched::new(names, &self.core.keyring);
         let mut service = MemberServiceClient::with_interceptor(dial(&self.node, member)?, vouched)
             .max_decoding_message_size(ANSWER_BYTES_MAX);
-        let answer = service.list_members(ListMembersRequest {}).await;
+        let answer = service.list_members(ListMembersRequest { peer_address: self.node.peer_address.clone() }).await;
         let answer = answer.map_err(|error| status::refusal(&error).unwrap_or_else(no_leader))?;
         let back = Names { from: id, to: self.core.node, ..names };
         if !is_by_a_holder(answer.metadata(), back, &self.core.keyring) {
@@ -139,11 +185,15 @@ impl Asking {
 }
 
 /// What this node answers to a member that asks.
-pub(crate) fn answer(core: &Core, to: NodeId) -> Response<ListMembersResponse> {
+pub(crate) fn answer(own: &Node, core: &Core, to: NodeId) -> Response<ListMembersResponse> {
     let state = core.state();
     let name = |(id, node): (NodeId, &state::rows::Node)| MemberName {
         node: id.0,
-        peer_address: node.info.peer_address.clone(),
+        peer_address: match core.raft.peer_addresses().get(id) {
+            _ if id == core.node => own.peer_address.clone(),
+            Some(address) => address,
+            None => node.info.peer_address.clone(),
+        },
         spki_sha256: node.info.spki.0.to_vec(),
     };
     let mut answer = Response::new(ListMembersResponse { members: state.nodes().map(name).collect() });

@@ -13,7 +13,8 @@ use raft::{Member, Members};
 use tonic::transport::Channel;
 use types::{NodeId, Reason, Refusal, RootId, SpkiHash, limits};
 
-use crate::config::SealKind;
+use crate::config::{Config, SealKind};
+use crate::folder::Folder;
 use crate::formation::internal;
 use crate::membership::{Membership, read_members, write_members};
 use crate::node::{Node, Phase};
@@ -67,6 +68,7 @@ pub(crate) async fn redeem(node: &Arc<Node>, token: &str) -> Result<(), Refusal>
         peer_address: node.peer_address.clone(),
         api_address: node.api_address.clone(),
         learner: node.config.join_as_learner,
+        seal_types: usable_seals(&node.config).iter().map(|kind| kind.as_str().to_owned()).collect(),
         request_id: chancery_client::api::request_id(),
     };
     let admitted = client.cluster().redeem_node_token(request).await.map_err(|error| told(&error))?;
@@ -78,11 +80,39 @@ pub(crate) async fn redeem(node: &Arc<Node>, token: &str) -> Result<(), Refusal>
     }
     write_members(&node.folder, &members).map_err(|error| internal(&error))?;
     let trust_domain = client.trust().statement().trust_domain.clone();
-    let membership = Membership::new(parsed.cluster_id, NodeId(admitted.node), trust_domain);
+    let mut membership = Membership::new(parsed.cluster_id, NodeId(admitted.node), trust_domain);
+    membership.seal = SealKind::parse(&admitted.seal_type);
     membership.write(&node.folder).map_err(|error| internal(&error))?;
-    tracing::info!(node = %membership.node(), "this node was admitted");
+    tracing::info!(node = %membership.node(), seal = %admitted.seal_type, "this node was admitted");
     node.turn(Phase::Admitted(membership));
     Ok(())
+}
+
+/// The seal types that a joining node offers, most preferred first. The file seal is offered only if it is configured.
+fn usable_seals(config: &Config) -> Vec<SealKind> {
+    match config.seal {
+        Some(kind) => vec![kind],
+        None if config.token.is_some() => vec![SealKind::Shamir, SealKind::Pkcs11, SealKind::Passphrase],
+        None => vec![SealKind::Shamir, SealKind::Passphrase],
+    }
+}
+
+/// The seal type that a node without a seal will use, if that is known yet.
+pub(crate) fn pending_seal(config: &Config, folder: &Folder) -> Option<SealKind> {
+    Membership::read(folder).ok().flatten().and_then(|membership| membership.seal).or(config.seal)
+}
+
+/// The seal type that the node was admitted with. The configuration cannot change it afterwards.
+fn admitted_seal(config: &Config, membership: &Membership) -> Result<SealKind, Refusal> {
+    let text = match (membership.seal, config.seal) {
+        (Some(admitted), Some(configured)) if admitted != configured => format!(
+            "this node was admitted with the {admitted} seal and is now configured with the {configured} seal: \
+             start it with `--seal {admitted}`"
+        ),
+        (Some(admitted), _) => return Ok(admitted),
+        (None, _) => "this node has no seal.json: empty its data directory and join it as a new node".to_owned(),
+    };
+    Err(Refusal::new(Reason::PreconditionFailed, text))
 }
 
 /// Takes the root key from a member and seals it with this node's own seal.
@@ -91,16 +121,11 @@ pub(crate) async fn redeem(node: &Arc<Node>, token: &str) -> Result<(), Refusal>
 /// When no member hands it out in time, or the seal refuses.
 pub(crate) async fn take_root(node: &Arc<Node>, membership: &Membership, passphrase: &[u8]) -> Result<Root, Refusal> {
     let invalid = |error: &SealError| Refusal::new(Reason::InvalidArgument, error.to_string());
-    seal::check_passphrase(node.config.seal, passphrase).map_err(|error| invalid(&error))?;
+    let kind = admitted_seal(&node.config, membership)?;
+    seal::check_passphrase(kind, passphrase).map_err(|error| invalid(&error))?;
     let members = read_members(&node.folder).map_err(|error| internal(&error))?;
     let Released { root, quorum } = ask_members(node, membership, &members).await?;
-    if quorum.is_some() && node.config.seal == SealKind::File {
-        tracing::warn!(
-            "this node is sealed by a key file beside its data and others by shares: a copy of this disk opens, and theirs do \
-             not; join with `--seal shamir` instead"
-        );
-    }
-    let with = match node.config.seal {
+    let with = match kind {
         SealKind::File => NewSeal::File,
         SealKind::Passphrase => NewSeal::Passphrase(passphrase),
         SealKind::Pkcs11 => NewSeal::Pkcs11,
@@ -124,6 +149,11 @@ async fn ask_members(node: &Arc<Node>, membership: &Membership, members: &Member
     while started.elapsed() < PATIENCE {
         for (id, member) in members.all.iter().filter(|(id, _)| **id != membership.node()) {
             match ask(node, membership, *id, member).await {
+                // Another node may have the Shamir seal that this one lacks.
+                Ok(Released { quorum: None, .. }) if membership.seal == Some(SealKind::Shamir) => {
+                    let text = "no node with a shamir seal could be reached: start and unseal one, then retry";
+                    last = Refusal::new(Reason::NoQuorum, text);
+                }
                 Ok(released) => return Ok(released),
                 Err(refusal) => last = refusal,
             }
@@ -153,8 +183,13 @@ async fn ask(node: &Arc<Node>, own: &Membership, id: NodeId, member: &Member) ->
 
 /// A connection to a member's peer port by a node that has no Raft running: pinned to that member's key, made when it is used.
 pub(crate) fn dial(node: &Arc<Node>, member: &Member) -> Result<Channel, Refusal> {
+    dial_as(&node.identity, member)
+}
+
+/// Like [`dial`], for a node that is not running.
+pub(crate) fn dial_as(identity: &tls::Identity, member: &Member) -> Result<Channel, Refusal> {
     let address = Address::parse(&member.address).map_err(|error| internal(&error))?;
-    let tls = tls::client_config(&node.identity, PinnedServers::new(PinSet::new([member.spki])));
+    let tls = tls::client_config(identity, PinnedServers::new(PinSet::new([member.spki])));
     let tls = tls.map_err(|error| internal(&error))?;
     tls::channel(Connector::new(address, Arc::new(tls))).map_err(|error| internal(&error))
 }

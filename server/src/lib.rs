@@ -6,6 +6,7 @@
 //! `duties`.
 
 mod activity;
+mod addresses;
 mod api;
 pub mod audit_store;
 mod authority;
@@ -65,6 +66,7 @@ mod vouched;
 mod web;
 mod wire;
 
+pub use addresses::set_peer_addresses;
 pub use config::Config;
 pub use membership::belongs_to_a_cluster;
 pub use run::{RunError, run};

@@ -252,6 +252,7 @@ impl Member {
             Command::ReportNode(report) => Some(report.node),
             Command::PublishAuthority { node, .. }
             | Command::ReportErasure { node, .. }
+            | Command::UpdateNode { node, .. }
             | Command::ConfirmRoot { node, .. }
             | Command::LeaseUsage { node, .. }
             | Command::CountUses { node, .. }
@@ -352,7 +353,9 @@ impl MemberService for Member {
         request: Request<wire::ListMembersRequest>,
     ) -> Result<Response<wire::ListMembersResponse>, Status> {
         let caller = self.caller(&request).map_err(|refusal| status(&refusal));
-        caller.map(|(core, member)| introduced::answer(&core, member))
+        let (core, member) = caller?;
+        crate::addresses::learn(&core, member, &request.get_ref().peer_address);
+        Ok(introduced::answer(&self.node, &core, member))
     }
 
     async fn forward(&self, request: Request<wire::ForwardRequest>) -> Result<Response<wire::ForwardResponse>, Status> {

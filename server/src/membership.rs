@@ -6,9 +6,10 @@ use raft::{Member, Members};
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, NodeId, Reason, Refusal, SpkiHash, TrustDomain};
 
+use crate::config::SealKind;
 use crate::folder::{Folder, FolderError};
 
-const NODE_FILE: &str = "node.json";
+pub(crate) const NODE_FILE: &str = "node.json";
 const MEMBERS_FILE: &str = "members.json";
 const REMOVED_FILE: &str = "removed.json";
 
@@ -21,6 +22,9 @@ pub(crate) struct Membership {
     node: u64,
     /// SPIFFE IDs are made in it.
     pub trust_domain: TrustDomain,
+    /// The seal type that the node was admitted with; `None` for a node that did not join with a token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seal: Option<SealKind>,
 }
 
 /// `members.json`: who the others are, as Raft last said, and as others have said while this node is behind. Read while sealed.
@@ -46,7 +50,7 @@ impl Membership {
     /// A node of that number in that cluster.
     #[must_use]
     pub(crate) fn new(cluster: ClusterId, node: NodeId, trust_domain: TrustDomain) -> Self {
-        Self { version: 1, cluster: cluster.to_hex(), node: node.0, trust_domain }
+        Self { version: 1, cluster: cluster.to_hex(), node: node.0, trust_domain, seal: None }
     }
 
     /// What the folder says; `None` when the node belongs to no cluster yet.

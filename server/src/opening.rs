@@ -104,8 +104,12 @@ pub(crate) async fn open_raft(
     let config = Config::new(cluster, id, node.folder.path());
     let vouch = Arc::new(RootProof { own: id, keyring: Arc::clone(&keyring) });
     let introduced = Arc::new(Introduced::new(seed_members.clone()));
-    let peering = peering(node, seed_members, Arc::clone(&introduced), vouch)?;
+    let peering = peering(node, seed_members.clone(), Arc::clone(&introduced), vouch)?;
     let raft = RaftHandle::open(config, machine, Arc::clone(&envelope) as Arc<dyn raft::Envelope>, peering).await?;
+    for (peer, member) in &seed_members.all {
+        raft.peer_addresses().get_or_set(*peer, &member.address);
+    }
+    raft.peer_addresses().set(id, node.peer_address.clone());
     Ok(Opened { raft, keyring, envelope, introduced, record, membership, ends })
 }
 

@@ -58,6 +58,13 @@ impl Pinning {
         known.all.retain(|_, member| !state.is_spent(&member.spki));
         known.all.extend(members.all);
         known.voters = members.voters;
+        // Raft's membership keeps the address that a node was added with, which may be outdated.
+        let addresses = self.core.raft.peer_addresses();
+        addresses.retain(|id| id == self.core.node || known.all.contains_key(&id) || state.node(id).is_some());
+        for (id, member) in &mut known.all {
+            let recorded = state.node(*id).map_or(&member.address, |node| &node.info.peer_address);
+            member.address = addresses.get_or_set(*id, recorded);
+        }
         let admitted = state.nodes().map(|(_, node)| node.info.spki);
         let pins: BTreeSet<_> = known.all.values().map(|member| member.spki).chain(admitted).collect();
         if !pins.is_empty() && pins != done.pinned {

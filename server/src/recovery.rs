@@ -11,7 +11,7 @@ use audit::{Detail, Event, Outcome, Text};
 use crypto::SecretBytes;
 use prost::Message as _;
 use proto::cluster::v1::{RecoverOperatorRequest, RecoverOperatorResponse};
-use state::{Command, OpenedSeal, RequestKey};
+use state::{Command, OpenedSeal, RequestKey, SealKind};
 use types::{Action, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, SpkiHash, Time};
 
 use crate::clock;
@@ -90,7 +90,7 @@ async fn carry_out(
 }
 
 /// What somebody brings as a proof.
-enum Brought {
+pub(crate) enum Brought {
     /// For a seal that asks for nothing: being on its machine.
     Nothing,
     Passphrase(SecretBytes),
@@ -125,10 +125,12 @@ async fn prove(node: &Arc<Node>, core: &Arc<Core>, root_epoch: u32, brought: Bro
     if same.next() != Some(true) {
         return Err(refused(&SealError::DoesNotOpen));
     }
-    Ok(OpenedSeal { node: core.node, slot: opened.slot, by })
+    let kind = SealKind::parse(opened.kind).ok_or_else(|| refused(&SealError::DoesNotOpen))?;
+    Ok(OpenedSeal { node: core.node, slot: opened.slot, kind, by })
 }
 
-fn open(record: &SealRecord, place: Place<'_>, brought: &Brought) -> Result<(Opened, String), Refusal> {
+/// Opens a seal, and describes it for the audit record.
+pub(crate) fn open(record: &SealRecord, place: Place<'_>, brought: &Brought) -> Result<(Opened, String), Refusal> {
     let (offer, met);
     let key;
     match brought {

@@ -78,7 +78,9 @@ async fn run_here(config: Config, join_token: Option<String>, stop: Cancellation
     crypto::tls::install_provider();
     raise_descriptors();
     let folder = Folder::open(&config.data_dir)?;
+    crate::backup::staging::finish(&folder)?;
     check_not_removed(&folder)??;
+    seal::warn_if_type_differs(&folder, config.seal);
     let membership = Membership::read(&folder)?;
     let (signer, identity) = identity(&folder)?;
     let api = net::bind("api", config.api.listen).await?;
@@ -221,11 +223,11 @@ impl Opens {
     fn of(config: &Config, folder: &Folder) -> Self {
         let record = seal::read(folder).ok().flatten();
         let has = |kind: &str| record.as_ref().is_some_and(|record| record.has(kind));
-        let (by_itself, passphrase) = match (&record, config.seal) {
+        let (by_itself, passphrase) = match (&record, join::pending_seal(config, folder)) {
             (Some(_), _) => (has("file") || has("pkcs11") && config.token.is_some(), has("passphrase")),
             // A node that was just admitted is sealed for those who hold the shares, without them.
-            (None, SealKind::File | SealKind::Shamir | SealKind::Pkcs11) => (true, false),
-            (None, SealKind::Passphrase) => (false, true),
+            (None, None | Some(SealKind::File | SealKind::Shamir | SealKind::Pkcs11)) => (true, false),
+            (None, Some(SealKind::Passphrase)) => (false, true),
         };
         match &config.passphrase_file {
             _ if by_itself => Self::ByItself,
@@ -252,6 +254,7 @@ async fn open(node: &Arc<Node>, join_token: Option<String>) -> Result<(), Refusa
         Opens::WithPassphrase(path) => formation::read_passphrase(&path)?,
         Opens::WhenAsked => {
             tracing::info!("this node is sealed: run `chancery seal unseal`");
+            node.waits_for_somebody();
             tokio::spawn(peer_unseal::ask(Arc::clone(node)));
             return Ok(());
         }
@@ -272,7 +275,9 @@ async fn open(node: &Arc<Node>, join_token: Option<String>) -> Result<(), Refusa
 
 fn waits_for_token(node: &Node, refusal: &Refusal) -> bool {
     let record = seal::read(&node.folder).ok().flatten();
-    let asks = record.map_or(node.config.seal == SealKind::Pkcs11, |record| record.has("pkcs11"));
+    let asks = record.map_or(join::pending_seal(&node.config, &node.folder) == Some(SealKind::Pkcs11), |record| {
+        record.has("pkcs11")
+    });
     asks && refusal.reason == Reason::UnsealFailed
 }
 

@@ -19,6 +19,7 @@ pub(crate) fn check(proposal: &Proposal) -> Result<(), Refusal> {
         // A request id, for the proof is brought again with each retry and must enrol nobody else.
         Command::RecoverOperator { .. } => *actor == Principal::Seal && proposal.request.is_some(),
         Command::ReportNode(report) => *actor == Principal::Node(report.node),
+        Command::UpdateNode { node, .. } => *actor == Principal::Node(*node),
         Command::PublishAuthority { node, .. }
         | Command::ReportErasure { node, .. }
         | Command::ConfirmRoot { node, .. } => *actor == Principal::Node(*node),

@@ -155,6 +155,7 @@ fn dispatch(turn: &mut Turn<'_>, proposal: &Proposal) -> Handled {
         C::GrantRole(binding) => roles::grant(turn, binding),
         C::RevokeRole(binding) => roles::revoke(turn, binding),
         C::CreateJoinToken { .. } => tokens::create(turn, command),
+        C::RevokeJoinToken { id } => tokens::revoke(turn, id),
         C::RedeemNodeToken { token, secret_hash, info, learner } => {
             nodes::redeem(turn, token, secret_hash, info, *learner)
         }
@@ -182,6 +183,7 @@ fn dispatch(turn: &mut Turn<'_>, proposal: &Proposal) -> Handled {
             authorities::handle(turn, command)
         }
         C::ReportNode(report) => nodes::report(turn, report),
+        C::UpdateNode { node, change } => nodes::update(turn, *node, change),
         C::RemoveNode { .. } => members::remove(turn, command),
         C::PromoteNode { node } => members::promote(turn, *node),
         C::RaiseVersion { version } => members::raise_version(turn, *version),

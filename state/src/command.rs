@@ -7,7 +7,7 @@ mod parts;
 
 pub use parts::{
     ApiTlsChange, AttestorChange, AuthorityStep, BeliefChange, DistrustChange, DistrustStep, EntryBatch, EntryBody,
-    FederationChange, JoinKind, NodeInfo, NodeReport, OpenedSeal, Release,
+    FederationChange, JoinKind, NodeChange, NodeInfo, NodeReport, OpenedSeal, Release,
 };
 
 use std::collections::BTreeMap;
@@ -294,8 +294,8 @@ pub enum Command {
     OpenGeneration {
         /// Later than any that is known of.
         generation: Generation,
-        /// SHA-256 of the backup, for the record.
-        backup: [u8; 32],
+        /// SHA-256 of the backup, for the record; `None` if the state is that of a surviving node.
+        backup: Option<[u8; 32]>,
         /// The only member to begin with.
         info: NodeInfo,
         /// What the members of the lost life knew may be in others' hands: their authorities are tainted.
@@ -572,6 +572,18 @@ pub enum Command {
     Beliefs(BeliefChange),
     /// Removes, replaces and adds registrations, all at once or not at all.
     WriteEntries(EntryBatch),
+    /// Revokes an unused join token.
+    RevokeJoinToken {
+        /// The token.
+        id: TokenId,
+    },
+    /// Records a change of a node's own addresses or seal types.
+    UpdateNode {
+        /// The node, which is also the proposer.
+        node: NodeId,
+        /// What changed.
+        change: NodeChange,
+    },
 }
 
 /// What an accepted command did: enough to answer the caller, and a retry of it, from applied state.

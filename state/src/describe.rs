@@ -21,6 +21,7 @@ pub(crate) const fn action(command: &Command) -> Action {
         C::GrantRole(_) => Action::GrantRole,
         C::RevokeRole(_) => Action::RevokeRole,
         C::CreateJoinToken { .. } => Action::CreateJoinToken,
+        C::RevokeJoinToken { .. } => Action::RevokeJoinToken,
         C::RedeemNodeToken { .. } => Action::RedeemNodeToken,
         C::RedeemAgentToken { .. } => Action::RedeemAgentToken,
         C::RevokeAgent { ban: true, .. } => Action::RevokeAgent,
@@ -49,6 +50,7 @@ pub(crate) const fn action(command: &Command) -> Action {
         C::Attestors(change) => of_attestor(change),
         C::Beliefs(change) => of_beliefs(change),
         C::ReportNode(_) => Action::ReportNode,
+        C::UpdateNode { .. } => Action::UpdateNode,
         C::RemoveNode { .. } => Action::RemoveNode,
         C::SettleDeparture { .. } => Action::SettleDeparture,
         C::PromoteNode { .. } => Action::PromoteNode,
@@ -128,7 +130,7 @@ pub(crate) fn resource(command: &Command) -> String {
             format!("operators/{name}")
         }
         C::GrantRole(binding) | C::RevokeRole(binding) => binding.scope.to_string(),
-        C::CreateJoinToken { id, .. } => format!("tokens/{id}"),
+        C::CreateJoinToken { id, .. } | C::RevokeJoinToken { id } => format!("tokens/{id}"),
         C::RedeemNodeToken { token, .. } | C::RedeemAgentToken { token, .. } => format!("tokens/{token}"),
         C::Attestors(change) => format!("attestors/{}", change.name()),
         C::Beliefs(change) => whose(change),
@@ -154,6 +156,7 @@ pub(crate) fn resource(command: &Command) -> String {
         | C::SettleDeparture { node }
         | C::ReportErasure { node, .. }
         | C::CountUses { node, .. }
+        | C::UpdateNode { node, .. }
         | C::ApproveUnseal { node, .. }
         | C::CancelApproval { node }
         | C::ReleaseRoot(Release { node, .. })

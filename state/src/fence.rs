@@ -35,6 +35,7 @@ impl Command {
             | Self::DeleteApproval { .. } // What was agreed to is judged in an entry, too.
             | Self::ReleaseRoot(_)
             | Self::CreateJoinToken { .. }
+            | Self::RevokeJoinToken { .. } // A redemption is a log entry too, so it is ordered after this one.
             | Self::CreateKey { .. }
             | Self::CreateAlias { .. }
             | Self::CreateEntry { .. }
@@ -64,6 +65,7 @@ impl Command {
             | Self::AckBundle { .. }
             | Self::PublishAuthority { .. }
             | Self::ReportNode(_)
+            | Self::UpdateNode { .. }
             | Self::ReportErasure { .. }
             | Self::LeaseUsage { .. } // Nobody else had it.
             | Self::CountUses { .. }

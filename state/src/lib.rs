@@ -21,6 +21,7 @@ mod request_key;
 mod requests;
 mod revisions;
 pub mod rows;
+mod seal_kind;
 pub mod snapshot;
 mod state;
 pub mod sum;
@@ -38,7 +39,8 @@ pub const VERSION_NEWEST: u32 = 1;
 pub use accounting::Accounted;
 pub use command::{
     ApiTlsChange, AttestorChange, AuthorityStep, BeliefChange, Command, DistrustChange, DistrustStep, Entry,
-    EntryBatch, EntryBody, FederationChange, JoinKind, NodeInfo, NodeReport, OpenedSeal, Proposal, Release, Reply,
+    EntryBatch, EntryBody, FederationChange, JoinKind, NodeChange, NodeInfo, NodeReport, OpenedSeal, Proposal, Release,
+    Reply,
 };
 pub use ledger::Untold;
 pub use outcome::{AuditLeaf, Effect, Outcome};
@@ -50,5 +52,6 @@ pub use queries::page::Page;
 pub use queries::principals::Unrecognised;
 pub use request_key::RequestKey;
 pub use rows::NamespaceSettings;
+pub use seal_kind::SealKind;
 pub use snapshot::{SnapshotError, read_snapshot, write_snapshot};
 pub use state::State;

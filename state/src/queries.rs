@@ -14,6 +14,7 @@ pub mod beliefs;
 pub mod deliveries;
 pub mod due;
 pub mod erasure;
+mod joining;
 pub mod page;
 pub mod principals;
 pub mod resources;

@@ -74,6 +74,8 @@ impl State {
             | C::ReportErasure { .. }
             | C::SettleDeparture { .. }
             | C::CreateJoinToken { .. }
+            | C::RevokeJoinToken { .. }
+            | C::UpdateNode { .. }
             | C::RedeemNodeToken { .. }
             | C::RedeemAgentToken { .. }
             | C::PublishAuthority { .. }
@@ -150,6 +152,8 @@ pub(crate) const fn namespace_of(command: &Command) -> Option<&NamespaceName> {
         | C::EnrolOperator { .. }
         | C::RevokeOperator { .. }
         | C::CreateJoinToken { .. }
+        | C::RevokeJoinToken { .. }
+        | C::UpdateNode { .. }
         | C::RedeemNodeToken { .. }
         | C::RedeemAgentToken { .. }
         | C::RevokeAgent { .. }

@@ -335,6 +335,12 @@ actions! {
     LearnKeys = "AgentService"."LearnKeys", Mutate;
     /// Delete, change and create many registrations at once.
     BatchWriteEntries = "EntryService"."BatchWriteEntries", Mutate;
+    /// List the join tokens that can still be used.
+    ListJoinTokens = "ClusterService"."ListJoinTokens", Read;
+    /// Revoke an unused join token.
+    RevokeJoinToken = "ClusterService"."RevokeJoinToken", Mutate;
+    /// A node records a change of its own addresses or seal types.
+    UpdateNode = "ClusterService"."UpdateNode", Mutate;
 }
 
 #[cfg(test)]

@@ -343,6 +343,20 @@ impl ClusterService for Node {
         Err(Status::unimplemented("no agent asks this"))
     }
 
+    async fn list_join_tokens(
+        &self,
+        _request: Request<wire::ListJoinTokensRequest>,
+    ) -> Result<Response<wire::ListJoinTokensResponse>, Status> {
+        Err(Status::unimplemented("no agent asks this"))
+    }
+
+    async fn revoke_join_token(
+        &self,
+        _request: Request<wire::RevokeJoinTokenRequest>,
+    ) -> Result<Response<wire::RevokeJoinTokenResponse>, Status> {
+        Err(Status::unimplemented("no agent asks this"))
+    }
+
     async fn redeem_node_token(
         &self,
         _request: Request<wire::RedeemNodeTokenRequest>,

@@ -282,6 +282,7 @@ impl From<BackupError> for Failure {
             BackupError::NoIdentity { .. } => Exit::Denied,
             BackupError::NotEmpty { .. } => Exit::Conflict,
             BackupError::Settings(_) => Exit::Usage,
+            BackupError::Refused(refusal) => Exit::of_reason(refusal.reason),
             _ => Exit::Failed,
         };
         let failure = Self::new(exit, error.to_string());

@@ -11,7 +11,7 @@ use serde::Serialize;
 use types::{AgentName, Millis, NamespaceName, NodeId};
 use zeroize::Zeroizing;
 
-use super::{members, settings};
+use super::{cluster_offline, join_tokens, members, settings};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -26,7 +26,7 @@ pub(crate) enum ClusterCommand {
     ///
     /// Exits with 8 unless there is a leader and every node is healthy, that is, would answer a request now.
     Status,
-    /// Make a one-time join token
+    /// Make a one-time join token, or list and revoke tokens
     Token(TokenArgs),
     /// Make a learner a voter, and wait until it votes
     Promote {
@@ -59,6 +59,17 @@ pub(crate) enum ClusterCommand {
     /// Start the new node with it: `chancery server --join FILE`. Once it votes, the old one is removed, whether it can be
     /// reached or not.
     Replace(ReplaceArgs),
+    /// Tell a stopped node the new peer addresses, after all nodes have moved
+    ///
+    /// Run it on each node, as the node's user, then start the nodes with their new `--peer-advertise`. It is not needed while
+    /// at least one node keeps its address: a moved node announces its new address by itself.
+    SetAddresses(cluster_offline::SetAddressesArgs),
+    /// Turn one stopped, surviving node into a single-node cluster, after a majority was lost for good
+    ///
+    /// Run it as the node's user. It opens a new generation from the node's own log; the node keeps its seals and gets a new
+    /// number. Changes that the node had not received are lost. The other nodes must never start again with their old data:
+    /// empty their data directories and join them as new nodes.
+    Recover(cluster_offline::RecoverArgs),
     /// Move the state machine to the newest version that every member's build knows
     Upgrade,
     /// Hand leadership to another voter
@@ -90,10 +101,13 @@ pub(crate) enum ClusterCommand {
 
 /// Arguments of `cluster token`.
 #[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct TokenArgs {
+    #[command(subcommand)]
+    command: Option<join_tokens::TokenCommand>,
     /// Whom it admits
-    #[arg(long = "for", value_name = "KIND")]
-    kind: Kind,
+    #[arg(long = "for", value_name = "KIND", required = true)]
+    kind: Option<Kind>,
     /// Name of the agent that it admits
     #[arg(long, value_name = "NAME", required_if_eq("kind", "agent"))]
     agent: Option<AgentName>,
@@ -133,6 +147,7 @@ pub(crate) enum Kind {
 
 #[derive(Serialize)]
 struct TokenView {
+    name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
     expire_time: Option<String>,
@@ -210,10 +225,12 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
             context.print(&status)?;
             status.check_healthy()
         }
+        ClusterCommand::Token(TokenArgs { command: Some(command), .. }) => join_tokens::run(command, context).await,
         ClusterCommand::Token(args) => {
             let kind = match args.kind {
-                Kind::Node => JoinTokenKind::Node,
-                Kind::Agent => JoinTokenKind::Agent,
+                Some(Kind::Node) => JoinTokenKind::Node,
+                Some(Kind::Agent) => JoinTokenKind::Agent,
+                None => JoinTokenKind::Unspecified,
             };
             let request = CreateJoinTokenRequest {
                 kind: kind.into(),
@@ -235,6 +252,8 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         }
         ClusterCommand::Promote { node } => members::promote(node, context).await,
         ClusterCommand::Remove { node, force, compromised } => members::remove(node, force, compromised, context).await,
+        ClusterCommand::SetAddresses(args) => cluster_offline::set_addresses(args, context),
+        ClusterCommand::Recover(args) => cluster_offline::recover(args, context).await,
         ClusterCommand::Upgrade => members::upgrade(context).await,
         ClusterCommand::Lease(command) => settings::lease(command, context).await,
         ClusterCommand::TimeReset => settings::time_reset(context).await,
@@ -254,6 +273,7 @@ async fn token(request: CreateJoinTokenRequest, out: Option<PathBuf>, context: &
         private_file::write(path, format!("{}\n", token.as_str()).as_bytes())?;
     }
     context.print(&TokenView {
+        name: answer.name,
         token: out.is_none().then(|| token.as_str().to_owned()),
         expire_time: rfc3339(answer.expire_time.as_ref()),
         written_to: out,

@@ -60,6 +60,7 @@ pub(crate) mod tests {
     use crate::commands::attestor::AttestorView;
     use crate::commands::federation::RelationshipView;
     use crate::commands::identity::DistrustView;
+    use crate::commands::join_tokens::JoinTokenView;
     use crate::key_views::KeyView;
     use crate::namespace_views::NamespaceView;
     use crate::views::{BindingView, EnrolledView, EntryView};
@@ -84,6 +85,7 @@ pub(crate) mod tests {
         can_be_filtered_by("chancery.ca.v1.Attestor", &AttestorView::from(ca::Attestor::default()));
         can_be_filtered_by("chancery.ca.v1.Relationship", &RelationshipView::from(ca::Relationship::default()));
         can_be_filtered_by("chancery.ca.v1.Distrust", &DistrustView::from(ca::Distrust::default()));
+        can_be_filtered_by("chancery.cluster.v1.JoinToken", &JoinTokenView::from(cluster::JoinToken::default()));
         can_be_filtered_by("chancery.cluster.v1.Binding", &BindingView::from(cluster::Binding::default()));
         can_be_filtered_by("chancery.cluster.v1.Namespace", &NamespaceView::from(cluster::Namespace::default()));
         can_be_filtered_by("chancery.kms.v1.Key", &KeyView::from(kms::Key::default()));

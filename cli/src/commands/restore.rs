@@ -87,6 +87,12 @@ impl Show for RestoredView {
             "next: chancery server --data-dir {} …; the other nodes join it with new tokens",
             data_dir.display()
         ));
+        if self.shares_dir.is_some() {
+            lines.push(
+                "then unseal it: `chancery seal unseal --addr HOST:PORT --share-file FILE`, once for each share"
+                    .to_owned(),
+            );
+        }
         if !self.has_admin {
             lines.push(
                 "no admin is left in it: start it, then `chancery operator recover NAME --dir DATA_DIR`".to_owned(),
@@ -173,7 +179,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
 }
 
 /// What is to be known of ledgers that are not all that they could be.
-fn warn_of(accounting: &Accounting) {
+pub(super) fn warn_of(accounting: &Accounting) {
     for held in &accounting.ledgers {
         let path = held.path.display();
         if let Some(damage) = &held.damage {

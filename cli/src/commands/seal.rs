@@ -8,7 +8,7 @@ use chancery_client::proto::cluster::v1::{GetSealStatusRequest, SealRequest, Sea
 use chancery_client::{Address, Client, Error};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use types::NodeId;
+use types::{NodeId, Reason};
 
 use super::init::admin_channel;
 use super::peers;
@@ -21,6 +21,10 @@ use crate::output::{Format, Show as _, Table, note};
 use crate::passphrase;
 use crate::views::List;
 use crate::views::Row;
+
+/// Why a sealed node that joined after the identity last reached the cluster cannot be unsealed remotely.
+const UNVERIFIED: &str = "sealed, and its key is not in this identity's trust document: unseal another node first, or run \
+                          `chancery seal unseal --socket DATA_DIR/admin.sock` on its machine";
 
 /// The verbs of `seal`.
 #[derive(Subcommand, Debug)]
@@ -175,9 +179,16 @@ pub(crate) async fn run(command: SealCommand, context: &Context) -> Result<(), F
 
 async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
     let (mut rows, mut passphrase, mut share) = (Vec::new(), None, None);
-    for node in &mut nodes(&args.at, context).await? {
+    let hint = "on the node's machine, `chancery seal unseal --socket DATA_DIR/admin.sock`: this identity cannot verify a sealed node";
+    for node in &mut nodes(&args.at, context).await.map_err(|failure| failure.hint_for(Reason::Sealed, hint))? {
         let status = match node.status().await {
             Ok(status) if status.sealed => status,
+            // A sealed node answers this call, so the client failed earlier: it could not fetch a newer trust document.
+            Err(Error::AllSealed { .. }) => {
+                let error = Some(UNVERIFIED.to_owned());
+                rows.push(NodeSeal { error, ..NodeSeal::new(node.name(), Err(Error::AllSealed { nodes: 1 })) });
+                continue;
+            }
             other => {
                 rows.push(NodeSeal::new(node.name(), other));
                 continue;

@@ -122,6 +122,8 @@ impl Stage {
         let node = self.nodes.get_mut(index).ok_or_else(|| Fault::new(format!("there is no node {}", index + 1)))?;
         let mut arguments: Vec<OsString> = vec![
             "server".into(),
+            "--seal".into(),
+            "file".into(),
             "--until-stdin-closes".into(),
             "--data-dir".into(),
             layout.path(&node.name).into(),

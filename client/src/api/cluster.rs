@@ -27,6 +27,9 @@ use proto::cluster::v1::{
     SetLeaseResponse, SetPeerUnsealRequest, SetPeerUnsealResponse, TransferLeaderRequest, TransferLeaderResponse,
     UnsealRequest, UpdateNamespaceRequest, UpgradeRequest, UpgradeResponse, WhoAmIRequest, WhoAmIResponse,
 };
+use proto::cluster::v1::{
+    ListJoinTokensRequest, ListJoinTokensResponse, RevokeJoinTokenRequest, RevokeJoinTokenResponse,
+};
 
 use super::service;
 
@@ -37,6 +40,10 @@ service! {
     read status(GetStatusRequest) -> ClusterStatus = get_status;
     /// Makes a one-time join token.
     mutate create_join_token(CreateJoinTokenRequest) -> CreateJoinTokenResponse = create_join_token;
+    /// Lists the join tokens that can still be used.
+    read list_join_tokens(ListJoinTokensRequest) -> ListJoinTokensResponse = list_join_tokens;
+    /// Revokes an unused join token.
+    mutate revoke_join_token(RevokeJoinTokenRequest) -> RevokeJoinTokenResponse = revoke_join_token;
     /// Admits the node whose identity key this client uses.
     mutate redeem_node_token(RedeemNodeTokenRequest) -> RedeemNodeTokenResponse = redeem_node_token;
     /// Hands leadership to another voter.

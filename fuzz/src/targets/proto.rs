@@ -35,7 +35,7 @@ messages! {
         ImportKeyRequest ImportKeyVersionRequest ExportKeyVersionRequest ExportKeyVersionResponse;
     ca: CreateEntryRequest UpdateEntryRequest DeleteEntryRequest GetEntryRequest ListEntriesRequest RedeemAgentTokenRequest ListAgentsRequest
         RevokeAgentRequest WatchRequest WatchResponse AckBundleRequest IssueX509SvidRequest IssueX509SvidResponse GetBundleRequest;
-    cluster: InitRequest GetStatusRequest ClusterStatus CreateJoinTokenRequest RedeemNodeTokenRequest RedeemNodeTokenResponse SetLeaseRequest
+    cluster: InitRequest GetStatusRequest ClusterStatus CreateJoinTokenRequest ListJoinTokensRequest RevokeJoinTokenRequest RedeemNodeTokenRequest RedeemNodeTokenResponse SetLeaseRequest
         ResetTimeRequest TrustDocument TrustStatement TransferLeaderRequest DrainNodeRequest RemoveNodeRequest PromoteNodeRequest UpgradeRequest
         UnsealRequest SealRequest AddSealRequest DropSealRequest RekeyRequest RecoverOperatorRequest SetPeerUnsealRequest ApproveUnsealRequest
         CreateNamespaceRequest UpdateNamespaceRequest ReleaseNamespaceRequest CreateBackupRequest EnrolOperatorRequest RevokeOperatorRequest

@@ -42,6 +42,7 @@ fn info() -> NodeInfo {
         spki: SpkiHash([4; 32]),
         peer_address: "127.0.0.1:7444".to_owned(),
         api_address: "127.0.0.1:7443".to_owned(),
+        seals: [::state::SealKind::File].into(),
     }
 }
 
@@ -262,7 +263,7 @@ fn rare(spki: SpkiHash, expires: Time) -> Vec<Command> {
         Command::ResetTime,
         Command::OpenGeneration {
             generation: Generation::FIRST,
-            backup: [1; 32],
+            backup: Some([1; 32]),
             info: info(),
             compromised: true,
             quarantine: None,
@@ -285,13 +286,18 @@ fn rare(spki: SpkiHash, expires: Time) -> Vec<Command> {
             name: root.clone(),
             spki,
             expires,
-            opened: OpenedSeal { node: NodeId(1), slot: 1, by: "file".to_owned() },
+            opened: OpenedSeal { node: NodeId(1), slot: 1, kind: ::state::SealKind::File, by: "file".to_owned() },
             root_epoch: 1,
         },
         Command::SetPeerUnseal { on: true },
         Command::ApproveUnseal { node },
         Command::ReleaseRoot(Release { node, by: NodeId(1), address: "127.0.0.1".to_owned(), at_home: true }),
         Command::CancelApproval { node },
+        Command::RevokeJoinToken { id: token },
+        Command::UpdateNode {
+            node,
+            change: ::state::NodeChange::Addresses { peer: "a:1".to_owned(), api: "a:2".to_owned() },
+        },
         Command::UpdateKey { namespace: namespace(), name: key, change: ::kms::KeyChange::default() },
         Command::RevokeOperator { name: root },
     ]

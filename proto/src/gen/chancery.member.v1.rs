@@ -64,8 +64,12 @@ pub struct LedgerStatus {
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListMembersRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListMembersRequest {
+    /// The peer address that the caller advertises. The answering node dials it there from now on.
+    #[prost(string, tag = "1")]
+    pub peer_address: ::prost::alloc::string::String,
+}
 /// Its metadata carries the answering node's proof of the root key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListMembersResponse {

@@ -17,6 +17,7 @@ use types::{Action, AgentName, NodeId, Principal, Reason, Refusal, TokenId, limi
 
 use super::Api;
 use super::agents::{read_token, token_bearer};
+use super::join_tokens::choose_seal;
 use super::macros::request_fields;
 use super::settings::{time_held, time_unconfirmed};
 use crate::core::{Core, StateView};
@@ -51,6 +52,20 @@ impl ClusterService for Api {
         &self,
         request: Request<wire::CreateJoinTokenRequest>,
     ) -> Result<Response<wire::CreateJoinTokenResponse>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn list_join_tokens(
+        &self,
+        request: Request<wire::ListJoinTokensRequest>,
+    ) -> Result<Response<wire::ListJoinTokensResponse>, Status> {
+        query::serve(&self.node, request).await
+    }
+
+    async fn revoke_join_token(
+        &self,
+        request: Request<wire::RevokeJoinTokenRequest>,
+    ) -> Result<Response<wire::RevokeJoinTokenResponse>, Status> {
         mutation::serve(&self.node, request).await
     }
 
@@ -123,7 +138,7 @@ impl ClusterService for Api {
         &self,
         _request: Request<wire::GetTrustDocumentRequest>,
     ) -> Result<Response<wire::TrustDocument>, Status> {
-        let document = self.node.core().and_then(|core| trust::document(&core));
+        let document = trust::served(&self.node);
         document.map(Response::new).map_err(|refusal| status(&refusal))
     }
 }
@@ -154,11 +169,15 @@ impl Mutation for wire::CreateJoinTokenRequest {
     fn answer(&self, desk: &mutation::Desk<'_>, _reply: &Reply) -> Result<wire::CreateJoinTokenResponse, Refusal> {
         let id = token_id(desk);
         let row = desk.state.token(&id).ok_or_else(|| {
-            Refusal::new(Reason::TokenRejected, "the join token of this request id was used or has expired")
+            Refusal::new(Reason::TokenRejected, "the join token of this request id was used or revoked, or has expired")
         })?;
         // One that nobody knows opens nothing.
         let token = if self.validate_only { String::new() } else { token(desk, id, row, join_kind(self)?)? };
-        Ok(wire::CreateJoinTokenResponse { token, expire_time: time::timestamp(row.expires) })
+        Ok(wire::CreateJoinTokenResponse {
+            token,
+            expire_time: time::timestamp(row.expires),
+            name: format!("tokens/{id}"),
+        })
     }
 }
 
@@ -239,6 +258,7 @@ impl Mutation for wire::RedeemNodeTokenRequest {
                 spki,
                 peer_address: address("peer_address", &self.peer_address)?,
                 api_address: address("api_address", &self.api_address)?,
+                seals: [choose_seal(desk.state, &self.seal_types)?].into(),
             },
             learner: self.learner,
         })
@@ -251,7 +271,9 @@ impl Mutation for wire::RedeemNodeTokenRequest {
         let row =
             desk.state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "there is no cluster yet"))?;
         let members = desk.state.nodes().map(|(id, node)| node_status(desk.state, id, node, None)).collect();
-        Ok(wire::RedeemNodeTokenResponse { node: node.0, cluster_id: row.id.to_hex(), members })
+        let seal = desk.state.node(*node).and_then(|admitted| admitted.info.seals.first());
+        let seal_type = seal.map(ToString::to_string).unwrap_or_default();
+        Ok(wire::RedeemNodeTokenResponse { node: node.0, cluster_id: row.id.to_hex(), members, seal_type })
     }
 }
 

@@ -48,6 +48,20 @@ impl ClusterService for Local {
         elsewhere()
     }
 
+    async fn list_join_tokens(
+        &self,
+        _request: Request<wire::ListJoinTokensRequest>,
+    ) -> Result<Response<wire::ListJoinTokensResponse>, Status> {
+        elsewhere()
+    }
+
+    async fn revoke_join_token(
+        &self,
+        _request: Request<wire::RevokeJoinTokenRequest>,
+    ) -> Result<Response<wire::RevokeJoinTokenResponse>, Status> {
+        elsewhere()
+    }
+
     async fn set_lease(
         &self,
         _request: Request<wire::SetLeaseRequest>,

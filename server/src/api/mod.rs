@@ -21,6 +21,7 @@ mod health;
 mod identities;
 mod init;
 mod items;
+mod join_tokens;
 mod key_ends;
 mod keys;
 mod macros;

@@ -157,6 +157,7 @@ pub(crate) async fn forwarded(
         ca::SetRelationshipRequest, ca::DeleteRelationshipRequest,
         ca::QuarantineIdentityRequest, ca::ReleaseIdentityRequest, ca::RevokeSvidsRequest,
         cluster::CreateJoinTokenRequest,
+        cluster::RevokeJoinTokenRequest,
         cluster::SetLeaseRequest,
         cluster::ResetTimeRequest,
         cluster::ConfirmTimeRequest,

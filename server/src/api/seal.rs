@@ -233,13 +233,8 @@ fn slot(slot: &seal::Slot) -> wire::SealSlot {
 }
 
 fn name_of(record: Option<&seal::SealRecord>, node: &Node) -> String {
-    let configured = match node.config.seal {
-        SealKind::File => "file",
-        SealKind::Passphrase => "passphrase",
-        SealKind::Shamir => "shamir",
-        SealKind::Pkcs11 => "pkcs11",
-    };
-    record.map_or_else(|| configured.to_owned(), seal::SealRecord::kinds)
+    let pending = || crate::join::pending_seal(&node.config, &node.folder).map_or("", SealKind::as_str).to_owned();
+    record.map_or_else(pending, seal::SealRecord::kinds)
 }
 
 impl Query for wire::SealRequest {

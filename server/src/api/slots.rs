@@ -1,10 +1,11 @@
-//! `SealService`, what changes the seals of the answering node. They are the node's own, on its own disk: nothing of them is
-//! in the log but the record of the call.
+//! `SealService`, what changes the seals of the answering node. They are the node's own, on its own disk: the replicated
+//! state holds only their types.
 
 use audit::Detail;
 use crypto::SecretBytes;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::add_seal_request::Seal;
+use state::{Command, NodeChange};
 use types::{Action, Reason, Refusal, RequestId};
 
 use super::members::tried;
@@ -14,7 +15,7 @@ use crate::formation::refused;
 use crate::request::authn::Caller;
 use crate::request::query::{self, Consistency, Query};
 use crate::request::target::Target;
-use crate::seal::{Addition, Quorum};
+use crate::seal::{Addition, Quorum, SealRecord};
 
 impl Query for wire::AddSealRequest {
     const ACTION: Action = Action::AddSeal;
@@ -46,6 +47,7 @@ impl Query for wire::AddSealRequest {
         let adding = desk.core.seals.add(desk.node, addition, &desk.core.keyring, request.0);
         let slot = adding.await.map_err(|error| refused(&error))?;
         tracing::warn!(slot, kind, by = %desk.caller.principal, "a seal was added to this node");
+        record_seal_kinds(desk).await?;
         let detail = Detail::new().count("slot", slot.into()).text("seal_type", kind);
         Ok((seal_status(desk.node), detail))
     }
@@ -71,8 +73,24 @@ impl Query for wire::DropSealRequest {
         }
         desk.core.seals.drop_slot(desk.node, self.slot).await.map_err(|error| refused(&error))?;
         tracing::warn!(slot = self.slot, by = %desk.caller.principal, "a seal was taken from this node");
+        record_seal_kinds(desk).await?;
         Ok((seal_status(desk.node), detail))
     }
+}
+
+/// Records the node's seal types in the replicated state, which decides what joining nodes and recovery may use.
+async fn record_seal_kinds(desk: &query::Desk<'_>) -> Result<(), Refusal> {
+    // Held so that two concurrent changes cannot be recorded in the wrong order.
+    let _turn = desk.node.turning.lock().await;
+    let kinds = desk.core.seals.look(SealRecord::seal_kinds).await;
+    let command = Command::UpdateNode { node: desk.core.node, change: NodeChange::Seals(kinds) };
+    desk.core.propose_own(command).await.map(drop).map_err(|refusal| {
+        let text = format!(
+            "the seals of {} were changed, but the cluster could not record their types ({}): repeat the command",
+            desk.core.node, refusal.message
+        );
+        Refusal::new(refusal.reason, text)
+    })
 }
 
 fn request_id(text: &str) -> Result<RequestId, Refusal> {

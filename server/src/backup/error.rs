@@ -49,7 +49,7 @@ pub enum BackupError {
         known: u32,
     },
     /// The data folder is in use or not empty.
-    #[error("`{}` is not empty: a backup is restored into a folder that is not there yet", path.display())]
+    #[error("`{}` is not empty: restore the backup into a directory that is empty or does not exist", path.display())]
     NotEmpty {
         /// Which folder.
         path: PathBuf,
@@ -73,6 +73,9 @@ pub enum BackupError {
     /// What the settings lack.
     #[error("{0}")]
     Settings(String),
+    /// A recovery was refused; nothing was changed.
+    #[error("{}", .0.message)]
+    Refused(Refusal),
     /// A step of the restore failed.
     #[error("{0}")]
     Failed(String),

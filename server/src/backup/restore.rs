@@ -1,10 +1,11 @@
 //! From a backup to the data folder of the first node of a new life of the cluster (docs/spec/backup.md §5).
 //!
-//! Everything is written beside the data folder and gets its name at the very end, so there is never half a cluster in it.
+//! Everything is staged inside the data directory and committed at the very end, so there is never half a cluster in it.
 //! Nothing here uses a network: `chancery server` starts from what it leaves.
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use audit::LogName;
 use crypto::recipients::Identity;
 use crypto::sign::P256Signer;
 use crypto::{LockedSecret, SecretBytes};
+use prost::Message as _;
 use raft::{Member, Members};
 use state::rows::QuarantineReason;
 use state::{Command, Entry, NodeInfo, Outcome, Proposal, Reply, State};
@@ -20,17 +22,19 @@ use types::{ClusterId, Generation, NodeId, Principal, SpkiHash, Time, limits};
 
 use super::ledgers::{self, Accounting};
 use super::verify::{self, Opened};
-use super::{BackupError, Verified};
+use super::{BackupError, Verified, staging};
 use crate::audit_store::AuditStore;
 use crate::clock;
 use crate::config::{Config, Port, SealKind};
 use crate::envelope::StorageEnvelope;
 use crate::folder::Folder;
 use crate::formation;
+use crate::keyring::Keyring;
 use crate::membership::{Membership, write_members};
 use crate::root::Root;
 use crate::run::IDENTITY_FILE;
 use crate::seal::{self, NewSeal, Place};
+use crate::trust;
 
 /// What to restore, and into what.
 #[derive(Debug)]
@@ -101,21 +105,25 @@ pub type Steps<'a> = &'a mut (dyn FnMut(Step) -> Result<(), BackupError> + Send)
 /// folder is then as it was.
 pub fn restore(order: &Order, steps: Steps<'_>) -> Result<Restored, BackupError> {
     let data = &order.config.data_dir;
-    check_empty(data)?;
-    let temporary = beside(data)?;
-    let restored = restore_beside(order, &temporary, steps);
+    let existed = data.exists();
+    let folder = open_empty(data)?;
+    let restored = restore_into(order, &folder, steps);
     if restored.is_err() {
         // What cannot be removed now is removed by the next attempt.
-        let _ = fs::remove_dir_all(&temporary);
+        let _ = fs::remove_dir_all(folder.join(staging::INCOMPLETE));
+        if !existed && check_empty(data).is_ok() {
+            let _ = fs::remove_file(folder.join(staging::LOCK)).and_then(|()| fs::remove_dir(data));
+        }
     }
     restored
 }
 
 /// As [`restore`], and leaves the temporary folder behind when it fails, as a crash does.
-pub(super) fn restore_beside(order: &Order, temporary: &Path, steps: Steps<'_>) -> Result<Restored, BackupError> {
+pub(super) fn restore_into(order: &Order, data: &Folder, steps: Steps<'_>) -> Result<Restored, BackupError> {
     let Order { config, backup, identities, pinned, .. } = order;
     let addresses = Addresses::of(config)?;
-    let passphrase = passphrase(config, order.shares.is_some())?;
+    let kind = seal_kind(order)?;
+    let passphrase = passphrase(config, kind, order.shares.is_some())?;
     let mut told = Ok(());
     let opened = verify::open(backup, identities, *pinned, &mut |bytes| {
         if told.is_ok() {
@@ -136,8 +144,9 @@ pub(super) fn restore_beside(order: &Order, temporary: &Path, steps: Steps<'_>) 
         spki: ca::spki_hash(&signer.spki_der()),
         peer_address: addresses.peer.clone(),
         api_address: addresses.api.clone(),
+        seals: [kind].into(),
     };
-    let (backup, compromised) = (verified.inspected.body_sha256, order.compromised);
+    let (backup, compromised) = (Some(verified.inspected.body_sha256), order.compromised);
     let seen = accounted.seen.max(order.seen);
     let (quarantine, applied) = (accounted.quarantine, accounted.applied);
     let opening = Opening { seen, backup, info, compromised, quarantine, accounted: applied, now };
@@ -146,30 +155,32 @@ pub(super) fn restore_beside(order: &Order, temporary: &Path, steps: Steps<'_>) 
     let [root] = roots.as_slice() else { return Err(failed(&"there is more than one root key in the backup")) };
     let key = LockedSecret::new(root.key.expose()).map_err(|error| failed(&error))?;
     let root = Root::of(root.epoch, key);
-    let folder = fresh_folder(temporary)?;
+    let folder = fresh_folder(&data.join(staging::INCOMPLETE))?;
     folder.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
-    let shares = write_seal(order, &folder, &passphrase, cluster, &root)?;
+    let shares = write_seal(order, kind, &folder, &passphrase, cluster, &root)?;
     steps(Step::Sealed)?;
     write_audit(order, &verified, &folder, &life)?;
     steps(Step::Audited)?;
-    write_state(&folder, cluster, &root, &life, &signer, &addresses)?;
+    write_state(&folder, cluster, &root, &life, &signer, &addresses.peer)?;
+    write_trust_document(&folder, &life, &Keyring::new(cluster, [root]))?;
     steps(Step::Seeded)?;
     let trust_domain = verified.inspected.manifest.trust_domain.clone();
     Membership::new(cluster, life.node, trust_domain).write(&folder).map_err(|error| failed(&error))?;
     sync_tree(folder.path())?;
     steps(Step::Written)?;
-    publish(temporary, &config.data_dir)?;
+    staging::commit(data).map_err(|error| failed(&error))?;
+    sync_parent(data.path());
     let quarantined = life.state.quarantines().count() as u64;
     let (generation, has_admin) = (life.state.generation(), life.state.has_admin(life.state.time()));
     Ok(Restored { verified, node: life.node, generation, quarantined, accounting, has_admin, shares })
 }
 
 /// The state in its new life.
-struct Life {
-    state: State,
-    node: NodeId,
+pub(super) struct Life {
+    pub(super) state: State,
+    pub(super) node: NodeId,
     /// The record of the restore, the next of the audit log.
-    record: Option<Vec<u8>>,
+    pub(super) record: Option<Vec<u8>>,
 }
 
 /// How others reach the node.
@@ -201,10 +212,10 @@ fn advertised(what: &str, port: &Port) -> Result<String, BackupError> {
 pub(super) fn rehearse(state: &State) -> Result<State, BackupError> {
     let spki = ca::spki_hash(&P256Signer::generate().spki_der());
     let nowhere = || "localhost:1".to_owned();
-    let info = NodeInfo { spki, peer_address: nowhere(), api_address: nowhere() };
+    let info = NodeInfo { spki, peer_address: nowhere(), api_address: nowhere(), seals: [SealKind::File].into() };
     let opening = Opening {
         seen: Generation::NONE,
-        backup: [0; 32],
+        backup: None,
         info,
         compromised: false,
         quarantine: Some(QuarantineReason::NoLedger),
@@ -215,18 +226,18 @@ pub(super) fn rehearse(state: &State) -> Result<State, BackupError> {
 }
 
 /// What a generation is opened with.
-struct Opening {
-    seen: Generation,
-    backup: [u8; 32],
-    info: NodeInfo,
-    compromised: bool,
-    quarantine: Option<QuarantineReason>,
-    accounted: u64,
-    now: Time,
+pub(super) struct Opening {
+    pub(super) seen: Generation,
+    pub(super) backup: Option<[u8; 32]>,
+    pub(super) info: NodeInfo,
+    pub(super) compromised: bool,
+    pub(super) quarantine: Option<QuarantineReason>,
+    pub(super) accounted: u64,
+    pub(super) now: Time,
 }
 
 /// Applies the entry that opens the next generation.
-fn open_generation(mut state: State, opening: Opening) -> Result<Life, BackupError> {
+pub(super) fn open_generation(mut state: State, opening: Opening) -> Result<Life, BackupError> {
     let Opening { seen, backup, info, compromised, quarantine, accounted, now } = opening;
     let command = Command::OpenGeneration {
         generation: state.next_generation(seen)?,
@@ -244,10 +255,19 @@ fn open_generation(mut state: State, opening: Opening) -> Result<Life, BackupErr
     }
 }
 
+/// The seal type of the restored node: the configured one, or shamir if shares were asked for. There is no default.
+fn seal_kind(order: &Order) -> Result<SealKind, BackupError> {
+    order.config.seal.or(order.shares.map(|_| SealKind::Shamir)).ok_or_else(|| {
+        let text = "no seal type was chosen for the restored node: pass --seal-shares-dir (shamir), --seal-passphrase-file, \
+                    `--seal pkcs11`, or `--seal file` for development";
+        BackupError::Settings(text.to_owned())
+    })
+}
+
 /// The passphrase that the settings name, for the seals that have one.
-fn passphrase(config: &Config, has_shares: bool) -> Result<SecretBytes, BackupError> {
+fn passphrase(config: &Config, kind: SealKind, has_shares: bool) -> Result<SecretBytes, BackupError> {
     let settings = |text: &str| BackupError::Settings(text.to_owned());
-    match (config.seal, &config.passphrase_file, has_shares) {
+    match (kind, &config.passphrase_file, has_shares) {
         (SealKind::Shamir, _, false) => {
             Err(settings("the shamir seal needs a place for its shares: --seal-shares-dir"))
         }
@@ -264,12 +284,13 @@ fn passphrase(config: &Config, has_shares: bool) -> Result<SecretBytes, BackupEr
 
 fn write_seal(
     order: &Order,
+    kind: SealKind,
     folder: &Folder,
     passphrase: &SecretBytes,
     cluster: ClusterId,
     root: &Root,
 ) -> Result<Vec<SecretBytes>, BackupError> {
-    let (with, shares) = match (order.config.seal, order.shares) {
+    let (with, shares) = match (kind, order.shares) {
         (SealKind::Passphrase, _) => (NewSeal::Passphrase(passphrase.expose()), Vec::new()),
         (SealKind::Shamir, Some((shares, threshold))) => {
             let (quorum, shares) = seal::draw(cluster, threshold, shares).map_err(|error| failed(&error))?;
@@ -310,15 +331,15 @@ fn write_audit(order: &Order, verified: &Verified, folder: &Folder, life: &Life)
 }
 
 /// The state as a first snapshot, and who is a member.
-fn write_state(
+pub(super) fn write_state(
     folder: &Folder,
     cluster: ClusterId,
     root: &Root,
     life: &Life,
     signer: &P256Signer,
-    addresses: &Addresses,
+    peer_address: &str,
 ) -> Result<(), BackupError> {
-    let own = Member { address: addresses.peer.clone(), spki: ca::spki_hash(&signer.spki_der()) };
+    let own = Member { address: peer_address.to_owned(), spki: ca::spki_hash(&signer.spki_der()) };
     let config = raft::Config::new(cluster, life.node, folder.path());
     let envelope = StorageEnvelope::new(&[], root, life.node).map_err(|error| failed(&error))?;
     raft::seed(&config, Arc::new(envelope), own.clone(), life.state.index(), |out| {
@@ -331,28 +352,44 @@ fn write_state(
     write_members(folder, &members).map_err(|error| failed(&error))
 }
 
-fn check_empty(data: &Path) -> Result<(), BackupError> {
-    match fs::read_dir(data) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(BackupError::io(data)(error)),
-        Ok(mut entries) => match entries.next() {
-            None => Ok(()),
-            Some(_) => Err(BackupError::NotEmpty { path: data.to_owned() }),
-        },
-    }
+/// Stores the trust document of the new generation, which the node serves until it is first unsealed.
+pub(super) fn write_trust_document(folder: &Folder, life: &Life, keyring: &Keyring) -> Result<(), BackupError> {
+    let document = trust::sign(&life.state, keyring).map_err(|refusal| failed(&refusal.message))?;
+    folder.write_private(trust::TRUST_FILE, &document.encode_to_vec()).map_err(|error| failed(&error))
 }
 
-/// `.{name}.restoring`, on the same file system as the data folder, so that it can be renamed.
-pub(super) fn beside(data: &Path) -> Result<PathBuf, BackupError> {
-    let name = data.file_name().and_then(|name| name.to_str());
-    let name = name.ok_or_else(|| BackupError::Settings(format!("`{}` is no name of a folder", data.display())))?;
-    let parent = parent(data);
-    fs::create_dir_all(parent).map_err(BackupError::io(parent))?;
-    Ok(parent.join(format!(".{name}.restoring")))
+/// Locks the data directory, which must be absent or empty, and restricts it to its owner.
+pub(super) fn open_empty(data: &Path) -> Result<Folder, BackupError> {
+    check_empty(data)?;
+    // Service managers and `mkdir` create it with mode 0755. If this fails, `Folder::open` reports the mode or the owner.
+    if fs::metadata(data).is_ok_and(|metadata| metadata.uid() == rustix::process::geteuid().as_raw()) {
+        let _ = fs::set_permissions(data, fs::Permissions::from_mode(0o700));
+    }
+    let folder = Folder::open(data).map_err(|error| {
+        failed(&format!("{error}; restore as the node's user, into a directory that this user owns"))
+    })?;
+    // Another restore may have completed before the lock was taken.
+    check_empty(data)?;
+    Ok(folder)
+}
+
+/// Accepts only what an interrupted restore leaves behind, and the `lost+found` of a mount point.
+fn check_empty(data: &Path) -> Result<(), BackupError> {
+    let entries = match fs::read_dir(data) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(BackupError::io(data))?,
+    };
+    for entry in entries {
+        let name = entry.map_err(BackupError::io(data))?.file_name();
+        if ![staging::INCOMPLETE, staging::LOCK, "lost+found"].iter().any(|ignored| name == *ignored) {
+            return Err(BackupError::NotEmpty { path: data.to_owned() });
+        }
+    }
+    Ok(())
 }
 
 /// The temporary folder, without what an earlier attempt has left. It is locked: two restores do not mix.
-fn fresh_folder(temporary: &Path) -> Result<Folder, BackupError> {
+pub(super) fn fresh_folder(temporary: &Path) -> Result<Folder, BackupError> {
     let folder = Folder::open(temporary).map_err(|error| failed(&error))?;
     let io = BackupError::io(temporary);
     for entry in fs::read_dir(temporary).map_err(&io)? {
@@ -365,21 +402,13 @@ fn fresh_folder(temporary: &Path) -> Result<Folder, BackupError> {
     Ok(folder)
 }
 
-/// The moment at which there is a cluster again.
-fn publish(temporary: &Path, data: &Path) -> Result<(), BackupError> {
-    fs::rename(temporary, data).map_err(|error| match error.kind() {
-        io::ErrorKind::CrossesDevices | io::ErrorKind::ResourceBusy => BackupError::Settings(format!(
-            "`{}` is a mount point, and a restored folder gets its name by renaming: name a folder inside it",
-            data.display()
-        )),
-        io::ErrorKind::DirectoryNotEmpty => BackupError::NotEmpty { path: data.to_owned() },
-        _ => BackupError::io(data)(error),
-    })?;
-    sync(parent(data))
+/// Makes a newly created data directory durable. The parent of one that already existed may be unreadable.
+fn sync_parent(data: &Path) {
+    let _ = sync(parent(data));
 }
 
 /// Every folder and file below: all of it has to be on the disk before its name is.
-fn sync_tree(folder: &Path) -> Result<(), BackupError> {
+pub(super) fn sync_tree(folder: &Path) -> Result<(), BackupError> {
     for entry in fs::read_dir(folder).map_err(BackupError::io(folder))? {
         let path = entry.map_err(BackupError::io(folder))?.path();
         if path.is_dir() { sync_tree(&path) } else { sync(&path) }?;
@@ -395,6 +424,6 @@ fn sync(path: &Path) -> Result<(), BackupError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(BackupError::io(path))
 }
 
-fn failed(why: &dyn std::fmt::Display) -> BackupError {
+pub(super) fn failed(why: &dyn std::fmt::Display) -> BackupError {
     BackupError::Failed(why.to_string())
 }

@@ -55,6 +55,7 @@ impl Small {
                     spki: SpkiHash([1; 32]),
                     peer_address: "127.0.0.1:1".into(),
                     api_address: "127.0.0.1:2".into(),
+                    seals: [state::SealKind::File].into(),
                 },
                 operator: OperatorName::parse("root").expect("parses"),
                 operator_spki: SpkiHash([2; 32]),
@@ -407,6 +408,7 @@ fn order(small: &Small, folder: &Path) -> Order {
     settings.api.advertise = Some("kms.example.org:7443".into());
     settings.peer.advertise = Some("kms.example.org:7444".into());
     settings.audit.reserve_bytes = Some(4_096);
+    settings.seal.kind = Some(SealKind::File);
     let config = Config::resolve(settings).expect("resolves");
     let pinned = Some(ca::spki_hash(&small.signer.spki_der()));
     let identities = small.identities();
@@ -421,14 +423,15 @@ async fn a_restore_that_dies_at_any_step_leaves_nothing_and_the_next_one_succeed
     let order = order(&small, folder.path());
     let data = order.config.data_dir.clone();
     let done = tokio::task::spawn_blocking(move || {
-        let temporary = restore::beside(&data).expect("a name");
+        let temporary = data.join(super::staging::INCOMPLETE);
         let stops = [Step::Opened, Step::Sealed, Step::Audited, Step::Seeded, Step::Written];
         for stop in stops {
-            let died = restore::restore_beside(&order, &temporary, &mut |step| {
+            let folder = restore::open_empty(&data).expect("opens");
+            let died = restore::restore_into(&order, &folder, &mut |step| {
                 if step == stop { Err(BackupError::Failed("died".into())) } else { Ok(()) }
             });
             assert_eq!(died.expect_err("dies").to_string(), "died");
-            assert!(!data.exists(), "nothing has its name after {stop:?}");
+            assert!(!data.join("node.json").exists(), "nothing has its name after {stop:?}");
         }
         assert!(temporary.join("node.json").exists(), "a whole one was left behind, without its name");
         let first = std::fs::read(temporary.join("identity.key")).expect("reads");
@@ -475,8 +478,9 @@ async fn addresses_and_seals_that_do_not_do_are_refused_before_anything_is_read(
         let steps: restore::Steps<'_> = &mut |step| panic!("{step:?}");
         assert!(matches!(restore::restore(&order, steps), Err(BackupError::Settings(_))));
     };
-    refused(|order| order.config.seal = SealKind::Shamir);
-    refused(|order| order.config.seal = SealKind::Passphrase);
-    refused(|order| (order.config.seal, order.shares) = (SealKind::File, Some((5, 3))));
+    refused(|order| order.config.seal = None);
+    refused(|order| order.config.seal = Some(SealKind::Shamir));
+    refused(|order| order.config.seal = Some(SealKind::Passphrase));
+    refused(|order| (order.config.seal, order.shares) = (Some(SealKind::File), Some((5, 3))));
     refused(|order| (order.config.peer.advertise, order.shares) = (None, None));
 }

@@ -23,7 +23,12 @@ impl Cluster {
             cluster_spki: signer.spki_der(),
             cluster_key_wrapped: vec![3; 64],
             node: NodeId(1),
-            info: NodeInfo { spki: SpkiHash([4; 32]), peer_address: "a:1".to_owned(), api_address: "a:2".to_owned() },
+            info: NodeInfo {
+                spki: SpkiHash([4; 32]),
+                peer_address: "a:1".to_owned(),
+                api_address: "a:2".to_owned(),
+                seals: [state::SealKind::File].into(),
+            },
             operator: OperatorName::parse("root").expect("a name"),
             operator_spki: SpkiHash([5; 32]),
             operator_expires: FORMED.after(limits::ENROLMENT_MAX),
@@ -213,8 +218,13 @@ fn a_node_of_a_lost_life_has_no_say() {
     restored.state = accounted.state;
     let open = Command::OpenGeneration {
         generation: restored.state.next_generation(accounted.seen).expect("in range"),
-        backup: [1; 32],
-        info: NodeInfo { spki: SpkiHash([0xee; 32]), peer_address: "b:1".to_owned(), api_address: "b:2".to_owned() },
+        backup: Some([1; 32]),
+        info: NodeInfo {
+            spki: SpkiHash([0xee; 32]),
+            peer_address: "b:1".to_owned(),
+            api_address: "b:2".to_owned(),
+            seals: [state::SealKind::File].into(),
+        },
         compromised: false,
         quarantine: None,
         accounted: 0,

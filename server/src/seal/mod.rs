@@ -164,6 +164,18 @@ pub(crate) fn unseal(record: &SealRecord, place: Place<'_>, offer: Offer<'_>) ->
     record.open(place, offer)
 }
 
+/// Logs a warning if the configured seal type is not one that the node has: the setting does not change existing seals.
+pub(crate) fn warn_if_type_differs(folder: &Folder, configured: Option<SealKind>) {
+    let (Some(kind), Ok(Some(record))) = (configured, read(folder)) else { return };
+    if !record.has(kind.as_str()) {
+        tracing::warn!(
+            "`seal.type` (--seal) is `{kind}`, but this node's seals are: {}. The setting does not change an existing \
+             seal: use `chancery seal add` and `chancery seal drop`, or correct the setting",
+            record.kinds()
+        );
+    }
+}
+
 /// What the node has sealed, if it has been.
 ///
 /// # Errors

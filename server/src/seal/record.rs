@@ -13,6 +13,7 @@ use super::SealError;
 use super::hex::Hex;
 use super::shamir::Quorum;
 use super::slot::{Offer, Parameters, Place, Seal as _};
+use crate::config::SealKind;
 use crate::root::{self, Root};
 
 /// The newest layout of `seal.json`.
@@ -114,6 +115,11 @@ impl SealRecord {
     /// Whether there is a seal of that kind.
     pub(crate) fn has(&self, kind: &str) -> bool {
         self.slots.iter().any(|slot| slot.parameters.kind() == kind)
+    }
+
+    /// The types of its seals.
+    pub(crate) fn seal_kinds(&self) -> BTreeSet<SealKind> {
+        self.slots.iter().filter_map(|slot| SealKind::parse(slot.parameters.kind())).collect()
     }
 
     /// The kinds of its seals as they are printed, each once.

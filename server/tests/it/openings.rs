@@ -130,7 +130,7 @@ async fn guesses_are_refused_and_hold_nobody_up() {
 /// The first caller from the network chose the passphrase of a node that had just joined.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_joining_nodes_passphrase_is_chosen_on_its_own_machine() {
-    let mut cluster = Cluster::form(1).await;
+    let mut cluster = Cluster::form_sealed(1, SealKind::Passphrase).await;
     let joined = cluster.add(SealKind::Passphrase).await;
     until("the node to be admitted", SOON, || async {
         let client = cluster.client().await;

@@ -8,6 +8,8 @@ use types::{
     AgentName, AttestorName, EntryName, Labels, Millis, NamespaceName, NodeId, Revision, SpkiHash, Time, TrustDomain,
 };
 
+use crate::SealKind;
+
 /// A change to how clients with a CA file verify the API.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ApiTlsChange {
@@ -30,6 +32,22 @@ pub struct NodeInfo {
     pub peer_address: String,
     /// host:port of its API.
     pub api_address: String,
+    /// The types of its approved seals: the one it was admitted with, and those added with `AddSeal`.
+    pub seals: BTreeSet<SealKind>,
+}
+
+/// A change that a node records about itself.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum NodeChange {
+    /// The node was restarted with other advertised addresses.
+    Addresses {
+        /// host:port of its peer port.
+        peer: String,
+        /// host:port of its API.
+        api: String,
+    },
+    /// An admin added or dropped a seal; these are the node's seal types now.
+    Seals(BTreeSet<SealKind>),
 }
 
 /// What a registration says; `ca` checks it against its namespace.
@@ -167,6 +185,8 @@ pub struct OpenedSeal {
     pub node: NodeId,
     /// Its number on that node.
     pub slot: u32,
+    /// Its type.
+    pub kind: SealKind,
     /// Its kind, and the numbers of the shares that met; nothing secret.
     pub by: String,
 }

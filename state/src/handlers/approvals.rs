@@ -121,6 +121,7 @@ fn guarded(state: &State, command: &Command, reading: Time) -> Option<Guarded> {
         | C::CountUses { .. } => None,
         C::CancelRekey | C::StageRoot { .. } | C::ConfirmRoot { .. } | C::ActivateRoot { .. } => None,
         C::SetPeerUnseal { .. } | C::ApproveUnseal { .. } | C::CancelApproval { .. } | C::ReleaseRoot(_) => None,
+        C::RevokeJoinToken { .. } | C::UpdateNode { .. } => None,
         C::RequestApproval { .. } | C::Approve { .. } => None,
     }
 }

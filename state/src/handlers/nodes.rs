@@ -1,14 +1,16 @@
 //! Members: admitted by a token, numbered once, and their word on clock and audit log.
 
+use std::collections::BTreeSet;
+
 use types::limits::{NODES_MAX, TIME_STEP_MAX, VOTERS_MAX};
 use types::{NodeId, Principal, Reason, Refusal, TokenId};
 
 use super::{checks, peer_unseal, tokens};
-use crate::clock;
-use crate::command::{JoinKind, NodeInfo, NodeReport, Reply};
+use crate::command::{JoinKind, NodeChange, NodeInfo, NodeReport, Reply};
 use crate::outcome::Effect;
 use crate::rows::{Node, Report, TimeStep};
 use crate::turn::{Handled, Turn, refuse};
+use crate::{SealKind, clock};
 
 /// Spends a token and admits a node under the next number.
 ///
@@ -45,6 +47,10 @@ pub(crate) fn redeem(
     }
     checks::address("peer", &info.peer_address)?;
     checks::address("API", &info.api_address)?;
+    let allowed = turn.state.allowed_seals();
+    if info.seals.is_empty() || !info.seals.is_subset(&allowed) {
+        return refuse(Reason::PreconditionFailed, seal_not_allowed(&allowed));
+    }
     checks::room("nodes", turn.state.node_table().len(), NODES_MAX)?;
     let Some(number) = turn.state.progress().last_node.0.checked_add(1) else {
         return refuse(Reason::LimitExceeded, "all node numbers have been used");
@@ -65,8 +71,50 @@ pub(crate) fn redeem(
         turn.fact_text("replaces", &format!("nodes/{}", old.0));
     }
     turn.fact_text("spki_sha256", &info.spki.to_hex());
+    turn.fact_text("seal_type", &SealKind::list(&info.seals));
     turn.fact_text("made_by", &token.made_by.to_string());
     Ok(Reply::Node(node))
+}
+
+/// The message for a joining node whose seal type the cluster does not allow.
+fn seal_not_allowed(allowed: &BTreeSet<SealKind>) -> String {
+    format!(
+        "this cluster allows only these seal types: {}. Start the node with `--seal TYPE` and one of them; the join \
+         token is still valid",
+        SealKind::list(allowed)
+    )
+}
+
+/// Records a node's new addresses or seal types.
+pub(crate) fn update(turn: &mut Turn<'_>, node: NodeId, change: &NodeChange) -> Handled {
+    let Some(row) = turn.state.node(node).cloned() else {
+        return Err(Refusal::not_found("node", &node));
+    };
+    let old = &row.info;
+    let info = match change {
+        NodeChange::Addresses { peer, api } => {
+            checks::address("peer", peer)?;
+            checks::address("API", api)?;
+            turn.fact_text("peer_address", peer);
+            turn.fact_text("peer_address_before", &old.peer_address);
+            turn.fact_text("api_address", api);
+            turn.fact_text("api_address_before", &old.api_address);
+            NodeInfo { peer_address: peer.clone(), api_address: api.clone(), ..old.clone() }
+        }
+        NodeChange::Seals(seals) if seals.is_empty() => {
+            return refuse(Reason::InvalidArgument, format!("{node} must have at least one seal"));
+        }
+        NodeChange::Seals(seals) => {
+            turn.fact_text("seal_types", &SealKind::list(seals));
+            turn.fact_text("seal_types_before", &SealKind::list(&old.seals));
+            NodeInfo { seals: seals.clone(), ..old.clone() }
+        }
+    };
+    if info.api_address != old.api_address {
+        turn.bump_trust();
+    }
+    turn.state.put_node(node, Node { info, revision: turn.revision, ..row });
+    Ok(Reply::Done)
 }
 
 /// The member that this very node already is, while it has not run yet.

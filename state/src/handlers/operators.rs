@@ -3,7 +3,7 @@
 use types::limits::{BINDINGS_MAX, OPERATORS_MAX, RECOVERY_ROOM};
 use types::{Binding, OperatorName, Principal, Reason, Refusal, Role, Scope, SpkiHash, Time};
 
-use super::{checks, peer_unseal, roles, vouching};
+use super::{checks, peer_unseal, roles, tokens, vouching};
 use crate::command::{Command, Reply};
 use crate::outcome::Effect;
 use crate::rows::{Granted, Operator, Recovery, Withdrawn};
@@ -38,6 +38,7 @@ pub(crate) fn enrol(turn: &mut Turn<'_>, name: &OperatorName, spki: SpkiHash, ex
     if !stands {
         // What was over stays over: nobody gives an approval again by prolonging who gave it.
         peer_unseal::end_those_of(turn, &principal);
+        tokens::revoke_created_by(turn, &principal);
     }
     let row = Operator { spki, enrolled: turn.now, expires, revoked: None, revision: turn.revision };
     turn.state.put_operator(name.clone(), row);
@@ -65,6 +66,7 @@ pub(crate) fn recover(turn: &mut Turn<'_>, command: &Command) -> Handled {
         let text = format!("root key {root_epoch} is not the active one any more: bring what opens the seal again");
         return refuse(Reason::PreconditionFailed, text);
     }
+    turn.state.check_seal_approved(opened.node, opened.kind)?;
     if let Some(row) = turn.state.operator_table().get(name) {
         // Asked again with the key that it was enrolled with: whoever asks may not have had the answer.
         let again = row.spki == spki && row.revoked.is_none() && turn.state.recovery(name).is_some();

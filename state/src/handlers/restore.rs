@@ -59,17 +59,21 @@ pub(crate) fn open_generation(turn: &mut Turn<'_>, proposal: &Proposal) -> Handl
     turn.bump_global();
     turn.bump_bundle();
     turn.fact_count("generation", generation.get());
-    turn.fact_text("backup_sha256", &hex(backup));
+    match backup {
+        Some(backup) => turn.fact_text("backup_sha256", &hex(backup)),
+        None => turn.fact_text("source", "the log of a surviving node"),
+    }
     turn.fact_count("node", node.0);
     turn.fact_count("compromised", u64::from(*compromised));
     turn.fact_count("keys", keys);
     turn.fact_count("destructions_put_off", waiting);
     turn.fact_count("namespaces_quarantined", namespaces);
     turn.fact_count("kept_back_by_ledger", *accounted);
-    turn.fact_text(
-        "quarantine",
-        quarantine.map_or("none: a ledger accounts for what came after the backup", |reason| reason.as_str()),
-    );
+    let unquarantined = match backup {
+        Some(_) => "none: a ledger accounts for what came after the backup",
+        None => "none: a ledger or the operator confirmed that the node was up to date",
+    };
+    turn.fact_text("quarantine", quarantine.map_or(unquarantined, |reason| reason.as_str()));
     Ok(Reply::Node(node))
 }
 

@@ -3,7 +3,7 @@
 use types::limits::BINDINGS_MAX;
 use types::{Binding, OperatorName, Principal, Reason, Refusal, Role, Scope};
 
-use super::{checks, peer_unseal, vouching};
+use super::{checks, peer_unseal, tokens, vouching};
 use crate::command::Reply;
 use crate::outcome::Effect;
 use crate::rows::{Granted, Withdrawn};
@@ -48,6 +48,7 @@ pub(crate) fn remove(turn: &mut Turn<'_>, binding: &Binding) {
         turn.withdraw(Withdrawn::Role(binding.clone()));
         if binding.role == Role::Admin {
             peer_unseal::end_those_of(turn, &binding.principal);
+            tokens::revoke_created_by(turn, &binding.principal);
         }
         changed(turn, binding);
     }

@@ -59,6 +59,29 @@ pub(crate) fn create(turn: &mut Turn<'_>, command: &Command) -> Handled {
     Ok(Reply::Done)
 }
 
+/// Revokes an unused token.
+pub(crate) fn revoke(turn: &mut Turn<'_>, id: &TokenId) -> Handled {
+    let Some(token) = turn.state.token(id).cloned() else {
+        return refuse(Reason::NotFound, format!("join token `{id}` is unknown, or was already used or revoked"));
+    };
+    turn.state.remove_token(id);
+    turn.fact_text("admits", &describe::join_kind(&token.kind));
+    turn.fact_text("made_by", &token.made_by.to_string());
+    Ok(Reply::Done)
+}
+
+/// Revokes every unused token of an operator who lost the right to create tokens. They stay revoked if the right returns.
+pub(crate) fn revoke_created_by(turn: &mut Turn<'_>, creator: &Principal) {
+    let created = turn.state.token_table().iter().filter(|(_, token)| token.made_by == *creator);
+    let ids: Vec<TokenId> = created.map(|(id, _)| *id).collect();
+    for id in &ids {
+        turn.state.remove_token(id);
+    }
+    if !ids.is_empty() {
+        turn.fact_count("join_tokens_revoked", ids.len() as u64);
+    }
+}
+
 /// The roles that an agent lacks to deliver the identities of those namespaces. One that may deliver nothing yet and is to deliver nothing in
 /// particular delivers those of `default`.
 pub(crate) fn deliveries(
@@ -88,7 +111,9 @@ pub(crate) fn deliveries(
 pub(crate) fn presented(turn: &Turn<'_>, id: &TokenId, secret_hash: &[u8; 32]) -> Result<Token, Refusal> {
     match turn.state.token_table().get(id) {
         // Comparing hashes of a secret in variable time says nothing about the secret.
-        Some(token) if token.secret_hash == *secret_hash && turn.now < token.expires => Ok(token.clone()),
+        Some(token) if token.secret_hash == *secret_hash && turn.state.is_token_usable(token, turn.now) => {
+            Ok(token.clone())
+        }
         _ => rejected(),
     }
 }

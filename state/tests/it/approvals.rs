@@ -211,8 +211,13 @@ fn restore(cluster: &mut Cluster) {
     let spki = SpkiHash([u8::try_from(generation.get()).expect("few lives"); 32]);
     let open = Command::OpenGeneration {
         generation,
-        backup: [0xbb; 32],
-        info: NodeInfo { spki, peer_address: "a:1".to_owned(), api_address: "a:2".to_owned() },
+        backup: Some([0xbb; 32]),
+        info: NodeInfo {
+            spki,
+            peer_address: "a:1".to_owned(),
+            api_address: "a:2".to_owned(),
+            seals: [state::SealKind::File].into(),
+        },
         compromised: false,
         quarantine: Some(QuarantineReason::NoLedger),
         accounted: 0,
@@ -344,7 +349,12 @@ fn a_token_for_a_node_ends_when_rules_are_set() {
         .ask(Command::CreateJoinToken { id, secret_hash, kind: JoinKind::Node, expires, delivers: Vec::new() })
         .expect("made");
     admins.cluster.ask(rules(Some(every(1)))).expect("set");
-    let info = NodeInfo { spki: SpkiHash([9; 32]), peer_address: "a:1".to_owned(), api_address: "a:2".to_owned() };
+    let info = NodeInfo {
+        spki: SpkiHash([9; 32]),
+        peer_address: "a:1".to_owned(),
+        api_address: "a:2".to_owned(),
+        seals: [state::SealKind::File].into(),
+    };
     let redeem = Command::RedeemNodeToken { token: id, secret_hash, info, learner: true };
     let redeemed = admins.cluster.propose(proposal(Principal::JoinToken, redeem)).reply;
     assert_eq!(reason(redeemed), Some(Reason::TokenRejected));

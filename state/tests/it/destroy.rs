@@ -77,7 +77,12 @@ fn join(cluster: &mut Cluster, number: u8) -> NodeId {
         Command::CreateJoinToken { id, secret_hash: [number; 32], kind: JoinKind::Node, expires, delivers: Vec::new() };
     cluster.ask(token).expect("a token");
     let spki = SpkiHash([number; 32]);
-    let info = NodeInfo { spki, peer_address: "a:1".to_owned(), api_address: "a:2".to_owned() };
+    let info = NodeInfo {
+        spki,
+        peer_address: "a:1".to_owned(),
+        api_address: "a:2".to_owned(),
+        seals: [state::SealKind::File].into(),
+    };
     let redeem = Command::RedeemNodeToken { token: id, secret_hash: [number; 32], info, learner: false };
     match cluster.propose(proposal(Principal::JoinToken, redeem)).reply {
         Ok(Reply::Node(node)) => node,

@@ -93,7 +93,12 @@ fn join(cluster: &mut Cluster) {
     let token =
         Command::CreateJoinToken { id, secret_hash: [2; 32], kind: JoinKind::Node, expires, delivers: Vec::new() };
     cluster.ask(token).expect("a token");
-    let info = NodeInfo { spki: SpkiHash([2; 32]), peer_address: "a:1".to_owned(), api_address: "a:2".to_owned() };
+    let info = NodeInfo {
+        spki: SpkiHash([2; 32]),
+        peer_address: "a:1".to_owned(),
+        api_address: "a:2".to_owned(),
+        seals: [state::SealKind::File].into(),
+    };
     let redeem = Command::RedeemNodeToken { token: id, secret_hash: [2; 32], info, learner: false };
     cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("admitted");
 }
@@ -377,8 +382,13 @@ fn the_lowest_version_in_use_is_fenced_and_told() {
 fn opened(cluster: &mut Cluster, at: Time, quarantine: Option<QuarantineReason>) {
     let open = Command::OpenGeneration {
         generation: Generation::FIRST.next().expect("the second"),
-        backup: [1; 32],
-        info: NodeInfo { spki: SpkiHash([9; 32]), peer_address: "a:1".to_owned(), api_address: "a:2".to_owned() },
+        backup: Some([1; 32]),
+        info: NodeInfo {
+            spki: SpkiHash([9; 32]),
+            peer_address: "a:1".to_owned(),
+            api_address: "a:2".to_owned(),
+            seals: [state::SealKind::File].into(),
+        },
         compromised: false,
         quarantine,
         accounted: 0,

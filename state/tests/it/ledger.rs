@@ -166,13 +166,18 @@ fn account(backup: &State, ledger: Ledger) -> state::Accounted {
 /// Opens the next life of what came out of it.
 fn reopened(accounted: state::Accounted, spki: u8) -> Cluster {
     let generation = accounted.state.next_generation(accounted.seen).expect("in range");
-    let info = NodeInfo { spki: SpkiHash([spki; 32]), peer_address: "b:1".to_owned(), api_address: "b:2".to_owned() };
+    let info = NodeInfo {
+        spki: SpkiHash([spki; 32]),
+        peer_address: "b:1".to_owned(),
+        api_address: "b:2".to_owned(),
+        seals: [state::SealKind::File].into(),
+    };
     let quarantine = accounted.quarantine;
     let accounted_for = accounted.applied;
     let open = Command::OpenGeneration {
         accounted: accounted_for,
         generation,
-        backup: [1; 32],
+        backup: Some([1; 32]),
         info,
         compromised: false,
         quarantine,
@@ -446,7 +451,7 @@ fn a_restore_that_nobody_administers_waits_for_a_seal() {
     let accounted = account(&backup, told);
     assert!(!accounted.state.has_admin(FORMED), "root was revoked, and the backup knows of nobody else");
     let mut life = reopened(accounted, 0x44);
-    let opened = OpenedSeal { node: NodeId(1_000), slot: 1, by: "file".to_owned() };
+    let opened = OpenedSeal { node: NodeId(1_000), slot: 1, kind: state::SealKind::File, by: "file".to_owned() };
     let (name, expires) = (OperatorName::parse("rescue").expect("a name"), FORMED.after(ENROLMENT_MAX));
     let recover = Command::RecoverOperator { name, spki: SpkiHash([0x34; 32]), expires, opened, root_epoch: 1 };
     let made = life.state.time().after(Millis::from_secs(60));

@@ -74,8 +74,12 @@ fn redeem(cluster: &mut Cluster, number: u8, secret: u8) -> Result<Reply, Refusa
 
 /// A node with the key of that number presents the token of another.
 fn redeem_as(cluster: &mut Cluster, key: u8, number: u8, secret: u8) -> Result<Reply, Refusal> {
-    let info =
-        NodeInfo { spki: SpkiHash([0xa0 | key; 32]), peer_address: "a:1".to_owned(), api_address: "a:2".to_owned() };
+    let info = NodeInfo {
+        spki: SpkiHash([0xa0 | key; 32]),
+        peer_address: "a:1".to_owned(),
+        api_address: "a:2".to_owned(),
+        seals: [state::SealKind::File].into(),
+    };
     let command =
         Command::RedeemNodeToken { token: TokenId([number; 16]), secret_hash: [secret; 32], info, learner: false };
     cluster.propose(proposal(Principal::JoinToken, command)).reply

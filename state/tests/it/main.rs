@@ -9,6 +9,7 @@ mod common;
 mod destroy;
 mod ends;
 mod entries;
+mod joining;
 mod ledger;
 mod machine;
 mod members;

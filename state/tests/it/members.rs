@@ -26,7 +26,12 @@ fn token(cluster: &mut Cluster, number: u8, kind: JoinKind) -> Result<Reply, Ref
 }
 
 fn redeem(cluster: &mut Cluster, number: u8, learner: bool) -> Result<Reply, Refusal> {
-    let info = NodeInfo { spki: key(number), peer_address: "a:1".to_owned(), api_address: "a:2".to_owned() };
+    let info = NodeInfo {
+        spki: key(number),
+        peer_address: "a:1".to_owned(),
+        api_address: "a:2".to_owned(),
+        seals: [state::SealKind::File].into(),
+    };
     let command = Command::RedeemNodeToken { token: TokenId([number; 16]), secret_hash: [number; 32], info, learner };
     cluster.propose(proposal(Principal::JoinToken, command)).reply
 }

@@ -23,6 +23,7 @@ fn cluster() -> Cluster {
             spki: SpkiHash([100 + number; 32]),
             peer_address: format!("10.0.0.{number}:7444"),
             api_address: format!("10.0.0.{number}:7443"),
+            seals: [state::SealKind::File].into(),
         };
         let redeem = Command::RedeemNodeToken { token: id, secret_hash, info, learner: number == 4 };
         cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("admitted");

@@ -13,7 +13,8 @@ fn name(text: &str) -> OperatorName {
 }
 
 fn recover(operator: &str, spki: SpkiHash) -> Command {
-    let opened = OpenedSeal { node: NodeId(1), slot: 2, by: "shamir, shares 1, 3".to_owned() };
+    let opened =
+        OpenedSeal { node: NodeId(1), slot: 2, kind: state::SealKind::File, by: "shamir, shares 1, 3".to_owned() };
     let expires = FORMED.after(Millis::from_days(30));
     Command::RecoverOperator { name: name(operator), spki, expires, opened, root_epoch: 1 }
 }

@@ -55,8 +55,13 @@ fn rotate(cluster: &mut Cluster, expect_last: u32) -> Result<Reply, Refusal> {
 fn opening(generation: u64, quarantine: Option<QuarantineReason>) -> Command {
     Command::OpenGeneration {
         generation: Generation::try_from(generation).expect("in range"),
-        backup: [0xbb; 32],
-        info: NodeInfo { spki: SpkiHash([0xee; 32]), peer_address: "b:1".to_owned(), api_address: "b:2".to_owned() },
+        backup: Some([0xbb; 32]),
+        info: NodeInfo {
+            spki: SpkiHash([0xee; 32]),
+            peer_address: "b:1".to_owned(),
+            api_address: "b:2".to_owned(),
+            seals: [state::SealKind::File].into(),
+        },
         compromised: false,
         quarantine,
         accounted: 0,

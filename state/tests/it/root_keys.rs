@@ -43,8 +43,12 @@ fn join(cluster: &mut Cluster, number: u8) -> NodeId {
     cluster
         .ask(Command::CreateJoinToken { id, secret_hash, kind: JoinKind::Node, expires, delivers: Vec::new() })
         .expect("a token");
-    let info =
-        NodeInfo { spki: SpkiHash([0xa0 | number; 32]), peer_address: "a:1".to_owned(), api_address: "a:2".to_owned() };
+    let info = NodeInfo {
+        spki: SpkiHash([0xa0 | number; 32]),
+        peer_address: "a:1".to_owned(),
+        api_address: "a:2".to_owned(),
+        seals: [state::SealKind::File].into(),
+    };
     let redeem = Command::RedeemNodeToken { token: id, secret_hash, info, learner: false };
     match cluster.propose(proposal(Principal::JoinToken, redeem)).reply {
         Ok(Reply::Node(node)) => node,

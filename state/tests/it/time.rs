@@ -21,6 +21,7 @@ fn three() -> Cluster {
             spki: SpkiHash([0x40 + node; 32]),
             peer_address: format!("127.0.0.{node}:7444"),
             api_address: format!("127.0.0.{node}:7443"),
+            seals: [state::SealKind::File].into(),
         };
         let redeem = Command::RedeemNodeToken { token: id, secret_hash: hash, info, learner: false };
         let admitted = cluster.propose(proposal(Principal::JoinToken, redeem)).reply;

@@ -256,11 +256,12 @@ fn the_lost_life_may_have_used_the_rest_of_a_ceiling() {
     let mut cluster = with_key(UsagePolicy { ceiling: uses(10_000), ..UsagePolicy::default() });
     let open = Command::OpenGeneration {
         generation: Generation::FIRST.next().expect("a number"),
-        backup: [3; 32],
+        backup: Some([3; 32]),
         info: NodeInfo {
             spki: SpkiHash([9; 32]),
             peer_address: "127.0.0.1:7444".to_owned(),
             api_address: "127.0.0.1:7443".to_owned(),
+            seals: [state::SealKind::File].into(),
         },
         compromised: false,
         quarantine: Some(QuarantineReason::NoLedger),

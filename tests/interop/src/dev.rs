@@ -59,7 +59,7 @@ impl Dev {
         let admin_socket = folder.path().join("node-1/admin.sock");
         let ports = ["--api-listen", "--peer-listen", "--health-listen", "--web-listen"];
         let ports = ports.into_iter().flat_map(|port| [port, "127.0.0.1:0"]);
-        let node = start(Command::new(&program).args(["server", "--data-dir", &data]).args(ports));
+        let node = start(Command::new(&program).args(["server", "--seal", "file", "--data-dir", &data]).args(ports));
         let mut other = Self { processes: vec![node], folder, program, addresses: String::new() };
         eventually("the node listens", || ready(UnixStream::connect(&admin_socket).ok())).await;
         other.addresses = other.listens("api");

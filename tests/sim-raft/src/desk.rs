@@ -249,6 +249,7 @@ pub(crate) fn info(node: NodeId) -> NodeInfo {
         spki: spki(&format!("node {}", node.0)),
         peer_address: format!("node-{}:7444", node.0),
         api_address: format!("node-{}:7443", node.0),
+        seals: [state::SealKind::File].into(),
     }
 }
 

@@ -268,7 +268,17 @@ impl Model {
             }
             Command::Attestors(change) => self.follow_attestors(change, before, index)?,
             Command::CreateJoinToken { .. } | Command::RedeemNodeToken { .. } | Command::RedeemAgentToken { .. } => {
+                if let Command::RedeemNodeToken { token, .. } | Command::RedeemAgentToken { token, .. } =
+                    &entry.proposal.command
+                {
+                    let creator = before.token(token).map(|row| &row.made_by);
+                    let by_admin = |held: &Binding| held.role == Role::Admin && Some(&held.principal) == creator;
+                    ensure!(self.bindings.iter().any(by_admin), "a token outlived its creator's admin role");
+                }
                 self.follow_joining(&entry.proposal.command, outcome, index, now)?;
+            }
+            Command::RevokeJoinToken { id } => {
+                ensure!(self.tokens.remove(id).is_some(), "a token was revoked that did not exist");
             }
             command @ (Command::CreateEntry { .. } | Command::UpdateEntry { .. } | Command::PruneEntry { .. }) => {
                 judge_entry(command, before, after)?;

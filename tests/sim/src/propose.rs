@@ -60,6 +60,7 @@ pub(crate) fn init(world: &mut World) -> Proposal {
                 spki: SpkiHash([0x11; 32]),
                 peer_address: "127.0.0.1:7444".to_owned(),
                 api_address: "127.0.0.1:7443".to_owned(),
+                seals: [state::SealKind::File].into(),
             },
             operator: OperatorName::parse("root").unwrap_or_else(|_| operator(rng)),
             operator_spki: SpkiHash([0x22; 32]),
@@ -81,7 +82,7 @@ pub(crate) fn next(world: &mut World, view: &State) -> Proposal {
         return again;
     }
     let command = command(world, view);
-    let actor = actor(&mut world.rng, &command);
+    let actor = actor(&mut world.rng, view, &command);
     // Clients' clocks are wrong too.
     let client = world.clock(7);
     let rng = &mut world.rng;
@@ -119,7 +120,7 @@ fn repeated(world: &mut World, view: &State) -> Option<Proposal> {
         _ => {
             again.command = command(world, view);
             let rng = &mut world.rng;
-            again.actor = if rng.chance(50) { actor(rng, &again.command) } else { again.actor };
+            again.actor = if rng.chance(50) { actor(rng, view, &again.command) } else { again.actor };
             let body = body(&again.command, rng);
             again.request = again.request.map(|request| RequestKey { body, ..request });
             again.basis = again.basis.map(|_| view.basis(&again.command, view.time().after(Millis::from_secs(60))));
@@ -134,7 +135,7 @@ fn body(command: &Command, rng: &mut Rng) -> [u8; 32] {
 }
 
 /// Who would propose it; now and then somebody who never may.
-fn actor(rng: &mut Rng, command: &Command) -> Principal {
+fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
     if rng.chance(2) {
         return rng.pick(&[Principal::LocalAdmin, Principal::JoinToken, Principal::Node(NodeId(2))]).clone();
     }
@@ -167,6 +168,12 @@ fn actor(rng: &mut Rng, command: &Command) -> Principal {
         }
         Command::AckBundle { agent, .. } => Principal::Agent(agent.clone()),
         Command::RecoverOperator { .. } => Principal::Seal,
+        // Only an admin's token can be redeemed.
+        Command::CreateJoinToken { .. } if rng.chance(85) => {
+            let bindings = view.bindings(None, usize::MAX).items;
+            let admin = bindings.into_iter().find(|(binding, _)| binding.role == Role::Admin);
+            admin.map_or_else(|| Principal::Operator(operator(rng)), |(binding, _)| binding.principal.clone())
+        }
         Command::ReleaseRoot(release) => Principal::Node(release.by),
         _ => Principal::Operator(operator(rng)),
     }
@@ -493,7 +500,7 @@ fn of_principals(world: &mut World, view: &State) -> Command {
         0 => Command::EnrolOperator { name: operator(rng), spki, expires },
         6 => {
             let by = "shamir, shares 1, 2".to_owned();
-            let opened = OpenedSeal { node: NodeId(1 + rng.below(3)), slot: 1, by };
+            let opened = OpenedSeal { node: NodeId(1 + rng.below(3)), slot: 1, kind: state::SealKind::File, by };
             let root_epoch = view.root_epoch() + u32::from(rng.chance(10));
             Command::RecoverOperator { name: operator(rng), spki, expires, opened, root_epoch }
         }

@@ -99,6 +99,7 @@ pub(crate) fn init() -> Command {
             spki: SpkiHash([4; 32]),
             peer_address: "127.0.0.1:7444".to_owned(),
             api_address: "127.0.0.1:7443".to_owned(),
+            seals: [state::SealKind::File].into(),
         },
         operator: OperatorName::parse("root").expect("a name"),
         operator_spki: SpkiHash([5; 32]),

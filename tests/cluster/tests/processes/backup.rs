@@ -81,7 +81,9 @@ async fn a_backup_is_made_checked_and_restored_from_the_command_line() {
     let mut heir = Node::new(bench.cluster.scratch(), 9, Plan::of(1));
     let listens = heir.listens();
     let mut restore = vec!["backup", "restore", "--backup", backup, "--age-identity", identity, "-o", "json"];
-    restore.extend(["--data-dir", text(heir.dir())].iter().copied().chain(listens.iter().map(String::as_str)));
+    restore.extend(
+        ["--seal", "file", "--data-dir", text(heir.dir())].iter().copied().chain(listens.iter().map(String::as_str)),
+    );
     let restored = loop_kills(&bench, &restore, heir.dir());
     assert_eq!((restored["generation"].as_u64(), restored["namespaces_quarantined"].as_u64()), (Some(2), Some(1)));
     assert_eq!(bench.cli(&restore).status.code(), Some(5), "it is not written over");
@@ -134,7 +136,7 @@ fn files_in(folder: &Path) -> usize {
 
 /// Kills the restore once it has written one file, two, three, until it is through before: each leaves nothing, or the whole.
 fn loop_kills(bench: &Bench, restore: &[&str], data: &Path) -> serde_json::Value {
-    let temporary = data.with_file_name(".node-9.restoring");
+    let temporary = data.join(".restoring");
     for attempt in 0.. {
         let mut child = command()
             .args(restore)
@@ -153,12 +155,16 @@ fn loop_kills(bench: &Bench, restore: &[&str], data: &Path) -> serde_json::Value
             assert!(data.join("node.json").exists());
             return json(&output);
         }
-        if data.exists() {
-            // It was killed after the last rename: a whole one all the same.
+        let committed = data.join(".restored");
+        if committed.exists() || data.join("node.json").exists() {
+            // It was killed after the commit: every file is in place, or is moved there when the node starts.
             for name in ["node.json", "members.json", "identity.key", "seal.json", "raft", "raft.witness", "audit"] {
-                assert!(data.join(name).exists(), "{name} after kill {attempt}");
+                assert!(data.join(name).exists() || committed.join(name).exists(), "{name} after kill {attempt}");
             }
             std::fs::remove_dir_all(data).expect("removes");
+        } else if data.exists() {
+            let left = std::fs::read_dir(data).expect("lists").map(|entry| entry.expect("an entry").file_name());
+            assert_eq!(left.filter(|name| name != "lock" && name != ".restoring").count(), 0, "after kill {attempt}");
         }
     }
     unreachable!("one attempt succeeds")

@@ -22,7 +22,7 @@ fn restore(bench: &Bench, number: usize, ledger: Option<&Path>) -> (Node, std::p
     let (listens, identity) = (heir.listens(), text(&bench.identity));
     let mut order =
         vec!["backup", "restore", "--backup", text(&bench.backup), "--age-identity", identity, "-o", "json"];
-    order.extend(["--data-dir", text(heir.dir())]);
+    order.extend(["--seal", "file", "--data-dir", text(heir.dir())]);
     order.extend(listens.iter().map(String::as_str));
     if let Some(ledger) = ledger {
         order.extend(["--ledger", text(ledger)]);

@@ -135,6 +135,7 @@ pub(super) fn of_joining(world: &mut World, view: &State) -> Command {
     let expires = view.time().after(Millis(1 + rng.below(100_000_000)));
     match rng.below(12) {
         10..=11 => of_attestors(rng, view, spki, expires),
+        0 if rng.chance(25) => Command::RevokeJoinToken { id },
         0..=3 => {
             let kind = match rng.below(20) {
                 0..=5 => JoinKind::Node,
@@ -146,7 +147,12 @@ pub(super) fn of_joining(world: &mut World, view: &State) -> Command {
             Command::CreateJoinToken { id, secret_hash: [number; 32], kind, expires, delivers }
         }
         4..=5 => {
-            let info = NodeInfo { spki, peer_address: "a:1".to_owned(), api_address: "a:2".to_owned() };
+            let info = NodeInfo {
+                spki,
+                peer_address: "a:1".to_owned(),
+                api_address: "a:2".to_owned(),
+                seals: [state::SealKind::File].into(),
+            };
             Command::RedeemNodeToken { token: id, secret_hash, info, learner: rng.chance(40) }
         }
         6..=7 => Command::RedeemAgentToken { token: id, secret_hash, spki, expires },

@@ -48,6 +48,8 @@ fn settings_that_do_not_fit_are_named() {
     assert!(text.contains("`CHANCERY_API_LISTEN`"), "{text}");
     let text = run(&data_dir, Some(("CHANCERY_SEAL_TYPE", "wax")));
     assert!(text.contains("`CHANCERY_SEAL_TYPE`") && text.contains("`passphrase`"), "{text}");
+    let text = run(&data_dir, Some(("CHANCERY_PEER_ADVERTISE", "node-1.example.org")));
+    assert!(text.contains("`peer.advertise`") && text.contains("host:port"), "{text}");
     let text = run(&data_dir, Some(("CHANCERY_LOG_LEVEL", "lo ud=!")));
     assert!(text.contains("log filter"), "{text}");
     let text = run(&[], None);

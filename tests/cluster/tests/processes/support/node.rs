@@ -24,6 +24,8 @@ pub(crate) struct Node {
     ports: [u16; 3],
     log: PathBuf,
     plan: Plan,
+    /// Whether `--seal` is passed with the type of the plan.
+    seal_flag: bool,
     child: Option<Child>,
     /// Additional environment variables for the next start.
     pub(crate) env: Vec<(&'static str, String)>,
@@ -54,9 +56,21 @@ impl Node {
             ports,
             log: folder.join(format!("{name}.log")),
             plan,
+            seal_flag: true,
             child: None,
             env: Vec::new(),
         }
+    }
+
+    /// The same node, started without `--seal` unless the test passes it.
+    pub(crate) fn without_seal_flag(mut self) -> Self {
+        self.seal_flag = false;
+        self
+    }
+
+    /// Assigns new API and peer ports, for the next start.
+    pub(crate) fn change_addresses(&mut self) {
+        (self.ports[0], self.ports[1]) = (free_port(), free_port());
     }
 
     /// Its data folder.
@@ -131,7 +145,7 @@ impl Node {
         let child = node
             .args(["--api-listen", &listen(self.ports[0]), "--peer-listen", &listen(self.ports[1])])
             .args(["--health-listen", &listen(self.ports[2])])
-            .args(["--seal", seal])
+            .args(["--seal", seal].iter().filter(|_| self.seal_flag))
             .arg("--data-dir")
             .arg(&self.dir)
             .args(flags)

@@ -351,7 +351,11 @@ impl StatusView {
         let unhealthy = self.nodes.iter().filter(|node| !node.healthy);
         let unhealthy: Vec<String> = unhealthy.map(|node| NodeId(node.node).to_string()).collect();
         if !unhealthy.is_empty() {
-            return Err(Failure::new(Exit::Unavailable, format!("not healthy: {}", unhealthy.join(", "))));
+            let failure = Failure::new(Exit::Unavailable, format!("not healthy: {}", unhealthy.join(", ")));
+            let voters = || self.nodes.iter().filter(|node| node.votes);
+            let has_quorum = voters().filter(|node| node.reachable).count() * 2 > voters().count();
+            let hint = "start the missing nodes; if a majority is lost for good, `chancery cluster recover --help`";
+            return Err(if has_quorum { failure } else { failure.hint(hint) });
         }
         if self.leader == 0 {
             return Err(Failure::new(Exit::Unavailable, "the cluster has no leader").hint("the same command again"));

@@ -159,6 +159,8 @@ async fn one_command_recovers_the_cluster_from_a_surviving_node() {
     let address = cluster.nodes[1].api().to_string();
     let error = stderr(&cluster.cli(&cluster.root, &["--addr", &address, "--timeout", "4s", "key", "create", "late"]));
     assert!(error.contains("chancery cluster recover"), "{error}");
+    let error = stderr(&cluster.cli(&cluster.root, &["--addr", &address, "cluster", "status"]));
+    assert!(error.contains("chancery cluster recover"), "{error}");
     assert!(stderr(&early).contains("has not lost its quorum"));
     assert!(stderr(&offline("recover", &cluster.nodes[1], &[])).contains("stop the node"));
 

@@ -1,5 +1,5 @@
 # The targets are a contract: their names stay.
-.PHONY: verify deny fix proto programs interop bench chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify deny fix proto programs interop acceptance bench chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Programs are built as releases. PROFILE=dev takes what `cargo test` has built: with one of its tests selected as well, libraries get the
 # features that they have there.
@@ -63,6 +63,12 @@ interop:
 	$(BUILD) --bin chancery
 	CHANCERY_BIN=$(BUILT)/chancery CHANCERY_INTEROP_REQUIRED=1 \
 		cargo test --workspace --locked --test in_process --test proxies --test dev_cluster -- --nocapture
+
+# One user journey on real processes against third-party software: tests/acceptance/README.md. CHANCERY_BIN selects a program that is already built.
+acceptance:
+	@test -f "tests/acceptance/suites/$(SUITE).py" || { echo "set SUITE to one of: $(basename $(notdir $(wildcard tests/acceptance/suites/[a-z]*.py)))" >&2; exit 2; }
+	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
+	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) PYTHONPATH=tests/acceptance python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
 
 # Ratios against a bare peer of the same run: docs/BENCHMARKS.md and target/bench.json. BENCH_ARGS=--short for fewer and shorter runs.
 # Durable writes are compared with etcd too where one is on the PATH (Debian: etcd-server), or with ETCD=path.

@@ -1,0 +1,1 @@
+"""Shared by the acceptance suites: real processes, driven through the command line."""

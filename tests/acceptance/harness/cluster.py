@@ -1,0 +1,186 @@
+"""A cluster of real nodes and agents on loopback, administered through the command line."""
+
+import contextlib
+import http.client
+import json
+import shutil
+import tempfile
+from pathlib import Path
+
+from . import tools
+from .process import Process, free_port, run, wait_for
+
+TRUST_DOMAIN = "example.org"
+SERVER_ID = f"spiffe://{TRUST_DOMAIN}/chancery/server"
+DAY = 24 * 60 * 60
+
+
+def spiffe_id(name):
+    """The SPIFFE ID of an entry in the default namespace."""
+    return f"spiffe://{TRUST_DOMAIN}/ns/default/{name}"
+
+
+class Cluster:
+    """A context manager that stops every process on exit, and keeps the logs if there was an error.
+
+    With `clock_offset` (seconds), nodes, agents and the command line run under libfaketime.
+    """
+
+    def __init__(self, clock_offset=None):
+        # Not under target/: socket paths must be short, and other users must be able to reach delivered files.
+        self.directory = Path(tempfile.mkdtemp(prefix="chancery-acceptance-"))
+        self.directory.chmod(0o755)
+        self.nodes = []
+        self.env = {}
+        # Called with a node as soon as a wait for its readiness ends.
+        self.on_ready = lambda node: None
+        self._started_nodes = 0
+        self._cleanup = contextlib.ExitStack()
+        if clock_offset is not None:
+            self.set_clock_offset(clock_offset)
+            self.env = {
+                "LD_PRELOAD": tools.libfaketime(),
+                "FAKETIME_TIMESTAMP_FILE": self.directory / "clock",
+                "FAKETIME_NO_CACHE": 1,
+                # Leases use the time since boot, which a real clock change does not affect either.
+                "FAKETIME_DONT_FAKE_MONOTONIC": 1,
+            }
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, kind, error, traceback):
+        self._cleanup.close()
+        if error is None:
+            shutil.rmtree(self.directory)
+        else:
+            print(f"\nlogs and data are in {self.directory}", flush=True)
+
+    def form(self):
+        """Starts three voters and creates the admin `root`."""
+        first = self._new_node()
+        first.start()
+        wait_for("the admin socket", (first.data / "admin.sock").exists)
+        self.cli("init", "--dir", first.data, "--trust-domain", TRUST_DOMAIN, "--dangerous-unencrypted-key")
+        first.wait_until_ready()
+        self.add_node()
+        self.add_node()
+
+    def add_history(self):
+        """Makes the cluster look used, since some defects appear only then.
+
+        Afterwards it has a disabled key `retired`, a revoked operator, three voters (one a replacement, one restarted)
+        and a learner.
+        """
+        self.cli("key", "create", "retired")
+        self.cli("key", "disable", "retired")
+        public_key = self.cli("operator", "key", "new", "--dangerous-unencrypted-key", identity="former")
+        self.cli("operator", "enroll", "former", "--role", "admin", input=public_key)
+        self.cli("operator", "revoke", "operators/former")
+        self.add_node(replaces=self.nodes[1])
+        self.add_node(learner=True)
+        self.nodes[0].restart()
+
+    def add_node(self, learner=False, replaces=None):
+        """Joins a node, and returns it once it is ready and has its role."""
+        token = self.directory / f"node-{self._started_nodes + 1}.token"
+        if replaces:
+            self.cli("cluster", "replace", replaces.id, "--out", token)
+        else:
+            self.cli("cluster", "token", "--for", "node", "--out", token)
+        node = self._new_node()
+        node.start("--join", token, *(["--learner"] if learner else []))
+        node.wait_until_ready()
+        wait_for(f"{node} to have its role", lambda: self.members()[node.id]["votes"] != learner)
+        if replaces:
+            wait_for(f"the removal of {replaces}", lambda: replaces.id not in self.members())
+            replaces.process.stop()
+            self.nodes.remove(replaces)
+        return node
+
+    def add_agent(self, name, files=()):
+        """Starts an agent and returns its socket. Each item of `files` is a `[[program]]` table for `--files`."""
+        token, socket = self.directory / f"{name}.token", self.directory / f"{name}.sock"
+        self.cli("cluster", "token", "--for", "agent", "--agent", name, "--out", token)
+        command = ["agent", "--data-dir", self.directory / name, "--socket", socket, "--join-token-file", token]
+        if files:
+            lines = []
+            for table in files:
+                lines += ["[[program]]", *(f"{key} = {json.dumps(value, default=str)}" for key, value in table.items())]
+            command += ["--files", self.write(f"{name}.toml", "\n".join(lines))]
+        agent = self.spawn(name, [tools.chancery(), *command], env=self.env)
+        wait_for(f"agent {name}", lambda: agent.assert_running() or self.cli("agent", "health", "--socket", socket))
+        return socket
+
+    def cli(self, *arguments, identity="root", **options):
+        """Runs `chancery` as an operator and returns its standard output."""
+        env = self.env | {
+            "CHANCERY_IDENTITY": self.directory / identity,
+            "CHANCERY_ADDR": ",".join(node.address for node in self.nodes),
+            "CHANCERY_TIMEOUT": "60s",
+        }
+        return run(tools.chancery(), *arguments, env=env, **options)
+
+    def json(self, *arguments, **options):
+        return json.loads(self.cli(*arguments, "-o", "json", **options))
+
+    def members(self):
+        """The rows of `cluster status` by node ID. Fails while a node is unhealthy."""
+        return {row["node"]: row for row in self.json("cluster", "status")["nodes"]}
+
+    def set_clock_offset(self, seconds):
+        """Moves the clock of every process, running or not."""
+        (self.directory / "clock.new").write_text(f"{seconds:+}")
+        (self.directory / "clock.new").rename(self.directory / "clock")
+
+    def write(self, name, text):
+        """Writes a file in the cluster's directory and returns its path."""
+        path = self.directory / name
+        path.write_text(text)
+        return path
+
+    def spawn(self, name, command, **options):
+        """Starts a process that logs to NAME.log and is stopped with the cluster."""
+        process = Process(command, self.directory / f"{name}.log", **options)
+        self._cleanup.callback(process.stop)
+        return process
+
+    def _new_node(self):
+        self._started_nodes += 1
+        self.nodes.append(Node(self, self._started_nodes))
+        return self.nodes[-1]
+
+
+class Node:
+    """One `chancery server`. Nodes join one at a time, so `id` is also the ID that the cluster assigns."""
+
+    def __init__(self, cluster, id):
+        self.id = id
+        self.data = cluster.directory / str(self)
+        self.address, self._peer, self._health = (f"127.0.0.1:{free_port()}" for _ in range(3))
+        self.process = None
+        self._cluster = cluster
+
+    def __str__(self):
+        return f"node-{self.id}"
+
+    def start(self, *flags):
+        listen = ["--api-listen", self.address, "--peer-listen", self._peer, "--health-listen", self._health]
+        command = [tools.chancery(), "server", "--data-dir", self.data, "--seal", "file", *listen, *flags]
+        env = self._cluster.env | {"CHANCERY_AUDIT_RESERVE_BYTES": 1 << 20}
+        self.process = self._cluster.spawn(str(self), command, env=env)
+
+    def restart(self):
+        self.process.stop()
+        self.start()
+        self.wait_until_ready()
+
+    def is_ready(self):
+        self.process.assert_running()
+        with contextlib.closing(http.client.HTTPConnection(self._health, timeout=10)) as connection:
+            connection.request("GET", "/readyz")
+            return connection.getresponse().status == 200
+
+    def wait_until_ready(self):
+        wait_for(f"{self} to be ready", self.is_ready)
+        self._cluster.on_ready(self)

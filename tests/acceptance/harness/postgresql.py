@@ -1,0 +1,91 @@
+"""A PostgreSQL server that takes its certificate and its trusted CAs from files that the agent delivers."""
+
+import os
+import pwd
+import shutil
+import signal
+from pathlib import Path
+
+from . import tools
+from .process import free_port, run, wait_for
+
+
+class PostgreSQL:
+    """Create it, pass `delivery()` to the agent, then call `start()`."""
+
+    def __init__(self, cluster, dns_name):
+        self._cluster = cluster
+        self._dns_name = dns_name
+        self._port = free_port()
+        self._data = cluster.directory / "postgresql-data"
+        self.files = cluster.directory / "postgresql-tls"
+        # PostgreSQL refuses to run as root.
+        account = pwd.getpwnam("daemon") if os.geteuid() == 0 else None
+        self.uid, self.gid = (account.pw_uid, account.pw_gid) if account else (os.geteuid(), os.getegid())
+        self._as_user = {"user": self.uid, "group": self.gid, "extra_groups": []} if account else {}
+
+        root, programs = tools.postgresql()
+        if account and root != Path("/"):
+            # That user may be unable to enter the repository.
+            root = shutil.copytree(root, cluster.directory / "postgresql", symlinks=True)
+        self._bin = root / programs
+        self._env = {"LD_LIBRARY_PATH": ":".join(map(str, root.glob("usr/lib/*-linux-gnu"))), "LC_ALL": "C"}
+
+    def delivery(self, spiffe_id):
+        """The `[[program]]` table that delivers the server's files and makes it reload them."""
+        return {
+            "folder": self.files,
+            "user": f"{self.uid}:{self.gid}",
+            "spiffe_id": spiffe_id,
+            "signal": "HUP",
+            "pid_file": self._data / "postmaster.pid",
+        }
+
+    def start(self, role):
+        """Starts a server that accepts only certificate logins, with one role."""
+        self._data.mkdir(mode=0o700)
+        os.chown(self._data, self.uid, self.gid)
+        options = {"env": self._env, "cwd": self._data, **self._as_user}
+        run(self._bin / "initdb", "--no-sync", "--username=postgres", "-D", self._data, **options)
+        run(
+            self._bin / "postgres",
+            "--single",
+            "-D",
+            self._data,
+            "postgres",
+            input=f'CREATE ROLE "{role}" LOGIN',
+            **options,
+        )
+        (self._data / "pg_hba.conf").write_text("hostssl all all 127.0.0.1/32 cert\n")
+        (self._data / "postgresql.conf").write_text(
+            f"""
+            listen_addresses = '127.0.0.1'
+            port = {self._port}
+            unix_socket_directories = ''
+            ssl = on
+            ssl_cert_file = '{self.files}/identity.pem'
+            ssl_key_file = '{self.files}/identity.pem'
+            ssl_ca_file = '{self.files}/bundle.pem'
+            """
+        )
+        wait_for(
+            "PostgreSQL's files", lambda: all((self.files / name).exists() for name in ("identity.pem", "bundle.pem"))
+        )
+        command = [self._bin / "postgres", "-D", self._data]
+        server = self._cluster.spawn("postgresql", command, stop_signal=signal.SIGINT, **options)
+        ready = [self._bin / "pg_isready", "--host=127.0.0.1", f"--port={self._port}"]
+        wait_for("PostgreSQL", lambda: server.assert_running() or run(*ready, env=self._env))
+
+    def query(self, sql, role, identity, bundle):
+        """Logs in with the key and certificate in `identity`, verifying the server's name against `bundle`."""
+        connection = (
+            f"host={self._dns_name} hostaddr=127.0.0.1 port={self._port} dbname=postgres user={role} "
+            f"sslmode=verify-full sslrootcert={bundle} sslcert={identity} sslkey={identity}"
+        )
+        return run(self._bin / "psql", "-X", "-At", "-c", sql, connection, env=self._env).strip()
+
+    def certificate(self):
+        """The certificate that the server presents now, in PEM."""
+        connect = ["-starttls", "postgres", "-connect", f"127.0.0.1:{self._port}"]
+        openssl = tools.require("openssl")
+        return run(openssl, "x509", input=run(openssl, "s_client", *connect))

@@ -1,0 +1,106 @@
+"""Finds or installs third-party software. Everything installed goes under target/acceptance."""
+
+import functools
+import os
+import platform
+import re
+import shutil
+import tempfile
+from pathlib import Path
+
+from .process import run
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+TARGET = REPOSITORY / "target/acceptance"
+WORKLOADS = REPOSITORY / "tests/acceptance/workloads"
+
+GRPCURL_VERSION = "v1.9.3"
+INSTALL_TIMEOUT = 1800
+
+
+def require(name):
+    """The resolved path of a program that must already be installed."""
+    path = shutil.which(name)
+    if path is None:
+        raise RuntimeError(f"this suite needs `{name}`: install it and add it to PATH")
+    return Path(path).resolve()
+
+
+@functools.cache
+def chancery():
+    """The program under test."""
+    if "CHANCERY_BIN" not in os.environ:
+        raise RuntimeError("CHANCERY_BIN is not set: use `make acceptance SUITE=name`")
+    return require(os.environ["CHANCERY_BIN"])
+
+
+@functools.cache
+def grpcurl():
+    directory = TARGET / f"grpcurl-{GRPCURL_VERSION}"
+    if not (directory / "grpcurl").exists():
+        _go("install", f"github.com/fullstorydev/grpcurl/cmd/grpcurl@{GRPCURL_VERSION}", GOBIN=directory)
+    return directory / "grpcurl"
+
+
+@functools.cache
+def go_workload():
+    """The command that starts the go-spiffe workload."""
+    program = TARGET / "go/workload"
+    _go("build", "-o", program, ".")
+    return [program.resolve(), REPOSITORY / "proto/src/gen/descriptors.bin"]
+
+
+@functools.cache
+def java_workload():
+    """The command that starts the java-spiffe workload."""
+    architecture = platform.machine().replace("aarch64", "aarch_64")
+    options = [f"-Dmaven.repo.local={TARGET / 'maven'}", f"-Dprotoc.platform=linux-{architecture}"]
+    run(require("mvn"), "--batch-mode", "--quiet", *options, "compile", cwd=WORKLOADS / "java", timeout=INSTALL_TIMEOUT)
+    classpath = f"{TARGET / 'java/classes'}:{(TARGET / 'java/classpath').read_text()}"
+    return [require("java"), "-XX:TieredStopAtLevel=1", "-cp", classpath, "Workload"]
+
+
+@functools.cache
+def libfaketime():
+    pattern = "usr/lib/*/faketime/libfaketimeMT.so.1"
+    return _installed(pattern) or next(_unpack_debian("libfaketime", ["libfaketime"]).glob(pattern))
+
+
+@functools.cache
+def postgresql():
+    """The root under which PostgreSQL is installed (`/` for the system's), and its `bin` directory below that root."""
+    pattern = "usr/lib/postgresql/*/bin/postgres"
+    if server := _installed(pattern):
+        return Path("/"), server.parent.relative_to("/")
+    version = re.search(r"Depends: postgresql-(\d+)", run(require("apt-cache"), "depends", "postgresql"))[1]
+    root = _unpack_debian("postgresql", [f"postgresql-{version}", f"postgresql-client-{version}"])
+    return root, next(root.glob(pattern)).parent.relative_to(root)
+
+
+def _go(*arguments, **variables):
+    caches = {"GOMODCACHE": TARGET / "go/mod", "GOCACHE": TARGET / "go/cache"}
+    # Without -modcacherw, `cargo clean` cannot delete the module cache.
+    env = caches | {"GOFLAGS": "-modcacherw -buildvcs=false", "CGO_ENABLED": 0} | variables
+    run(require("go"), *arguments, env=env, cwd=WORKLOADS / "go", timeout=INSTALL_TIMEOUT)
+
+
+def _installed(pattern):
+    return max(Path("/").glob(pattern), default=None)
+
+
+def _unpack_debian(name, packages):
+    """Unpacks Debian packages and their missing dependencies, which needs no privileges."""
+    root = TARGET / name
+    if root.exists():
+        return root
+    apt = require("apt-get")
+    # Each line is: 'address' file size hash.
+    missing = run(apt, "install", "--print-uris", "--no-install-recommends", "--yes", "-qq", *packages)
+    packages = set(packages) | {line.split()[1].split("_")[0] for line in missing.splitlines()}
+    TARGET.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=TARGET) as staging:
+        run(apt, "download", "-qq", *packages, cwd=staging, timeout=INSTALL_TIMEOUT)
+        for archive in Path(staging).glob("*.deb"):
+            run(require("dpkg-deb"), "--extract", archive, "root", cwd=staging)
+        Path(staging, "root").rename(root)
+    return root

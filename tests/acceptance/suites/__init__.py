@@ -1,0 +1,1 @@
+"""One module per suite; `make acceptance SUITE=name` runs it."""

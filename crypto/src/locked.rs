@@ -135,6 +135,19 @@ pub fn protection() -> Result<Protection, LockError> {
     Ok(weakest.unwrap_or(Protection::LockedPages))
 }
 
+/// Checks that `bytes` of memory can be locked in addition to what is locked now. The memory is released again.
+///
+/// # Errors
+/// If the kernel refuses. This asks the kernel instead of reading `RLIMIT_MEMLOCK`, which `CAP_IPC_LOCK` overrides.
+pub fn check_lockable(bytes: usize) -> Result<(), LockError> {
+    // Concurrent checks must not count against each other.
+    let _arena = arena();
+    let mut pages = Vec::new();
+    let locked = (0..bytes.div_ceil(PAGE_BYTES)).try_for_each(|_| map_locked().map(|page| pages.push(page)));
+    pages.into_iter().for_each(unmap);
+    Ok(locked?)
+}
+
 /// All pages of the process. Global, because `RLIMIT_MEMLOCK` is, and because a page must outlive every secret in it.
 struct Arena {
     pages: Vec<Page>,
@@ -222,7 +235,22 @@ fn map_secret() -> io::Result<NonNull<libc::c_void>> {
     let mapped = if sized == 0 { map(libc::MAP_SHARED, fd) } else { Err(io::Error::last_os_error()) };
     // SAFETY: `fd` is ours and closed exactly once.
     unsafe { libc::close(fd) };
-    protect(mapped?, &[libc::MADV_DONTFORK])
+    populate(protect(mapped?, &[libc::MADV_DONTFORK])?)
+}
+
+/// Makes the kernel allocate a `memfd_secret` page now.
+///
+/// Recent kernels charge the page to `RLIMIT_MEMLOCK` at the first write, not in `mmap`, and count all processes of
+/// the user together. Past the limit, a write from user space raises SIGBUS, but one by a system call returns `EFAULT`.
+fn populate(base: NonNull<libc::c_void>) -> io::Result<NonNull<libc::c_void>> {
+    // The raw system call, because the C library may implement `getrandom` in user space.
+    // SAFETY: writes one byte to the start of a new mapping that nothing else points to.
+    if unsafe { libc::syscall(libc::SYS_getrandom, base.as_ptr(), 1_usize, 0_usize) } != 1 {
+        let error = io::Error::last_os_error();
+        unmap(base);
+        return Err(error);
+    }
+    Ok(base)
 }
 
 /// An anonymous page, locked and kept out of core dumps and children.
@@ -257,7 +285,7 @@ fn protect(base: NonNull<libc::c_void>, advice: &[libc::c_int]) -> io::Result<No
 }
 
 fn unmap(base: NonNull<libc::c_void>) {
-    // SAFETY: only called for a mapping that failed to be protected and that nothing points to yet.
+    // SAFETY: only called for a mapping that was never added to the arena, so nothing points to it.
     unsafe { libc::munmap(base.as_ptr(), PAGE_BYTES) };
 }
 

@@ -360,15 +360,18 @@ impl std::fmt::Debug for Keyring {
 }
 
 fn draw(algorithm: Algorithm) -> Result<NewMaterial, Refusal> {
-    NewMaterial::draw(algorithm).map_err(|_| {
-        tracing::error!(%algorithm, "a key could not be made");
-        Refusal::new(Reason::Internal, "the key could not be made")
+    NewMaterial::draw(algorithm).map_err(|error| {
+        tracing::error!(%algorithm, %error, "a key could not be made");
+        Refusal::new(Reason::Internal, error.to_string())
     })
 }
 
 /// The caller learns that it is our fault; the log learns which.
 fn broken(fault: &WrappingFault) -> Refusal {
     tracing::error!(%fault, "a stored key does not open");
+    if let WrappingFault::NoLockedMemory(error) = fault {
+        return Refusal::new(Reason::Internal, error.to_string());
+    }
     Refusal::new(Reason::Internal, "a stored key does not open on this node")
 }
 

@@ -7,7 +7,7 @@ WORKDIR /chancery
 COPY . .
 RUN cargo build --profile dist --locked --package cli
 
-# It has a shell and `install`, with which deploy/kubernetes hands a node its secrets.
+# deploy/kubernetes needs a shell, to pass a join token only if there is one.
 FROM debian:trixie-slim
 COPY --from=build /chancery/target/dist/chancery /usr/local/bin/chancery
 # Whom everybody believes on the web: there other trust domains may publish their bundles.

@@ -83,7 +83,7 @@ mod tests {
         };
         let judged = |signer: &P256Signer| {
             let text = pem::encode(&pem::Pem::new("PRIVATE KEY", signer.to_pkcs8().expose()));
-            std::fs::write(&key, text).expect("writes");
+            chancery_client::private_file::write(&key, text.as_bytes()).expect("writes");
             let shown = request(&attestation, spki).expect("reads").machine.expect("a proof");
             let evidence = ca::Evidence::Machine { chain: &shown.chain, signature: &shown.signature };
             let attested = attestor.attest(&evidence, &Applicant { cluster, spki }, clock::now());

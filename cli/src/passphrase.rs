@@ -37,7 +37,7 @@ pub(crate) fn new(file: Option<&Path>, prompt: &str) -> Result<SecretBytes, Stri
 
 /// The first line of a file that nobody else may read.
 fn from_file(path: &Path) -> Result<SecretBytes, String> {
-    let content = SecretBytes::from_vec(private_file::read(path).map_err(|error| error.to_string())?);
+    let content = SecretBytes::from_vec(private_file::read_secret(path).map_err(|error| error.to_string())?);
     let line = content.expose().split(|byte| *byte == b'\n').next().unwrap_or_default();
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     if line.len() > PASSPHRASE_BYTES_MAX {

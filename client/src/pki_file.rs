@@ -15,6 +15,8 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use types::limits::PKI_FILE_BYTES_MAX;
 use zeroize::Zeroizing;
 
+use crate::private_file::{self, FileError};
+
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use {name}: {why}")]
@@ -52,6 +54,16 @@ impl PkiFile {
     /// If it cannot be read or is too large.
     pub fn open_or_stdin(path: Option<&Path>) -> Result<Self, LoadError> {
         path.map_or_else(|| Self::read("stdin".to_owned(), std::io::stdin().lock()), Self::open)
+    }
+
+    /// Like [`open`](Self::open), but with the permission checks of [`private_file::read_secret`].
+    fn open_secret(path: &Path) -> Result<Self, LoadError> {
+        let name = format!("`{}`", path.display());
+        match private_file::read_secret(path) {
+            Ok(content) => Self::read(name, SecretBytes::from_vec(content).expose()),
+            Err(FileError::Io { source, .. }) => Err(LoadError { name, why: source.to_string(), is_io: true }),
+            Err(error) => Err(LoadError { why: error.to_string().replacen(&name, "it", 1), name, is_io: true }),
+        }
     }
 
     /// The unmodified content.
@@ -110,9 +122,10 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, LoadErr
 /// Loads the private key in a file, for use in TLS or as proof of possession.
 ///
 /// # Errors
-/// If the file cannot be read, or does not have exactly one unencrypted key of a supported type.
+/// If the file cannot be read, other users can read it, or it does not have exactly one unencrypted key of a supported
+/// type.
 pub fn signing_key(path: &Path) -> Result<Arc<dyn SigningKey>, LoadError> {
-    let file = PkiFile::open(path)?;
+    let file = PkiFile::open_secret(path)?;
     // The provider wipes the bytes that it is given.
     let key = PrivatePkcs8KeyDer::from(file.parse(pki_file::private_key)?.dangerous_into_vec());
     let unsupported = "the private key is not a valid RSA (2048 bits or more), P-256, P-384, P-521 or Ed25519 key";

@@ -156,7 +156,39 @@ pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
 /// # Errors
 /// As [`read`].
 pub fn read_up_to(path: &Path, bytes_max: u64) -> Result<Vec<u8>, FileError> {
-    let file = open_checked(path, 0o600)?;
+    read_checked(path, bytes_max, |metadata| check(path, metadata, 0o600))
+}
+
+/// Reads a secret that an operator supplies, such as a passphrase, a PIN, a join token or a TLS key.
+///
+/// Accepts what [`read`] accepts, and also a file that root owns and its group may read (mode 0440 or 0640), which is
+/// how Kubernetes and systemd deliver secrets. Symbolic links are followed, and the checks apply to the target.
+///
+/// # Errors
+/// If the file is missing, too large, not a regular file, owned by another user, or accessible to other users.
+pub fn read_secret(path: &Path) -> Result<Vec<u8>, FileError> {
+    let user = rustix::process::geteuid().as_raw();
+    read_checked(path, FILE_BYTES_MAX, |metadata| check_secret(path, metadata.mode() & 0o7777, metadata.uid(), user))
+}
+
+fn check_secret(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), FileError> {
+    if owner != 0 && owner != user {
+        return Err(FileError::OtherOwner { path: path.to_owned(), owner });
+    }
+    let forbidden = if owner == 0 { 0o037 } else { 0o077 };
+    if mode & forbidden != 0 {
+        let expected = if owner == user { 0o600 } else { 0o440 };
+        return Err(FileError::LooseMode { path: path.to_owned(), mode, expected });
+    }
+    Ok(())
+}
+
+fn read_checked(
+    path: &Path,
+    bytes_max: u64,
+    check: impl FnOnce(&fs::Metadata) -> Result<(), FileError>,
+) -> Result<Vec<u8>, FileError> {
+    let file = open_checked(path, check)?;
     // The whole room first: a vector that grows would leave secrets behind in freed memory.
     let bytes = file.metadata().map_err(FileError::io(path))?.len().min(bytes_max);
     let mut content = Vec::with_capacity(usize::try_from(bytes).unwrap_or_default().saturating_add(1));
@@ -199,7 +231,7 @@ pub fn check_folder(path: &Path) -> Result<(), FileError> {
     check(path, &metadata, 0o700)
 }
 
-fn open_checked(path: &Path, expected: u32) -> Result<File, FileError> {
+fn open_checked(path: &Path, check: impl FnOnce(&fs::Metadata) -> Result<(), FileError>) -> Result<File, FileError> {
     // O_NONBLOCK: a fifo in the place of the file must not hang us before the check that refuses it.
     let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(FileError::io(path))?;
@@ -207,7 +239,7 @@ fn open_checked(path: &Path, expected: u32) -> Result<File, FileError> {
     if !metadata.is_file() {
         return Err(FileError::damaged(path, "it is not a regular file"));
     }
-    check(path, &metadata, expected)?;
+    check(&metadata)?;
     Ok(file)
 }
 
@@ -249,6 +281,17 @@ mod tests {
         assert!(write_new(&path, b"three").is_err());
         assert_eq!(read(&path).expect("reads"), b"two");
         assert_eq!(fs::read_dir(folder.path()).expect("lists").count(), 1, "no temporary file stays");
+    }
+
+    #[test]
+    fn a_secret_may_be_group_readable_only_if_root_owns_it() {
+        let accepts = |mode, owner| check_secret(Path::new("secret"), mode, owner, 1_000).is_ok();
+        for (mode, owner) in [(0o440, 0), (0o640, 0), (0o400, 0), (0o600, 1_000), (0o400, 1_000)] {
+            assert!(accepts(mode, owner), "{mode:o} {owner}");
+        }
+        for (mode, owner) in [(0o444, 0), (0o644, 0), (0o460, 0), (0o442, 0), (0o440, 1_000), (0o400, 1_001)] {
+            assert!(!accepts(mode, owner), "{mode:o} {owner}");
+        }
     }
 
     #[test]

@@ -37,7 +37,7 @@ data:
 
     [seal]
     type = "passphrase"
-    passphrase_file = "/run/chancery/passphrase"
+    passphrase_file = "/secrets/passphrase"
 
     [log]
     format = "json"
@@ -73,17 +73,13 @@ spec:
       containers:
         - name: chancery
           image: chancery
-          # A node reads secrets only from files that are its own and closed to others; those of a Secret belong to root. A join token has the name
-          # of the pod that it is for, and is not used any more once the node belongs to a cluster.
+          # A join token is named after its pod, and is ignored once the node belongs to a cluster.
           command:
             - /bin/sh
             - -euc
             - |
-              for secret in /secrets/*; do
-                [ ! -e "$secret" ] || install -m 0600 "$secret" /run/chancery
-              done
-              if [ -e "/run/chancery/$POD_NAME" ]; then
-                set -- "$@" --join "/run/chancery/$POD_NAME"
+              if [ -e "/secrets/$POD_NAME" ]; then
+                set -- "$@" --join "/secrets/$POD_NAME"
               fi
               exec chancery "$@"
             - chancery
@@ -120,6 +116,8 @@ spec:
           configMap: { name: chancery }
         - name: secrets
           projected:
+            # Readable by root and `fsGroup`. A node refuses the default mode, 0644.
+            defaultMode: 0440
             sources:
               - secret: { name: seal }
               - secret: { name: join, optional: true }

@@ -278,7 +278,7 @@ pub(crate) async fn deliver(hub: Hub, delivery: Prepared) {
 }
 
 fn read_password(path: &Path) -> Result<Zeroizing<String>, String> {
-    let content = Zeroizing::new(private_file::read(path).map_err(|error| error.to_string())?);
+    let content = Zeroizing::new(private_file::read_secret(path).map_err(|error| error.to_string())?);
     let text = std::str::from_utf8(&content).map_err(|_| format!("`{}` holds no text", path.display()))?;
     Ok(Zeroizing::new(text.trim_end_matches(['\r', '\n']).to_owned()))
 }

@@ -145,8 +145,9 @@ async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
         progress.set(bytes);
     }
     drop(progress);
+    let name = format!("`{}`", out.display());
     let (file, inspected) = on_disk(move || {
-        file.as_file().sync_all().map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+        file.as_file().sync_all().map_err(|error| Failure::new(Exit::Failed, error.to_string()).about(&name))?;
         let inspected = backup::inspect(file.path(), &mut |_| {})?;
         pinned.map_or(Ok(()), |pinned| inspected.check_pinned(pinned))?;
         Ok((file, inspected))
@@ -251,10 +252,10 @@ pub(crate) async fn read_identities(path: &Path) -> Result<Vec<Identity>, Failur
     let content = if path == Path::new("-") {
         let mut content = Vec::new();
         let read = tokio::io::stdin().take(1 << 16).read_to_end(&mut content).await;
-        read.map_err(|error| refused(&error))?;
+        read.map_err(|error| refused(&error).about("stdin"))?;
         SecretBytes::from_vec(content)
     } else {
-        SecretBytes::from_vec(private_file::read(path).map_err(|error| refused(&error))?)
+        SecretBytes::from_vec(private_file::read_secret(path).map_err(|error| refused(&error))?)
     };
     let text = std::str::from_utf8(content.expose()).unwrap_or_default();
     Identity::parse_all(text).map_err(|why| {

@@ -8,7 +8,7 @@ use crypto::SecretBytes;
 use types::Reason;
 
 use super::context_pairs::{AS_ENCRYPTED, BoundArgs};
-use super::encrypt::{Files, Moved, open};
+use super::encrypt::{Files, Moved, open, read_failure};
 use super::sign::hinted;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -59,7 +59,7 @@ async fn asymmetric(key: &str, version: u32, files: &Files, context: &Context) -
     let name = context.key_or_alias(key)?;
     let mut ciphertext = Vec::new();
     let read = files.open().await?.0.take(RSA_BYTES_MAX + 1).read_to_end(&mut ciphertext).await;
-    read.map_err(|error| Failure::new(Exit::Failed, format!("the ciphertext could not be read: {error}")))?;
+    read.map_err(|error| read_failure(files.input.as_deref(), &error))?;
     let request = AsymmetricDecryptRequest { name: name.clone(), version, ciphertext, ..Default::default() };
     let answer = context.client().await?.crypto().asymmetric_decrypt(request).await.map_err(|error| {
         hinted(Failure::from(error), key).hint_for(
@@ -81,19 +81,28 @@ async fn decrypt(files: &Files, keys: &ServiceKeys, bound: &Bound) -> Result<Ope
     if let Some(path) = &files.output {
         let (input, total) = files.open().await?;
         let progress = Progress::new(total);
-        return Ok(open_to_file(keys, bound, input, path, |bytes| progress.set(bytes)).await?);
+        return open_to_file(keys, bound, input, path, |bytes| progress.set(bytes))
+            .await
+            .map_err(|error| files.failure(error));
     }
     let input = match &files.input {
         Some(path) => open(path).await?.0,
         None => spool_stdin().await?,
     };
-    Ok(open_verified_first(keys, bound, input, tokio::io::stdout(), |_| {}).await?)
+    open_verified_first(keys, bound, input, tokio::io::stdout(), |_| {}).await.map_err(|error| files.failure(error))
 }
 
 /// Keeps the ciphertext, never plaintext, in a file without a name, so that it can be read twice.
 async fn spool_stdin() -> Result<tokio::fs::File, Failure> {
     use tokio::io::{AsyncSeekExt as _, AsyncWriteExt as _};
-    let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("stdin could not be kept aside: {error}"));
+    let failed = |error: std::io::Error| {
+        let directory = std::env::temp_dir();
+        Failure::new(
+            Exit::Failed,
+            format!("cannot copy stdin to a temporary file in `{}`: {error}", directory.display()),
+        )
+        .hint("set TMPDIR to a writable directory, or use --in")
+    };
     let mut file = tokio::fs::File::from_std(tempfile::tempfile().map_err(failed)?);
     tokio::io::copy(&mut tokio::io::stdin(), &mut file).await.map_err(failed)?;
     file.flush().await.map_err(failed)?;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use chancery_client::envelope::{Sealed, ServiceKeys, seal, seal_to_file};
+use chancery_client::envelope::{EnvelopeError, Sealed, ServiceKeys, seal, seal_to_file};
 use chancery_client::private_file;
 use clap::Args;
 use serde::Serialize;
@@ -68,7 +68,7 @@ pub(crate) async fn run(args: EncryptArgs, context: &Context) -> Result<(), Fail
         None => seal(&keys, &bound, input, tokio::io::stdout(), |bytes| progress.set(bytes)).await,
     };
     progress.clear();
-    let Sealed { version, bytes } = sealed.map_err(|error| hinted(Failure::from(error), &args.key))?;
+    let Sealed { version, bytes } = sealed.map_err(|error| hinted(args.files.failure(error), &args.key))?;
     let words = format!("{} encrypted under v{version}", size(bytes));
     args.files.say(context, Moved { key, version, plaintext_bytes: bytes, words })
 }
@@ -84,6 +84,18 @@ impl Files {
         Ok((Box::new(file), Some(size)))
     }
 
+    /// Converts an error, and names the file in one that concerns the input or the output.
+    pub(crate) fn failure(&self, mut error: EnvelopeError) -> Failure {
+        if let EnvelopeError::Io { what, .. } = &mut error {
+            for (stream, path) in [("the input", &self.input), ("the output", &self.output)] {
+                if let (Some(rest), Some(path)) = (what.strip_prefix(stream), path) {
+                    *what = format!("`{}`{rest}", path.display());
+                }
+            }
+        }
+        error.into()
+    }
+
     /// Says what was done: on stdout if the bytes went elsewhere, else only to a person on stderr.
     pub(crate) fn say(&self, context: &Context, moved: Moved) -> Result<(), Failure> {
         match (&self.output, context.format()) {
@@ -95,6 +107,12 @@ impl Files {
             (None, _) => Ok(()),
         }
     }
+}
+
+/// The failure to read `path`, or stdin if there is none.
+pub(crate) fn read_failure(path: Option<&Path>, error: &std::io::Error) -> Failure {
+    let input = path.map_or_else(|| "stdin".to_owned(), |path| format!("`{}`", path.display()));
+    Failure::new(Exit::Failed, format!("{input} could not be read: {error}"))
 }
 
 /// Opens a file to be read in large pieces.

@@ -11,7 +11,7 @@ use serde::Serialize;
 use tokio::io::AsyncReadExt as _;
 use types::limits;
 
-use super::encrypt::open;
+use super::encrypt::{open, read_failure};
 use super::sign::{hinted, read_given, write};
 use crate::context::Context;
 use crate::exit::Exit;
@@ -140,7 +140,7 @@ async fn read(path: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
         Some(path) => open(path).await?.0.take(most as u64 + 1).read_to_end(&mut message).await,
         None => tokio::io::stdin().take(most as u64 + 1).read_to_end(&mut message).await,
     };
-    read.map_err(|error| Failure::new(Exit::Failed, format!("the message could not be read: {error}")))?;
+    read.map_err(|error| read_failure(path.map(PathBuf::as_path), &error))?;
     if message.len() > most {
         let text = format!("the message is longer than {most} bytes: make the MAC of its digest");
         return Err(Failure::new(Exit::Invalid, text));

@@ -8,7 +8,7 @@ use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
 use super::context_pairs::{AS_ENCRYPTED, BoundArgs};
-use super::encrypt::{Files, Moved};
+use super::encrypt::{Files, Moved, read_failure};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -36,7 +36,7 @@ pub(crate) async fn run(args: RewrapArgs, context: &Context) -> Result<(), Failu
     let mut ciphertext = Vec::new();
     let (input, _) = args.files.open().await?;
     let read = input.take(CIPHERTEXT_BYTES_MAX as u64 + 1).read_to_end(&mut ciphertext).await;
-    read.map_err(|error| Failure::new(Exit::Failed, format!("the input could not be read: {error}")))?;
+    read.map_err(|error| read_failure(args.files.input.as_deref(), &error))?;
     if ciphertext.len() > CIPHERTEXT_BYTES_MAX {
         let message = "an encrypted file of more than 64 KiB is bound to its data key and cannot be rewrapped";
         return Err(Failure::new(Exit::Invalid, message)

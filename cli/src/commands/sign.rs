@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::io::AsyncRead;
 use types::Reason;
 
-use super::encrypt::open;
+use super::encrypt::{open, read_failure};
 use crate::algorithms::algorithm_name;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -136,7 +136,7 @@ pub(crate) async fn run(args: SignArgs, context: &Context) -> Result<(), Failure
         }
         Read::Message(message) => signing::sign_with_format(&client, &named, version, message, format).await,
     };
-    let answer = answer.map_err(|error| told(error, &args.key))?;
+    let answer = answer.map_err(|error| told(error, &args.key, &args.signed))?;
     let (version, algorithm) = (answer.version, algorithm_name(answer.algorithm()));
     let encoded = STANDARD.encode(&answer.signature);
     // The version is one of this key's, whatever it was called.
@@ -175,7 +175,7 @@ pub(crate) async fn run_verify(args: VerifyArgs, context: &Context) -> Result<()
         }
         Read::Message(message) => signing::verify_with_format(&client, &key, version, message, signature, format).await,
     };
-    let algorithm = algorithm_name(answer.map_err(|error| told(error, &args.key))?.algorithm());
+    let algorithm = algorithm_name(answer.map_err(|error| told(error, &args.key, &args.signed))?.algorithm());
     let words = format!("good signature by {} v{version}, {algorithm}", called(&key));
     context.print(&Done { key, version, algorithm, signature: None, words })
 }
@@ -224,10 +224,10 @@ pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     private_file::write(path, bytes).map_err(Failure::from)
 }
 
-fn told(error: SigningError, key: &str) -> Failure {
+fn told(error: SigningError, key: &str, signed: &Signed) -> Failure {
     let failure = match error {
         SigningError::Service(error) => Failure::from(error),
-        SigningError::Read(_) => Failure::new(Exit::Failed, error.to_string()),
+        SigningError::Read(error) => read_failure(signed.input.as_deref(), &error),
         SigningError::Refused(refusal) => Failure::new(Exit::of_reason(refusal.reason), refusal.to_string()),
     };
     hinted(failure, key)

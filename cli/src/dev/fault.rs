@@ -1,5 +1,7 @@
 //! Why a step did not hold: one sentence, whatever kind of error it was.
 
+use std::path::Path;
+
 /// Words for the table and for JSON.
 #[derive(Debug)]
 pub(crate) struct Fault(String);
@@ -7,6 +9,11 @@ pub(crate) struct Fault(String);
 impl Fault {
     pub(crate) fn new(words: impl Into<String>) -> Self {
         Self(words.into())
+    }
+
+    /// Converts an operating-system error and names the file that it concerns.
+    pub(crate) fn io(path: &Path) -> impl FnOnce(std::io::Error) -> Self {
+        move |error| Self(format!("`{}`: {error}", path.display()))
     }
 
     /// `found` is not what it must be.

@@ -32,7 +32,11 @@ impl Workload {
     pub(crate) fn start(program: &Path, socket: &Path, part: &[&str]) -> Result<Self, Fault> {
         let mut arguments: Vec<OsString> = vec!["dev-workload".into(), "--socket".into(), socket.into()];
         arguments.extend(part.iter().map(Into::into));
-        let mut child = command(program, &arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        let mut child = command(program, &arguments)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .map_err(Fault::io(program))?;
         let pipes = child.stdout.take().zip(child.stderr.take());
         let (stdout, stderr) = pipes.ok_or_else(|| Fault::new("a child without pipes"))?;
         let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();

@@ -41,9 +41,14 @@ pub(crate) fn command(program: &Path, arguments: &[OsString]) -> Command {
 impl Process {
     /// Starts `program` with its output in `log`.
     pub(crate) fn start(name: &str, program: &Path, arguments: &[OsString], log: &Path) -> io::Result<Self> {
-        let output = File::options().create(true).append(true).open(log)?;
-        let child =
-            command(program, arguments).stdout(Stdio::from(output.try_clone()?)).stderr(Stdio::from(output)).spawn()?;
+        let named =
+            |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("`{}`: {error}", path.display()));
+        let output = File::options().create(true).append(true).open(log).map_err(|error| named(log, error))?;
+        let child = command(program, arguments)
+            .stdout(Stdio::from(output.try_clone()?))
+            .stderr(Stdio::from(output))
+            .spawn()
+            .map_err(|error| named(program, error))?;
         Ok(Self { name: name.to_owned(), child, log: log.to_owned() })
     }
 

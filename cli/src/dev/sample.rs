@@ -56,7 +56,7 @@ impl Plain {
             None if usual.is_file() => Self::read(usual),
             None => {
                 let path = work.join("README.md");
-                std::fs::write(&path, BUILT_IN)?;
+                std::fs::write(&path, BUILT_IN).map_err(Fault::io(&path))?;
                 Self::read(&path)
             }
         }

@@ -14,7 +14,7 @@ use tokio::io::AsyncReadExt as _;
 use types::Reason;
 
 use crate::algorithms::algorithm_name;
-use crate::commands::encrypt::open;
+use crate::commands::encrypt::{open, read_failure};
 use crate::commands::pages::{PAGE_SIZE, all};
 use crate::context::Context;
 use crate::exit::Exit;
@@ -82,7 +82,7 @@ async fn start(input: Option<&Path>) -> Result<Vec<u8>, Failure> {
         Some(path) => open(path).await?.0.take(limit).read_to_end(&mut start).await,
         None => tokio::io::stdin().take(limit).read_to_end(&mut start).await,
     };
-    read.map_err(|error| Failure::new(Exit::Failed, format!("the ciphertext could not be read: {error}")))?;
+    read.map_err(|error| read_failure(input, &error))?;
     Ok(start)
 }
 

@@ -118,7 +118,7 @@ async fn join(stage: &mut Stage, index: usize) -> Result<(), Fault> {
         Ok(node.map_or_else(|| Asked::NotYet(format!("node-{} has not joined", index + 1)), |_| Asked::Yes(())))
     })
     .await?;
-    Ok(std::fs::remove_file(file)?)
+    std::fs::remove_file(&file).map_err(Fault::io(&file))
 }
 
 /// A cluster that an earlier run formed: no second `Init`. A node that had not joined when it ended joins now.
@@ -211,7 +211,7 @@ async fn enrol_agent(stage: &mut Stage) -> Result<(), Fault> {
         Ok(if is_ready { Asked::Yes(()) } else { Asked::NotYet(format!("{name} has not enrolled")) })
     })
     .await?;
-    file.map_or(Ok(()), |file| Ok(std::fs::remove_file(file)?))
+    file.map_or(Ok(()), |file| std::fs::remove_file(&file).map_err(Fault::io(&file)))
 }
 
 /// A one-time token in a file of mode 0600, never in an argument.

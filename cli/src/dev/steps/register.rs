@@ -54,12 +54,13 @@ pub(crate) fn spiffe_id(name: &str) -> String {
 fn copy_with_name(binary: &Path, copy: &Path, name: &str) -> Result<[u8; 32], Fault> {
     let temporary = copy.with_extension("new");
     let _ = std::fs::remove_file(&temporary);
-    let mut input = std::fs::File::open(binary)?;
-    let mut output = OpenOptions::new().write(true).create_new(true).mode(0o700).open(&temporary)?;
-    std::io::copy(&mut input, &mut output)?;
-    output.write_all(name.as_bytes())?;
+    let mut input = std::fs::File::open(binary).map_err(Fault::io(binary))?;
+    let mut output =
+        OpenOptions::new().write(true).create_new(true).mode(0o700).open(&temporary).map_err(Fault::io(&temporary))?;
+    std::io::copy(&mut input, &mut output).map_err(Fault::io(&temporary))?;
+    output.write_all(name.as_bytes()).map_err(Fault::io(&temporary))?;
     drop(output);
-    std::fs::rename(&temporary, copy)?;
+    std::fs::rename(&temporary, copy).map_err(Fault::io(copy))?;
     sha256_of(copy)
 }
 

@@ -121,7 +121,10 @@ pub enum AgentError {
     /// The reflection service did not take our own descriptors.
     #[error("the descriptors of the API are damaged: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
-    /// A part of the agent ended although the whole did not; a bug.
-    #[error("a part of the agent ended unexpectedly; its log has more")]
-    PartEnded,
+    /// A background task panicked or exited. This is a bug.
+    #[error("the agent has stopped: {0}")]
+    Task(#[from] daemon::TaskFailure),
+    /// The limit on open files is too low.
+    #[error(transparent)]
+    OpenFiles(#[from] daemon::OpenFilesError),
 }

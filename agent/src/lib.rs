@@ -11,6 +11,7 @@ mod attachments;
 mod attest;
 mod authority;
 mod cache;
+mod calls;
 mod cgroup;
 mod claims;
 mod clock;

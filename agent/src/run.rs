@@ -26,6 +26,8 @@ fn boxed<'a>(config: Config, shutdown: BoxFuture<'a, ()>) -> BoxFuture<'a, Resul
 }
 
 async fn run_here(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Result<(), AgentError> {
+    // Before enrollment, so that an unsuitable host does not use up the join token.
+    daemon::raise_open_files_limit(types::limits::AGENT_OPEN_FILES_MIN)?;
     let join_token = config.join_token.take();
     let enrolled = tokio::select! {
         enrolled = enrol(&config, join_token) => enrolled?,

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::Supervisor;
 use proto::envoy::secret_discovery_service_server::{self, SecretDiscoveryServiceServer};
 use proto::workload::spiffe_workload_api_server::SpiffeWorkloadApiServer;
 use tokio::sync::{mpsc, watch};
@@ -14,11 +15,13 @@ use tonic::transport::Server;
 use tonic::transport::server::Router;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
+use tower::layer::util::{Identity, Stack};
 use types::limits::{SDS_REQUEST_BYTES_MAX, TOKEN_CALLS_PER_UID_MAX, WORKLOAD_REQUEST_BYTES_MAX, WORKLOAD_STREAMS_MAX};
 
 use crate::attachments::Attachments;
 use crate::attest::ProcessAttestor;
 use crate::cache;
+use crate::calls::TrackCallsLayer;
 use crate::config::Offer;
 use crate::error::AgentError;
 use crate::files::{Prepared, deliver};
@@ -28,7 +31,7 @@ use crate::keeper::Keeper;
 use crate::peer;
 use crate::sds::Sds;
 use crate::shares::Shares;
-use crate::socket::Socket;
+use crate::socket::{Socket, connection_limiter};
 use crate::tokens::Tokens;
 use crate::upstream::Upstream;
 use crate::view::View;
@@ -56,6 +59,7 @@ pub async fn serve<U: Upstream>(
 ) -> Result<(), AgentError> {
     let Offer { socket_path, deliveries, kubelet, cache } = offer;
     peer::probe().map_err(AgentError::Kernel)?;
+    let limiter = connection_limiter()?;
     let socket =
         Socket::bind(&socket_path).map_err(|source| AgentError::Socket { path: socket_path.clone(), source })?;
     let deliveries = deliveries.into_iter().map(Prepared::new).collect::<Result<Vec<_>, _>>()?;
@@ -68,36 +72,44 @@ pub async fn serve<U: Upstream>(
     let (reporter, health) = tonic_health::server::health_reporter();
     tell(&reporter, Health::default()).await;
 
+    let supervisor = Supervisor::new(closing.clone());
     let mut parts = JoinSet::new();
     let recalled = cache.as_ref().and_then(|cache| cache.recall());
-    parts.spawn(follow(Arc::clone(&upstream), news_in, cache.clone()));
-    parts.spawn(Keeper::new(Arc::clone(&upstream), news, wanted, view_in, recalled).run());
+    parts.spawn(supervisor.supervise("cluster watch", follow(Arc::clone(&upstream), news_in, cache.clone())));
+    let keeper = Keeper::new(Arc::clone(&upstream), news, wanted, view_in, recalled);
+    parts.spawn(supervisor.supervise("SVID renewal", keeper.run()));
     let issuing = Arc::clone(&upstream);
-    parts.spawn(acknowledge(upstream, view.clone(), Arc::clone(&attachments)));
-    parts.spawn(report(reporter, view.clone()));
+    parts.spawn(
+        supervisor.supervise("bundle acknowledgment", acknowledge(upstream, view.clone(), Arc::clone(&attachments))),
+    );
+    parts.spawn(supervisor.supervise("health reporting", report(reporter, view.clone())));
 
     if let Some(cache) = &cache {
-        parts.spawn(cache::keep(Arc::clone(cache), view.clone()));
+        parts.spawn(supervisor.supervise("cache writer", cache::keep(Arc::clone(cache), view.clone())));
     }
     let attestor = ProcessAttestor::new(kubelet);
     let token_calls = Arc::new(Shares::of(TOKEN_CALLS_PER_UID_MAX));
     let hub =
         Hub { view: view.clone(), wanted: wanted_in, attachments, attestor, token_calls, closing: closing.clone() };
     for delivery in deliveries {
-        parts.spawn(deliver(hub.clone(), delivery));
+        parts.spawn(supervisor.supervise("file delivery", deliver(hub.clone(), delivery)));
     }
-    let connections = futures::stream::unfold(socket, |socket| async move {
-        let connection = socket.accept().await;
-        Some((Ok::<_, io::Error>(connection), socket))
+    let connections = futures::stream::unfold((socket, limiter), |(socket, limiter)| async move {
+        let connection = socket.accept(&limiter).await;
+        Some((Ok::<_, io::Error>(connection), (socket, limiter)))
     });
     let router = router(hub, Tokens::new(issuing))?.add_service(health);
     tracing::info!(socket = %socket_path.display(), "workloads may connect");
     let serving = router.serve_with_incoming_shutdown(Box::pin(connections), closing.cancelled());
     tokio::pin!(serving, shutdown);
     tokio::select! {
-        served = &mut serving => return Ok(served?),
-        Some(_) = parts.join_next() => return Err(AgentError::PartEnded),
+        served = &mut serving => served?,
+        // Only a failed task cancels it this early.
+        () = closing.cancelled() => {}
         () = &mut shutdown => {}
+    }
+    if let Some(failure) = supervisor.failure() {
+        return Err(failure.into());
     }
     // Streams end with `Unavailable` first; then the connections have nothing left to wait for.
     closing.cancel();
@@ -109,7 +121,7 @@ pub async fn serve<U: Upstream>(
     Ok(())
 }
 
-fn router<U: Upstream>(hub: Hub, tokens: Tokens<U>) -> Result<Router, AgentError> {
+fn router<U: Upstream>(hub: Hub, tokens: Tokens<U>) -> Result<Router<Stack<TrackCallsLayer, Identity>>, AgentError> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
@@ -129,6 +141,7 @@ fn router<U: Upstream>(hub: Hub, tokens: Tokens<U>) -> Result<Router, AgentError
     Ok(Server::builder()
         .max_concurrent_streams(WORKLOAD_STREAMS_MAX)
         .http2_max_header_list_size(HEADER_LIST_BYTES_MAX)
+        .layer(TrackCallsLayer)
         .add_service(api)
         .add_service(sds.max_decoding_message_size(SDS_REQUEST_BYTES_MAX))
         .add_service(reflection().build_v1()?)
@@ -167,5 +180,39 @@ async fn report(reporter: HealthReporter, mut view: watch::Receiver<Arc<View>>) 
         if view.changed().await.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::upstream::{Issued, Snapshots, Taken, Token, UpstreamError, Workload};
+
+    struct Panicking;
+
+    impl Upstream for Panicking {
+        async fn watch(&self) -> Result<Snapshots, UpstreamError> {
+            panic!("injected")
+        }
+
+        async fn issue(&self, _: &Workload, _: Vec<u8>) -> Result<Issued, UpstreamError> {
+            std::future::pending().await
+        }
+
+        async fn issue_token(&self, _: &Workload, _: &[String]) -> Result<Token, UpstreamError> {
+            std::future::pending().await
+        }
+
+        async fn acknowledge(&self, _: Taken) -> Result<(), UpstreamError> {
+            std::future::pending().await
+        }
+    }
+
+    #[tokio::test]
+    async fn a_failed_background_task_stops_the_agent_and_is_named() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let offer = Offer::on(directory.path().join("agent.sock"));
+        let error = serve(Panicking, offer, std::future::pending()).await.expect_err("fails");
+        assert_eq!(error.to_string(), "the agent has stopped: background task `cluster watch` panicked");
     }
 }

@@ -1,35 +1,55 @@
 //! The unix socket that workloads open: bound without taking another agent's place, open to every uid, removed at the
 //! end. Each accepted connection carries the process behind it, or is closed.
 
-use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use daemon::{ConnectionLimiter, LimitedStream, OpenFilesError, Source};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{UnixListener, UnixStream};
 use tonic::transport::server::Connected;
-use types::limits::{WORKLOAD_CONNECTIONS_MAX, WORKLOAD_CONNECTIONS_PER_UID_MAX};
+use types::limits::{
+    AGENT_OPEN_FILES_MIN, AGENT_RESERVED_FILES, CONNECTION_IDLE_TIMEOUT, WORKLOAD_CONNECTIONS_MAX,
+    WORKLOAD_CONNECTIONS_PER_UID_MAX,
+};
 
 use crate::authority::MendAuthority;
+use crate::calls::ConnectionInfo;
 use crate::folder;
 use crate::peer::{FileId, Peer};
 
 /// How long to wait when no connection can be accepted, for example because file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The socket, the pidfd, and one file under `/proc` during attestation.
+const FILES_PER_CONNECTION: usize = 3;
+
+/// Raises the limit on open files and derives the workload socket's connection limit from it.
+///
+/// # Errors
+/// If the limit is too low for the agent to run.
+pub(crate) fn connection_limiter() -> Result<ConnectionLimiter, OpenFilesError> {
+    daemon::raise_open_files_limit(AGENT_OPEN_FILES_MIN).map(limiter_for)
+}
+
+fn limiter_for(open_files: usize) -> ConnectionLimiter {
+    let capacity = WORKLOAD_CONNECTIONS_MAX.min(open_files.saturating_sub(AGENT_RESERVED_FILES) / FILES_PER_CONNECTION);
+    tracing::info!(open_files, workloads = capacity, "connection limits");
+    let idle = CONNECTION_IDLE_TIMEOUT.to_std();
+    ConnectionLimiter::new("workload socket", capacity, WORKLOAD_CONNECTIONS_PER_UID_MAX, idle)
+}
 
 /// The bound socket; its file is removed when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Socket {
     listener: UnixListener,
     _file: SocketFile,
-    places: Arc<Places>,
 }
 
 #[derive(Debug)]
@@ -61,11 +81,11 @@ impl Socket {
         let file = SocketFile { path: path.to_owned(), id: FileId { device: metadata.dev(), inode: metadata.ino() } };
         // Workloads of any uid connect; who they are is asked of the kernel, not of the file mode.
         fs::set_permissions(path, Permissions::from_mode(0o777))?;
-        Ok(Self { listener, _file: file, places: Arc::default() })
+        Ok(Self { listener, _file: file })
     }
 
     /// The next connection of a process that the kernel names. Others are closed with a word in the log.
-    pub(crate) async fn accept(&self) -> Connection {
+    pub(crate) async fn accept(&self, limiter: &ConnectionLimiter) -> Connection {
         loop {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
@@ -82,10 +102,9 @@ impl Socket {
                     continue;
                 }
             };
-            match self.places.take(peer.uid()) {
-                Some(place) => return Connection { stream: MendAuthority::new(stream), peer, _place: place },
-                None => tracing::warn!(uid = peer.uid(), "closing a connection: too many are open"),
-            }
+            let stream = limiter.admit(Source::Uid(peer.uid()), stream).await;
+            let info = ConnectionInfo { peer, slot: stream.slot().clone() };
+            return Connection { stream: MendAuthority::new(stream), info };
         }
     }
 }
@@ -119,16 +138,15 @@ fn remove_stale(path: &Path) -> io::Result<()> {
 /// A connection and the process that made it.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    stream: MendAuthority<UnixStream>,
-    peer: Arc<Peer>,
-    _place: Place,
+    stream: MendAuthority<LimitedStream<UnixStream>>,
+    info: ConnectionInfo,
 }
 
 impl Connected for Connection {
-    type ConnectInfo = Arc<Peer>;
+    type ConnectInfo = ConnectionInfo;
 
-    fn connect_info(&self) -> Arc<Peer> {
-        Arc::clone(&self.peer)
+    fn connect_info(&self) -> ConnectionInfo {
+        self.info.clone()
     }
 }
 
@@ -149,46 +167,6 @@ impl AsyncWrite for Connection {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-}
-
-/// How many connections each uid has open.
-#[derive(Default, Debug)]
-struct Places(Mutex<BTreeMap<u32, usize>>);
-
-/// One connection's place among them.
-#[derive(Debug)]
-struct Place {
-    places: Arc<Places>,
-    uid: u32,
-}
-
-impl Places {
-    fn take(self: &Arc<Self>, uid: u32) -> Option<Place> {
-        let mut open = self.lock();
-        let total: usize = open.values().sum();
-        let own = open.get(&uid).copied().unwrap_or_default();
-        if total >= WORKLOAD_CONNECTIONS_MAX || own >= WORKLOAD_CONNECTIONS_PER_UID_MAX {
-            return None;
-        }
-        open.insert(uid, own + 1);
-        Some(Place { places: Arc::clone(self), uid })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut open = self.places.lock();
-        if let Some(own) = open.get_mut(&self.uid) {
-            *own = own.saturating_sub(1);
-            if *own == 0 {
-                open.remove(&self.uid);
-            }
-        }
     }
 }
 
@@ -238,18 +216,25 @@ mod tests {
         assert!(Socket::bind(Path::new("agent.sock")).is_err());
     }
 
-    #[test]
-    fn one_uid_cannot_shut_the_others_out() {
-        let places = Arc::new(Places::default());
-        let mut held: Vec<_> = (0..WORKLOAD_CONNECTIONS_PER_UID_MAX).filter_map(|_| places.take(1)).collect();
-        assert_eq!(held.len(), WORKLOAD_CONNECTIONS_PER_UID_MAX);
-        assert!(places.take(1).is_none());
-        assert!(places.take(2).is_some());
-        held.pop();
-        assert!(places.take(1).is_some());
-        let others: Vec<_> = (10..).map_while(|uid| places.take(uid)).collect();
-        assert_eq!(held.len() + others.len(), WORKLOAD_CONNECTIONS_MAX);
-        drop((held, others));
-        assert!(places.lock().is_empty());
+    #[tokio::test]
+    async fn one_uid_cannot_shut_the_others_out() {
+        let limiter = limiter_for(1_024);
+        // Like the gRPC server, each connection reads until it fails, and is then closed.
+        let connect = async |uid| {
+            let (client, server) = tokio::io::duplex(1);
+            let mut server = limiter.admit(Source::Uid(uid), server).await;
+            server.slot().protect();
+            (client, tokio::spawn(async move { tokio::io::AsyncReadExt::read_u8(&mut server).await }))
+        };
+        let (mut flood, mut others) = (Vec::new(), Vec::new());
+        for index in 0..2_000 {
+            flood.push(connect(1).await);
+            if index % 50 == 0 {
+                others.push(connect(2).await);
+            }
+        }
+        assert!(others.iter().all(|(_, served)| !served.is_finished()));
+        let open = flood.iter().chain(&others).filter(|(_, served)| !served.is_finished()).count();
+        assert_eq!(open, (1_024 - AGENT_RESERVED_FILES) / FILES_PER_CONNECTION);
     }
 }

@@ -101,6 +101,11 @@ impl Failure {
         self
     }
 
+    /// What failed, without the prefix and the hint.
+    pub(crate) fn message(&self) -> &str {
+        &self.message
+    }
+
     /// The exit code.
     #[must_use]
     pub(crate) fn exit(&self) -> Exit {

@@ -20,6 +20,7 @@ mod passphrase;
 mod private_memory;
 mod progress;
 mod receipts;
+mod reload;
 mod usage_args;
 mod values;
 mod views;

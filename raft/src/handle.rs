@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::Supervisor;
 use openraft::errors::{ClientWriteError, ForwardReason, LinearizableReadError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use proto::raft::v1 as wire;
@@ -134,7 +135,10 @@ impl<M: Machine> RaftHandle<M> {
 
         let (stop, released) = (CancellationToken::new(), log.released());
         let (status, status_receiver) = watch::channel(Arc::new(Status::initial(config.node, Members::default())));
-        let serving = tokio::spawn(serve(&raft, owner, &shelf, &gauge, peering, caller, stop.clone()));
+        // If either task fails, both stop. That closes the status channel, which the owner of this handle watches.
+        let supervisor = Supervisor::new(stop.clone());
+        let serving = serve(&raft, owner, &shelf, &gauge, peering, caller, stop.clone());
+        let serving = tokio::spawn(supervisor.supervise("peer listener", serving));
         let erasing = Arc::<Erasing>::default();
         let duties = Duties {
             raft: raft.clone(),
@@ -149,7 +153,9 @@ impl<M: Machine> RaftHandle<M> {
             erasing: Arc::clone(&erasing),
             stop: stop.clone(),
         };
-        let tasks = tokio::sync::Mutex::new(vec![serving, tokio::spawn(duties.run())]);
+        // It returns when openraft stops, which a shutdown does before it cancels `stop`.
+        let duties = tokio::spawn(supervisor.supervise_finite("raft maintenance", duties.run()));
+        let tasks = tokio::sync::Mutex::new(vec![serving, duties]);
         Ok(Inner {
             config,
             raft,
@@ -305,6 +311,12 @@ impl<M: Machine> RaftHandle<M> {
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
         self.inner.status.clone()
+    }
+
+    /// Waits until Raft has stopped: after [`RaftHandle::shutdown`], a fatal error, or the failure of one of its tasks.
+    pub async fn stopped(&self) {
+        let mut status = self.watch_status();
+        while status.changed().await.is_ok() {}
     }
 
     /// The leader this node knows; it may have been deposed.

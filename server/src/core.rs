@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use audit::{Event, Head};
+use daemon::Supervisor;
 use futures::TryFutureExt as _;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{ProposeRequest, RenewLeaseRequest};
@@ -83,6 +84,8 @@ pub(crate) struct Core {
     pub(crate) audit: AuditStore,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
+    /// Supervises the tasks that must run until `stop`.
+    pub(crate) supervisor: Supervisor,
 }
 
 /// An entry that the cluster has acknowledged and this node has applied.
@@ -382,6 +385,16 @@ impl Core {
     /// Whether it knows who leads and has that one's word: it has caught up then.
     pub(crate) fn is_in_touch(&self) -> bool {
         self.raft.leader().is_some() && self.lease.check(Clocks::now()).is_ok()
+    }
+
+    /// Spawns a background task that must run until this core closes. If it panics or returns early, the node stops.
+    pub(crate) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.supervisor.supervise(name, task));
+    }
+
+    /// Spawns a background task that may finish before this core closes. If it panics, the node stops.
+    pub(crate) fn spawn_finite(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.supervisor.supervise_finite(name, task));
     }
 
     /// Stops everything that runs for this core and waits for it.

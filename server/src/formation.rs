@@ -494,7 +494,7 @@ pub(crate) async fn seal_node(node: &Arc<Node>) -> Result<(), Refusal> {
 /// Seals the node from within one of its own tasks, which end meanwhile.
 pub(crate) fn seal_soon(node: &Arc<Node>) {
     let node = Arc::clone(node);
-    tokio::spawn(async move {
+    Arc::clone(&node).spawn_finite("seal", async move {
         if let Err(refusal) = seal_node(&node).await {
             tracing::debug!(%refusal, "the node is not open any more");
         }
@@ -506,7 +506,7 @@ pub(crate) fn seal_soon(node: &Arc<Node>) {
 /// # Errors
 /// `UNSEAL_FAILED` when it cannot be read or may be read by others.
 pub(crate) fn read_passphrase(path: &Path) -> Result<SecretBytes, Refusal> {
-    let content = chancery_client::private_file::read(path);
+    let content = chancery_client::private_file::read_secret(path);
     let content = content.map_err(|error| Refusal::new(Reason::UnsealFailed, error.to_string()))?;
     let content = SecretBytes::from_vec(content);
     Ok(SecretBytes::from_vec(content.expose().trim_ascii_end().to_vec()))

@@ -11,6 +11,7 @@ use axum::routing::get;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use crate::net::LimitedListener;
 use crate::node::Node;
 
 /// Serves until `stop`.
@@ -18,6 +19,7 @@ use crate::node::Node;
 /// # Errors
 /// When the listener fails.
 pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>, stop: CancellationToken) -> io::Result<()> {
+    let listener = LimitedListener { listener, limiter: node.limiters.health.clone() };
     let routes = Router::new()
         .route("/healthz", get(alive))
         .route("/readyz", get(ready))

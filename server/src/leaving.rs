@@ -47,7 +47,7 @@ pub(crate) async fn retire(node: &Arc<Node>, core: &Arc<Core>) -> Result<u64, Re
         tracing::warn!(%refusal, "what this node was used for at last is not counted: no version of a key is known to be idle until a week after its removal");
     }
     let (node, core) = (Arc::clone(node), Arc::clone(core));
-    core.tasks.clone().spawn(async move {
+    Arc::clone(&core).spawn_finite("removal timeout", async move {
         tokio::select! {
             () = core.stop.cancelled() => {}
             () = tokio::time::sleep(RETIRED_MAX) => {
@@ -69,7 +69,7 @@ pub(crate) async fn retire(node: &Arc<Node>, core: &Arc<Core>) -> Result<u64, Re
 /// Closes a node that was removed: its folder is marked first, so that it never comes back. Returns at once.
 pub(crate) fn leave(node: &Arc<Node>, id: NodeId) {
     let node = Arc::clone(node);
-    tokio::spawn(async move {
+    Arc::clone(&node).spawn_finite("decommission", async move {
         let _turn = node.turning.lock().await;
         let Phase::Open(core) = node.phase() else { return };
         if let Err(error) = write_removed(&node.folder, core.cluster, id) {

@@ -9,9 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use chancery_client::tls::{CertificateSlot, Identity, PinSet};
 use crypto::sign::P256Signer;
+use daemon::Supervisor;
 use raft::Role;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use types::{Action, ClusterId, NodeId, Reason, Refusal, limits};
@@ -23,6 +24,7 @@ use crate::issuing::Signers;
 use crate::lease::Clocks;
 use crate::membership::Membership;
 use crate::metrics::Metrics;
+use crate::net::Limiters;
 use crate::peer_unseal::{Releasing, by_hand};
 use crate::places::Places;
 use crate::request::strangers::Strangers;
@@ -59,6 +61,12 @@ pub(crate) struct Node {
     pub metrics: Metrics,
     /// Ends the node.
     pub stop: CancellationToken,
+    /// Cancels `stop` when a background task fails.
+    pub(crate) supervisor: Supervisor,
+    /// Signaled on SIGHUP. Tasks that use a reloadable file subscribe to it.
+    pub(crate) reload: watch::Sender<()>,
+    /// The connection limits of the listeners.
+    pub(crate) limiters: Limiters,
     /// One formation, unsealing or sealing at a time.
     pub(crate) turning: tokio::sync::Mutex<()>,
     /// One unseal from afar and one on the local socket are tried at a time.
@@ -118,6 +126,7 @@ impl Node {
             peer_address,
             peer_listener,
             signers,
+            limiters,
             stop,
         } = parts;
         let asks_peers = AtomicBool::new(!by_hand::is_marked(&folder));
@@ -134,6 +143,9 @@ impl Node {
             pins: PinSet::new([]),
             strangers: Strangers::default(),
             metrics: Metrics::default(),
+            supervisor: Supervisor::new(stop.clone()),
+            reload: watch::Sender::new(()),
+            limiters,
             stop,
             turning: tokio::sync::Mutex::new(()),
             remote_unseal: Arc::new(Semaphore::new(1)),
@@ -282,6 +294,11 @@ impl Node {
         self.core().ok().and_then(|core| core.raft.status().failure.clone())
     }
 
+    /// Spawns a background task that may finish. If it panics, the node stops.
+    pub(crate) fn spawn_finite(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.supervisor.supervise_finite(name, task));
+    }
+
     /// Brings the gauges up to date; called when somebody reads them.
     pub(crate) fn refresh_metrics(&self) {
         let Ok(core) = self.core() else {
@@ -326,5 +343,6 @@ pub(crate) struct Parts {
     pub(crate) api_address: String,
     pub(crate) peer_address: String,
     pub(crate) peer_listener: Arc<TcpListener>,
+    pub(crate) limiters: Limiters,
     pub(crate) stop: CancellationToken,
 }

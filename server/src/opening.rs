@@ -1,6 +1,7 @@
 //! From a root key to an open node: Raft restored, the audit log checked against what is anchored, the node's tasks begun.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use audit::{Head, LogName};
 use axum::response::IntoResponse;
@@ -38,6 +39,8 @@ use crate::skew::ClockWatch;
 use crate::trust::TrustDesk;
 use crate::usage::{self, UsageDesk};
 use crate::vouched::RootProof;
+
+const THREAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a node could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -126,6 +129,7 @@ impl Opened {
         let audit = finish_audit(audit, &raft, id, Arc::clone(&activity)).await?;
         let authority = open_authority(node, &keyring, &record, cluster, id)?;
         let (usage, fetches) = UsageDesk::new(node.metrics.usage.clone());
+        let stop = node.stop.child_token();
         let core = Arc::new(Core {
             cluster,
             node: id,
@@ -144,34 +148,53 @@ impl Opened {
             activity,
             connected_agents: Arc::default(),
             audit,
-            stop: node.stop.child_token(),
+            supervisor: node.supervisor.scoped(stop.clone()),
+            stop,
             tasks: TaskTracker::new(),
         });
         let Ends { leaves, recorded, members } = ends;
         let recorder = Recorder { core: Arc::clone(&core), leaves, recorded };
-        core.tasks.spawn(recorder.run());
+        core.spawn("audit recorder", recorder.run());
         let pinning = Pinning { node: Arc::clone(node), core: Arc::clone(&core), members: members.clone() };
-        core.tasks.spawn(pinning.run());
+        core.spawn("peer key pinning", pinning.run());
         let asking = Asking { node: Arc::clone(node), core: Arc::clone(&core) };
-        core.tasks.spawn(asking.run());
+        core.spawn("peer discovery", asking.run());
         let duties = Duties { node: Arc::clone(node), core: Arc::clone(&core), members };
-        core.tasks.spawn(duties.run());
-        core.tasks.spawn(crate::serving::Renewal::new(Arc::clone(node), Arc::clone(&core)).run());
+        core.spawn("node controller", duties.run());
+        core.spawn(
+            "serving certificate renewal",
+            crate::serving::Renewal::new(Arc::clone(node), Arc::clone(&core)).run(),
+        );
         let schedule = Schedule { node: Arc::clone(node), core: Arc::clone(&core), stop: core.stop.clone() };
-        core.tasks.spawn(schedule.run());
+        // Returns at once if no schedule is configured.
+        core.spawn_finite("scheduled backups", schedule.run());
         let leading = Leading { node: Arc::clone(node), core: Arc::clone(&core) };
-        core.tasks.spawn(leading.clone().run_schedules());
-        core.tasks.spawn(leading.clone().run_slow_rotations());
-        core.tasks.spawn(leading.clone().run_federation());
-        core.tasks.spawn(leading.clone().run_issuers());
-        core.tasks.spawn(leading.run_membership());
-        core.tasks.spawn(erasing::run(Arc::clone(&core)));
-        core.tasks.spawn(usage::run_fetches(Arc::clone(&core), fetches));
-        core.tasks.spawn(activity::run(Arc::clone(&core)));
+        core.spawn("leader schedules", leading.clone().run_schedules());
+        core.spawn("slow key rotation", leading.clone().run_slow_rotations());
+        core.spawn("federation", leading.clone().run_federation());
+        core.spawn("attestor key refresh", leading.clone().run_issuers());
+        core.spawn("membership", leading.run_membership());
+        core.spawn("erasure", erasing::run(Arc::clone(&core)));
+        core.spawn("usage quota", usage::run_fetches(Arc::clone(&core), fetches));
+        core.spawn("key activity", activity::run(Arc::clone(&core)));
         let rekeying = Rekeying { node: Arc::clone(node), core: Arc::clone(&core) };
-        core.tasks.spawn(rekeying.run());
-        core.tasks.spawn(Arc::clone(&core).keep_ledger());
+        core.spawn("root key rotation", rekeying.run());
+        // Returns at once if no journal is configured.
+        core.spawn_finite("revocation journal", Arc::clone(&core).keep_ledger());
+        let raft = core.raft.clone();
+        core.spawn("raft", async move { raft.stopped().await });
+        core.spawn("audit threads", watch_audit_threads(Arc::clone(&core)));
         Ok(core)
+    }
+}
+
+/// Returns when the core closes, or early if a thread of the audit store has exited.
+async fn watch_audit_threads(core: Arc<Core>) {
+    while core.stop.run_until_cancelled(tokio::time::sleep(THREAD_CHECK_INTERVAL)).await.is_some() {
+        if let Some(thread) = core.audit.exited_thread() {
+            tracing::error!(thread, "a thread of the audit store has exited");
+            return;
+        }
     }
 }
 

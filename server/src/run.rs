@@ -1,7 +1,6 @@
 //! A node from start to stop: bind, find out what the folder says, serve.
 
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +8,10 @@ use std::time::Duration;
 use chancery_client::tls::{AnySelfSigned, Identity};
 use crypto::sign::P256Signer;
 use futures::future::BoxFuture;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::net::{TcpListener, UnixListener};
-use tokio_stream::wrappers::UnixListenerStream;
+use tokio::net::TcpListener;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+use types::limits::{NODE_LOCKED_BYTES_MIN, NODE_OPEN_FILES_MIN};
 use types::{Reason, Refusal};
 
 use crate::api::{admin_routes, api_routes, hand_over};
@@ -21,6 +20,7 @@ use crate::folder::{Folder, FolderError};
 use crate::formation::Brought;
 use crate::issuing::Signers;
 use crate::membership::{Membership, check_not_removed};
+use crate::net::Limiters;
 use crate::node::{Node, Parts, Phase};
 use crate::serving::supplied;
 use crate::{clock, formation, health, join, net, peer_unseal, seal, web};
@@ -56,7 +56,7 @@ pub enum RunError {
 }
 
 /// Runs a node until `stop`. With a join token, an empty folder joins that token's cluster; a folder that belongs to a
-/// cluster already ignores it.
+/// cluster already ignores it. Installs a SIGHUP handler, which reloads certificate files.
 ///
 /// # Errors
 /// When the folder, the ports, the token or the seal cannot be used; the text says what to do.
@@ -76,18 +76,20 @@ fn boxed(
 
 async fn run_here(config: Config, join_token: Option<String>, stop: CancellationToken) -> Result<(), RunError> {
     crypto::tls::install_provider();
-    raise_descriptors();
+    let limiters = check_host()?;
+    let hangups = signal(SignalKind::hangup());
+    let hangups = hangups.map_err(|error| RunError::Setup(format!("cannot install the SIGHUP handler: {error}")))?;
     let folder = Folder::open(&config.data_dir)?;
     crate::backup::staging::finish(&folder)?;
     check_not_removed(&folder)??;
     seal::warn_if_type_differs(&folder, config.seal);
     let membership = Membership::read(&folder)?;
     let (signer, identity) = identity(&folder)?;
-    let api = net::bind("api", config.api.listen).await?;
-    let peer = net::bind("peer", config.peer.listen).await?;
-    let health = net::bind("health", config.health.listen).await?;
+    let api = net::bind("api", config.api.listen)?;
+    let peer = net::bind("peer", config.peer.listen)?;
+    let health = net::bind("health", config.health.listen)?;
     let web = match config.web.listen {
-        Some(address) => Some(net::bind("web", address).await?),
+        Some(address) => Some(net::bind("web", address)?),
         None => None,
     };
     let api_address = advertised("api", config.api.advertise.as_ref(), &api)?;
@@ -112,11 +114,15 @@ async fn run_here(config: Config, join_token: Option<String>, stop: Cancellation
         peer_address,
         peer_listener: Arc::new(peer),
         signers: Signers::start()?,
+        limiters,
         stop: CancellationToken::new(),
     };
     let node = Node::new(parts, phase);
     supplied::load(&node).map_err(RunError::Setup)?;
-    tokio::spawn(stop_in_order(stop, Arc::clone(&node)));
+    #[cfg(test)]
+    tests::inject_failure(&node);
+    tokio::spawn(node.supervisor.supervise("shutdown", stop_in_order(stop, Arc::clone(&node))));
+    tokio::spawn(node.supervisor.supervise("reload", forward_hangups(hangups, Arc::clone(&node))));
     let serving = serve(Arc::clone(&node), api, health, web);
     let opening = open(&node, join_token);
     tokio::pin!(serving);
@@ -127,11 +133,8 @@ async fn run_here(config: Config, join_token: Option<String>, stop: Cancellation
             Err(refusal) => Err(refusal.into()),
         },
     };
-    node.stop.cancel();
-    if let Ok(core) = node.core() {
-        core.close().await;
-    }
-    served
+    let closed = close(&node).await;
+    closed.and(served)
 }
 
 /// Stops the node when it is told to. A leader hands over first, so that nobody waits for an election.
@@ -167,7 +170,6 @@ async fn until_stopped(
         Ok(served) => served,
         Err(_) => Ok(()),
     }
-    .and_then(|()| node.failure().map_or(Ok(()), |why| Err(RunError::Failed(why))))
 }
 
 /// A folder that knows its cluster holds a sealed node; one without seal and log was cut off after its admission and
@@ -255,7 +257,7 @@ async fn open(node: &Arc<Node>, join_token: Option<String>) -> Result<(), Refusa
         Opens::WhenAsked => {
             tracing::info!("this node is sealed: run `chancery seal unseal`");
             node.waits_for_somebody();
-            tokio::spawn(peer_unseal::ask(Arc::clone(node)));
+            node.spawn_finite("peer unseal", peer_unseal::ask(Arc::clone(node)));
             return Ok(());
         }
     };
@@ -266,7 +268,7 @@ async fn open(node: &Arc<Node>, join_token: Option<String>) -> Result<(), Refusa
         Err(refusal) if waits_for_token(node, &refusal) => {
             tracing::error!(%refusal, "this node stays sealed: `chancery seal unseal` on its machine asks the token again");
             node.waits_for_somebody();
-            tokio::spawn(peer_unseal::ask(Arc::clone(node)));
+            node.spawn_finite("peer unseal", peer_unseal::ask(Arc::clone(node)));
             Ok(())
         }
         opened => opened,
@@ -281,11 +283,38 @@ fn waits_for_token(node: &Node, refusal: &Refusal) -> bool {
     asks && refusal.reason == Reason::UnsealFailed
 }
 
-/// Every connection takes a descriptor, and most systems allow a process few unless it asks for more.
-fn raise_descriptors() {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err() {
-        tracing::warn!(?current, "the limit of open files could not be raised");
+/// Checks the host's resource limits, and derives the connection limits from them.
+fn check_host() -> Result<Limiters, RunError> {
+    let open_files = daemon::raise_open_files_limit(NODE_OPEN_FILES_MIN);
+    let open_files = open_files.map_err(|error| RunError::Setup(error.to_string()))?;
+    crypto::locked::check_lockable(NODE_LOCKED_BYTES_MIN).map_err(|error| {
+        RunError::Setup(format!(
+            "a node must be able to lock {} KiB of memory, but {error}",
+            NODE_LOCKED_BYTES_MIN / 1_024
+        ))
+    })?;
+    Ok(Limiters::new(open_files))
+}
+
+/// Signals [`Node::reload`] on each SIGHUP.
+async fn forward_hangups(mut hangups: Signal, node: Arc<Node>) {
+    while let Some(Some(())) = node.stop.run_until_cancelled(hangups.recv()).await {
+        node.reload.send_replace(());
+    }
+}
+
+/// Closes a node that has stopped serving, and returns the failure that stopped it, if any.
+async fn close(node: &Node) -> Result<(), RunError> {
+    let failed = node.failure().is_some() || node.supervisor.failure().is_some();
+    node.stop.cancel();
+    if let Ok(core) = node.core() {
+        core.close().await;
+    }
+    // A storage failure also ends the tasks that depend on Raft, so it is the more useful of the two.
+    match (node.failure().filter(|_| failed), node.supervisor.failure()) {
+        (Some(why), _) => Err(RunError::Failed(format!("{why} (data directory `{}`)", node.folder.path().display()))),
+        (None, Some(failure)) => Err(RunError::Failed(failure.to_string())),
+        (None, None) => Ok(()),
     }
 }
 
@@ -311,7 +340,7 @@ async fn serve_api(node: Arc<Node>, listener: TcpListener) -> Result<(), RunErro
     let slot = Arc::clone(&node.certificates);
     let tls = chancery_client::tls::server_config(slot, AnySelfSigned::optional()).map_err(|error| setup(&error))?;
     let routes = api_routes(&node).map_err(|error| setup(&error))?;
-    let incoming = net::incoming(listener, Arc::new(tls), node.stop.clone());
+    let incoming = net::incoming(listener, Arc::new(tls), &node.limiters.api, &node.supervisor);
     tokio::select! {
         () = net::serve(incoming, routes, node.stop.clone()) => {}
         () = supplied::reload(&node) => {}
@@ -324,11 +353,37 @@ async fn serve_admin(node: Arc<Node>) -> Result<(), RunError> {
     let path = node.folder.join(ADMIN_SOCKET);
     // The folder is locked for this process, so a socket that lies there is a dead one's.
     let _ = std::fs::remove_file(&path);
-    let listener = UnixListener::bind(&path)?;
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
+    let incoming = net::admin_incoming(&path, node.limiters.admin.clone())?;
     let routes = admin_routes(&node);
-    let incoming = UnixListenerStream::new(listener);
     net::serve(incoming, routes, node.stop.clone()).await;
     let _ = std::fs::remove_file(&path);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Settings;
+
+    const FAILING_DIR: &str = "failing-task";
+
+    /// Starts a task that panics, on a node whose data directory is named [`FAILING_DIR`].
+    pub(super) fn inject_failure(node: &Node) {
+        if node.folder.path().ends_with(FAILING_DIR) {
+            node.spawn_finite("injected", async { panic!("injected") });
+        }
+    }
+
+    #[tokio::test]
+    async fn a_failed_background_task_stops_the_node_and_is_named() {
+        let temporary = tempfile::tempdir().expect("a directory");
+        let mut settings = Settings { data_dir: Some(temporary.path().join(FAILING_DIR)), ..Settings::default() };
+        settings.seal.kind = Some(SealKind::File);
+        for port in [&mut settings.api, &mut settings.peer, &mut settings.health] {
+            port.listen = Some(([127, 0, 0, 1], 0).into());
+        }
+        let running = run(Config::resolve(settings).expect("valid"), None, CancellationToken::new());
+        let error = tokio::time::timeout(Duration::from_secs(60), running).await.expect("stops").expect_err("fails");
+        assert_eq!(error.to_string(), "the node has stopped: background task `injected` panicked");
+    }
 }

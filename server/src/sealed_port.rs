@@ -39,11 +39,11 @@ impl SealedPort {
         let stopped = stop.clone().cancelled_owned();
         let listener = Arc::clone(&node.peer_listener);
         let here = tokio::runtime::Handle::current();
-        let task = tokio::spawn(async move {
+        let task = tokio::spawn(node.supervisor.scoped(stop.clone()).supervise("sealed peer listener", async move {
             if let Err(error) = raft::serve_peers(listener, tls, Arc::new(key_of), routes, here, stopped).await {
                 tracing::warn!(%error, "the sealed node's peer port has stopped");
             }
-        });
+        }));
         *serving = Some(Serving { stop, task });
         Ok(())
     }

@@ -17,6 +17,7 @@ use futures::StreamExt;
 use rustls::sign::CertifiedKey;
 use serde_json::json;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use types::Action;
 use types::limits::WEB_CONNECTION_LIFE;
@@ -35,6 +36,7 @@ const READ_AGAIN: Duration = Duration::from_secs(60);
 /// # Errors
 /// When the certificate that was named cannot be used, or the listener fails.
 pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>) -> Result<(), RunError> {
+    let reloads = node.reload.subscribe();
     if let Some((certificate, key)) = &node.config.web.certificate {
         node.web_certificate.replace(read(certificate, key).map_err(RunError::Setup)?);
     }
@@ -43,12 +45,13 @@ pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>) -> Result<(), 
     let mut tls = tls.map_err(|error| RunError::Setup(error.to_string()))?;
     tls.alpn_protocols = vec![HTTP_1.to_vec()];
     let address = listener.local_addr()?;
-    let connections = Connections { incoming: net::incoming(listener, Arc::new(tls), node.stop.clone()), address };
+    let incoming = net::incoming(listener, Arc::new(tls), &node.limiters.web, &node.supervisor);
+    let connections = Connections { incoming, address };
     let stopped = node.stop.clone().cancelled_owned();
     let serving = axum::serve(connections, routes(&node)).with_graceful_shutdown(stopped);
     tokio::select! {
         served = async { serving.await } => Ok(served?),
-        () = follow_certificate(&node) => Ok(()),
+        () = follow_certificate(&node, reloads) => Ok(()),
     }
 }
 
@@ -105,14 +108,15 @@ fn as_json(document: String) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], document).into_response()
 }
 
-/// Reads the certificate again for as long as the node runs.
-async fn follow_certificate(node: &Node) {
+/// Reloads the certificate periodically and on SIGHUP, for as long as the node runs.
+async fn follow_certificate(node: &Node, mut reloads: watch::Receiver<()>) {
     let Some((certificate, key)) = &node.config.web.certificate else { return std::future::pending().await };
     loop {
-        tokio::time::sleep(READ_AGAIN).await;
+        // The node owns the sender, so the channel stays open.
+        let _ = tokio::time::timeout(READ_AGAIN, reloads.changed()).await;
         match read(certificate, key) {
             Ok(certified) => node.web_certificate.replace(certified),
-            Err(error) => tracing::warn!(error, "the web port goes on with the certificate that it has"),
+            Err(error) => tracing::warn!(error, "cannot reload `web.certificate`; keeping the current certificate"),
         }
     }
 }

@@ -302,6 +302,20 @@ pub const NODE_REPORT_INTERVAL: Millis = Millis::from_secs(1);
 pub const MESSAGE_BYTES_MAX: usize = 4 * 1_024 * 1_024;
 /// Connections one listener holds at once.
 pub const CONNECTIONS_MAX: usize = 10_000;
+/// Connections to the peer port: two from each other node, and room for reconnects and unauthenticated handshakes.
+pub const PEER_CONNECTIONS_MAX: usize = 8 * NODES_MAX;
+/// Connections to the health port, and to the admin socket.
+pub const LOCAL_CONNECTIONS_MAX: usize = 256;
+/// An idle gRPC connection is closed after this time.
+pub const CONNECTION_IDLE_TIMEOUT: Millis = Millis::from_secs(300);
+/// An idle connection to the health or web port is closed after this time.
+pub const HTTP_IDLE_TIMEOUT: Millis = Millis::from_secs(10);
+/// A node does not start if `RLIMIT_NOFILE` is lower.
+pub const NODE_OPEN_FILES_MIN: usize = 512;
+/// Open files that a node reserves for storage and outbound connections, at least.
+pub const NODE_RESERVED_FILES_MIN: usize = 256;
+/// A node does not start if it cannot lock this much memory for keys.
+pub const NODE_LOCKED_BYTES_MIN: usize = 1_024 * 1_024;
 /// A TLS handshake must end within this time.
 pub const HANDSHAKE_TIMEOUT: Millis = Millis::from_secs(5);
 /// A unary call must end within this time when its caller sets none.
@@ -394,6 +408,10 @@ pub const WATCH_PART_BYTES: usize = 1_024 * 1_024;
 pub const WORKLOAD_CONNECTIONS_MAX: usize = 4_096;
 /// Workload connections of one uid, so that one user cannot shut the others out.
 pub const WORKLOAD_CONNECTIONS_PER_UID_MAX: usize = 1_024;
+/// An agent does not start if `RLIMIT_NOFILE` is lower.
+pub const AGENT_OPEN_FILES_MIN: usize = 256;
+/// Open files that an agent reserves for its own files and its connections to the cluster.
+pub const AGENT_RESERVED_FILES: usize = 128;
 /// Concurrent calls on one workload connection.
 pub const WORKLOAD_STREAMS_MAX: u32 = 32;
 /// Largest request that a workload may send: requests hold an audience at most.

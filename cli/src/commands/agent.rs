@@ -6,6 +6,7 @@ use chancery_client::private_file;
 use chancery_client::token::JoinToken;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
+use server::config::{LogFormat, LogSettings};
 use types::{AttestorName, ClusterId, SpkiHash};
 use zeroize::Zeroizing;
 
@@ -13,6 +14,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::line;
+use crate::reload;
 use crate::values::{cluster_id, key_hash};
 
 /// Arguments of `agent`.
@@ -40,9 +42,12 @@ pub(crate) struct AgentArgs {
     /// End when standard input closes, so that an agent never outlives whoever started it
     #[arg(long, hide = true)]
     until_stdin_closes: bool,
-    /// What is logged, for example info or warn,agent=debug
-    #[arg(long, value_name = "FILTER", env = "CHANCERY_LOG_LEVEL", default_value = "info")]
-    log_level: String,
+    /// What is logged, for example info (the default) or warn,agent=debug; overrides the configuration file
+    #[arg(long, value_name = "FILTER", env = "CHANCERY_LOG_LEVEL")]
+    log_level: Option<String>,
+    /// Configuration file (TOML) with a `[log]` table; SIGHUP reloads its `level`
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
 }
 
 /// What else there is to do with an agent than to run it.
@@ -97,6 +102,26 @@ pub(crate) struct KubeletArgs {
     kubelet_token: PathBuf,
 }
 
+/// The contents of the `--config` file.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct ConfigFile {
+    log: LogSettings,
+}
+
+/// Returns the log level and format. A level from the flag or the environment overrides the file's.
+fn log_settings(file: Option<&Path>, level: Option<String>) -> Result<(String, LogFormat), Failure> {
+    let read = |path: &Path| {
+        let invalid = |why: &dyn std::fmt::Display| {
+            Failure::new(Exit::Usage, format!("cannot use the configuration `{}`: {why}", path.display()))
+        };
+        let text = std::fs::read_to_string(path).map_err(|error| invalid(&error))?;
+        toml::from_str::<ConfigFile>(&text).map_err(|error| invalid(&error.to_string().trim_end()))
+    };
+    let log = file.map(read).transpose()?.unwrap_or_default().log;
+    Ok((level.or(log.level).unwrap_or_else(|| "info".to_owned()), log.format.unwrap_or_default()))
+}
+
 /// What `--files` names.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -131,7 +156,15 @@ pub(crate) async fn run(args: AgentArgs, context: &Context) -> Result<(), Failur
         return health(socket, context).await;
     }
     crate::private_memory::keep()?;
-    super::server::start_logging(&args.log_level, super::server::LogShape::Text)?;
+    let (config_file, log_level) = (args.config, args.log_level);
+    let (level, format) = log_settings(config_file.as_deref(), log_level.clone())?;
+    let reloading = reload::log_level_on_sighup(super::server::start_logging(&level, format)?, move || {
+        let (level, reloaded_format) = log_settings(config_file.as_deref(), log_level.clone())?;
+        if reloaded_format != format {
+            tracing::warn!("`log.format` has changed; restart the agent to apply it");
+        }
+        Ok(level)
+    })?;
     let join_token = args.join_token_file.as_deref().map(read_token).transpose()?;
     let config = agent::Config {
         data_dir: args.data_dir,
@@ -147,7 +180,10 @@ pub(crate) async fn run(args: AgentArgs, context: &Context) -> Result<(), Failur
         }),
     };
     let stop = super::server::stop_signal(args.until_stdin_closes)?;
-    agent::run(config, stop).await.map_err(|error| Failure::new(Exit::Failed, error.to_string()))
+    tokio::select! {
+        ran = agent::run(config, stop) => ran.map_err(|error| Failure::new(Exit::Failed, error.to_string())),
+        never = reloading => match never {},
+    }
 }
 
 async fn health(socket: &Path, context: &Context) -> Result<(), Failure> {
@@ -170,7 +206,7 @@ fn told(condition: agent::Condition) -> Result<&'static str, Failure> {
 
 /// Reads a join token from a file that nobody else may read.
 pub(crate) fn read_token(path: &Path) -> Result<JoinToken, Failure> {
-    let content = Zeroizing::new(private_file::read(path)?);
+    let content = Zeroizing::new(private_file::read_secret(path)?);
     let text = std::str::from_utf8(&content)
         .map_err(|_| Failure::new(Exit::Invalid, format!("`{}` holds no join token", path.display())))?;
     JoinToken::parse(text)

@@ -12,11 +12,13 @@ use server::config::{
 use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::private_memory;
+use crate::reload::{self, FilterHandle};
 
 /// Arguments of `server`; each is also a setting of the file and, as CHANCERY_…, of the environment.
 #[derive(Args, Debug)]
@@ -47,7 +49,7 @@ pub(crate) struct ServerArgs {
 }
 
 /// Where a node is: its folder, its addresses, its seal.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct NodeArgs {
     /// Configuration file (TOML)
     #[arg(long, value_name = "FILE")]
@@ -67,7 +69,7 @@ pub(crate) struct NodeArgs {
 }
 
 /// Where the ports listen and how others reach them.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct Ports {
     /// Address of the API
     #[arg(long, value_name = "IP:PORT")]
@@ -124,16 +126,22 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
     });
     let log = LogSettings { level: args.log_level, format };
     let tls = TlsSettings { certificate: args.tls_certificate, key: args.tls_key };
-    let mut config = args.node.load(Settings { log, tls, ..Settings::default() })?;
+    let (node, flags) = (args.node, Settings { log, tls, ..Settings::default() });
+    let load = move || node.clone().load(flags.clone());
+    let initial = load()?;
+    let mut config = initial.clone();
     config.join_as_learner = args.learner;
     // It opens nothing twice, so it may be gone when the node starts again.
     let is_needed = |path: &&PathBuf| path.exists() || !server::belongs_to_a_cluster(&config.data_dir);
     let join = args.join.as_ref().filter(is_needed).map(|path| super::agent::read_token(path)).transpose()?;
-    let shape = match config.log_format {
-        LogFormat::Text => LogShape::Text,
-        LogFormat::Json => LogShape::Json,
-    };
-    start_logging(&config.log_level, shape)?;
+    let filter = start_logging(&config.log_level, config.log_format)?;
+    let reloading = reload::log_level_on_sighup(filter, move || {
+        let reloaded = load()?;
+        if (Config { log_level: initial.log_level.clone(), ..reloaded.clone() }) != initial {
+            tracing::warn!("settings other than `log.level` have changed; restart the node to apply them");
+        }
+        Ok(reloaded.log_level)
+    })?;
     let (signal, stop) = (stop_signal(until_stdin_closes)?, CancellationToken::new());
     let told = stop.clone();
     tokio::spawn(async move {
@@ -144,7 +152,10 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
         Some(token) => Some(encoded(&token)?),
         None => None,
     };
-    server::run(config, token, stop).await.map_err(|error| Failure::new(Exit::Failed, error.to_string()))
+    tokio::select! {
+        ran = server::run(config, token, stop) => ran.map_err(|error| Failure::new(Exit::Failed, error.to_string())),
+        never = reloading => match never {},
+    }
 }
 
 /// The node redeems the whole text; it is parsed before so that a damaged one is refused here.
@@ -154,18 +165,18 @@ fn encoded(token: &JoinToken) -> Result<String, Failure> {
 }
 
 /// Starts logging to stderr. Values of secret types print redacted wherever they turn up.
-pub(crate) fn start_logging(filter: &str, shape: LogShape) -> Result<(), Failure> {
-    let filter = EnvFilter::try_new(filter)
-        .map_err(|error| Failure::new(Exit::Usage, format!("`{filter}` is not a log filter: {error}")))?;
-    let builder = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+pub(crate) fn start_logging(filter: &str, format: LogFormat) -> Result<FilterHandle, Failure> {
+    let (filter, handle) = tracing_subscriber::reload::Layer::new(reload::parse_filter(filter)?);
+    let registry = tracing_subscriber::registry().with(filter);
+    let output = tracing_subscriber::fmt::layer()
         .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
         .with_writer(std::io::stderr);
-    let started = match shape {
-        LogShape::Text => builder.try_init(),
-        LogShape::Json => builder.json().try_init(),
+    let started = match format {
+        LogFormat::Text => registry.with(output).try_init(),
+        LogFormat::Json => registry.with(output.json()).try_init(),
     };
-    started.map_err(|error| Failure::new(Exit::Failed, format!("logging could not be started: {error}")))
+    started.map_err(|error| Failure::new(Exit::Failed, format!("logging could not be started: {error}")))?;
+    Ok(handle)
 }
 
 /// Resolves when the process is told to stop: SIGTERM, Ctrl-C, or standard input closing where that was asked for.

@@ -4,14 +4,16 @@
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use daemon::{ConnectionLimiter, LimitedStream, Source};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -19,14 +21,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::service::Routes;
 use tonic::transport::server::Connected;
-use types::limits;
+use types::limits::{self, CONNECTION_IDLE_TIMEOUT, PEER_CONNECTIONS_MAX};
 
 use super::session::Sessions;
 use super::{KeyOf, PeerInfo};
 use crate::system::{TcpListener, TcpStream};
-
-/// Connections at once: two from each other member, and room for handshakes of strangers that will be refused.
-const PEER_CONNECTIONS_MAX: usize = 16 * limits::NODES_MAX;
 
 /// Serves `routes` to members until `stop`, then closes every connection and returns when the last one is gone. Handshakes,
 /// which strangers can ask for, are done on `handshakes`.
@@ -80,13 +79,13 @@ impl Acceptor {
     async fn run(self, listener: &TcpListener) {
         let home = self.handshakes.clone();
         let this = Arc::new(self);
-        let slots = Arc::new(Semaphore::new(PEER_CONNECTIONS_MAX));
+        let idle = CONNECTION_IDLE_TIMEOUT.to_std();
+        let limiter = ConnectionLimiter::new("peer listener", PEER_CONNECTIONS_MAX, PEER_CONNECTIONS_MAX, idle);
         let mut handshakes = JoinSet::new();
         loop {
-            let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
-            let tcp = tokio::select! {
+            let (tcp, address) = tokio::select! {
                 accepted = listener.accept() => match accepted {
-                    Ok((tcp, _)) => tcp,
+                    Ok(accepted) => accepted,
                     Err(error) => {
                         tracing::warn!(%error, "the peer port cannot accept");
                         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -95,10 +94,14 @@ impl Acceptor {
                 },
                 Some(_) = handshakes.join_next() => continue,
             };
+            if let Err(error) = tcp.set_nodelay(true) {
+                tracing::debug!(%error, %address, "cannot set TCP_NODELAY on a peer connection");
+            }
+            let tcp = limiter.admit(Source::Address(address.ip()), tcp).await;
             let this = Arc::clone(&this);
             let shaking = async move {
                 let deadline = Duration::from_millis(limits::HANDSHAKE_TIMEOUT.0);
-                match tokio::time::timeout(deadline, this.handshake(tcp, slot)).await {
+                match tokio::time::timeout(deadline, this.handshake(tcp, address)).await {
                     Ok(Ok(stream)) => {
                         // The receiver is gone only when the port closes.
                         let _ = this.ready.send(Ok(stream)).await;
@@ -111,26 +114,25 @@ impl Acceptor {
         }
     }
 
-    async fn handshake(&self, tcp: TcpStream, slot: OwnedSemaphorePermit) -> io::Result<PeerStream> {
-        let address = tcp.peer_addr()?;
-        tcp.set_nodelay(true)?;
+    async fn handshake(&self, tcp: LimitedStream<TcpStream>, address: SocketAddr) -> io::Result<PeerStream> {
         let tls = self.tls.accept(tcp).await?;
         let certificate = tls.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let spki = certificate
             .and_then(|certificate| (self.key_of)(certificate))
             .ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "the peer proved no key"))?;
+        // The handshake succeeds only with the key of a cluster node.
+        tls.get_ref().0.slot().protect();
         let closing = Box::pin(self.closing.clone().cancelled_owned());
         let session = self.sessions.begin(spki);
-        Ok(PeerStream { tls, info: PeerInfo { address, spki, session }, closing, _slot: slot })
+        Ok(PeerStream { tls, info: PeerInfo { address, spki, session }, closing })
     }
 }
 
 /// A connection that fails as soon as the port closes.
 struct PeerStream {
-    tls: TlsStream<TcpStream>,
+    tls: TlsStream<LimitedStream<TcpStream>>,
     info: PeerInfo,
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
-    _slot: OwnedSemaphorePermit,
 }
 
 impl Connected for PeerStream {

@@ -63,7 +63,7 @@ impl SealService for Api {
         let sealing = tokio::spawn(async move {
             let answer = query::serve(&node, request).await?;
             let stays = by_hand::about_to_seal(&node).await;
-            tokio::spawn(async move {
+            Arc::clone(&node).spawn_finite("seal", async move {
                 if let Err(refusal) = formation::seal_node(&node).await {
                     tracing::error!(%refusal, "the node could not be sealed");
                 }

@@ -158,6 +158,15 @@ impl Log {
         jobs.as_ref().map_or(0, |jobs| jobs.max_capacity() - jobs.capacity())
     }
 
+    /// Whether the writer thread has exited although the log was not closed.
+    pub(super) fn has_writer_exited(&self) -> bool {
+        self.thread
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .as_ref()
+            .is_some_and(std::thread::JoinHandle::is_finished)
+    }
+
     /// Takes nothing more, makes durable what was handed in, and waits for that.
     pub(super) fn close(&self) {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner).take();

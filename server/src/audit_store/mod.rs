@@ -247,6 +247,15 @@ impl AuditStore {
         self.shared.logs.values().for_each(Log::close);
     }
 
+    /// The name of a thread that has exited although the store was not closed, if any.
+    pub(crate) fn exited_thread(&self) -> Option<String> {
+        if let Some((name, _)) = self.shared.logs.iter().find(|(_, log)| log.has_writer_exited()) {
+            return Some(format!("audit-{name}"));
+        }
+        let indexer = self.shared.indexer.lock().unwrap_or_else(PoisonError::into_inner);
+        indexer.as_ref().is_some_and(std::thread::JoinHandle::is_finished).then(|| "audit-index".to_owned())
+    }
+
     fn log_to_write(&self, log: LogName) -> Result<&Log, AuditUnavailable> {
         let missing = || AuditUnavailable { log, why: "this node does not hold the log".to_owned() };
         self.shared.logs.get(&log).ok_or_else(missing)

@@ -25,6 +25,7 @@ use tonic::Status;
 use tonic::transport::server::Connected;
 use types::limits::{RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
 
+use super::idle::{IdleAction, IdleTimer};
 use super::services::{Services, time_of};
 use super::settling::settling;
 use crate::round;
@@ -80,16 +81,28 @@ where
         .keep_alive_timeout(PING_PATIENCE)
         .serve_connection(TokioIo::new(io), service);
     let (mut http, mut stop, mut streams) = (pin!(http), pin!(stop.cancelled().fuse()), FuturesUnordered::new());
+    let mut idle = IdleTimer::new();
     let ended = settling(|cx| {
         *shared.round_began() = Instant::now();
         if stop.as_mut().poll(cx).is_ready() {
             http.as_mut().graceful_shutdown();
+        }
+        if !streams.is_empty() {
+            idle.mark_busy();
+        }
+        match idle.poll(cx) {
+            Some(IdleAction::SendGoAway) => http.as_mut().graceful_shutdown(),
+            Some(IdleAction::Close) => return Poll::Ready(Ok(())),
+            None => {}
         }
         // Answers that are ready leave before new calls are looked at.
         advance(&mut streams, cx);
         let ended = http.as_mut().poll(cx);
         // One that panics takes no other along.
         streams.extend(opened.take().into_iter().map(|stream| AssertUnwindSafe(stream).catch_unwind()));
+        if !streams.is_empty() {
+            idle.mark_busy();
+        }
         advance(&mut streams, cx);
         ended
     });

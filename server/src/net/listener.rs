@@ -1,29 +1,31 @@
 //! One accept loop: each handshake is a task of its own with a deadline, and the loop backs off when the machine is out
 //! of descriptors instead of ending.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use daemon::{ConnectionLimiter, ConnectionSlot, LimitedStream, Source, Supervisor};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::mpsc;
 use tokio::time::Sleep;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 use types::{SpkiHash, limits};
 
+use super::plain::accept_with_retry;
 use crate::presented::Presented;
 
 /// The preface of HTTP/2 (RFC 9113 §3.4): only after it is a silent connection asked whether it is still there.
 const GREETING_BYTES: usize = 24;
+/// Connections that wait in the kernel to be accepted. With the default of 128, a burst delays other clients by seconds.
+const LISTEN_BACKLOG: u32 = 4_096;
 
 /// Where a request came from and which key its connection proved.
 #[derive(Clone, Debug)]
@@ -34,12 +36,14 @@ pub(crate) struct ApiConnection {
     pub certificates: Arc<Presented>,
     /// The hash of the leaf's key: read once, for a connection keeps its certificate. Whose key it is, is asked each time.
     pub spki: Option<SpkiHash>,
+    /// The connection's slot in the listener's limiter.
+    pub slot: ConnectionSlot,
 }
 
 /// A connection whose handshake is done; its place among [`limits::CONNECTIONS_MAX`] is freed with it.
 #[derive(Debug)]
 pub(crate) struct ApiStream {
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<LimitedStream<TcpStream>>,
     connection: ApiConnection,
     /// How many of its first [`GREETING_BYTES`] have not come.
     unsaid: usize,
@@ -47,117 +51,78 @@ pub(crate) struct ApiStream {
     silence: Option<Pin<Box<Sleep>>>,
     /// The time by which all is over, whatever comes.
     end: Option<Pin<Box<Sleep>>>,
-    _place: Place,
-}
-
-/// A connection's place among all and among those of its address; given back when it is dropped.
-#[derive(Debug)]
-struct Place {
-    address: IpAddr,
-    held: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl Place {
-    /// None when the address holds as many as it may.
-    fn take(held: &Arc<Mutex<BTreeMap<IpAddr, usize>>>, address: IpAddr, permit: OwnedSemaphorePermit) -> Option<Self> {
-        let mut counts = held.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = counts.entry(address).or_default();
-        if *count >= limits::CONNECTIONS_PER_ADDRESS_MAX {
-            return None;
-        }
-        *count += 1;
-        Some(Self { address, held: Arc::clone(held), _permit: permit })
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut counts = self.held.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = counts.get_mut(&self.address) {
-            *count = count.saturating_sub(1);
-            if *count == 0 {
-                counts.remove(&self.address);
-            }
-        }
-    }
 }
 
 /// Binds a port, or says who could not and what to do.
 ///
 /// # Errors
 /// With the address and the setting that changes it.
-pub(crate) async fn bind(what: &'static str, address: SocketAddr) -> io::Result<TcpListener> {
-    TcpListener::bind(address).await.map_err(|error| {
+pub(crate) fn bind(what: &'static str, address: SocketAddr) -> io::Result<TcpListener> {
+    let listen = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(LISTEN_BACKLOG)
+    };
+    listen().map_err(|error| {
         let text = match error.kind() {
             io::ErrorKind::AddrInUse => format!(
                 "the {what} port {address} is in use: stop what listens there, or set `{what}.listen` to another"
             ),
-            _ => format!("cannot listen on {address} for {what}: {error}"),
+            _ => format!("cannot listen on {address}: {error}; check `{what}.listen` (--{what}-listen)"),
         };
         io::Error::new(error.kind(), text)
     })
 }
 
-/// Accepts until `stop`, and yields the connections whose TLS handshake succeeded in time.
+/// Accepts until the supervisor's tasks are told to stop, and yields the connections whose TLS handshake succeeded in
+/// time.
 pub(crate) fn incoming(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
-    stop: CancellationToken,
+    limiter: &ConnectionLimiter,
+    supervisor: &Supervisor,
 ) -> ReceiverStream<io::Result<ApiStream>> {
     let (ready, connections) = mpsc::channel(64);
-    tokio::spawn(accept_loop(listener, TlsAcceptor::from(tls), stop, ready));
+    let accepting = accept_loop(listener, TlsAcceptor::from(tls), limiter.clone(), ready);
+    let stop = supervisor.stop_token();
+    tokio::spawn(supervisor.supervise(limiter.name(), async move {
+        stop.run_until_cancelled(accepting).await;
+    }));
     ReceiverStream::new(connections)
 }
 
 async fn accept_loop(
     listener: TcpListener,
     acceptor: TlsAcceptor,
-    stop: CancellationToken,
+    limiter: ConnectionLimiter,
     ready: mpsc::Sender<io::Result<ApiStream>>,
 ) {
-    let places = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
-    let held = Arc::new(Mutex::new(BTreeMap::new()));
     loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-        let accepted = tokio::select! {
-            () = stop.cancelled() => return,
-            accepted = listener.accept() => accepted,
-        };
-        let (tcp, source) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection; trying again shortly");
-                let pause = tokio::time::sleep(Duration::from_millis(100));
-                tokio::select! { () = stop.cancelled() => return, () = pause => continue }
-            }
-        };
-        let Some(place) = Place::take(&held, source.ip(), place) else {
-            tracing::debug!(%source, "an address holds as many connections as it may");
-            continue;
-        };
-        tokio::spawn(handshake(acceptor.clone(), tcp, source, place, ready.clone()));
+        let (tcp, source) = accept_with_retry(limiter.name(), || listener.accept()).await;
+        // Answers are small and latency is what callers feel.
+        let _ = tcp.set_nodelay(true);
+        let tcp = limiter.admit(Source::Address(source.ip()), tcp).await;
+        tokio::spawn(handshake(acceptor.clone(), tcp, source, ready.clone()));
     }
 }
 
 async fn handshake(
     acceptor: TlsAcceptor,
-    tcp: TcpStream,
+    tcp: LimitedStream<TcpStream>,
     source: SocketAddr,
-    place: Place,
     ready: mpsc::Sender<io::Result<ApiStream>>,
 ) {
-    // Answers are small and latency is what callers feel.
-    let _ = tcp.set_nodelay(true);
+    let slot = tcp.slot().clone();
     match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT.to_std(), acceptor.accept(tcp)).await {
         Ok(Ok(stream)) => {
             let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let certificates = Arc::new(Presented::new(certificates.iter().map(|der| der.clone().into_owned())));
             let spki = chancery_client::tls::spki_of_peer(stream.get_ref().1);
-            let connection = ApiConnection { source, certificates, spki };
+            let connection = ApiConnection { source, certificates, spki, slot };
             // A connection that says nothing is not kept: it would hold its place for ever.
             let silence = Some(Box::pin(tokio::time::sleep(limits::HANDSHAKE_TIMEOUT.to_std())));
-            let stream = ApiStream { stream, connection, unsaid: GREETING_BYTES, silence, end: None, _place: place };
+            let stream = ApiStream { stream, connection, unsaid: GREETING_BYTES, silence, end: None };
             let _ = ready.send(Ok(stream)).await;
         }
         Ok(Err(error)) => tracing::debug!(%source, %error, "TLS handshake failed"),
@@ -228,24 +193,6 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn an_address_has_a_bound_and_gets_its_places_back() {
-        let all = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
-        let held = Arc::new(Mutex::new(BTreeMap::new()));
-        let take = |last: u8| {
-            let permit = Arc::clone(&all).try_acquire_owned().expect("room for all");
-            Place::take(&held, IpAddr::from([127, 0, 0, last]), permit)
-        };
-        let mut places: Vec<_> = (0..limits::CONNECTIONS_PER_ADDRESS_MAX).map(|_| take(1).expect("a place")).collect();
-        assert!(take(1).is_none());
-        assert!(take(2).is_some());
-        places.pop();
-        assert!(take(1).is_some());
-        drop(places);
-        assert!(held.lock().expect("no panic").is_empty());
-        assert_eq!(all.available_permits(), limits::CONNECTIONS_MAX);
-    }
-
     /// Both ends of a connection whose handshake is done.
     async fn connected() -> (tokio_rustls::client::TlsStream<TcpStream>, ApiStream) {
         use chancery_client::tls::{Identity, PinSet, PinnedClients, PinnedServers, client_config, server_config};
@@ -257,9 +204,10 @@ mod tests {
         let pins = PinSet::new([identity.spki()]);
         let slot = chancery_client::tls::CertificateSlot::new(&identity);
         let tls = server_config(slot, PinnedClients::new(pins.clone())).expect("a configuration");
-        let listener = bind("api", ([127, 0, 0, 1], 0).into()).await.expect("binds");
+        let listener = bind("api", ([127, 0, 0, 1], 0).into()).expect("binds");
         let address = listener.local_addr().expect("bound");
-        let mut connections = incoming(listener, Arc::new(tls), CancellationToken::new());
+        let supervisor = Supervisor::new(tokio_util::sync::CancellationToken::new());
+        let mut connections = incoming(listener, Arc::new(tls), &crate::net::Limiters::new(1_024).api, &supervisor);
         let client = tokio_rustls::TlsConnector::from(Arc::new(
             client_config(&identity, PinnedServers::new(pins)).expect("a configuration"),
         ));
@@ -302,8 +250,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_in_use_says_what_to_change() {
-        let first = bind("api", ([127, 0, 0, 1], 0).into()).await.expect("binds");
-        let error = bind("api", first.local_addr().expect("bound")).await.expect_err("in use").to_string();
+        let first = bind("api", ([127, 0, 0, 1], 0).into()).expect("binds");
+        let error = bind("api", first.local_addr().expect("bound")).expect_err("in use").to_string();
         assert!(error.contains("in use") && error.contains("api.listen"), "{error}");
     }
 }

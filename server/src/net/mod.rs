@@ -9,11 +9,16 @@ mod connection;
 mod connection_test;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
+mod idle;
+mod limiters;
 mod listener;
+mod plain;
 mod services;
 mod settling;
 
 pub(crate) use brief::Unary;
 pub(crate) use connection::serve;
+pub(crate) use limiters::Limiters;
 pub(crate) use listener::{ApiConnection, ApiStream, bind, incoming};
+pub(crate) use plain::{LimitedListener, admin_incoming};
 pub(crate) use services::{Method, Services};

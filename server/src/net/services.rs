@@ -17,6 +17,7 @@ use types::limits::REQUEST_TIMEOUT;
 
 use super::arriving::{Arrived, Room, Until};
 use super::brief::{Brief, Unary};
+use super::listener::ApiConnection;
 
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// What is counted for answers that their caller does not read.
@@ -110,6 +111,13 @@ impl Services {
         let (route, method, brief) = self.find(request.uri().path())?;
         let (mut head, body) = request.into_parts();
         let is_known = || (self.is_known)(&head.extensions);
+        // Checked per call until it succeeds: a client can enroll, and the node can unseal, after the handshake.
+        if let Some(ApiConnection { slot, .. }) = head.extensions.get::<ApiConnection>()
+            && !slot.is_protected()
+            && is_known()
+        {
+            slot.protect();
+        }
         let (body, held) = match method {
             Method::Usual => (Arrived::of(body, Until::End, &self.room, is_known).await?, None),
             Method::Stream => (Arrived::of(body, Until::FirstMessage, &self.room, is_known).await?, None),

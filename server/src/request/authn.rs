@@ -68,7 +68,7 @@ impl Proof {
     /// The same, of a request that has not been read.
     pub(crate) fn among(extensions: &http::Extensions) -> Self {
         match extensions.get::<ApiConnection>() {
-            Some(ApiConnection { source, certificates, spki }) => {
+            Some(ApiConnection { source, certificates, spki, .. }) => {
                 Self { certificates: Arc::clone(certificates), spki: *spki, source: Some(*source) }
             }
             None => Self::default(),

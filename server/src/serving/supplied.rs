@@ -21,10 +21,12 @@ pub(crate) fn load(node: &Node) -> Result<(), String> {
     Ok(())
 }
 
-/// Reloads the files periodically. Never returns.
+/// Reloads the files periodically and on SIGHUP. Never returns.
 pub(crate) async fn reload(node: &Node) {
+    let mut reloads = node.reload.subscribe();
     loop {
-        tokio::time::sleep(RELOAD_INTERVAL).await;
+        // The node owns the sender, so the channel stays open.
+        let _ = tokio::time::timeout(RELOAD_INTERVAL, reloads.changed()).await;
         if let Err(error) = load(node) {
             tracing::warn!(error, "the API keeps its previous certificate");
         }

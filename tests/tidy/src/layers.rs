@@ -17,10 +17,14 @@ const TABLE: &[(&str, &[&str])] = &[
     ("policy", &["types"]),
     ("state", &["kms", "ca", "audit", "crypto", "types"]),
     ("proto", &[]),
-    ("raft", &["proto", "types"]),
+    ("daemon", &[]),
+    ("raft", &["daemon", "proto", "types"]),
     ("chancery-client", &["proto", "kms", "ca", "crypto", "types"]),
-    ("server", &["state", "raft", "chancery-client", "proto", "policy", "audit", "kms", "ca", "crypto", "types"]),
-    ("agent", &["chancery-client", "proto", "ca", "crypto", "types"]),
+    (
+        "server",
+        &["state", "raft", "daemon", "chancery-client", "proto", "policy", "audit", "kms", "ca", "crypto", "types"],
+    ),
+    ("agent", &["daemon", "chancery-client", "proto", "ca", "crypto", "types"]),
     ("cli", &["server", "agent", "chancery-client", "policy", "audit", "crypto", "types"]),
 ];
 

@@ -1,0 +1,12 @@
+//! Building blocks for a long-running process, shared by the node, Raft and the agent: task supervision, connection
+//! limits, and the limit on open files.
+
+mod limiter;
+mod open_files;
+mod stream;
+mod supervisor;
+
+pub use limiter::{ConnectionLimiter, ConnectionSlot, Source};
+pub use open_files::{OpenFilesError, raise_open_files_limit};
+pub use stream::LimitedStream;
+pub use supervisor::{Supervisor, TaskFailure};

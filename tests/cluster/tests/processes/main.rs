@@ -13,6 +13,7 @@ mod canary;
 mod declared;
 mod errors;
 mod health;
+mod host;
 mod identities;
 mod import;
 mod joining;

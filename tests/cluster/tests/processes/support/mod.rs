@@ -18,7 +18,7 @@ use proto::cluster::v1 as wire;
 use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use types::{ClusterId, Reason, SpkiHash};
 
-pub(crate) use node::{Node, command, free_port};
+pub(crate) use node::{Node, command, command_with_ulimit, free_port};
 pub(crate) use operator::Operator;
 pub(crate) use search::{Needles, files_under};
 use token::Token;

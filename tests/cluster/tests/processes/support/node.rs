@@ -26,6 +26,7 @@ pub(crate) struct Node {
     plan: Plan,
     /// Whether `--seal` is passed with the type of the plan.
     seal_flag: bool,
+    ulimit: Option<&'static str>,
     child: Option<Child>,
     /// Additional environment variables for the next start.
     pub(crate) env: Vec<(&'static str, String)>,
@@ -38,7 +39,17 @@ pub(crate) fn program() -> PathBuf {
 
 /// The program under test, without the caller's `CHANCERY_*` variables.
 pub(crate) fn command() -> Command {
-    let mut command = Command::new(program());
+    without_variables(Command::new(program()))
+}
+
+/// Like [`command`], under a resource limit given as the arguments of `ulimit`, for example `-n 1024`.
+pub(crate) fn command_with_ulimit(limit: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("ulimit {limit} && exec \"$0\" \"$@\"")).arg(program());
+    without_variables(shell)
+}
+
+fn without_variables(mut command: Command) -> Command {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CHANCERY_") {
             command.env_remove(name);
@@ -57,6 +68,7 @@ impl Node {
             log: folder.join(format!("{name}.log")),
             plan,
             seal_flag: true,
+            ulimit: None,
             child: None,
             env: Vec::new(),
         }
@@ -71,6 +83,16 @@ impl Node {
     /// Assigns new API and peer ports, for the next start.
     pub(crate) fn change_addresses(&mut self) {
         (self.ports[0], self.ports[1]) = (free_port(), free_port());
+    }
+
+    /// From the next start on, runs under a resource limit: see [`command_with_ulimit`].
+    pub(crate) fn set_ulimit(&mut self, limit: &'static str) {
+        self.ulimit = Some(limit);
+    }
+
+    /// From the next start on, takes the log level from the configuration file instead of the plan.
+    pub(crate) fn use_configured_log_level(&mut self) {
+        self.plan.log_level = "";
     }
 
     /// Its data folder.
@@ -129,7 +151,7 @@ impl Node {
         assert!(self.child.is_none(), "runs already");
         let log = File::options().create(true).append(true).open(&self.log).expect("opens the log");
         let listen = |port: u16| format!("127.0.0.1:{port}");
-        let mut node = command();
+        let mut node = self.ulimit.map_or_else(command, command_with_ulimit);
         let seal = match (self.plan.token, self.plan.passphrase) {
             (Some(token), _) => {
                 node.env("SOFTHSM2_CONF", &token.store);
@@ -150,7 +172,7 @@ impl Node {
             .arg(&self.dir)
             .args(flags)
             .env("CHANCERY_AUDIT_RESERVE_BYTES", "1048576")
-            .env("CHANCERY_LOG_LEVEL", self.plan.log_level)
+            .envs(Some(("CHANCERY_LOG_LEVEL", self.plan.log_level)).filter(|(_, level)| !level.is_empty()))
             .envs(self.env.clone())
             // Held open: a node may take a closed standard input for the end of whoever started it.
             .stdin(Stdio::piped())

@@ -298,10 +298,7 @@ impl Grant<'_> {
             None => Ok(()),
             Some(name) => Err(Refusal::new(
                 Reason::OutsideNamespace,
-                format!(
-                    "DNS name `{name}` is not under a suffix granted to namespace `{}`, ask a cluster admin for one",
-                    self.namespace
-                ),
+                format!("DNS name `{name}` is not under a suffix granted to namespace `{}`", self.namespace),
             )),
         }
     }

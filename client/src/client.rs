@@ -193,6 +193,12 @@ impl Client {
         self.observed.unledgered()
     }
 
+    /// When this client's operator credential expires, if the last answer warned that it will within 30 days.
+    #[must_use]
+    pub fn credential_expiry(&self) -> Option<types::Time> {
+        self.observed.credential_expiry()
+    }
+
     /// How old the last stale read may have been: it saw everything that was acknowledged so long before.
     #[must_use]
     pub fn age(&self) -> Option<Duration> {

@@ -18,6 +18,8 @@ pub const INDEX: &str = "x-chancery-index";
 pub const AGE_MS: &str = "x-chancery-age-ms";
 /// Answer: the sequence of the trust document as of that state.
 pub const TRUST: &str = "x-chancery-trust";
+/// Answer: when the calling operator's credential expires, in Unix milliseconds. Sent only in its last 30 days.
+pub const CREDENTIAL_EXPIRY: &str = "x-chancery-credential-expiry";
 
 /// A place in the history of a cluster: generation · 2^40 + log index. Whoever has one can ask any node for a state that is at
 /// least as new.
@@ -66,6 +68,8 @@ pub(crate) struct Observed {
     unledgered: AtomicBool,
     /// The highest sequence of a trust document; zero before the first.
     trust: AtomicU64,
+    /// [`CREDENTIAL_EXPIRY`] of the last answer; zero if it had none.
+    credential_expiry: AtomicU64,
 }
 
 impl Observed {
@@ -77,6 +81,7 @@ impl Observed {
         if let Some(sequence) = number(TRUST) {
             self.trust.fetch_max(sequence, Ordering::Relaxed);
         }
+        self.credential_expiry.store(number(CREDENTIAL_EXPIRY).unwrap_or(0), Ordering::Relaxed);
         if let Some(age) = number(AGE_MS) {
             self.age_ms.store(age.saturating_add(1), Ordering::Relaxed);
         }
@@ -91,6 +96,10 @@ impl Observed {
 
     pub(crate) fn trust(&self) -> u64 {
         self.trust.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn credential_expiry(&self) -> Option<types::Time> {
+        Some(self.credential_expiry.load(Ordering::Relaxed)).filter(|expiry| *expiry > 0).map(types::Time)
     }
 
     pub(crate) fn unledgered(&self) -> bool {

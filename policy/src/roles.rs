@@ -96,6 +96,9 @@ const ADMIN: &[Action] = &[
     Action::ListNamespaces,
     Action::EnrolOperator,
     Action::RevokeOperator,
+    Action::SuspendOperator,
+    Action::ResumeOperator,
+    Action::RenewOperator,
     Action::ListOperators,
     Action::GrantRole,
     Action::RevokeRole,
@@ -254,6 +257,20 @@ pub const fn actions(role: Role) -> &'static [Action] {
 
 /// What anybody with a credential in good standing may do.
 pub const EVERYBODY: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::WhoAmI];
+
+/// The actions that a suspended admin keeps while approval rules are on, so that one admin cannot silence the other
+/// approvers. The state machine requires approval for the operator changes among them (`docs/spec/approvals.md`).
+pub const SUSPENDED_APPROVER: &[Action] = &[
+    Action::GetApprovalRules,
+    Action::ListApprovals,
+    Action::GetApproval,
+    Action::CreateApproval,
+    Action::Approve,
+    Action::ListOperators,
+    Action::SuspendOperator,
+    Action::ResumeOperator,
+    Action::RevokeOperator,
+];
 
 /// What a node does by itself. Which node it may speak for is decided beside this.
 pub const NODE: &[Action] = &[

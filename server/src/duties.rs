@@ -31,6 +31,8 @@ const LEASE_RENEWED: Duration = Duration::from_secs(10);
 const STRANGERS: Duration = Duration::from_secs(60);
 /// How long a node is without a lease before it asks whether it was removed, and between two such questions.
 const SHUT_OUT: Duration = Duration::from_secs(10);
+/// How often the warning about expiring admin credentials is repeated.
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The task of one open node.
 pub(crate) struct Duties {
@@ -46,6 +48,8 @@ struct Memory {
     /// When it was last said that the clock is off.
     clock_told: Option<Clocks>,
     strangers_recorded: Option<Clocks>,
+    /// When expiring admin credentials were last logged.
+    expiry_warned: Option<Clocks>,
     asked_for_lease: Option<Clocks>,
     lease: Option<Duration>,
     /// When it was last asked whether the others have shut this node out, or there was last no reason to ask.
@@ -109,6 +113,7 @@ impl Duties {
         }
         self.report(memory).await;
         self.watch_clock(&state, memory);
+        warn_of_expiring_admins(&state, memory);
         self.record_strangers(memory).await;
         self.keep_authority(&state).await;
     }
@@ -281,6 +286,18 @@ impl Duties {
             not_after: generated.after(limits::AUTHORITY_LIFE),
         };
         self.core.propose_own(command).await.map(drop)
+    }
+}
+
+/// Logs a warning every hour for each admin whose credential expires soon.
+fn warn_of_expiring_admins(state: &State, memory: &mut Memory) {
+    let now = Clocks::now();
+    if memory.expiry_warned.is_some_and(|warned| now.boot.saturating_sub(warned.boot) < EXPIRY_WARNING_INTERVAL) {
+        return;
+    }
+    for (name, expires) in state.expiring_admins(state.time()) {
+        memory.expiry_warned = Some(now);
+        tracing::warn!("the credential of admin `{name}` expires at {expires}: run `chancery operator renew {name}`");
     }
 }
 

@@ -41,6 +41,10 @@ pub(crate) struct Metrics {
     pub ledger_failures: Counter<u64, AtomicU64>,
     /// Keys that are due to rotate and have not.
     pub rotations_due: Gauge<i64, AtomicI64>,
+    /// Admins whose credentials expire within 30 days.
+    pub admin_credentials_expiring: Gauge<i64, AtomicI64>,
+    /// Unix time at which the last admin credential expires.
+    pub last_admin_expiry: Gauge<i64, AtomicI64>,
     /// Keys near the ceiling of their primary version.
     near_ceiling: Family<Level, Gauge<i64, AtomicI64>>,
     rotations: Family<Cause, Counter<u64, AtomicU64>>,
@@ -134,6 +138,14 @@ impl Default for Metrics {
             api_root_expiry: gauge("api_root_expiry_timestamp_seconds", "When the active API root expires"),
             clock_off: gauge("clock_off_milliseconds", "How far the clock is ahead of most others; negative: behind"),
             rotations_due: gauge("rotations_due", "Keys due to rotate that have not yet"),
+            admin_credentials_expiring: gauge(
+                "admin_credentials_expiring",
+                "Admins whose credentials expire within 30 days",
+            ),
+            last_admin_expiry: gauge(
+                "last_admin_expiry_timestamp_seconds",
+                "Unix time at which the last admin credential expires; 0 if no admin is left",
+            ),
             backups,
             backups_failed,
             ledger_failures,

@@ -317,6 +317,12 @@ impl Node {
             self.metrics.api_root_expiry.set(signed(tls.active.not_after.as_unix_seconds()));
         }
         self.metrics.near_ceiling(&core.state().usage_levels());
+        let state = core.state();
+        let now = crate::core::judging_time(&state);
+        self.metrics.admin_credentials_expiring.set(signed(state.expiring_admins(now).count() as u64));
+        self.metrics
+            .last_admin_expiry
+            .set(signed(state.last_admin_expiry(now).map_or(0, types::Time::as_unix_seconds)));
     }
 }
 

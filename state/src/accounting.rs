@@ -290,7 +290,7 @@ impl State {
         let whose = Whose::parse(svids).ok().filter(|_| self.namespace(name).is_some())?;
         let until = upto.map(|_| by.now.after(SVID_TTL_MAX));
         let (since, actor, reason) = (by.now, Principal::LocalAdmin, "as the ledger has it".to_owned());
-        let row = Distrusted { upto, since, until, by: actor, reason, revision: by.revision };
+        let row = Distrusted { upto, since, until, by: actor, by_admin: true, reason, revision: by.revision };
         self.put_distrusted(name.clone(), whose.clone(), row);
         Some(Withdrawn::Distrusted(name.clone(), whose, upto))
     }

@@ -11,8 +11,8 @@ use types::{Reason, Refusal, Time};
 use crate::command::{BeliefChange, Command, Entry, Proposal, Reply};
 use crate::handlers::{
     activity, agents, aliases, api_tls, approvals, attestors, authorities, destroy, distrust, entries, federation,
-    formation, keys, members, namespace_ends, namespaces, nodes, operators, peer_unseal, restore, roles, root_keys,
-    settings, tokens, usage,
+    formation, keys, members, namespace_ends, namespaces, nodes, operator_status, operators, peer_unseal, restore,
+    roles, root_keys, settings, tokens, usage,
 };
 use crate::outcome::{AuditLeaf, Effect, Outcome};
 use crate::requests::{self, Recall};
@@ -151,6 +151,9 @@ fn dispatch(turn: &mut Turn<'_>, proposal: &Proposal) -> Handled {
         C::UpdateNamespace { name, settings } => namespaces::update(turn, name, settings),
         C::EnrolOperator { name, spki, expires } => operators::enrol(turn, name, *spki, *expires),
         C::RevokeOperator { name } => operators::revoke(turn, name),
+        C::SuspendOperator { name } => operator_status::suspend(turn, name),
+        C::ResumeOperator { name } => operator_status::resume(turn, name),
+        C::RenewOperator { name, expires } => operator_status::renew(turn, name, *expires),
         C::RecoverOperator { .. } => operators::recover(turn, command),
         C::GrantRole(binding) => roles::grant(turn, binding),
         C::RevokeRole(binding) => roles::revoke(turn, binding),

@@ -584,6 +584,23 @@ pub enum Command {
         /// What changed.
         change: NodeChange,
     },
+    /// Blocks an operator for [`types::limits::OPERATOR_SUSPENSION`].
+    SuspendOperator {
+        /// The operator.
+        name: OperatorName,
+    },
+    /// Ends an operator's suspension early.
+    ResumeOperator {
+        /// The operator.
+        name: OperatorName,
+    },
+    /// Extends an operator's credential.
+    RenewOperator {
+        /// The operator.
+        name: OperatorName,
+        /// The new expiry.
+        expires: Time,
+    },
 }
 
 /// What an accepted command did: enough to answer the caller, and a retry of it, from applied state.

@@ -18,6 +18,9 @@ pub(crate) const fn action(command: &Command) -> Action {
         C::UpdateNamespace { .. } => Action::UpdateNamespace,
         C::EnrolOperator { .. } => Action::EnrolOperator,
         C::RevokeOperator { .. } => Action::RevokeOperator,
+        C::SuspendOperator { .. } => Action::SuspendOperator,
+        C::ResumeOperator { .. } => Action::ResumeOperator,
+        C::RenewOperator { .. } => Action::RenewOperator,
         C::GrantRole(_) => Action::GrantRole,
         C::RevokeRole(_) => Action::RevokeRole,
         C::CreateJoinToken { .. } => Action::CreateJoinToken,
@@ -126,7 +129,12 @@ pub(crate) fn resource(command: &Command) -> String {
         | C::CarryOutNamespaceDestruction { name }
         | C::WriteEntries(EntryBatch { namespace: name, .. })
         | C::ReleaseNamespace { name } => format!("namespaces/{name}"),
-        C::EnrolOperator { name, .. } | C::RevokeOperator { name } | C::RecoverOperator { name, .. } => {
+        C::EnrolOperator { name, .. }
+        | C::RevokeOperator { name }
+        | C::SuspendOperator { name }
+        | C::ResumeOperator { name }
+        | C::RenewOperator { name, .. }
+        | C::RecoverOperator { name, .. } => {
             format!("operators/{name}")
         }
         C::GrantRole(binding) | C::RevokeRole(binding) => binding.scope.to_string(),

@@ -13,6 +13,7 @@ impl Command {
             | Self::DestroyNamespace { .. } // All that is in it.
             | Self::RemoveNode { .. } // It stops serving and signing, cut off with the end of its lease.
             | Self::RevokeOperator { .. } // A principal stops being recognised.
+            | Self::SuspendOperator { .. }
             | Self::RevokeAgent { .. }
             | Self::EnrolOperator { .. } // An enrolment may be prolonged with an earlier end.
             | Self::RevokeRole(_)
@@ -26,6 +27,8 @@ impl Command {
             Self::Init { .. } // These only add.
             | Self::CreateNamespace { .. }
             | Self::GrantRole(_)
+            | Self::ResumeOperator { .. }
+            | Self::RenewOperator { .. }
             | Self::RecoverOperator { .. } // No operator that there is changes with it.
             | Self::SetPeerUnseal { .. } // A release is an entry too: whatever is switched off before it refuses it.
             | Self::ApproveUnseal { .. }

@@ -19,6 +19,7 @@ pub(crate) mod members;
 pub(crate) mod namespace_ends;
 pub(crate) mod namespaces;
 pub(crate) mod nodes;
+pub(crate) mod operator_status;
 pub(crate) mod operators;
 pub(crate) mod peer_unseal;
 pub(crate) mod restore;

@@ -17,6 +17,7 @@ pub mod erasure;
 mod joining;
 pub mod page;
 pub mod principals;
+pub mod reserved_names;
 pub mod resources;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -28,7 +28,11 @@ impl State {
             | C::DestroyNamespace { name, .. }
             | C::RestoreNamespace { name }
             | C::ReleaseNamespace { name } => self.namespace(name).map(|row| row.revision),
-            C::EnrolOperator { name, .. } | C::RevokeOperator { name } => self.operator(name).map(|row| row.revision),
+            C::EnrolOperator { name, .. }
+            | C::RevokeOperator { name }
+            | C::SuspendOperator { name }
+            | C::ResumeOperator { name }
+            | C::RenewOperator { name, .. } => self.operator(name).map(|row| row.revision),
             C::GrantRole(binding) | C::RevokeRole(binding) => {
                 self.binding_table().get(binding).map(|granted| granted.revision)
             }
@@ -151,6 +155,9 @@ pub(crate) const fn namespace_of(command: &Command) -> Option<&NamespaceName> {
         | C::CreateNamespace { .. }
         | C::EnrolOperator { .. }
         | C::RevokeOperator { .. }
+        | C::SuspendOperator { .. }
+        | C::ResumeOperator { .. }
+        | C::RenewOperator { .. }
         | C::CreateJoinToken { .. }
         | C::RevokeJoinToken { .. }
         | C::UpdateNode { .. }

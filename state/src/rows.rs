@@ -362,6 +362,8 @@ pub struct Operator {
     pub expires: Time,
     /// When it was revoked.
     pub revoked: Option<Time>,
+    /// When its latest suspension ends or ended.
+    pub suspended_until: Option<Time>,
     /// The entry that last changed it.
     pub revision: Revision,
 }

@@ -341,6 +341,12 @@ actions! {
     RevokeJoinToken = "ClusterService"."RevokeJoinToken", Mutate;
     /// A node records a change of its own addresses or seal types.
     UpdateNode = "ClusterService"."UpdateNode", Mutate;
+    /// Block an operator for a limited time.
+    SuspendOperator = "OperatorService"."SuspendOperator", Mutate;
+    /// End an operator's suspension early.
+    ResumeOperator = "OperatorService"."ResumeOperator", Mutate;
+    /// Extend an operator's credential.
+    RenewOperator = "OperatorService"."RenewOperator", Mutate;
 }
 
 #[cfg(test)]

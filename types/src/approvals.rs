@@ -24,12 +24,28 @@ pub enum Guarded {
     Rekey,
     /// Who approves, or how many have to.
     Govern,
+    /// Key material that is known outside the cluster is imported.
+    Import,
+    /// The ways to unseal a node change.
+    Seal,
+    /// A node is removed from the cluster.
+    RemoveNode,
 }
 
 impl Guarded {
     /// Every kind, in stored order.
-    pub const ALL: [Self; 7] =
-        [Self::Destroy, Self::Export, Self::Loosen, Self::Release, Self::ResetTime, Self::Rekey, Self::Govern];
+    pub const ALL: [Self; 10] = [
+        Self::Destroy,
+        Self::Export,
+        Self::Loosen,
+        Self::Release,
+        Self::ResetTime,
+        Self::Rekey,
+        Self::Govern,
+        Self::Import,
+        Self::Seal,
+        Self::RemoveNode,
+    ];
 
     /// Its name in rules.
     #[must_use]
@@ -42,6 +58,9 @@ impl Guarded {
             Self::ResetTime => "reset-time",
             Self::Rekey => "rekey",
             Self::Govern => "govern",
+            Self::Import => "import",
+            Self::Seal => "seal",
+            Self::RemoveNode => "remove-node",
         }
     }
 
@@ -52,6 +71,8 @@ impl Guarded {
     }
 
     /// The kind that calls of an action may be of; none: they never need approvals.
+    ///
+    /// `tests/authz/approvals.txt` is the reviewed table of these decisions.
     #[must_use]
     pub const fn of(action: Action) -> Option<Self> {
         match action {
@@ -64,6 +85,12 @@ impl Guarded {
             Action::SetApprovalRules | Action::GrantRole | Action::EnrolOperator | Action::CreateJoinToken => {
                 Some(Self::Govern)
             }
+            Action::RevokeOperator | Action::RevokeRole | Action::SuspendOperator | Action::ResumeOperator => {
+                Some(Self::Govern)
+            }
+            Action::ImportKey | Action::ImportKeyVersion => Some(Self::Import),
+            Action::AddSeal | Action::DropSeal | Action::SetPeerUnseal | Action::ApproveUnseal => Some(Self::Seal),
+            Action::RemoveNode => Some(Self::RemoveNode),
             _ => None,
         }
     }

@@ -142,6 +142,12 @@ pub const PEER_UNSEAL_PAUSE: Millis = Millis::from_secs(10);
 pub const RECOVERY_ROOM: usize = 16;
 /// Longest life of an operator's or agent's enrolment.
 pub const ENROLMENT_MAX: Millis = Millis::from_days(365);
+/// How long before an operator's credential expires the warnings start.
+pub const CREDENTIAL_EXPIRY_WARNING: Millis = Millis::from_days(30);
+/// How long a suspension of an operator lasts.
+pub const OPERATOR_SUSPENSION: Millis = Millis::from_hours(72);
+/// For this long after an admin's suspension ends, another one needs approval.
+pub const OPERATOR_SUSPENSION_COOLDOWN: Millis = Millis::from_days(30);
 /// Most members of the cluster, voters and learners.
 pub const NODES_MAX: usize = 16;
 /// Most members that vote: a write waits for most of them, and each has two authorities or three in the bundle.
@@ -191,7 +197,7 @@ pub const ATTESTOR_CONDITIONS_MAX: usize = 16;
 pub const ATTESTOR_TRUST_BYTES_MAX: usize = 64 * 1_024;
 /// An agent that has acknowledged no bundle for so long is removed. Bundles change every few days.
 pub const AGENT_SILENT_MAX: Millis = Millis::from_days(90);
-/// Most identities in quarantine and revocations of one namespace.
+/// Most identities in quarantine and revocations of one namespace. Those imposed by admins are counted separately.
 pub const DISTRUSTED_MAX: usize = 1_000;
 /// Longest reason that is given for one.
 pub const DISTRUST_REASON_BYTES_MAX: usize = 256;

@@ -22,10 +22,11 @@ use proto::cluster::v1::{
     ListBackupsResponse, ListBindingsRequest, ListBindingsResponse, ListNamespacesRequest, ListNamespacesResponse,
     ListOperatorsRequest, ListOperatorsResponse, Namespace, Operator, PromoteNodeRequest, PromoteNodeResponse,
     RedeemNodeTokenRequest, RedeemNodeTokenResponse, RekeyRequest, ReleaseNamespaceRequest, RemoveNodeRequest,
-    RemoveNodeResponse, ResetTimeRequest, ResetTimeResponse, RestoreNamespaceRequest, RevokeOperatorRequest,
-    RevokeRoleRequest, RevokeRoleResponse, RootKey, SealRequest, SealStatus, SetApprovalRulesRequest, SetLeaseRequest,
-    SetLeaseResponse, SetPeerUnsealRequest, SetPeerUnsealResponse, TransferLeaderRequest, TransferLeaderResponse,
-    UnsealRequest, UpdateNamespaceRequest, UpgradeRequest, UpgradeResponse, WhoAmIRequest, WhoAmIResponse,
+    RemoveNodeResponse, RenewOperatorRequest, ResetTimeRequest, ResetTimeResponse, RestoreNamespaceRequest,
+    ResumeOperatorRequest, RevokeOperatorRequest, RevokeRoleRequest, RevokeRoleResponse, RootKey, SealRequest,
+    SealStatus, SetApprovalRulesRequest, SetLeaseRequest, SetLeaseResponse, SetPeerUnsealRequest,
+    SetPeerUnsealResponse, SuspendOperatorRequest, TransferLeaderRequest, TransferLeaderResponse, UnsealRequest,
+    UpdateNamespaceRequest, UpgradeRequest, UpgradeResponse, WhoAmIRequest, WhoAmIResponse,
 };
 use proto::cluster::v1::{
     ListJoinTokensRequest, ListJoinTokensResponse, RevokeJoinTokenRequest, RevokeJoinTokenResponse,
@@ -128,6 +129,12 @@ service! {
     mutate enrol(EnrolOperatorRequest) -> Operator = enrol_operator;
     /// Revokes an operator.
     mutate revoke(RevokeOperatorRequest) -> Operator = revoke_operator;
+    /// Blocks an operator for a limited time.
+    mutate suspend(SuspendOperatorRequest) -> Operator = suspend_operator;
+    /// Ends a suspension early.
+    mutate resume(ResumeOperatorRequest) -> Operator = resume_operator;
+    /// Extends an operator's credential.
+    mutate renew(RenewOperatorRequest) -> Operator = renew_operator;
     /// One page of them, by name.
     read list(ListOperatorsRequest) -> ListOperatorsResponse = list_operators;
     /// Grants a role.

@@ -51,6 +51,7 @@ messages! {
         QuarantineIdentityRequest ReleaseIdentityRequest RevokeSvidsRequest ListDistrustedResponse SetRelationshipRequest ListRelationshipsResponse
         WatchEntriesResponse IssueCertificateRequest IssueCertificateResponse DeleteAgentRequest BatchWriteEntriesRequest;
     envoy: DiscoveryRequest DeltaDiscoveryRequest Secret;
+    cluster: SuspendOperatorRequest ResumeOperatorRequest RenewOperatorRequest;
     cluster: CreateApprovalRequest ApproveRequest SetApprovalRulesRequest Approval;
     kms: ActivateKeyVersionRequest RestoreKeyRequest CreateAliasRequest UpdateAliasRequest DeleteAliasRequest GetAliasRequest
         ListAliasesRequest;

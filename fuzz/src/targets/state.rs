@@ -299,6 +299,8 @@ fn rare(spki: SpkiHash, expires: Time) -> Vec<Command> {
             change: ::state::NodeChange::Addresses { peer: "a:1".to_owned(), api: "a:2".to_owned() },
         },
         Command::UpdateKey { namespace: namespace(), name: key, change: ::kms::KeyChange::default() },
+        Command::SuspendOperator { name: OperatorName::parse("bob").unwrap() },
+        Command::ResumeOperator { name: OperatorName::parse("bob").unwrap() },
         Command::RevokeOperator { name: root },
     ]
 }

@@ -67,6 +67,8 @@ impl Query for wire::IssueCertificateRequest {
             let state = still_allowed(&core, &caller, Self::ACTION, &target)?;
             state.check_open(&ns)?;
             state.check_profile(&ns, profile)?;
+            state.check_not_reserved(dns_names.iter().map(DnsName::as_str))?;
+            state.check_not_reserved(&self.ip_addresses)?;
             let drawn = self.csr.is_empty().then(P256Signer::generate);
             let csr = match &drawn {
                 Some(signer) => {

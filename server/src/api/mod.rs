@@ -35,6 +35,7 @@ mod removal;
 mod root_key;
 mod routes;
 mod seal;
+mod seal_approval;
 mod settings;
 mod signing;
 mod slots;

@@ -34,6 +34,27 @@ impl OperatorService for Api {
         mutation::serve(&self.node, request).await
     }
 
+    async fn suspend_operator(
+        &self,
+        request: Request<wire::SuspendOperatorRequest>,
+    ) -> Result<Response<wire::Operator>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn resume_operator(
+        &self,
+        request: Request<wire::ResumeOperatorRequest>,
+    ) -> Result<Response<wire::Operator>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn renew_operator(
+        &self,
+        request: Request<wire::RenewOperatorRequest>,
+    ) -> Result<Response<wire::Operator>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
     async fn list_operators(
         &self,
         request: Request<wire::ListOperatorsRequest>,
@@ -115,6 +136,61 @@ impl Mutation for wire::RevokeOperatorRequest {
 
     fn command(&self, desk: &mutation::Desk<'_>) -> Result<Command, Refusal> {
         desk.as_seen(&self.etag, Command::RevokeOperator { name: name::operator(&self.name)? })
+    }
+
+    fn answer(&self, desk: &mutation::Desk<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+        answer(desk.state, &name::operator(&self.name)?)
+    }
+}
+
+impl Mutation for wire::SuspendOperatorRequest {
+    const ACTION: Action = Action::SuspendOperator;
+    type Answer = wire::Operator;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        name::operator(&self.name).map(Target::Operator)
+    }
+
+    fn command(&self, desk: &mutation::Desk<'_>) -> Result<Command, Refusal> {
+        desk.as_seen(&self.etag, Command::SuspendOperator { name: name::operator(&self.name)? })
+    }
+
+    fn answer(&self, desk: &mutation::Desk<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+        answer(desk.state, &name::operator(&self.name)?)
+    }
+}
+
+impl Mutation for wire::ResumeOperatorRequest {
+    const ACTION: Action = Action::ResumeOperator;
+    type Answer = wire::Operator;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        name::operator(&self.name).map(Target::Operator)
+    }
+
+    fn command(&self, desk: &mutation::Desk<'_>) -> Result<Command, Refusal> {
+        desk.as_seen(&self.etag, Command::ResumeOperator { name: name::operator(&self.name)? })
+    }
+
+    fn answer(&self, desk: &mutation::Desk<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+        answer(desk.state, &name::operator(&self.name)?)
+    }
+}
+
+impl Mutation for wire::RenewOperatorRequest {
+    const ACTION: Action = Action::RenewOperator;
+    type Answer = wire::Operator;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        name::operator(&self.name).map(Target::Operator)
+    }
+
+    fn command(&self, desk: &mutation::Desk<'_>) -> Result<Command, Refusal> {
+        let expires = desk.state.time().max(clock::now()).after(cluster::enrolment(self.ttl.as_ref())?);
+        desk.as_seen(&self.etag, Command::RenewOperator { name: name::operator(&self.name)?, expires })
     }
 
     fn answer(&self, desk: &mutation::Desk<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {

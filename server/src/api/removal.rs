@@ -28,6 +28,11 @@ impl Mutation for wire::RemoveNodeRequest {
         Ok(Target::Cluster)
     }
 
+    /// Preparing stops the node from serving, which must not happen without approval.
+    fn assumed_findings(&self) -> Option<Findings> {
+        Some(Findings { audit_closed: Some(0), ..Findings::default() })
+    }
+
     async fn prepare(&self, node: &Arc<Node>, core: &Core) -> Result<Findings, NotCarriedOut> {
         let id = NodeId(self.node);
         // What is not there, or is the last voter, `apply` refuses.

@@ -10,6 +10,7 @@ use types::{Action, Reason, Refusal, RequestId};
 
 use super::members::tried;
 use super::seal::{seal_status, status_with};
+use super::seal_approval;
 use crate::core::StateView;
 use crate::formation::refused;
 use crate::request::authn::Caller;
@@ -30,6 +31,7 @@ impl Query for wire::AddSealRequest {
 
     async fn answer(self, desk: &query::Desk<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
         let request = request_id(&self.request_id)?;
+        let redacted = seal_approval::without_passphrase(&self);
         let (kind, addition) = match self.seal {
             Some(Seal::File(wire::FileSeal {})) => ("file", Addition::File),
             Some(Seal::Passphrase(seal)) => {
@@ -39,6 +41,7 @@ impl Query for wire::AddSealRequest {
             Some(Seal::Pkcs11(wire::Pkcs11Seal {})) => ("pkcs11", Addition::Pkcs11),
             None => return Err(Refusal::new(Reason::InvalidArgument, "`seal` is missing: say which kind to add")),
         };
+        seal_approval::require(desk, redacted).await?;
         if self.validate_only {
             let seals = desk.core.seals.with(desk.node, addition, &desk.core.keyring).await;
             let status = status_with(desk.node, Some(&seals.map_err(|error| refused(&error))?));
@@ -67,8 +70,15 @@ impl Query for wire::DropSealRequest {
     async fn answer(self, desk: &query::Desk<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
         request_id(&self.request_id)?;
         let detail = tried(Detail::new().count("slot", self.slot.into()), self.validate_only);
+        let node = desk.core.node.0;
+        if self.node != 0 && self.node != node {
+            let text = format!("the request is for node {}, but node {node} received it: check the address", self.node);
+            return Err(Refusal::new(Reason::PreconditionFailed, text));
+        }
+        let left = desk.core.seals.without(self.slot).await.map_err(|error| refused(&error))?;
+        // Slot numbers differ between nodes, so the approval names this node.
+        seal_approval::require(desk, Self { node, ..self.clone() }).await?;
         if self.validate_only {
-            let left = desk.core.seals.without(self.slot).await.map_err(|error| refused(&error))?;
             return Ok((status_with(desk.node, Some(&left)), detail));
         }
         desk.core.seals.drop_slot(desk.node, self.slot).await.map_err(|error| refused(&error))?;

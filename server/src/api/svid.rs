@@ -177,6 +177,8 @@ impl Query for wire::IssueX509SvidRequest {
             let state = still_allowed(&core, &caller, Self::ACTION, &target)?;
             let deliverable = deliverable(&state, &caller, &self.entry, &values, Profile::X509Svid)?;
             let Deliverable { identity, serial, .. } = &deliverable;
+            // Checked again here: a template may expand to a node's name, and a node may have joined since.
+            state.check_not_reserved(identity.dns_names.iter().map(DnsName::as_str))?;
             let (grant, key) = (deliverable.grant(), &RequestedKey::from_csr(&self.csr)?);
             let issued = with_issuer(&core, &state, |issuer, now| {
                 issuer.svid(&SvidOrder { identity, grant, key, serial: *serial, now })

@@ -31,6 +31,11 @@ impl Mutation for wire::ImportKeyRequest {
     type Answer = wire::Key;
     request_fields!(dry);
 
+    fn redacted(mut self) -> Self {
+        self.material.iter_mut().for_each(replace_with_digest);
+        self
+    }
+
     fn target(&self, caller: &Caller) -> Result<Target, Refusal> {
         made(self)?.target(caller)
     }
@@ -60,6 +65,11 @@ impl Mutation for wire::ImportKeyVersionRequest {
     const ACTION: Action = Action::ImportKeyVersion;
     type Answer = wire::Key;
     request_fields!(dry);
+
+    fn redacted(mut self) -> Self {
+        self.material.iter_mut().for_each(replace_with_digest);
+        self
+    }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
@@ -94,6 +104,11 @@ fn made(request: &wire::ImportKeyRequest) -> Result<&wire::CreateKeyRequest, Ref
         Some(_) => Err(invalid("`request_id` and `validate_only` belong into the request, not into its `key`")),
         None => Err(invalid("`key` is missing: say which key is to be made")),
     }
+}
+
+/// Replaces a wrapped key, which can be imported again by replaying it, with its SHA-256.
+fn replace_with_digest(material: &mut wire::WrappedKey) {
+    material.wrapped = crypto::hash::sha256(&material.wrapped).to_vec();
 }
 
 fn invalid(message: &str) -> Refusal {

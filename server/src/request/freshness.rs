@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use chancery_client::freshness::{AGE_MS, CONSISTENCY, INDEX, STALE, TRUST};
+use chancery_client::freshness::{AGE_MS, CONSISTENCY, CREDENTIAL_EXPIRY, INDEX, STALE, TRUST};
 use http::HeaderName;
 use state::State;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
-use types::{Reason, Refusal, Revision};
+use types::limits::CREDENTIAL_EXPIRY_WARNING;
+use types::{Principal, Reason, Refusal, Revision};
 
 use crate::core::Core;
 use crate::lease::Clocks;
@@ -80,6 +81,16 @@ pub(crate) fn stamp_age<T>(response: &mut Response<T>, core: &Core) {
             const { HeaderName::from_static(AGE_MS) },
             u64::try_from(age.as_millis()).unwrap_or(u64::MAX).saturating_add(1),
         );
+    }
+}
+
+/// Warns an operator in the response that its credential expires soon.
+pub(crate) fn stamp_credential_expiry<T>(response: &mut Response<T>, state: &State, caller: &Principal) {
+    if let Principal::Operator(name) = caller
+        && let Some(row) = state.operator(name)
+        && row.expires <= state.time().after(CREDENTIAL_EXPIRY_WARNING)
+    {
+        put(response.metadata_mut(), const { HeaderName::from_static(CREDENTIAL_EXPIRY) }, row.expires.0);
     }
 }
 

@@ -96,6 +96,18 @@ pub(crate) trait Mutation: prost::Message + Default + Clone + 'static {
         self
     }
 
+    /// The request as approvers see and sign it. Approvals are stored in the log, so secrets must be replaced here.
+    #[must_use]
+    fn redacted(self) -> Self {
+        self
+    }
+
+    /// For a request whose [`Mutation::prepare`] has side effects: the findings to assume, so that approvals can be
+    /// checked before it runs.
+    fn assumed_findings(&self) -> Option<Findings> {
+        None
+    }
+
     /// What it is about.
     fn target(&self, caller: &Caller) -> Result<Target, Refusal>;
 
@@ -153,7 +165,11 @@ async fn served<M: Mutation>(node: &Arc<Node>, request: Request<M>) -> Result<Re
             Err(refusal) if refusal.reason == Reason::ApprovalRequired && !tried => {
                 Err(approval::ask(node, &core, (M::ACTION, without_id(asked)), (caller, &proof), refusal).await)
             }
-            answer => answer,
+            Err(refusal) => Err(refusal),
+            Ok(mut response) => {
+                freshness::stamp_credential_expiry(&mut response, &core.state(), &caller.principal);
+                Ok(response)
+            }
         }
     };
     let answer: Result<Response<M::Answer>, Refusal> = answered.await;
@@ -363,7 +379,11 @@ async fn repeat_while_stale<M: Mutation>(
     }
     let (mut confirmed, mut left, mut findings) = (false, limits::DECISIONS_MAX, None);
     while left > 0 {
-        let admitted = match (request.decide(core, target), findings.clone()) {
+        let mut decided = request.decide(core, target);
+        if findings.is_none() {
+            decided = decided.and_then(|decided| decided.check_before_prepare(core));
+        }
+        let admitted = match (decided, findings.clone()) {
             (Ok(_), None) => {
                 let prepared = match request.message.check_with_peers(core, &request.caller).await {
                     Ok(()) => request.message.prepare(node, core).await,
@@ -464,6 +484,14 @@ impl<M: Mutation> Authenticated<M> {
 }
 
 impl<M: Mutation> Decided<'_, M> {
+    /// Keeps [`Mutation::prepare`] from having side effects for a request that lacks approvals.
+    fn check_before_prepare(self, core: &Core) -> Result<Self, Refusal> {
+        if let Some(findings) = self.from.message.assumed_findings() {
+            Self { from: self.from, state: self.state.clone() }.admit(core, findings)?;
+        }
+        Ok(self)
+    }
+
     /// Draws ids, wraps material, stamps the time.
     fn admit(self, core: &Core, findings: Findings) -> Result<Admitted, Refusal> {
         let desk = Desk { findings, ..self.from.desk(core, &self.state) };
@@ -496,7 +524,7 @@ impl Admitted {
 /// A request as others agree to it.
 pub(crate) fn without_id<M: Mutation>(mut message: M) -> Vec<u8> {
     message.request_id().clear();
-    message.encode_to_vec()
+    message.redacted().encode_to_vec()
 }
 
 /// The request id, and a hash of the rest: the same id with another body is refused by `apply`, and others agree to that body. A dry run has the
@@ -506,7 +534,7 @@ fn parse_request<M: Mutation>(message: &mut M) -> Result<RequestKey, Refusal> {
     let id = RequestId::parse(&given).ok_or_else(|| {
         Refusal::new(Reason::InvalidArgument, format!("`{given}` is not a request id: use a UUID of version 7"))
     })?;
-    let body = crypto::hash::sha256(&change_bytes(M::ACTION, &message.clone().in_earnest().encode_to_vec()));
+    let body = crypto::hash::sha256(&change_bytes(M::ACTION, &message.clone().in_earnest().redacted().encode_to_vec()));
     Ok(RequestKey { id, body })
 }
 

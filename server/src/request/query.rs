@@ -139,6 +139,7 @@ async fn answer_from<Q: Query>(
     let answer = entry.close(core, &caller, target.as_ref().ok(), None, answer).await?;
     let mut response = Response::new(answer);
     freshness::stamp(&mut response, &from, from.index());
+    freshness::stamp_credential_expiry(&mut response, &from, &caller.principal);
     if stale {
         freshness::stamp_age(&mut response, core);
     }

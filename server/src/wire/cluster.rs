@@ -129,6 +129,7 @@ pub(crate) fn operator(state: &State, name: &OperatorName, row: &rows::Operator)
         expire_time: timestamp(row.expires),
         revoked: row.revoked.is_some(),
         etag: etag(state, row.revision),
+        suspension_end_time: state.suspension_end(&Principal::Operator(name.clone()), state.time()).and_then(timestamp),
         recovery: state.recovery(name).map(|recovery| wire::Recovery {
             recover_time: timestamp(recovery.at),
             node: recovery.opened.node.0,

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use server::config::WebSettings;
 use types::Reason;
 
-use crate::federation::{cluster, own_bundle, web_server};
+use crate::federation::{cluster, own_bundle, web_server_at};
 use crate::identities::certificate;
 use crate::support::{Cluster, now, until};
 
@@ -175,12 +175,14 @@ async fn an_issuer_is_asked_for_keys_that_nobody_has_given() {
     let authorities = folder.path().join("roots.pem");
     let web = WebSettings { authorities: Some(authorities.clone()), ..WebSettings::default() };
     let (nodes, client) = cluster("here.example", web).await;
-    let website = crate::identities::certificate(&client, ca::CertificateProfile::Server, "localhost").await;
+    // `localhost` and 127.0.0.1 are reserved for the node.
+    let website = crate::identities::certificate(&client, ca::CertificateProfile::Server, "127.0.0.2").await;
     let roots = own_bundle(&client).await.x509_authorities;
     std::fs::write(&authorities, roots.iter().map(|root| ::ca::certificate_pem(root)).collect::<String>())
         .expect("writes");
     let mut platform = Platform::new();
-    platform.issuer = format!("https://localhost:{}", web_server(website, platform.jwks(), String::new()).await);
+    platform.issuer =
+        format!("https://127.0.0.2:{}", web_server_at("127.0.0.2", website, platform.jwks(), String::new()).await);
 
     let mut attestor = kubernetes(&platform);
     if let Some(ca::attestor::Trusted::Issuer(issuer)) = &mut attestor.trusted {

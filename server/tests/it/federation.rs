@@ -108,6 +108,11 @@ async fn p48_p51_p52_p53_p54_p60_two_clusters_learn_one_anothers_bundles_in_both
 /// Somebody else's web server with an SVID of `there`, also an issuer of tokens: it answers `/real` with that document, sends `/go` there and `/away` elsewhere, and says what it was
 /// shown under `/shown`. Its port.
 pub(crate) async fn web_server(svid: Workload, document: String, elsewhere: String) -> u16 {
+    web_server_at("127.0.0.1", svid, document, elsewhere).await
+}
+
+/// Like [`web_server`], on the given loopback address.
+pub(crate) async fn web_server_at(address: &str, svid: Workload, document: String, elsewhere: String) -> u16 {
     let chain = svid.chain.iter().map(|der| CertificateDer::from(der.clone())).collect();
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(svid.key.to_pkcs8().expose().to_vec()));
     let tls = rustls::ServerConfig::builder_with_provider(crypto::tls::provider())
@@ -117,7 +122,7 @@ pub(crate) async fn web_server(svid: Workload, document: String, elsewhere: Stri
         .with_single_cert(chain, key)
         .expect("a certificate and its key");
     let (acceptor, listener) =
-        (TlsAcceptor::from(Arc::new(tls)), TcpListener::bind("127.0.0.1:0").await.expect("binds"));
+        (TlsAcceptor::from(Arc::new(tls)), TcpListener::bind((address, 0)).await.expect("binds"));
     let port = listener.local_addr().expect("bound").port();
     tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {

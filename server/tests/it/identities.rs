@@ -77,11 +77,16 @@ async fn grant(client: &Client, suffix: &str) {
 
 /// A certificate for that host name and no workload, with its key.
 pub(crate) async fn certificate(client: &Client, profile: ca::CertificateProfile, name: &str) -> Workload {
-    grant(client, name).await;
+    let (ip_addresses, dns_names): (Vec<_>, Vec<_>) =
+        [name.to_owned()].into_iter().partition(|name| name.parse::<std::net::IpAddr>().is_ok());
+    if ip_addresses.is_empty() {
+        grant(client, name).await;
+    }
     let order = ca::IssueCertificateRequest {
         parent: "namespaces/default".to_owned(),
         profile: profile.into(),
-        dns_names: vec![name.to_owned()],
+        dns_names,
+        ip_addresses,
         ..Default::default()
     };
     let issued = client.svids().issue_certificate(order).await.expect("signs");

@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use kms::Floors;
+use kms::{Floors, Origin};
 use types::approvals::{Guarded, change_bytes, signed_bytes};
-use types::limits::{APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_MAX, APPROVALS_OF_ONE_MAX};
+use types::limits::{
+    APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_MAX, APPROVALS_OF_ONE_MAX, OPERATOR_SUSPENSION_COOLDOWN,
+};
 use types::{Action, OperatorName, Principal, Reason, Refusal, Revision, Role, Time};
 
 use crate::State;
@@ -43,7 +45,7 @@ pub(crate) fn check(state: &State, proposal: &Proposal, reading: Time) -> Result
 }
 
 fn agreed(state: &State, proposal: &Proposal, reading: Time) -> Result<Option<Revision>, Refusal> {
-    let Some(kind) = guarded(state, &proposal.command, reading) else { return Ok(None) };
+    let Some(kind) = guarded(state, proposal, reading) else { return Ok(None) };
     // Without a request there is nothing that anybody could have read.
     let change = proposal.request.map_or([0; 32], |request| request.body);
     let approval = state.check_agreed(kind, &proposal.actor, &change, reading)?;
@@ -70,8 +72,14 @@ pub(crate) fn spend(turn: &mut Turn<'_>, approval: Option<Revision>) {
 }
 
 /// What kind of change a command is that others may have to agree to. Every command stands here: whoever adds one decides.
-fn guarded(state: &State, command: &Command, reading: Time) -> Option<Guarded> {
+fn guarded(state: &State, proposal: &Proposal, reading: Time) -> Option<Guarded> {
     use Command as C;
+    let Proposal { actor, command, .. } = proposal;
+    let is_self = |name: &OperatorName| matches!(actor, Principal::Operator(own) if own == name);
+    let is_approver = |name: &OperatorName| {
+        state.is_admin(name) && state.check_standing(&Principal::Operator(name.clone()), reading).is_ok()
+    };
+    let actor_is_suspended = || state.suspension_end(actor, reading).is_some();
     match command {
         C::DestroyKey { .. } | C::DestroyNamespace { .. } => Some(Guarded::Destroy),
         C::UpdateNamespace { name, settings } => {
@@ -86,25 +94,50 @@ fn guarded(state: &State, command: &Command, reading: Time) -> Option<Guarded> {
         C::SetApprovalRules { .. } => Some(Guarded::Govern),
         C::GrantRole(binding) => (binding.role == Role::Admin).then_some(Guarded::Govern),
         // Whoever has the new key, or a key that had ended, could agree in that admin's name.
-        C::EnrolOperator { name, spki, .. } => {
+        C::EnrolOperator { name, spki, expires } => {
             let stands = state.check_standing(&Principal::Operator(name.clone()), reading).is_ok();
             let same = stands && state.operator(name).is_some_and(|row| row.spki == *spki);
-            (state.is_admin(name) && !same).then_some(Guarded::Govern)
+            // An earlier expiry removes an approver just as a revocation does.
+            let shortens = !is_self(name) && state.operator(name).is_some_and(|row| *expires < row.expires);
+            (state.is_admin(name) && (!same || shortens)).then_some(Guarded::Govern)
         }
+        // Admins may always give up their own access, for example after their key was stolen.
+        C::RevokeOperator { name } => {
+            (!is_self(name) && (is_approver(name) || actor_is_suspended())).then_some(Guarded::Govern)
+        }
+        C::RevokeRole(binding) => {
+            let of_approver =
+                matches!(&binding.principal, Principal::Operator(name) if !is_self(name) && is_approver(name));
+            (binding.role == Role::Admin && of_approver).then_some(Guarded::Govern)
+        }
+        // The cooldown keeps one admin from locking another out with repeated suspensions.
+        C::SuspendOperator { name } if is_approver(name) => {
+            let last_end = state.operator(name)?.suspended_until?;
+            (reading < last_end.after(OPERATOR_SUSPENSION_COOLDOWN)).then_some(Guarded::Govern)
+        }
+        C::SuspendOperator { .. } | C::ResumeOperator { .. } => actor_is_suspended().then_some(Guarded::Govern),
+        C::RenewOperator { .. } => None,
+        C::CreateKey { material, .. } | C::AddKeyVersion { material, .. } | C::AddPreActiveVersion { material, .. } => {
+            matches!(material.origin, Origin::Imported { .. }).then_some(Guarded::Import)
+        }
+        // The leader removes a replaced node by itself; the replacement's join token was approved.
+        C::RemoveNode { .. } => (!matches!(actor, Principal::Node(_))).then_some(Guarded::RemoveNode),
+        C::SetPeerUnseal { on } => (*on && !state.peer_unseal().is_some_and(|row| row.on)).then_some(Guarded::Seal),
+        C::ApproveUnseal { .. } => Some(Guarded::Seal),
         // A node gets the root key, and whoever is on its machine can enrol admins.
         C::CreateJoinToken { kind, .. } => {
             matches!(kind, JoinKind::Node | JoinKind::Replacement(_)).then_some(Guarded::Govern)
         }
         // What is agreed to and changes nothing else, an export, is done after this entry.
         C::DeleteApproval { by, .. } => Guarded::of(*by),
-        // Taking rights away waits for nobody, nor does what nodes do by themselves, nor what can be taken back.
+        // The rest needs no approval. `tests/authz/approvals.txt` gives the reason for each.
         C::Init { .. }
         | C::CreateNamespace { .. }
         | C::RestoreNamespace { .. }
         | C::CarryOutNamespaceDestruction { .. } => None,
-        C::RevokeOperator { .. } | C::RevokeRole(_) | C::RecoverOperator { .. } | C::RevokeAgent { .. } => None,
+        C::RecoverOperator { .. } | C::RevokeAgent { .. } => None,
         C::RedeemNodeToken { .. } | C::RedeemAgentToken { .. } | C::AckBundle { .. } | C::ReportNode(_) => None,
-        C::CreateKey { .. } | C::UpdateKey { .. } | C::AddKeyVersion { .. } | C::AddPreActiveVersion { .. } => None,
+        C::UpdateKey { .. } => None,
         C::ActivateVersion { .. } | C::SetKeyEnabled { .. } | C::RestoreKey { .. } | C::CarryOutDestruction { .. } => {
             None
         }
@@ -112,7 +145,7 @@ fn guarded(state: &State, command: &Command, reading: Time) -> Option<Guarded> {
         C::CreateEntry { .. } | C::UpdateEntry { .. } | C::DeleteEntry { .. } | C::PruneEntry { .. } => None,
         C::PruneAgent { .. } | C::TaintAuthority { .. } | C::RotateAuthorities | C::Attestors(_) => None,
         C::Beliefs(_) | C::WriteEntries(_) => None,
-        C::PublishAuthority { .. } | C::AdvanceAuthority { .. } | C::RemoveNode { .. } | C::PromoteNode { .. } => None,
+        C::PublishAuthority { .. } | C::AdvanceAuthority { .. } | C::PromoteNode { .. } => None,
         C::SettleDeparture { .. } | C::ReportErasure { .. } | C::RaiseVersion { .. } | C::OpenGeneration { .. } => None,
         C::SetLease { .. }
         | C::SettleLease { .. }
@@ -120,7 +153,7 @@ fn guarded(state: &State, command: &Command, reading: Time) -> Option<Guarded> {
         | C::LeaseUsage { .. }
         | C::CountUses { .. } => None,
         C::CancelRekey | C::StageRoot { .. } | C::ConfirmRoot { .. } | C::ActivateRoot { .. } => None,
-        C::SetPeerUnseal { .. } | C::ApproveUnseal { .. } | C::CancelApproval { .. } | C::ReleaseRoot(_) => None,
+        C::CancelApproval { .. } | C::ReleaseRoot(_) => None,
         C::RevokeJoinToken { .. } | C::UpdateNode { .. } => None,
         C::RequestApproval { .. } | C::Approve { .. } => None,
     }

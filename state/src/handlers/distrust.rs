@@ -19,7 +19,12 @@ pub(crate) fn handle(turn: &mut Turn<'_>, change: &DistrustChange) -> Handled {
     };
     forget(turn, namespace);
     let (since, by, revision) = (turn.now, turn.actor.clone(), turn.revision);
-    let row = Distrusted { upto, since, until, by, reason: reason.clone(), revision };
+    let by_admin = match step {
+        // A released row stays in the limit that it was counted in.
+        DistrustStep::Release => turn.state.distrusted(namespace).any(|(held, row)| held == whose && row.by_admin),
+        DistrustStep::Quarantine | DistrustStep::Revoke => turn.state.has_admin_role(turn.actor),
+    };
+    let row = Distrusted { upto, since, until, by, by_admin, reason: reason.clone(), revision };
     turn.state.put_distrusted(namespace.clone(), whose.clone(), row);
     turn.withdraw(Withdrawn::Distrusted(namespace.clone(), whose.clone(), upto));
     turn.fact_text("svids", &whose.to_string());
@@ -37,6 +42,10 @@ fn check(turn: &Turn<'_>, change: &DistrustChange) -> Result<(), Refusal> {
     }
     let held = turn.state.distrusted(namespace).find(|(held, _)| *held == whose).map(|(_, row)| row);
     let quarantined = held.is_some_and(|row| row.upto.is_none());
+    let (is_admin, held_by_admin) = (turn.state.has_admin_role(turn.actor), held.is_some_and(|row| row.by_admin));
+    // Admins have a limit of their own, so that an entry-admin cannot use it up.
+    let is_full =
+        || turn.state.distrusted(namespace).filter(|(_, row)| row.by_admin == is_admin).count() >= DISTRUSTED_MAX;
     match (step, whose) {
         (DistrustStep::Quarantine, Whose::Serial(_)) => {
             refuse(Reason::InvalidArgument, "a quarantine is for an identity: one SVID alone is revoked")
@@ -44,10 +53,16 @@ fn check(turn: &Turn<'_>, change: &DistrustChange) -> Result<(), Refusal> {
         (DistrustStep::Release, _) if !quarantined => {
             refuse(Reason::PreconditionFailed, format!("`{whose}` is not in quarantine"))
         }
+        (DistrustStep::Release, _) if held_by_admin && !is_admin => refuse(
+            Reason::PermissionDenied,
+            format!("`{whose}` was quarantined by an admin: only an admin can release it"),
+        ),
+        // An admin takes over an entry-admin's quarantine. Otherwise the entry-admin could still release it.
+        (DistrustStep::Quarantine, _) if quarantined && is_admin && !held_by_admin && !is_full() => Ok(()),
         (DistrustStep::Quarantine | DistrustStep::Revoke, _) if quarantined => {
             refuse(Reason::PreconditionFailed, format!("`{whose}` is in quarantine already: nothing of it is believed"))
         }
-        _ if held.is_none() && turn.state.distrusted(namespace).count() >= DISTRUSTED_MAX => {
+        _ if *step != DistrustStep::Release && held.is_none_or(|row| row.by_admin != is_admin) && is_full() => {
             let message = format!("a namespace has at most {DISTRUSTED_MAX} quarantines and revocations: release some");
             refuse(Reason::LimitExceeded, message)
         }

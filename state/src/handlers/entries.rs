@@ -104,7 +104,8 @@ fn create(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &EntryName, body
         }
         checks::room("entries", turn.state.entry_table().len(), ENTRIES_MAX)?;
         checks::quota(turn.state, namespace, checks::Quota::Entries)?;
-        check_parent(turn.state, namespace, &body.parent)?;
+        check_parent(turn, namespace, &body.parent)?;
+        turn.state.check_not_reserved(&body.dns_names)?;
         check_federation(turn.state, body, None)?;
         check_end(turn.now, body.expires)?;
         ca::Entry::new(parse(&owned, body)?, owned.grant(namespace), turn.now, turn.revision)?
@@ -119,7 +120,8 @@ fn update(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &EntryName, body
         let Some(old) = turn.state.entry(namespace, name) else {
             return Err(Refusal::not_found("entry", name));
         };
-        check_parent(turn.state, namespace, &body.parent)?;
+        check_parent(turn, namespace, &body.parent)?;
+        turn.state.check_not_reserved(&body.dns_names)?;
         check_federation(turn.state, body, Some(old.spec()))?;
         if body.expires != old.spec().expires {
             check_end(turn.now, body.expires)?;
@@ -159,14 +161,22 @@ fn prune(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &EntryName) -> Ha
 }
 
 /// Whoever registers in one namespace has no say on the machines of another: there its entries could claim the processes. Whether there is such
-/// an agent at all is not told.
-fn check_parent(state: &State, namespace: &NamespaceName, parent: &Parent) -> Result<(), Refusal> {
+/// an agent at all is told only to admins.
+fn check_parent(turn: &Turn<'_>, namespace: &NamespaceName, parent: &Parent) -> Result<(), Refusal> {
     let Parent::Agent(agent) = parent else { return Ok(()) };
-    if state.may_deliver(agent, namespace) {
+    if turn.state.may_deliver(agent, namespace) {
         return Ok(());
     }
-    let message =
-        format!("agent `{agent}` does not deliver the identities of namespace `{namespace}`, ask an admin for that");
+    let problem = format!("agent `{agent}` does not deliver the identities of namespace `{namespace}`");
+    let grant = format!("`chancery operator grant agents/{agent} deliverer --namespace {namespace}`");
+    let message = match (turn.state.has_admin_role(turn.actor), turn.state.agent(agent)) {
+        (false, _) => format!("{problem}: check the name, or ask an admin to run {grant}"),
+        (true, Some(_)) => format!("{problem}: run {grant}"),
+        (true, None) => format!(
+            "agent `{agent}` is not enrolled: check the name with `chancery agents list`, or create its join token first \
+             with `chancery cluster token --for agent --agent {agent} --delivers {namespace}`"
+        ),
+    };
     refuse(Reason::OutsideNamespace, message)
 }
 
@@ -178,7 +188,9 @@ fn check_federation(state: &State, body: &EntryBody, old: Option<&EntrySpec>) ->
     match body.federates_with.iter().find(|other| !is_known(other)) {
         None => Ok(()),
         Some(unknown) => {
-            let message = format!("the cluster does not federate with `{unknown}`, ask an admin for that");
+            let message = format!(
+                "the cluster does not federate with `{unknown}`: add it with `chancery federation set`, which needs the admin role"
+            );
             refuse(Reason::PreconditionFailed, message)
         }
     }

@@ -58,7 +58,14 @@ pub(crate) fn init(turn: &mut Turn<'_>, proposal: &Proposal) -> Handled {
     let principal = Principal::Operator(operator.clone());
     turn.state.put_operator(
         operator.clone(),
-        Operator { spki: *operator_spki, enrolled: now, expires: *operator_expires, revoked: None, revision },
+        Operator {
+            spki: *operator_spki,
+            enrolled: now,
+            expires: *operator_expires,
+            revoked: None,
+            suspended_until: None,
+            revision,
+        },
     );
     turn.state.put_binding(
         Binding { principal: principal.clone(), role: Role::Admin, scope: Scope::Cluster },

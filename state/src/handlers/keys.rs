@@ -137,6 +137,7 @@ fn add_version(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &KeyName, n
     }
     turn.state.check_open(namespace)?;
     checks::material(key.algorithm, material)?;
+    check_origin(turn, name, &key, material)?;
     checks::room_for_version(turn.state, cause, VERSIONS_MAX)?;
     let used = turn.state.usage(&key.id, key.primary).copied();
     let (number, version) = key.add_version(expect_last, cause, used.as_ref(), material.clone(), at(turn))?;
@@ -157,12 +158,28 @@ fn add_pre_active(
     let mut key = found(turn, namespace, name)?;
     turn.state.check_open(namespace)?;
     checks::material(key.algorithm, material)?;
+    check_origin(turn, name, &key, material)?;
     checks::room_for_version(turn.state, RotationCause::Operator, VERSIONS_MAX)?;
     let (number, version) = key.add_pre_active(expect_last, material.clone(), at(turn))?;
     write_new(turn, namespace, name, key, (number, version));
     turn.fact_text("state", kms::VersionState::PreActive.as_str());
     describe_origin(turn, material.origin);
     Ok(Reply::Version(number))
+}
+
+/// Refuses imported material for a key that the cluster generated. A key's origin is that of its first version, whose
+/// row outlives its destruction.
+fn check_origin(turn: &Turn<'_>, name: &KeyName, key: &Key, material: &WrappedMaterial) -> Result<(), Refusal> {
+    let is_imported = |origin: Origin| matches!(origin, Origin::Imported { .. });
+    if !is_imported(material.origin)
+        || turn.state.key_version(&key.id, 1).is_some_and(|first| is_imported(first.origin))
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "key `{name}` was generated in the cluster and accepts no imported versions: import the material as a new key"
+    );
+    refuse(Reason::PreconditionFailed, message)
 }
 
 fn activate(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &KeyName, number: u32) -> Handled {

@@ -27,6 +27,7 @@ pub(crate) fn enrol(turn: &mut Turn<'_>, name: &OperatorName, spki: SpkiHash, ex
     }
     // Whoever counts and stays who it was is made nothing by this.
     let stands = old.as_ref().is_some_and(|old| old.spki == spki && old.revoked.is_none() && old.expires > turn.now);
+    let suspended_until = old.as_ref().filter(|old| old.spki == spki).and_then(|old| old.suspended_until);
     match old {
         Some(old) if old.spki != spki => {
             turn.state.put_spent(old.spki, principal.clone());
@@ -40,7 +41,7 @@ pub(crate) fn enrol(turn: &mut Turn<'_>, name: &OperatorName, spki: SpkiHash, ex
         peer_unseal::end_those_of(turn, &principal);
         tokens::revoke_created_by(turn, &principal);
     }
-    let row = Operator { spki, enrolled: turn.now, expires, revoked: None, revision: turn.revision };
+    let row = Operator { spki, enrolled: turn.now, expires, revoked: None, suspended_until, revision: turn.revision };
     turn.state.put_operator(name.clone(), row);
     vouching::enrolled(turn, name, stands);
     turn.bump_global();
@@ -84,7 +85,10 @@ pub(crate) fn recover(turn: &mut Turn<'_>, command: &Command) -> Handled {
     checks::room("operators", turn.state.operator_table().len(), OPERATORS_MAX + RECOVERY_ROOM)?;
     checks::room("role bindings", turn.state.binding_table().len(), BINDINGS_MAX + RECOVERY_ROOM)?;
     let (now, revision) = (turn.now, turn.revision);
-    turn.state.put_operator(name.clone(), Operator { spki, enrolled: now, expires, revoked: None, revision });
+    turn.state.put_operator(
+        name.clone(),
+        Operator { spki, enrolled: now, expires, revoked: None, suspended_until: None, revision },
+    );
     turn.state.put_binding(binding, Granted { at: now, revision });
     turn.state.put_recovery(name.clone(), Recovery { at: now, opened: opened.clone(), through: None, revision });
     turn.bump_global();

@@ -2,6 +2,7 @@
 
 use std::ops::Bound;
 
+use types::limits::CREDENTIAL_EXPIRY_WARNING;
 use types::{AgentName, AttestorName, Binding, OperatorName, Principal, Role, Scope, SpkiHash, Time};
 
 use super::page::{Page, page};
@@ -70,6 +71,31 @@ impl State {
     #[must_use]
     pub fn operator(&self, name: &OperatorName) -> Option<&Operator> {
         self.operator_table().get(name)
+    }
+
+    /// When the suspension of `principal` ends, if it is an operator that is suspended at `now`.
+    #[must_use]
+    pub fn suspension_end(&self, principal: &Principal, now: Time) -> Option<Time> {
+        let Principal::Operator(name) = principal else { return None };
+        self.operator(name).filter(|row| row.revoked.is_none())?.suspended_until.filter(|until| now < *until)
+    }
+
+    /// The admins whose credentials are valid at `now` and expire within [`CREDENTIAL_EXPIRY_WARNING`].
+    pub fn expiring_admins(&self, now: Time) -> impl Iterator<Item = (&OperatorName, Time)> {
+        let horizon = now.after(CREDENTIAL_EXPIRY_WARNING);
+        let expiries = self.operator_table().iter().map(|(name, row)| (name, row.expires));
+        expiries.filter(move |(name, expires)| now < *expires && *expires <= horizon && self.is_admin(name))
+    }
+
+    /// When the last admin credential expires. `None` if no admin is left at `now`.
+    #[must_use]
+    pub fn last_admin_expiry(&self, now: Time) -> Option<Time> {
+        self.admins(now).filter_map(|name| self.operator(name)).map(|row| row.expires).max()
+    }
+
+    /// Whether `principal` is an operator with the admin role.
+    pub(crate) fn has_admin_role(&self, principal: &Principal) -> bool {
+        matches!(principal, Principal::Operator(name) if self.is_admin(name))
     }
 
     /// On proof of which seal an operator was enrolled, as long as no admin has revoked it or enrolled it again.

@@ -14,6 +14,8 @@ pub struct Distrusted {
     pub until: Option<Time>,
     /// Who said so.
     pub by: Principal,
+    /// Whether `by` was an admin at the time. Only an admin can release such a quarantine.
+    pub by_admin: bool,
     /// Why, for people; may be empty.
     pub reason: String,
     /// The entry that last changed it.

@@ -7,7 +7,10 @@ use crypto::sign::P256Signer;
 use state::rows::QuarantineReason;
 use state::{Command, JoinKind, NamespaceSettings, NodeInfo, Proposal, Reply, RequestKey};
 use types::approvals::{Guarded, change_bytes, signed_bytes};
-use types::limits::{APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_OF_ONE_MAX, ROTATION_FLOOR_MIN};
+use types::limits::{
+    APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_OF_ONE_MAX, OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN,
+    ROTATION_FLOOR_MIN,
+};
 use types::{
     Action, Binding, Millis, NamespaceName, OperatorName, Principal, Reason, Refusal, Revision, Role, Scope, SpkiHash,
     Time, TokenId,
@@ -281,7 +284,7 @@ fn a_word_counts_only_if_it_is_an_admins_own() {
 
     // Whoever was an admin then and is none now does not count.
     admins.approve("alice", asked).expect("agrees");
-    admins.cluster.ask(Command::RevokeOperator { name: named("alice") }).expect("never waits for anybody");
+    admins.approve_as("alice", Command::RevokeOperator { name: named("alice") }).expect("admins may revoke themselves");
     assert_eq!(reason(admins.send(DESTROY, b"default", end_of("default"))), Some(Reason::ApprovalRequired));
 
     // Nobody makes approvers of their own.
@@ -333,6 +336,30 @@ fn no_other_power_of_one_admin_makes_another() {
     let asked = admins.ask(Action::GrantRole, b"carol");
     admins.approve("bob", asked).expect("agrees to who has the name now");
     admins.send(Action::GrantRole, b"carol", Command::GrantRole(binding)).expect("granted");
+}
+
+#[test]
+fn suspension_expires_and_repeating_it_needs_approval_until_the_cooldown_ends() {
+    let mut admins = Admins::with_rules(1);
+    let (alice, suspend) = (Principal::Operator(named("alice")), || Command::SuspendOperator { name: named("alice") });
+    let start = admins.cluster.state.time();
+    let renew = Command::RenewOperator { name: named("alice"), expires: start.after(Millis::from_days(300)) };
+    admins.cluster.ask(renew).expect("renewing needs no approval");
+    admins.cluster.ask(suspend()).expect("the first suspension needs no approval");
+    let end = start.after(OPERATOR_SUSPENSION);
+
+    admins.cluster.reach(start.after(Millis::from_secs(1_800)));
+    admins.cluster.ask(suspend()).expect("repeating it changes nothing");
+    assert_eq!(admins.cluster.state.suspension_end(&alice, admins.cluster.state.time()), Some(end));
+    assert_eq!(admins.cluster.state.suspension_end(&alice, end), None);
+
+    for (time, expected) in [(end, Some(Reason::ApprovalRequired)), (end.after(OPERATOR_SUSPENSION_COOLDOWN), None)] {
+        while admins.cluster.state.time() < time {
+            admins.cluster.reach(admins.cluster.state.time().after(Millis::from_secs(1_800)));
+        }
+        assert_eq!(reason(admins.cluster.ask(suspend())), expected);
+    }
+    admins.cluster.state.check().expect("consistent");
 }
 
 #[test]

@@ -104,7 +104,8 @@ fn what_only_looks_well_is_said(reader: &Reader<'_>) {
     assert!(listed.contains("primary disabled") && !listed.contains("bills"), "{listed}");
     reader
         .types("chancery key create door --algorithm rsa-aes-key-wrap-3072-sha-256; head -c 32 /dev/urandom > own.key");
-    let import = || reader.types("chancery key import halted --next-version --wrapping-key door --in own.key 2>&1");
+    reader.types("head -c 32 /dev/urandom > first.key; chancery key import own --wrapping-key door --in first.key");
+    let import = || reader.types("chancery key import own --next-version --wrapping-key door --in own.key 2>&1");
     assert_eq!([import(), import()].map(|told| told.contains("is no rotation")), [false, true]);
 }
 

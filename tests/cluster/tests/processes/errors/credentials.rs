@@ -73,7 +73,7 @@ async fn what_may_not_be_seen_looks_as_if_it_were_not_there() {
     expect![[r#"
         get: key `there` was not found, or you may not see it (NOT_FOUND)
         encrypt: key `there` was not found, or you may not see it (NOT_FOUND)
-        create: key `there` was not found, or you may not see it (NOT_FOUND)
+        create: you have no role that allows KeyService.CreateKey in namespace `default`: `chancery whoami` lists your roles, and an admin grants one with `chancery operator grant` (PERMISSION_DENIED)
         rotate: key `there` was not found, or you may not see it (NOT_FOUND)
         versions: key `there` was not found, or you may not see it (NOT_FOUND)
     "#]]
@@ -147,7 +147,7 @@ async fn rights_end_at_the_namespace() {
         decrypt nowhere: namespace `c` was not found, or you may not see it (NOT_FOUND)
         decrypt as mine: ciphertext or context does not verify (INVALID_CIPHERTEXT)
         get there: key `orders` was not found, or you may not see it (NOT_FOUND)
-        list there: namespace `b` was not found, or you may not see it (NOT_FOUND)
+        list there: you have no role that allows KeyService.ListKeys in namespace `b`: `chancery whoami` lists your roles, and an admin grants one with `chancery operator grant` (PERMISSION_DENIED)
         re-encrypt to there: key `orders` was not found, or you may not see it (NOT_FOUND)
         rotate mine: you may not do this to key `orders`, ask an admin for a role that allows it (PERMISSION_DENIED)
         admit a node: you may not do this, ask an admin for a role that allows it (PERMISSION_DENIED)

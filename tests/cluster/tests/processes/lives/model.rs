@@ -38,12 +38,15 @@ pub(super) struct Change {
 
 #[derive(Debug)]
 enum Verb {
-    Create(Kind),
+    /// With material the key is imported, otherwise generated.
+    Create(Kind, Option<kms::WrappedKey>),
     Rotate,
     Import(Option<kms::WrappedKey>),
     Disable,
     Enable,
-    Destroy { erase_now: bool },
+    Destroy {
+        erase_now: bool,
+    },
 }
 
 pub(super) fn name(key: usize) -> String {
@@ -93,15 +96,19 @@ impl Model {
         self.keys[key].1.len().try_into().expect("few")
     }
 
+    /// Keys at even indexes are imported, so that they accept imported versions. The others are generated.
     pub(super) fn create(&self, kind: Kind) -> Change {
-        Change::new((self.keys.len(), 1), Verb::Create(kind))
+        let material = if self.keys.len().is_multiple_of(2) { wrapped(&self.wrapping, &kind.draw()) } else { None };
+        Change::new((self.keys.len(), 1), Verb::Create(kind, material))
     }
 
     pub(super) fn rotate(&self, key: usize) -> Change {
         Change::new((key, self.primary(key) + 1), Verb::Rotate)
     }
 
+    /// Imports a version into `key`, or into the key before it if `key` was generated.
     pub(super) fn import(&self, key: usize) -> Change {
+        let key = key - key % 2;
         Change { verb: Verb::Import(wrapped(&self.wrapping, &self.keys[key].0.draw())), ..self.rotate(key) }
     }
 
@@ -124,7 +131,7 @@ impl Model {
         let (key, at) = (change.version.0, change.version.1 as usize - 1);
         match change.verb {
             _ if self.state(change.version) == Some(Destroyed) => return false,
-            Verb::Create(kind) => self.keys.push((kind, vec![Enabled])),
+            Verb::Create(kind, _) => self.keys.push((kind, vec![Enabled])),
             Verb::Rotate | Verb::Import(_) => self.keys[key].1.push(Enabled),
             Verb::Disable => self.keys[key].1[at] = Disabled,
             Verb::Enable => self.keys[key].1[at] = Enabled,
@@ -149,16 +156,19 @@ impl Change {
         let (key, version) = self.version;
         let (keys, name, request_id) = (client.keys(), name(key), self.id.clone());
         match self.verb {
-            Verb::Create(kind) => {
+            Verb::Create(kind, ref material) => {
                 let create = kms::CreateKeyRequest {
                     parent: PARENT.into(),
                     key_id: format!("k{key}"),
                     algorithm: kind.algorithm().into(),
                     waiting_period: Some(prost_types::Duration::default()),
-                    request_id,
                     ..Default::default()
                 };
-                keys.create(create).await
+                if material.is_none() {
+                    return keys.create(kms::CreateKeyRequest { request_id, ..create }).await;
+                }
+                let (key, material) = (Some(create), material.clone());
+                keys.import(kms::ImportKeyRequest { key, material, request_id, ..Default::default() }).await
             }
             Verb::Rotate => keys.rotate(kms::RotateKeyRequest { name, request_id, ..Default::default() }).await,
             Verb::Import(ref material) => {

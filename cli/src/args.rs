@@ -1,5 +1,7 @@
 //! The command line: one source for parsing, help, completions and man pages.
 
+pub(crate) mod global_flags;
+
 use std::path::PathBuf;
 
 use chancery_client::Address;
@@ -45,6 +47,9 @@ pub(crate) struct Globals {
     /// Namespace of short names
     #[arg(long, global = true, env = "CHANCERY_NAMESPACE", value_name = "NAME", default_value = "default")]
     pub(crate) namespace: NamespaceName,
+    /// Whether `--namespace` was typed, rather than taken from the environment or the default.
+    #[arg(skip)]
+    pub(crate) namespace_is_explicit: bool,
     /// How answers are printed
     #[arg(short, long, global = true, env = "CHANCERY_OUTPUT", value_name = "FORMAT", default_value = "table")]
     pub(crate) output: Format,

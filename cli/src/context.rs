@@ -91,12 +91,12 @@ impl Context {
 
     /// The resource name of a key, or of an alias that stands for one.
     pub(crate) fn key_or_alias(&self, text: &str) -> Result<String, Failure> {
-        values::key_or_alias(text, self.namespace()).map_err(|why| Failure::new(Exit::Invalid, why))
+        self.check_namespace(values::key_or_alias(text, self.namespace()))
     }
 
     /// The resource name of an alias.
     pub(crate) fn alias(&self, text: &str) -> Result<String, Failure> {
-        values::alias(text, self.namespace()).map_err(|why| Failure::new(Exit::Invalid, why))
+        self.check_namespace(values::alias(text, self.namespace()))
     }
 
     /// The resource name of an entry.
@@ -183,6 +183,12 @@ impl Context {
         if let Some(age) = client.age().filter(|_| self.globals.stale) {
             output::note(&format!("note: the answer may be {:.1} s old", age.as_secs_f32()));
         }
+        if let Some(expiry) = client.credential_expiry() {
+            output::note(&format!(
+                "warning: your credential expires at {expiry}: extend it with `chancery operator renew`, which needs the \
+                 admin role"
+            ));
+        }
         if client.unledgered() {
             output::note(
                 "note: no ledger tells of this, so a restore of an older backup would undo it: set `ledger.file` \
@@ -257,6 +263,16 @@ impl Context {
         collection: &'static str,
         parse: impl Fn(&str) -> Result<N, NameError>,
     ) -> Result<String, Failure> {
-        values::in_namespace(text, self.namespace(), collection, parse).map_err(|why| Failure::new(Exit::Invalid, why))
+        self.check_namespace(values::in_namespace(text, self.namespace(), collection, parse))
+    }
+
+    /// Rejects a full resource name that contradicts a typed `--namespace`.
+    fn check_namespace(&self, parsed: Result<String, String>) -> Result<String, Failure> {
+        let name = parsed.map_err(|why| Failure::new(Exit::Invalid, why))?;
+        if self.globals.namespace_is_explicit && values::namespace_of(&name).as_ref() != Some(self.namespace()) {
+            let message = format!("`{name}` is not in namespace `{}`", self.namespace());
+            return Err(Failure::new(Exit::Usage, message).hint("remove `--namespace`, or use a short name"));
+        }
+        Ok(name)
     }
 }

@@ -28,8 +28,6 @@ mod views;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::Parser as _;
-
 use crate::args::Cli;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -50,7 +48,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// Not generic, so that the whole program is compiled once, here, and not in each binary that runs it.
 fn run_all(arguments: Vec<OsString>) -> ExitCode {
     crypto::tls::install_provider();
-    let cli = match Cli::try_parse_from(arguments) {
+    let cli = match args::global_flags::parse(arguments) {
         Ok(cli) => cli,
         Err(error) => {
             // Help and version come this way too; if the terminal is gone there is nobody to tell.

@@ -158,6 +158,9 @@ pub(crate) struct EnrolledView {
     /// No admin vouches for it: a seal enrolled it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) recovery: Option<RecoveryView>,
+    /// When the operator's current suspension ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) suspension_end_time: Option<String>,
     #[serde(skip)]
     expires: Option<Timestamp>,
 }
@@ -204,6 +207,7 @@ impl From<ca::Agent> for EnrolledView {
             acknowledge_time: rfc3339(wire.acknowledge_time.as_ref()),
             attestor: wire.attestor,
             recovery: None,
+            suspension_end_time: None,
         }
     }
 }
@@ -223,6 +227,7 @@ impl From<cluster::Operator> for EnrolledView {
             acknowledge_time: None,
             attestor: String::new(),
             recovery: wire.recovery.map(RecoveryView::from),
+            suspension_end_time: rfc3339(wire.suspension_end_time.as_ref()),
         }
     }
 }
@@ -245,6 +250,10 @@ impl Row for EnrolledView {
             (_, true) => "revoked".to_owned(),
             (Some(recovery), false) => format!("enrolled by {}", recovery.words()),
             (None, false) => "enrolled".to_owned(),
+        };
+        let state = match &self.suspension_end_time {
+            Some(end) => format!("{state}, suspended until {end}"),
+            None => state,
         };
         table.row([short(&self.name).to_owned(), state, self.until(), self.spki_sha256.clone()]);
     }

@@ -123,7 +123,7 @@ fn what_is_typed_is_understood() {
         "chancery operator grant agents/dev deliverer --in pay",
         "chancery init --dir /tmp/x --trust-domain example.org",
     ] {
-        Cli::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
+        global_flags::parse(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
     }
 }
 

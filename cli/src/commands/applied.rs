@@ -45,7 +45,7 @@ pub(super) async fn check_room(client: &Client, new: usize, of: Room, context: &
             let name = context.namespace();
             let message = format!("{new} {what} are new, and `{name}` has room for {room} more; nothing was changed");
             Err(Failure::new(Exit::Invalid, message)
-                .hint(format!("an admin: chancery namespace update {name} --max-{what} N")))
+                .hint(format!("chancery namespace update {name} --max-{what} N (needs the admin role)")))
         }
         _ => Ok(()),
     }

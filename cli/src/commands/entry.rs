@@ -157,13 +157,12 @@ pub(crate) async fn run(command: EntryCommand, context: &Context) -> Result<(), 
     };
     done.map_err(|failure| {
         let place = format!("a path under /ns/{}/", context.namespace());
-        let suffix = format!("an admin: chancery namespace update {} --dns-suffix SUFFIX", context.namespace());
-        let deliver = format!("an admin: chancery operator grant agents/NAME deliverer --in {}", context.namespace());
+        let suffix =
+            format!("chancery namespace update {} --dns-suffix SUFFIX (needs the admin role)", context.namespace());
         failure
             .hint_for(Reason::NotFound, "chancery entry list")
-            .hint_for(Reason::OutsideNamespace, place)
+            .hint_about(Reason::OutsideNamespace, "is outside namespace", place)
             .hint_about(Reason::OutsideNamespace, "DNS name", suffix)
-            .hint_about(Reason::OutsideNamespace, "does not deliver", deliver)
     })
 }
 
@@ -171,7 +170,13 @@ pub(crate) async fn run(command: EntryCommand, context: &Context) -> Result<(), 
 fn path_of(given: String, ns: &NamespaceName) -> Result<String, Failure> {
     if let Some((_, path)) = given.strip_prefix("spiffe://").and_then(|id| id.split_once('/')) {
         let why = "an entry has only the path of its SPIFFE ID: the trust domain is always the cluster's";
-        return Err(Failure::new(Exit::Invalid, why).hint(format!("chancery entry create /{path}")));
+        // Suggest only a path that the namespace owns.
+        let arguments = match path.strip_prefix("ns/").and_then(|rest| rest.split_once('/')) {
+            Some((owner, _)) if owner == ns.as_str() => format!("/{path}"),
+            Some((owner, _)) => format!("/{path} --namespace {owner}"),
+            None => format!("/ns/{ns}/{path}"),
+        };
+        return Err(Failure::new(Exit::Invalid, why).hint(format!("chancery entry create {arguments}")));
     }
     Ok(if given.starts_with('/') { given } else { format!("/ns/{ns}/{given}") })
 }

@@ -35,6 +35,7 @@ pub(crate) mod namespace;
 pub(crate) mod operator;
 pub(crate) mod pages;
 mod peers;
+mod pending;
 pub(crate) mod random;
 pub(crate) mod recover;
 mod restore;
@@ -47,6 +48,8 @@ pub(crate) mod sign;
 pub(crate) mod slots;
 pub(crate) mod svid;
 pub(crate) mod whoami;
+
+use types::Reason;
 
 use crate::args::{Cli, Command};
 use crate::context::Context;
@@ -95,5 +98,6 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         context.learn_members().await;
         context.footnotes();
     }
-    done
+    // Listing the contents of a missing namespace would not help.
+    done.map_err(|failure| failure.hint_about(Reason::NotFound, "namespace `", "chancery namespace list"))
 }

@@ -7,7 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use chancery_client::identity::{Folder, Profile};
 use chancery_client::proto::cluster::v1::{
     Binding, EnrolOperatorRequest, GrantRoleRequest, ListBindingsRequest, ListOperatorsRequest, Operator,
-    RevokeOperatorRequest, RevokeRoleRequest,
+    RenewOperatorRequest, ResumeOperatorRequest, RevokeOperatorRequest, RevokeRoleRequest, SuspendOperatorRequest,
+    WhoAmIRequest,
 };
 use chancery_client::tls::Identity;
 use chancery_client::{Client, Config};
@@ -45,6 +46,26 @@ pub(crate) enum OperatorCommand {
     Revoke {
         /// Short name, or operators/NAME
         operator: String,
+    },
+    /// Block an operator for 72 hours; it keeps its key and roles
+    ///
+    /// The first suspension needs no approval, so use it when an admin's key may be stolen. Then revoke the operator.
+    Suspend {
+        /// Short name, or operators/NAME
+        operator: String,
+    },
+    /// End a suspension early
+    Resume {
+        /// Short name, or operators/NAME
+        operator: String,
+    },
+    /// Extend an operator's credential before it expires; the key stays the same
+    Renew {
+        /// Short name, or operators/NAME [default: the caller]
+        operator: Option<String>,
+        /// New lifetime, counted from now, at most 365d [default: 365d]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        ttl: Option<Millis>,
     },
     /// Grant a role
     Grant(RoleArgs),
@@ -87,9 +108,12 @@ pub(crate) struct EnrollArgs {
     /// The enrolment ends after this time, at most 365d
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     ttl: Option<Millis>,
-    /// Grant this role in the whole cluster at once
+    /// Also grant this role, in the namespace of --namespace
     #[arg(long, value_name = "ROLE", value_parser = role)]
     role: Option<Role>,
+    /// Grant the role in the whole cluster; required for admin
+    #[arg(long, requires = "role")]
+    cluster_wide: bool,
 }
 
 /// Arguments of `operator grant` and `operator ungrant`.
@@ -101,9 +125,12 @@ pub(crate) struct RoleArgs {
     /// admin, key-admin, key-user, key-encrypter, key-signer, key-verifier, entry-admin or auditor; for an agent deliverer
     #[arg(value_parser = role)]
     role: Role,
-    /// Only in this namespace; in the whole cluster when left out
+    /// The namespace in which the role applies [default: that of --namespace]
     #[arg(long = "in", value_name = "NAMESPACE")]
     scope: Option<NamespaceName>,
+    /// The role applies in the whole cluster; required for admin
+    #[arg(long, conflicts_with = "scope")]
+    cluster_wide: bool,
 }
 
 #[derive(Serialize)]
@@ -129,6 +156,9 @@ pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(
         OperatorCommand::Recover(args) => return recover::run(args, context).await,
         OperatorCommand::List(args) => list(args, context).await,
         OperatorCommand::Revoke { operator } => revoke(&operator, context).await,
+        OperatorCommand::Suspend { operator } => suspend(&operator, context).await,
+        OperatorCommand::Resume { operator } => resume(&operator, context).await,
+        OperatorCommand::Renew { operator, ttl } => renew(operator.as_deref(), ttl, context).await,
         OperatorCommand::Grant(args) => grant(args, context).await,
         OperatorCommand::Ungrant(args) => ungrant(args, context).await,
         OperatorCommand::Roles(args) => roles(args, context).await,
@@ -184,6 +214,7 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
+    let scope = args.role.map(|role| role_scope(role, None, args.cluster_wide, context)).transpose()?.flatten();
     let spki = public_key(args.public_key_file.as_ref())?;
     let client = context.client().await?;
     let request = EnrolOperatorRequest {
@@ -197,12 +228,15 @@ async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
         None => client.operators().enrol(request).await?,
     };
     if let Some(role) = args.role {
-        let binding = binding(operator.name.clone(), role, None);
-        let request = GrantRoleRequest { binding: Some(binding), ..GrantRoleRequest::default() };
+        let binding = binding(operator.name.clone(), role, scope);
+        let request = GrantRoleRequest { binding: Some(binding.clone()), ..GrantRoleRequest::default() };
         match client.operators().grant_role(request).await {
             // Enrolled again: what it may do it kept.
             Err(error) if error.reason() == Some(Reason::AlreadyExists) => {}
             granted => drop(granted?),
+        }
+        if context.format() == Format::Table {
+            note(&format!("granted {role} in {} to {}", binding.scope, binding.principal));
         }
     }
     if context.format() != Format::Table {
@@ -249,19 +283,69 @@ async fn list(args: Filtered, context: &Context) -> Result<(), Failure> {
 
 async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
     let request = RevokeOperatorRequest { name: operator_name(operator)?, ..RevokeOperatorRequest::default() };
-    let revoked: Operator = context.client().await?.operators().revoke(request).await?;
+    let revoked: Operator = context.client().await?.operators().revoke(request).await.map_err(|error| {
+        let hint = format!("chancery operator suspend {operator}, to block the operator in the meantime");
+        Failure::from(error).hint_for(Reason::ApprovalRequired, hint)
+    })?;
     match context.format() {
         Format::Table => line(&format!("revoked {}", revoked.name)),
         _ => context.print(&EnrolledView::from(revoked)),
     }
 }
 
+async fn suspend(operator: &str, context: &Context) -> Result<(), Failure> {
+    let request = SuspendOperatorRequest { name: operator_name(operator)?, ..SuspendOperatorRequest::default() };
+    let view = EnrolledView::from(context.client().await?.operators().suspend(request).await?);
+    let end = view.suspension_end_time.as_deref().unwrap_or("-");
+    let text = format!("suspended {} until {end}; `chancery operator revoke` removes it permanently", view.name);
+    print_operator(context, &view, &text)
+}
+
+async fn resume(operator: &str, context: &Context) -> Result<(), Failure> {
+    let request = ResumeOperatorRequest { name: operator_name(operator)?, ..ResumeOperatorRequest::default() };
+    let view = EnrolledView::from(context.client().await?.operators().resume(request).await?);
+    print_operator(context, &view, &format!("resumed {}", view.name))
+}
+
+async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let name = match operator {
+        Some(operator) => operator_name(operator)?,
+        None => client.cluster().who_am_i(WhoAmIRequest {}).await?.principal,
+    };
+    let request = RenewOperatorRequest { name, ttl: ttl.map(to_wire_duration), ..RenewOperatorRequest::default() };
+    let view = EnrolledView::from(client.operators().renew(request).await?);
+    print_operator(context, &view, &format!("renewed {} until {}", view.name, view.until()))
+}
+
+fn print_operator(context: &Context, view: &EnrolledView, text: &str) -> Result<(), Failure> {
+    if context.format() == Format::Table { line(text) } else { context.print(view) }
+}
+
+/// Returns the namespace in which a role applies, or `None` for the whole cluster, which is never the default.
+fn role_scope(
+    role: Role,
+    namespace: Option<NamespaceName>,
+    cluster_wide: bool,
+    context: &Context,
+) -> Result<Option<NamespaceName>, Failure> {
+    if cluster_wide {
+        return Ok(None);
+    }
+    if role == Role::Admin {
+        let message = "the role `admin` applies to the whole cluster, not to a namespace";
+        return Err(Failure::new(Exit::Usage, message).hint("--cluster-wide"));
+    }
+    Ok(Some(namespace.unwrap_or_else(|| context.namespace().clone())))
+}
+
 async fn grant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
-    let binding = binding(args.principal.to_string(), args.role, args.scope.clone());
+    let scope = role_scope(args.role, args.scope, args.cluster_wide, context)?;
+    let binding = binding(args.principal.to_string(), args.role, scope.clone());
     let request = GrantRoleRequest { binding: Some(binding), ..GrantRoleRequest::default() };
     let granted = context.client().await?.operators().grant_role(request).await?;
     if let Principal::Workload(id) = &args.principal
-        && let Some(own) = id.namespace().filter(|own| Some(own) != args.scope.as_ref())
+        && let Some(own) = id.namespace().filter(|own| Some(own) != scope.as_ref())
     {
         note(&format!(
             "warning: whoever may write entries in `{own}` can pass as this workload, and so reaches beyond `{own}`"
@@ -271,10 +355,14 @@ async fn grant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn ungrant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
-    let binding = binding(args.principal.to_string(), args.role, args.scope);
+    let scope = role_scope(args.role, args.scope, args.cluster_wide, context)?;
+    let binding = binding(args.principal.to_string(), args.role, scope);
     let request = RevokeRoleRequest { binding: Some(binding.clone()), ..RevokeRoleRequest::default() };
     let taken = context.client().await?.operators().revoke_role(request).await;
-    let hint = "chancery operator roles; nothing was taken, and a role in a namespace needs --in NAMESPACE";
+    let hint = format!(
+        "chancery operator roles; nothing was taken in {}, and another scope needs --namespace NAME or --cluster-wide",
+        binding.scope
+    );
     taken.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
     say(context, "took", "from", binding)
 }

@@ -32,7 +32,9 @@ pub(crate) struct RewrapArgs {
 /// Has a node encrypt again what it decrypts; the plaintext stays there.
 pub(crate) async fn run(args: RewrapArgs, context: &Context) -> Result<(), Failure> {
     let bound = args.bound.bound(context.namespace().clone())?;
-    let destination_name = args.to.as_deref().map(|key| context.key_or_alias(key)).transpose()?.unwrap_or_default();
+    // `--namespace` is that of the ciphertext, so the destination may be in another one.
+    let destination = args.to.as_deref().map(|key| crate::values::key_or_alias(key, context.namespace()));
+    let destination_name = destination.transpose().map_err(|why| Failure::new(Exit::Invalid, why))?.unwrap_or_default();
     let mut ciphertext = Vec::new();
     let (input, _) = args.files.open().await?;
     let read = input.take(CIPHERTEXT_BYTES_MAX as u64 + 1).read_to_end(&mut ciphertext).await;

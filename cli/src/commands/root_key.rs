@@ -7,9 +7,11 @@ use chancery_client::proto::cluster::v1::{CancelRekeyRequest, GetRootKeyRequest,
 use chancery_client::{Client, private_file};
 use clap::Args;
 use crypto::SecretBytes;
+use prost::Message as _;
 use serde::Serialize;
 use types::{ClusterId, Reason};
 
+use super::pending::PendingFile;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -131,9 +133,12 @@ pub(crate) async fn reshare(args: ReshareArgs, context: &Context) -> Result<(), 
     }
     let client = context.client().await?;
     let cluster = client.trust().statement().cluster_id;
-    let shamir = make_shares(&args, cluster)?;
+    let (shamir, pending) = make_shares(&args.dir, cluster, args.threshold, args.shares)?;
+    let saved = shamir.encode_to_vec();
     let request = RekeyRequest { shamir: Some(shamir), ..RekeyRequest::default() };
-    let wanted = client.seal().rekey(request).await.map_err(|error| {
+    let result = client.seal().rekey(request).await;
+    pending.update(&saved, std::slice::from_ref(&result))?;
+    let wanted = result.map_err(|error| {
         let hint = about_shares(error.reason());
         Failure::from(error).hint(hint)
     })?;
@@ -155,6 +160,7 @@ pub(crate) async fn reshare(args: ReshareArgs, context: &Context) -> Result<(), 
 /// cluster waits is not known where no node has decided.
 const fn about_shares(reason: Option<Reason>) -> &'static str {
     match reason {
+        Some(Reason::ApprovalRequired) => "keep the new shares in place, and repeat the command once it is approved",
         Some(
             Reason::InvalidArgument
             | Reason::PermissionDenied
@@ -173,11 +179,27 @@ pub(crate) async fn current(client: &Client) -> Option<RootKeyView> {
     client.seal().root_key(GetRootKeyRequest {}).await.ok().map(RootKeyView::from)
 }
 
-fn make_shares(args: &ReshareArgs, cluster: ClusterId) -> Result<ShamirSeal, Failure> {
-    let (public, texts) = server::new_shares(cluster, args.threshold, args.shares)
+/// Generates shares in `dir` and returns their public half. Shares there that wait for approval are used instead.
+pub(super) fn make_shares(
+    dir: &Path,
+    cluster: ClusterId,
+    threshold: u8,
+    count: u8,
+) -> Result<(ShamirSeal, PendingFile), Failure> {
+    let pending = PendingFile(dir.join("pending-approval"));
+    if let Some(saved) = pending.load()? {
+        let matches =
+            |seal: &ShamirSeal| seal.threshold == u32::from(threshold) && seal.verifiers.len() == usize::from(count);
+        let public = ShamirSeal::decode(saved.as_slice()).ok().filter(matches).ok_or_else(|| {
+            Failure::new(Exit::Conflict, format!("`{}` holds shares of a different request", dir.display()))
+                .hint("repeat the first command unchanged, or use a new directory")
+        })?;
+        return Ok((public, pending));
+    }
+    let (public, texts) = server::new_shares(cluster, threshold, count)
         .map_err(|fault| Failure::new(Exit::Invalid, fault.to_string()))?;
-    write_shares(&args.dir, &texts)?;
-    Ok(public)
+    write_shares(dir, &texts)?;
+    Ok((public, pending))
 }
 
 /// Writes each share to a file of its own in a folder that is not there yet, or is empty.

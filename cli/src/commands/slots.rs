@@ -7,10 +7,11 @@ use chancery_client::api::request_id;
 use chancery_client::proto::cluster::v1::add_seal_request::Seal;
 use chancery_client::proto::cluster::v1::{AddSealRequest, DropSealRequest, FileSeal, PassphraseSeal, Pkcs11Seal};
 use clap::{Args, ValueEnum};
+use prost::Message as _;
 use types::NodeId;
 use types::limits::SEAL_SHARES_MAX;
 
-use super::root_key::write_shares;
+use super::root_key::make_shares;
 use super::seal::{NodeSeal, finish};
 use crate::context::Context;
 use crate::exit::Exit;
@@ -31,12 +32,12 @@ pub(crate) struct AddArgs {
     /// New folder for the shares, one file each: give every file to somebody else and delete it here
     #[arg(long, value_name = "DIR", required_if_eq("kind", "shamir"))]
     dir: Option<PathBuf>,
-    /// How many shares are made
-    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
-    shares: u8,
-    /// How many of them open a node
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
-    threshold: u8,
+    /// How many shares are made [default: 5]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
+    shares: Option<u8>,
+    /// How many of them open a node [default: 3]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
+    threshold: Option<u8>,
     /// Add the seal only to this node, for example 2 or node-2; may be repeated [default: every node]
     #[arg(long, value_name = "NODE", value_parser = values::node)]
     node: Vec<NodeId>,
@@ -64,8 +65,15 @@ pub(crate) struct DropArgs {
 
 /// Adds a seal to every node that is known, or to those that `--node` names.
 pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure> {
+    if args.kind != Kind::Shamir && (args.dir.is_some() || args.shares.is_some() || args.threshold.is_some()) {
+        return Err(Failure::new(Exit::Usage, "`--dir`, `--shares` and `--threshold` apply only to `--type shamir`"));
+    }
+    if args.kind != Kind::Passphrase && args.seal_passphrase_file.is_some() {
+        return Err(Failure::new(Exit::Usage, "`--seal-passphrase-file` applies only to `--type passphrase`"));
+    }
     let client = context.client().await?;
     let nodes = nodes_to_change(&args.node, &client, context).await?;
+    let mut pending = None;
     let seal = match args.kind {
         Kind::File => Seal::File(FileSeal {}),
         Kind::Pkcs11 => Seal::Pkcs11(Pkcs11Seal {}),
@@ -75,27 +83,37 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
             Seal::Passphrase(PassphraseSeal { passphrase: words.expose().to_vec() })
         }
         Kind::Shamir => {
-            if args.threshold > args.shares {
-                let message = format!("{} of {} shares can never meet", args.threshold, args.shares);
+            let (threshold, shares) = (args.threshold.unwrap_or(3), args.shares.unwrap_or(5));
+            if threshold > shares {
+                let message = format!("{threshold} of {shares} shares can never meet");
                 return Err(Failure::new(Exit::Usage, message).hint("--threshold no larger than --shares"));
             }
             let cluster = client.trust().statement().cluster_id;
-            let (public, texts) = server::new_shares(cluster, args.threshold, args.shares)
-                .map_err(|fault| Failure::new(Exit::Invalid, fault.to_string()))?;
             let dir = args.dir.unwrap_or_default();
-            write_shares(&dir, &texts)?;
+            let (public, file) = make_shares(&dir, cluster, threshold, shares)?;
+            pending = Some((file, public.encode_to_vec()));
             if context.format() == Format::Table {
-                note(&format!("shares → {}: hand each to somebody else, then delete the folder", dir.display()));
+                note(&format!(
+                    "shares → {}: once the seal is added, give each to a different person and delete the directory",
+                    dir.display()
+                ));
             }
             Seal::Shamir(public)
         }
     };
     let request = AddSealRequest { seal: Some(seal), request_id: request_id(), ..AddSealRequest::default() };
-    let mut rows = Vec::new();
+    let (mut addresses, mut results) = (Vec::new(), Vec::new());
     for ReachedNode { address, client: node, .. } in nodes {
-        rows.push(NodeSeal::new(address.to_string(), node.seal().add(request.clone()).await));
+        addresses.push(address.to_string());
+        results.push(node.seal().add(request.clone()).await);
     }
-    finish(context, rows)
+    if let Some((file, public)) = pending {
+        file.update(&public, &results)?;
+    }
+    finish(
+        context,
+        addresses.into_iter().zip(results).map(|(address, result)| NodeSeal::new(address, result)).collect(),
+    )
 }
 
 /// The nodes in `named`, or all nodes if it is empty. Fails before anything changes if one is unreachable or sealed.

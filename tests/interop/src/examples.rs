@@ -59,7 +59,7 @@ async fn as_a_workload(dev: &Dev, cluster_key: &str, id: &str, key: &str) {
     assert_eq!(refusal().await, Some(Reason::NotFound), "it has no role");
     let warns =
         |role| dev.shell(&format!("chancery operator grant {id} {role} 2>&1"), Path::new("/")).contains("warning");
-    assert_eq!(["key-user --in default", "key-verifier"].map(warns), [false, true]);
+    assert_eq!(["key-user --in default", "key-verifier --cluster-wide"].map(warns), [false, true]);
     assert_eq!(used().await, Some(()));
     dev.admin(&["identity", "revoke", id, "--reason", "a test"]);
     eventually("a call with the next SVID", used).await;

@@ -88,7 +88,8 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
         csr,
     };
     let issued = client.svids().issue_certificate(request).await.map_err(|error| {
-        let grant = format!("chancery namespace update {} --dns-suffix SUFFIX", context.namespace());
+        let grant =
+            format!("chancery namespace update {} --dns-suffix SUFFIX (needs the admin role)", context.namespace());
         Failure::from(error).hint_for(Reason::OutsideNamespace, grant)
     })?;
     let bundle = client.bundles().get(GetBundleRequest {}).await?;

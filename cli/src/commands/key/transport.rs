@@ -19,6 +19,7 @@ use types::limits::WRAPPED_KEY_BYTES_MAX;
 
 use super::{Changed, CreateArgs, newest_version, see_versions};
 use crate::algorithms::algorithm_name;
+use crate::commands::pending::PendingFile;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -61,7 +62,7 @@ pub(crate) struct ImportArgs {
     /// With --wrapped: the version of the wrapping key that it was wrapped to; the primary one when absent
     #[arg(long, value_name = "N", requires = "wrapped", value_parser = version)]
     wrapping_version: Option<u32>,
-    /// Add it to a key that is there, as its next version, and make it primary
+    /// Add it to a key that was imported, as its next version, and make it primary
     #[arg(long, conflicts_with_all = OF_THE_KEY)]
     next_version: bool,
     /// With --next-version: do not use it before `key activate`
@@ -126,33 +127,40 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
     let wrapping = keys.public_key(GetPublicKeyRequest { name: wrapping_key.clone(), version }).await;
     let wrapping = wrapping.map_err(|error| see_versions(error, &args.wrapping_key))?;
     check_wrapping(&wrapping, &args.wrapping_key)?;
+    let (name, validate_only) = (context.key(args.key.name.as_str())?, context.only_checks());
+    let pending = pending_import(context, &name, &wrapping.der, &given)?;
+    let wrapped = match pending.load()? {
+        Some(saved) => saved,
+        None if args.wrapped => given.expose().to_vec(),
+        None => key_wrap::wrap_to(&wrapping.der, given.expose())
+            .map_err(|error| Failure::new(Exit::Failed, format!("the key could not be wrapped: {error}")))?,
+    };
     let material = Some(WrappedKey {
         wrapping_key,
         wrapping_version: wrapping.version,
         format: format.into(),
-        wrapped: match args.wrapped {
-            true => given.expose().to_vec(),
-            false => key_wrap::wrap_to(&wrapping.der, given.expose())
-                .map_err(|error| Failure::new(Exit::Failed, format!("the key could not be wrapped: {error}")))?,
-        },
+        wrapped: wrapped.clone(),
     });
-    let (name, validate_only) = (context.key(args.key.name.as_str())?, context.only_checks());
     let told = |error| {
         let versions = format!("chancery key versions {}", args.wrapping_key);
         Failure::from(error).hint_for(Reason::InvalidCiphertext, versions)
     };
     let mut before = None;
-    let (did, answer) = if args.next_version {
+    let (did, result) = if args.next_version {
         before = keys.get(GetKeyRequest { name: name.clone() }).await.ok();
         let pre_active = args.pre_active;
         let request =
             ImportKeyVersionRequest { name: name.clone(), material, validate_only, pre_active, ..Default::default() };
-        ("added to", keys.import_version(request).await.map_err(told)?)
+        ("added to", keys.import_version(request).await)
     } else {
         let key = Some(args.key.request(context));
         let request = ImportKeyRequest { key, material, validate_only, ..Default::default() };
-        ("imported as", keys.import(request).await.map_err(told)?)
+        ("imported as", keys.import(request).await)
     };
+    if !validate_only && !args.wrapped {
+        pending.update(&wrapped, std::slice::from_ref(&result))?;
+    }
+    let answer = result.map_err(told)?;
     let (mut version, mut check_value) = (answer.primary_version, answer.check_value.clone());
     if args.pre_active && !validate_only {
         let newest = newest_version(&keys, name.clone()).await?;
@@ -174,6 +182,17 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
         (false, false) => format!("{did} {name} v{version}, check value {check_value}"),
     };
     context.print(&Changed { words, key: KeyView::from(answer) })
+}
+
+/// The file in the identity directory that keeps the wrapped key while this import waits for approval.
+fn pending_import(
+    context: &Context,
+    name: &str,
+    wrapping_key: &[u8],
+    key: &SecretBytes,
+) -> Result<PendingFile, Failure> {
+    let id = crypto::mac::hmac_sha256(key.expose(), &[name.as_bytes(), wrapping_key]);
+    Ok(PendingFile(context.identity_folder()?.join(format!("pending-import-{}", hex::encode(id)))))
 }
 
 /// Takes a version out.

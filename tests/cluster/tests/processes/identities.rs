@@ -107,8 +107,8 @@ fn whoever_names_a_role_or_a_resource_by_half_is_told(cluster: &Cluster) {
     let notes = |arguments: &[&str]| String::from_utf8(cluster.cli(&cluster.root, arguments).stderr).expect("text");
     let billing = "spiffe://test.chancery/ns/default/billing";
     done(cluster, &["operator", "grant", billing, "key-user", "--in", "default"]);
-    let told = notes(&["operator", "ungrant", billing, "key-user"]);
-    assert!(told.contains("nothing was taken") && told.contains("--in NAMESPACE"), "{told}");
+    let told = notes(&["operator", "ungrant", billing, "key-user", "--cluster-wide"]);
+    assert!(told.contains("nothing was taken") && told.contains("--namespace NAME"), "{told}");
     done(cluster, &["operator", "ungrant", billing, "key-user", "--in", "default"]);
     for (resource, is_bare) in [("orders", true), ("keys/orders", false)] {
         let told = notes(&["audit", "search", "--resource", resource]);

@@ -1,0 +1,181 @@
+//! Which global flags each command uses. Typing any other one is a usage error, so no flag is silently ignored.
+//!
+//! Values from environment variables are not checked: they are set once for many different commands.
+
+use std::ffi::OsString;
+
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, CommandFactory as _, FromArgMatches as _};
+
+use super::Cli;
+
+/// Long names of global flags.
+type Flags = &'static [&'static str];
+
+const CONNECT: Flags = &["addr", "identity", "passphrase-file", "timeout"];
+const OUTPUT: Flags = &["output"];
+const NAMESPACE: Flags = &["namespace"];
+/// For a command that changes the cluster's state.
+const CHANGE: Flags = &["show-index"];
+/// For a command that a node answers from the state it has applied.
+const LOCAL_READ: Flags = &["after", "show-index"];
+/// For a command that asks the leader how new the state must be.
+const READ: Flags = &["stale", "after", "show-index"];
+const VALIDATE: Flags = &["validate-only"];
+
+/// Commands and their global flags. A command uses the longest name that it starts with. A name that ends with a flag
+/// applies only when that flag is typed.
+const RULES: &[(&[&str], &[Flags])] = &[
+    (&["server", "dev", "dev-workload", "completions", "man", "svid"], &[]),
+    (&["agent"], &[&["addr"]]),
+    (&["agent health"], &[&["timeout"]]),
+    (&["svid fetch"], &[OUTPUT, &["timeout"]]),
+    (&["svid watch", "svid token", "svid validate", "backup keygen", "backup list --dir"], &[OUTPUT]),
+    (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
+    (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
+    (&["operator key new"], &[OUTPUT, &["identity", "passphrase-file"]]),
+    (&["operator key join"], &[&["addr", "identity", "timeout"]]),
+    (&["backup verify", "backup restore", "ledger"], &[OUTPUT, &["identity"]]),
+    // Commands on the resources of a namespace.
+    (&["key", "alias", "entry", "identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE, VALIDATE]),
+    (
+        &[
+            "key list",
+            "key describe",
+            "key versions",
+            "key forecast",
+            "key campaign",
+            "key identify",
+            "key public-key",
+            "alias list",
+            "alias describe",
+            "entry list",
+            "entry describe",
+            "identity list",
+        ],
+        &[CONNECT, OUTPUT, NAMESPACE, READ],
+    ),
+    (
+        &["encrypt", "decrypt", "rewrap", "data-key", "random", "sign", "verify", "mac", "key export", "audit search"],
+        &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ],
+    ),
+    (&["entry watch", "ca issue"], &[CONNECT, OUTPUT, NAMESPACE]),
+    (
+        &["operator grant", "operator ungrant", "operator enroll --role", "agents attestor set"],
+        &[CONNECT, OUTPUT, NAMESPACE, CHANGE],
+    ),
+    // Commands on the cluster, and those whose scope another flag sets.
+    (&["namespace", "federation", "approval", "ca"], &[CONNECT, OUTPUT, CHANGE, VALIDATE]),
+    (&["federation delete"], &[CONNECT, CHANGE, VALIDATE]),
+    (
+        &[
+            "cluster",
+            "operator",
+            "agents",
+            "seal rekey",
+            "seal reshare",
+            "seal approve",
+            "seal peer-unseal",
+            "operator grant --in",
+            "operator grant --cluster-wide",
+            "operator ungrant --in",
+            "operator ungrant --cluster-wide",
+            "operator enroll --cluster-wide",
+            "agents attestor set --delivers",
+        ],
+        &[CONNECT, OUTPUT, CHANGE],
+    ),
+    (&["agents evict", "agents attestor delete"], &[CONNECT, CHANGE]),
+    (
+        &[
+            "namespace list",
+            "namespace describe",
+            "federation list",
+            "approval list",
+            "approval describe",
+            "approval rules",
+            "operator list",
+            "operator roles",
+            "agents list",
+            "agents attestor list",
+        ],
+        &[CONNECT, OUTPUT, READ],
+    ),
+    (&["federation bundle"], &[CONNECT, READ]),
+    (
+        &[
+            "whoami",
+            "cluster status",
+            "cluster lease show",
+            "ca status",
+            "seal peer-unseal show",
+            "audit",
+            "backup list",
+        ],
+        &[CONNECT, OUTPUT, LOCAL_READ],
+    ),
+    (&["bundle"], &[CONNECT, LOCAL_READ]),
+    (&["seal", "backup", "audit tail", "cluster drain", "cluster transfer-leader"], &[CONNECT, OUTPUT]),
+];
+
+/// Parses the command line and rejects global flags that the command does not use.
+pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
+    let mut root = Cli::command();
+    let matches = root.try_get_matches_from_mut(arguments)?;
+    let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
+    let (path, typed) = typed_flags(&root, &matches);
+    let names: Vec<&str> = typed.iter().filter_map(|arg| arg.get_long()).collect();
+    let (rule, allowed) = find_rule(&path, &names).unwrap_or_default();
+    let mut globals = typed.iter().filter(|arg| arg.is_global_set()).filter_map(|arg| arg.get_long());
+    if let Some(flag) = globals.find(|flag| !allowed.iter().any(|flags| flags.contains(flag))) {
+        let command = if rule.contains(" --") { rule } else { path.as_str() };
+        let message = format!("`--{flag}` does not apply to `chancery {command}`: remove it\n");
+        return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
+    }
+    cli.globals.namespace_is_explicit = names.contains(&"namespace");
+    Ok(cli)
+}
+
+/// Returns the subcommand's path, such as `key list`, and the arguments that were typed on the command line.
+fn typed_flags<'a>(mut command: &'a clap::Command, mut matches: &ArgMatches) -> (String, Vec<&'a Arg>) {
+    let mut path = Vec::new();
+    while let Some((name, inner)) = matches.subcommand()
+        && let Some(subcommand) = command.find_subcommand(name)
+    {
+        path.push(name);
+        (command, matches) = (subcommand, inner);
+    }
+    let typed: Vec<_> =
+        matches.ids().filter(|id| matches.value_source(id.as_str()) == Some(ValueSource::CommandLine)).collect();
+    (path.join(" "), command.get_arguments().filter(|arg| typed.contains(&arg.get_id())).collect())
+}
+
+fn find_rule(path: &str, typed: &[&str]) -> Option<(&'static str, &'static [Flags])> {
+    let applies = |name: &str| match name.split_once(" --") {
+        Some((command, flag)) => command == path && typed.contains(&flag),
+        None => path.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with(' ')),
+    };
+    let rules = RULES.iter().flat_map(|(names, flags)| names.iter().map(move |name| (*name, *flags)));
+    rules.filter(|(name, _)| applies(name)).max_by_key(|(name, _)| name.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_has_a_rule_and_every_rule_a_command() {
+        let root = Cli::command();
+        for command in root.get_subcommands() {
+            assert!(find_rule(command.get_name(), &[]).is_some(), "`{}` has no rule", command.get_name());
+        }
+        for name in RULES.iter().flat_map(|(names, _)| *names) {
+            let found = name.split(' ').try_fold(&root, |command, word| match word.strip_prefix("--") {
+                Some(flag) => command.get_arguments().any(|arg| arg.get_long() == Some(flag)).then_some(command),
+                None => command.find_subcommand(word),
+            });
+            assert!(found.is_some(), "`{name}` is not a command");
+        }
+    }
+}

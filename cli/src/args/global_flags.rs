@@ -66,7 +66,10 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[CONNECT, OUTPUT, NAMESPACE, CHANGE],
     ),
     // Commands on the cluster, and those whose scope another flag sets.
-    (&["namespace", "federation", "approval", "ca"], &[CONNECT, OUTPUT, CHANGE, VALIDATE]),
+    (
+        &["namespace", "federation", "approval", "ca", "ca root prepare", "ca root activate", "ca root set-names"],
+        &[CONNECT, OUTPUT, CHANGE, VALIDATE],
+    ),
     (&["federation delete"], &[CONNECT, CHANGE, VALIDATE]),
     (
         &[
@@ -89,6 +92,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["agents evict", "agents attestor delete"], &[CONNECT, CHANGE]),
     (
         &[
+            "ca root",
             "namespace list",
             "namespace describe",
             "federation list",

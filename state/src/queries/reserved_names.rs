@@ -8,11 +8,14 @@ use types::{Reason, Refusal};
 use crate::State;
 
 impl State {
-    /// Whether `name`, a DNS name or an IP address, is one under which a node is reached.
+    /// Whether `name`, a DNS name or an IP address, is one under which a node is reached: a node's API or peer host, an
+    /// extra API name, or [`ca::SPIFFE_SERVER_NAME`].
     #[must_use]
     pub fn is_reserved_name(&self, name: &str) -> bool {
         let addresses = self.nodes().flat_map(|(_, node)| [&node.info.api_address, &node.info.peer_address]);
-        addresses.filter_map(|address| address.rsplit_once(':')).any(|(host, _port)| names_host(name, host))
+        let hosts = addresses.filter_map(|address| address.rsplit_once(':')).map(|(host, _port)| host);
+        let extra = self.api_tls().into_iter().flat_map(|tls| &tls.names).map(String::as_str);
+        hosts.chain(extra).chain([ca::SPIFFE_SERVER_NAME]).any(|host| names_host(name, host))
     }
 
     /// Refuses the first reserved name among `names`.

@@ -363,6 +363,16 @@ fn suspension_expires_and_repeating_it_needs_approval_until_the_cooldown_ends() 
 }
 
 #[test]
+fn letting_a_peer_unseal_a_node_needs_approval() {
+    let mut admins = Admins::with_rules(1);
+    let asked = admins.ask(Action::SetPeerUnseal, b"on");
+    admins.approve("alice", asked).expect("approves");
+    admins.send(Action::SetPeerUnseal, b"on", Command::SetPeerUnseal { on: true }).expect("turned on");
+    let refused = admins.cluster.ask(Command::ApproveUnseal { node: types::NodeId(1) });
+    assert_eq!(reason(refused), Some(Reason::ApprovalRequired));
+}
+
+#[test]
 fn a_token_for_a_node_ends_when_rules_are_set() {
     let mut admins = Admins::with_rules(1);
     let asked = admins.ask(Action::SetApprovalRules, b"off");

@@ -102,7 +102,7 @@ fn golden_bytes() {
     let digest: String = crypto::hash::sha256(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
     let head: String = bytes.iter().take(64).map(|byte| format!("{byte:02x}")).collect();
     expect![[r#"
-        1277 bytes
-        sha256 d0c22280e394c971e7589d4bc3f2da53a0b68ecb289191f188c6258c16f4f9a5
+        1278 bytes
+        sha256 127744e3e291254bf9e518fc23d12ccd2edf3c523fd13d5dd4861a36c8e35ae3
         begins 4348595354415401000000c101010101010101010101010101010101010b6578616d706c652e6f72675b02020202020202020202020202020202020202020202"#]].assert_eq(&format!("{} bytes\nsha256 {digest}\nbegins {head}", bytes.len()));
 }

@@ -5,6 +5,7 @@
 //! the API, the command line or the files on the disk is not asserted.
 #![allow(clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests fail by panicking")]
 
+mod admin_limits;
 mod agent_host;
 mod api_tls;
 mod audit_log;

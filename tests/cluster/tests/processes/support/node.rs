@@ -105,6 +105,11 @@ impl Node {
         loopback(self.ports[0])
     }
 
+    /// The address of its health and metrics port.
+    pub(crate) fn health_address(&self) -> String {
+        format!("127.0.0.1:{}", self.ports[2])
+    }
+
     /// Where its ports are, as flags.
     pub(crate) fn listens(&self) -> [String; 4] {
         let listen = |port: u16| format!("127.0.0.1:{port}");

@@ -33,6 +33,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["svid fetch"], &[OUTPUT, &["timeout"]]),
     (&["svid watch", "svid token", "svid validate", "backup keygen", "backup list --dir"], &[OUTPUT]),
     (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
+    (&["cluster set-addresses", "cluster recover"], &[OUTPUT]),
     (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
     (&["operator key new"], &[OUTPUT, &["identity", "passphrase-file"]]),
     (&["operator key join"], &[&["addr", "identity", "timeout"]]),
@@ -93,6 +94,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (
         &[
             "ca root",
+            "cluster token list",
             "namespace list",
             "namespace describe",
             "federation list",

@@ -227,7 +227,7 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         }
         ClusterCommand::Token(TokenArgs { command: Some(command), .. }) => join_tokens::run(command, context).await,
         ClusterCommand::Token(args) => {
-            if args.kind == Kind::Node && args.agent.is_some() {
+            if args.kind == Some(Kind::Node) && args.agent.is_some() {
                 return Err(Failure::new(crate::exit::Exit::Usage, "`--agent` applies only to `--for agent`"));
             }
             let kind = match args.kind {

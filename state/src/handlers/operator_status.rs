@@ -3,7 +3,7 @@
 use types::limits::OPERATOR_SUSPENSION;
 use types::{OperatorName, Principal, Reason, Refusal, Time};
 
-use super::{checks, peer_unseal};
+use super::{checks, peer_unseal, tokens};
 use crate::command::Reply;
 use crate::outcome::Effect;
 use crate::rows::Operator;
@@ -21,9 +21,7 @@ pub(crate) fn suspend(turn: &mut Turn<'_>, name: &OperatorName) -> Handled {
     if turn.state.suspension_end(&principal, turn.reading).is_some() {
         return Ok(Reply::Done);
     }
-    let tokens = turn.state.token_table().iter().filter(|(_, token)| token.made_by == principal);
-    let tokens: Vec<_> = tokens.map(|(id, _)| *id).collect();
-    tokens.iter().for_each(|id| turn.state.remove_token(id));
+    tokens::revoke_created_by(turn, &principal);
     peer_unseal::end_those_of(turn, &principal);
     let until = turn.reading.after(OPERATOR_SUSPENSION);
     turn.fact_text("until", &until.to_rfc3339());

@@ -102,7 +102,7 @@ fn golden_bytes() {
     let digest: String = crypto::hash::sha256(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
     let head: String = bytes.iter().take(64).map(|byte| format!("{byte:02x}")).collect();
     expect![[r#"
-        1278 bytes
-        sha256 127744e3e291254bf9e518fc23d12ccd2edf3c523fd13d5dd4861a36c8e35ae3
+        1280 bytes
+        sha256 194b5dd72ad7c798eaee918bfa8db1803b682b6735102e45d0f1f25b69f96f8b
         begins 4348595354415401000000c101010101010101010101010101010101010b6578616d706c652e6f72675b02020202020202020202020202020202020202020202"#]].assert_eq(&format!("{} bytes\nsha256 {digest}\nbegins {head}", bytes.len()));
 }

@@ -75,7 +75,7 @@ class Cluster:
         self.cli("key", "create", "retired")
         self.cli("key", "disable", "retired")
         public_key = self.cli("operator", "key", "new", "--dangerous-unencrypted-key", identity="former")
-        self.cli("operator", "enroll", "former", "--role", "admin", input=public_key)
+        self.cli("operator", "enroll", "former", "--role", "admin", "--cluster-wide", input=public_key)
         self.cli("operator", "revoke", "operators/former")
         self.add_node(replaces=self.nodes[1])
         self.add_node(learner=True)

@@ -7,7 +7,7 @@ WORKDIR /chancery
 COPY . .
 RUN cargo build --profile dist --locked --package cli
 
-# deploy/kubernetes needs a shell, to pass a join token only if there is one.
+# deploy/kubernetes needs a shell: it passes `--join` only if the pod has a join token.
 FROM debian:trixie-slim
 COPY --from=build /chancery/target/dist/chancery /usr/local/bin/chancery
 # Whom everybody believes on the web: there other trust domains may publish their bundles.

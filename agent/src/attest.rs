@@ -212,8 +212,8 @@ fn path_of(proc: &Path, id: FileId) -> Option<String> {
     selector_path(path.to_str().filter(|_| same)?)
 }
 
-/// The path that a deleted or replaced executable had. The kernel's record of it counts only if the file is on the same
-/// mount as the directory that the agent finds at that path: in another mount namespace, a user can choose any path.
+/// Returns the path that a deleted or replaced executable had. The path is trusted only if the agent sees its directory
+/// on the same mount as the file, because a user with their own mount namespace can choose any path.
 fn former_path_of(program: &File) -> Option<String> {
     // Checked first, so that the suffix below is the kernel's and not part of a file name.
     if program.metadata().ok()?.nlink() != 0 {

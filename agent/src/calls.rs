@@ -14,7 +14,7 @@ use tower::{Layer, Service};
 
 use crate::peer::Peer;
 
-/// What each request carries from its connection.
+/// Connection data attached to each request.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionInfo {
     pub(crate) peer: Arc<Peer>,

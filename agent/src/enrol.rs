@@ -178,8 +178,8 @@ pub(crate) async fn enrol(config: &Config, join_token: Option<JoinToken>) -> Res
     Ok(Enrolled { folder, credentials, profile, preferred, attestation, join_token, cache, _lock: lock })
 }
 
-/// Whether the cluster accepted the token or evidence but may have refused the key, as it does with one that was replaced.
-/// It never answers this for a key that is still enrolled, so a new key loses nothing.
+/// Whether the cluster may have refused the agent's key, for example because another key has replaced it.
+/// An enrolled key never gets this error, so it is safe to generate a new one.
 fn is_key_refused(error: &AgentError) -> bool {
     matches!(error, AgentError::Cluster(error) if error.reason() == Some(Reason::PreconditionFailed))
 }

@@ -221,7 +221,7 @@ impl Context {
 
     /// Updates the client's list of nodes, and prints a note if that fails.
     pub(crate) async fn refresh_members(&self, client: &Client) {
-        // Without an answer the cached document has to do: sealing and verifying are also for clusters in trouble.
+        // Fall back to the cached trust document: sealing and verifying must also work on an unhealthy cluster.
         let refreshed = tokio::time::timeout(REFRESH_PATIENCE, client.refresh_trust()).await;
         if !matches!(refreshed, Ok(Ok(()))) {
             output::note("note: the list of members could not be refreshed; members added lately may be missing");

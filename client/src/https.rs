@@ -62,10 +62,11 @@ pub enum HttpsError {
     TimedOut,
 }
 
-/// Believes servers by these authorities (DER) under the name in the address: no client certificate.
+/// Returns a client configuration that trusts these CAs (DER), checks the host name, and sends no client certificate.
+/// CA certificates that cannot be parsed are ignored.
 ///
 /// # Errors
-/// If the provider has no usable cipher suite. An authority that cannot be read vouches for nobody.
+/// If the provider has no usable cipher suite.
 pub fn tls_of_roots(
     roots: impl IntoIterator<Item = CertificateDer<'static>>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
@@ -88,7 +89,7 @@ pub fn tls_of_verifier(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<Clie
     Ok(Arc::new(config.with_no_client_auth()))
 }
 
-/// Believes the authorities in a PEM or DER file, as [`tls_of_roots`] does.
+/// Like [`tls_of_roots`], with the CAs in a PEM or DER file.
 ///
 /// # Errors
 /// When it cannot be read or holds none.

@@ -110,7 +110,7 @@ fn judge(question: &Question<'_>) -> Result<Why, Why> {
             let why = own(AGENT.contains(action) || granted.is_some(), resource.agent == Some(name))?;
             Ok(granted.map_or(why, |binding| Why::Role(binding.role, binding.scope.clone())))
         }
-        // Only reports and updates are limited to the node itself; the leader moves every authority and rotates every key.
+        // A node may report on and update only itself. The leader advances every CA and rotates every key.
         Principal::Node(id) => {
             let own_or_shared =
                 resource.node == Some(*id) || !matches!(action, types::Action::ReportNode | types::Action::UpdateNode);

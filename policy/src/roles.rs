@@ -259,7 +259,8 @@ pub const fn actions(role: Role) -> &'static [Action] {
 pub const EVERYBODY: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::WhoAmI];
 
 /// The actions that a suspended admin keeps while approval rules are on, so that one admin cannot silence the other
-/// approvers. The state machine requires approval for the operator changes among them (`docs/spec/approvals.md`).
+/// approvers. The operator changes among them need approval, except for the first suspension of another admin
+/// (`docs/spec/approvals.md` §3).
 pub const SUSPENDED_APPROVER: &[Action] = &[
     Action::GetApprovalRules,
     Action::ListApprovals,

@@ -83,7 +83,7 @@ impl Introduced {
     }
 }
 
-/// The task of one open node that asks, whenever it is out of touch or a peer address has changed.
+/// The background task that asks peers for the node list while this node has no lease or a peer address has changed.
 pub(crate) struct Asking {
     pub(crate) node: Arc<Node>,
     pub(crate) core: Arc<Core>,
@@ -144,7 +144,7 @@ impl Asking {
         [self.core.raft.peer_addresses().get(id), recorded, reported].into_iter().flatten().collect()
     }
 
-    /// Announces this node's address to a peer, and learns the peer's address and who the members are.
+    /// Announces this node's address to a peer, and learns the peer's address and its list of nodes.
     async fn ask(&self, id: NodeId, member: &Member) {
         let mut addresses = self.addresses_of(id);
         if addresses.is_empty() {

@@ -89,7 +89,7 @@ pub(crate) fn hello(node: &Node) -> wire::HelloResponse {
     }
 }
 
-/// The members that sign when this node is asked to issue. Empty if this node cannot serve.
+/// The nodes that can sign certificates for this node. Empty if this node cannot serve.
 fn signers(core: &Core) -> Vec<u64> {
     if core.lease.check(Clocks::now()).is_err() || core.check_audit_writable().is_err() {
         return Vec::new();

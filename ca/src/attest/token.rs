@@ -50,7 +50,7 @@ impl TokenIssuer {
         Ok(found.jwks_uri)
     }
 
-    /// How many keys there are that can verify tokens. An issuer that has withdrawn all of them has none.
+    /// Returns the number of keys that can verify tokens, which is zero if the issuer has withdrawn them all.
     ///
     /// # Errors
     /// `InvalidArgument` or `LimitExceeded` for what is no JWK set.

@@ -20,12 +20,12 @@ const NAMESPACE: Flags = &["namespace"];
 const CHANGE: Flags = &["show-index"];
 /// For a command that a node answers from the state it has applied.
 const LOCAL_READ: Flags = &["after", "show-index"];
-/// For a command that asks the leader how new the state must be.
+/// For a read that is linearizable unless `--stale` is given.
 const READ: Flags = &["stale", "after", "show-index"];
 const VALIDATE: Flags = &["validate-only"];
 
-/// Commands and their global flags. A command uses the longest name that it starts with. A name that ends with a flag
-/// applies only when that flag is typed.
+/// Commands and their global flags. The longest name that is a prefix of the command wins. A name that ends with a flag
+/// matches only when that flag is typed.
 const RULES: &[(&[&str], &[Flags])] = &[
     (&["server", "dev", "dev-workload", "completions", "man", "svid"], &[]),
     (&["agent"], &[&["addr"]]),

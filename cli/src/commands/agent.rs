@@ -42,7 +42,7 @@ pub(crate) struct AgentArgs {
     /// End when standard input closes, so that an agent never outlives whoever started it
     #[arg(long, hide = true)]
     until_stdin_closes: bool,
-    /// What is logged, for example info (the default) or warn,agent=debug; overrides the configuration file
+    /// Log filter, for example info (the default) or warn,agent=debug; overrides the configuration file
     #[arg(long, value_name = "FILTER", env = "CHANCERY_LOG_LEVEL")]
     log_level: Option<String>,
     /// Configuration file (TOML) with a `[log]` table; SIGHUP reloads its `level`

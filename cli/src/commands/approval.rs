@@ -71,7 +71,7 @@ pub(crate) struct SetRulesArgs {
     /// So many others for every kind of change that --require does not name
     #[arg(long, value_name = "N")]
     all: Option<u32>,
-    /// So many others for this kind: destroy, export, loosen, release, reset-time, rekey, govern, import, seal or remove-node; may be repeated
+    /// Number of approvals for one kind: destroy, export, loosen, release, reset-time, rekey, govern, import, seal or remove-node; may be repeated
     #[arg(long, value_name = "KIND=N", value_parser = requirement)]
     require: Vec<(Guarded, u32)>,
     /// No rules: one admin may do everything

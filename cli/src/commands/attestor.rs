@@ -47,7 +47,7 @@ pub(crate) struct SetArgs {
     /// File with the issuer's keys, a JWK set; left out, the cluster asks the issuer for them, and again every five minutes
     #[arg(long, value_name = "FILE", requires = "issuer")]
     jwks: Option<PathBuf>,
-    /// Believe certificates of machines under those in this file, PEM or DER
+    /// Trust machine certificates issued by the CAs in this file (PEM or DER)
     #[arg(long, value_name = "FILE", required_unless_present = "issuer")]
     roots: Option<PathBuf>,
     /// What must be true of an applicant, NAME=VALUE, with one {variable} where machines differ; may be repeated, all must hold

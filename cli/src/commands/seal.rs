@@ -22,7 +22,7 @@ use crate::passphrase;
 use crate::views::List;
 use crate::views::Row;
 
-/// Why a sealed node that joined after the identity last reached the cluster cannot be unsealed remotely.
+/// The error for a sealed node that is missing from the cached trust document, and so cannot be unsealed remotely.
 const UNVERIFIED: &str = "sealed, and its key is not in this identity's trust document: unseal another node first, or run \
                           `chancery seal unseal --socket DATA_DIR/admin.sock` on its machine";
 

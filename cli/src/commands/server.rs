@@ -59,8 +59,9 @@ pub(crate) struct NodeArgs {
     data_dir: Option<PathBuf>,
     #[command(flatten)]
     ports: Ports,
-    /// What wraps the root key on this node's disk. There is no default: `init` chooses it for a new cluster, and a joining node
-    /// inherits a type that the cluster allows. `file` is for development, and is used only if named here
+    /// Type of seal that protects the root key on this node's disk. There is no default: `init` chooses it for a new
+    /// cluster, and a joining node inherits a type that the cluster allows. `file` is for development, and is used only
+    /// if named here
     #[arg(long, value_name = "TYPE")]
     seal: Option<Seal>,
     /// File of mode 0600 with the passphrase of the seal; without it the node waits for `chancery seal unseal`

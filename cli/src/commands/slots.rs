@@ -32,10 +32,10 @@ pub(crate) struct AddArgs {
     /// New folder for the shares, one file each: give every file to somebody else and delete it here
     #[arg(long, value_name = "DIR", required_if_eq("kind", "shamir"))]
     dir: Option<PathBuf>,
-    /// How many shares are made [default: 5]
+    /// Number of shares to generate [default: 5]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
     shares: Option<u8>,
-    /// How many of them open a node [default: 3]
+    /// Number of shares needed to unseal a node [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
     threshold: Option<u8>,
     /// Add the seal only to this node, for example 2 or node-2; may be repeated [default: every node]
@@ -63,7 +63,7 @@ pub(crate) struct DropArgs {
     slot: u32,
 }
 
-/// Adds a seal to every node that is known, or to those that `--node` names.
+/// Adds a seal to every node, or only to those named with `--node`.
 pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure> {
     if args.kind != Kind::Shamir && (args.dir.is_some() || args.shares.is_some() || args.threshold.is_some()) {
         return Err(Failure::new(Exit::Usage, "`--dir`, `--shares` and `--threshold` apply only to `--type shamir`"));

@@ -28,7 +28,7 @@ impl Mutation for wire::RemoveNodeRequest {
         Ok(Target::Cluster)
     }
 
-    /// Preparing stops the node from serving, which must not happen without approval.
+    /// `prepare` stops the node from serving, so approvals must be checked before it runs.
     fn assumed_findings(&self) -> Option<Findings> {
         Some(Findings { audit_closed: Some(0), ..Findings::default() })
     }

@@ -75,7 +75,7 @@ pub struct Recovered {
 ///
 /// # Errors
 /// If the node is running, its seal cannot be opened or is not approved, a quorum is still running, or its files are damaged.
-/// The node is then unchanged.
+/// The node is then unchanged, unless the error came after the commit: its next start then completes the recovery.
 pub fn recover(options: RecoverOptions) -> Result<Recovered, BackupError> {
     let data = &options.config.data_dir;
     if !belongs_to_a_cluster(data) {

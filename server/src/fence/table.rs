@@ -83,8 +83,8 @@ impl LeaseTable {
         name
     }
 
-    /// A node has applied that entry. A node that joined during this term gets its row here, with no lease: it must be
-    /// known to have applied the last fence before its first grant.
+    /// Records that `node` has applied the entry at `index`. A node that joined during this term gets its row here,
+    /// with no lease, because its first lease requires that it has applied the last fence.
     pub(crate) fn has_applied(&mut self, node: NodeId, index: u64) {
         let no_lease = Holder { until: Duration::ZERO, granted: Duration::ZERO, newest: None, applied: 0 };
         let holder = self.holders.entry(node).or_insert(no_lease);

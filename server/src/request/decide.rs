@@ -58,7 +58,7 @@ pub(crate) fn still_may(state: &StateView, caller: &Caller, action: Action, targ
 }
 
 fn check_not_suspended(state: &StateView, principal: &Principal, action: Action) -> Result<(), Refusal> {
-    // The first lookup spares most calls from reading the clock.
+    // Check against cluster time first, so that most calls do not read the clock.
     let until = state.suspension_end(principal, state.time()).filter(|until| judging_time(state) < *until);
     let Some(until) = until else { return Ok(()) };
     if EVERYBODY.contains(&action) || (state.approval_rules().is_some() && SUSPENDED_APPROVER.contains(&action)) {

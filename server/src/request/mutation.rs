@@ -102,8 +102,8 @@ pub(crate) trait Mutation: prost::Message + Default + Clone + 'static {
         self
     }
 
-    /// For a request whose [`Mutation::prepare`] has side effects: the findings to assume, so that approvals can be
-    /// checked before it runs.
+    /// Returns a placeholder for the result of [`Mutation::prepare`], so that approvals can be checked before it runs.
+    /// Implement this if `prepare` has side effects.
     fn assumed_findings(&self) -> Option<Findings> {
         None
     }

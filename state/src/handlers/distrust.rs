@@ -20,7 +20,7 @@ pub(crate) fn handle(turn: &mut Turn<'_>, change: &DistrustChange) -> Handled {
     forget(turn, namespace);
     let (since, by, revision) = (turn.now, turn.actor.clone(), turn.revision);
     let by_admin = match step {
-        // A released row stays in the limit that it was counted in.
+        // A released row keeps counting against the same limit: the admins' or the entry-admins'.
         DistrustStep::Release => turn.state.distrusted(namespace).any(|(held, row)| held == whose && row.by_admin),
         DistrustStep::Quarantine | DistrustStep::Revoke => turn.state.has_admin_role(turn.actor),
     };

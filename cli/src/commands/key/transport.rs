@@ -62,7 +62,7 @@ pub(crate) struct ImportArgs {
     /// With --wrapped: the version of the wrapping key that it was wrapped to; the primary one when absent
     #[arg(long, value_name = "N", requires = "wrapped", value_parser = version)]
     wrapping_version: Option<u32>,
-    /// Add it to a key that was imported, as its next version, and make it primary
+    /// Import as the next primary version of an existing key, which must itself have been imported
     #[arg(long, conflicts_with_all = OF_THE_KEY)]
     next_version: bool,
     /// With --next-version: do not use it before `key activate`

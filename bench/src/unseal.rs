@@ -38,7 +38,7 @@ pub(crate) async fn compare(folder: &Path, keys: usize, effort: Effort) -> Resul
     let mut seal = SealServiceClient::new(unix_channel(&folder.join("node-1/admin.sock")).await?);
     let (mut decrypts, mut creates) = (Vec::new(), Vec::new());
     for round in 0..effort.runs {
-        node.client.seal().seal(cluster::SealRequest {}).await?;
+        node.client.seal().seal(cluster::SealRequest::default()).await?;
         until_sealed(&mut seal).await?;
         let (channel, request_id) = (node.channel()?, chancery_client::api::request_id());
         let opened = Instant::now();

@@ -89,7 +89,9 @@ impl Guarded {
                 Some(Self::Govern)
             }
             Action::ImportKey | Action::ImportKeyVersion => Some(Self::Import),
-            Action::AddSeal | Action::DropSeal | Action::SetPeerUnseal | Action::ApproveUnseal => Some(Self::Seal),
+            Action::Seal | Action::AddSeal | Action::DropSeal | Action::SetPeerUnseal | Action::ApproveUnseal => {
+                Some(Self::Seal)
+            }
             Action::RemoveNode => Some(Self::RemoveNode),
             _ => None,
         }

@@ -321,8 +321,8 @@ impl Node {
 
     async fn seal(&mut self) -> Result<SealStatus, Error> {
         match self {
-            Self::Api(_, client) => client.seal().seal(SealRequest {}).await,
-            Self::Socket(_, node) => answered(node.seal(SealRequest {}).await),
+            Self::Api(_, client) => client.seal().seal(SealRequest::default()).await,
+            Self::Socket(_, node) => answered(node.seal(SealRequest::default()).await),
         }
     }
 }

@@ -2926,8 +2926,15 @@ pub struct UnsealRequest {
     #[prost(string, tag = "2")]
     pub share: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SealRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SealRequest {
+    /// If set, only the node with this number accepts the request. An approval always names the node.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Output only: the node sets it when it asks the leader to spend an approval.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetSealStatusRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]

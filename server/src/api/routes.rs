@@ -177,7 +177,7 @@ pub(crate) async fn forwarded(
         cluster::UpgradeRequest,
         cluster::RekeyRequest,
         cluster::CancelRekeyRequest,
-        cluster::AddSealRequest, cluster::DropSealRequest,
+        cluster::AddSealRequest, cluster::DropSealRequest, cluster::SealRequest,
         cluster::SetPeerUnsealRequest,
         cluster::ApproveUnsealRequest,
         cluster::CancelApprovalRequest,

@@ -239,7 +239,7 @@ fn name_of(record: Option<&seal::SealRecord>, node: &Node) -> String {
 
 impl Query for wire::SealRequest {
     const ACTION: Action = Action::Seal;
-    /// A node that is cut off must be sealable, so neither a quorum nor a lease is asked for.
+    /// A node that is cut off must be sealable, so it needs no lease, and a quorum only to spend an approval.
     const CONSISTENCY: Consistency = Consistency::Local;
     const UNDER_LEASE: bool = false;
     type Answer = wire::SealStatus;
@@ -249,6 +249,15 @@ impl Query for wire::SealRequest {
     }
 
     async fn answer(self, desk: &query::Desk<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
+        let node = super::slots::addressed_node(desk, self.node)?;
+        // The host's owner needs no approval, being able to stop the process anyway. This is the emergency path.
+        if desk.caller.principal != types::Principal::LocalAdmin {
+            let approved = super::seal_approval::require(desk, Self { node, request_id: String::new() }).await;
+            approved.map_err(|refusal| {
+                let hint = "in an emergency, run `chancery seal seal --socket DATA_DIR/admin.sock` on the node's host";
+                Refusal::new(refusal.reason, format!("{}; {hint}", refusal.message))
+            })?;
+        }
         let seal_type = seal_type(desk.node);
         let status = wire::SealStatus {
             sealed: true,

@@ -1,6 +1,6 @@
-//! Approvals for `AddSeal` and `DropSeal`.
+//! Approvals for `AddSeal`, `DropSeal` and `Seal`.
 //!
-//! These calls change a file on the answering node, not replicated state. As for an export, the leader spends the
+//! These calls change the answering node, not replicated state. As for an export, the leader spends the
 //! approval in a log entry before the node acts. Only that step is a [`Mutation`].
 
 use proto::cluster::v1 as wire;
@@ -70,6 +70,24 @@ impl Mutation for wire::DropSealRequest {
     const ACTION: Action = Action::DropSeal;
     type Answer = wire::Approval;
     request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, desk: &Desk<'_>) -> Result<Command, Refusal> {
+        spend_command(desk, self.clone())
+    }
+
+    fn answer(&self, _desk: &Desk<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
+        Ok(wire::Approval::default())
+    }
+}
+
+impl Mutation for wire::SealRequest {
+    const ACTION: Action = Action::Seal;
+    type Answer = wire::Approval;
+    request_fields!();
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)

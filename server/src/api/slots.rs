@@ -70,11 +70,7 @@ impl Query for wire::DropSealRequest {
     async fn answer(self, desk: &query::Desk<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
         request_id(&self.request_id)?;
         let detail = tried(Detail::new().count("slot", self.slot.into()), self.validate_only);
-        let node = desk.core.node.0;
-        if self.node != 0 && self.node != node {
-            let text = format!("the request is for node {}, but node {node} received it: check the address", self.node);
-            return Err(Refusal::new(Reason::PreconditionFailed, text));
-        }
+        let node = addressed_node(desk, self.node)?;
         let left = desk.core.seals.without(self.slot).await.map_err(|error| refused(&error))?;
         // Slot numbers differ between nodes, so the approval names this node.
         seal_approval::require(desk, Self { node, ..self.clone() }).await?;
@@ -86,6 +82,16 @@ impl Query for wire::DropSealRequest {
         record_seal_kinds(desk).await?;
         Ok((seal_status(desk.node), detail))
     }
+}
+
+/// Returns this node's number, after checking that the request names either this node or none (0).
+pub(super) fn addressed_node(desk: &query::Desk<'_>, requested: u64) -> Result<u64, Refusal> {
+    let node = desk.core.node.0;
+    if requested != 0 && requested != node {
+        let text = format!("the request is for node {requested}, but node {node} received it: check the address");
+        return Err(Refusal::new(Reason::PreconditionFailed, text));
+    }
+    Ok(node)
 }
 
 /// Records the node's seal types in the replicated state, which decides what joining nodes and recovery may use.

@@ -26,7 +26,7 @@ async fn create(client: &chancery_client::Client, key_id: &str) {
 
 async fn seal(cluster: &Cluster, index: usize) {
     let client = cluster.client_of_one(index).await;
-    client.seal().seal(wire::SealRequest {}).await.expect("seals");
+    client.seal().seal(wire::SealRequest::default()).await.expect("seals");
     until("the node to be sealed", SOON, || async { is_sealed(cluster, index).await }).await;
 }
 

@@ -192,7 +192,7 @@ async fn one_that_was_sealed_by_hand_waits_for_a_seal_of_its_own_over_a_restart(
     let mut cluster = Cluster::form_sealed(3, SealKind::Shamir).await;
     switch(&cluster, true).await;
     let sealed = follower(&cluster).await;
-    let said = cluster.client_of_one(sealed).await.seal().seal(wire::SealRequest {}).await.expect("seals");
+    let said = cluster.client_of_one(sealed).await.seal().seal(wire::SealRequest::default()).await.expect("seals");
     assert!(said.sealed);
     assert!(cluster.dir(sealed).join("sealed-by-hand").exists(), "before it says so");
     let others = cluster.client().await;

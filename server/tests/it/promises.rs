@@ -125,7 +125,7 @@ async fn a_learner_whose_log_is_gone_does_not_come_back() {
 async fn a_file_seal_is_opened_on_its_own_machine_only() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    client.seal().seal(wire::SealRequest {}).await.expect("seals");
+    client.seal().seal(wire::SealRequest::default()).await.expect("seals");
     until("the node to be sealed", Duration::from_secs(10), || async {
         client.seal().status(wire::GetSealStatusRequest {}).await.is_ok_and(|status| status.sealed)
     })

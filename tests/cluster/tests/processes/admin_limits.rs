@@ -149,6 +149,11 @@ async fn seal_changes_and_node_removal_need_approval() {
     mallory.ok("seal peer-unseal off");
     mallory.with_approval(&root, "seal reshare --dir @new-shares");
     mallory.with_approval(&root, "cluster remove 3");
+
+    // Sealing needs approval over the API, but not on the node's own socket.
+    let sealed = mallory.with_approval(&root, &format!("seal seal --addr {}", cluster.nodes[1].api()));
+    assert_eq!(sealed, serde_json::json!({ "node": "2" }));
+    mallory.ok(&format!("seal seal --socket {}", cluster.nodes[0].dir().join("admin.sock").display()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

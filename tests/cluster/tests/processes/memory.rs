@@ -77,7 +77,7 @@ async fn keys_lie_in_locked_pages_only_and_are_gone_a_second_after_the_seal() {
 
 /// Seals the node, and waits until nothing is left.
 async fn seal(client: &Client, pid: u32, needles: &Needles) {
-    client.seal().seal(wire::SealRequest {}).await.expect("seals");
+    client.seal().seal(wire::SealRequest::default()).await.expect("seals");
     let sealed = Instant::now();
     loop {
         let (looked, mappings) = (sealed.elapsed(), memory::of(pid).expect("reads"));

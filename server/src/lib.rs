@@ -70,4 +70,4 @@ pub use addresses::set_peer_addresses;
 pub use config::Config;
 pub use membership::belongs_to_a_cluster;
 pub use run::{RunError, run};
-pub use seal::new_shares;
+pub use seal::{is_share_of, new_shares};

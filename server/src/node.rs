@@ -200,7 +200,7 @@ impl Node {
                 Err(Refusal::new(Reason::LeaseExpired, "this node is starting: try again in a moment"))
             }
             Phase::Sealed(_) | Phase::Admitted(_) => {
-                Err(Refusal::new(Reason::Sealed, "this node is sealed; retrying will not help"))
+                Err(Refusal::new(Reason::Sealed, "this node is sealed: run `chancery seal unseal`"))
             }
             Phase::Empty => {
                 Err(Refusal::new(Reason::NotInitialized, "this node belongs to no cluster yet: run `chancery init`"))
@@ -219,7 +219,10 @@ impl Node {
         self.check_not_removed(&core)?;
         // What is about this very node is answered to the end.
         let of_this_node = matches!(action, Action::GetClusterStatus | Action::DrainNode | Action::Seal);
-        if !of_this_node {
+        // An admin who drains every node must not thereby prevent their own suspension and removal.
+        let stops_an_admin =
+            matches!(action, Action::SuspendOperator | Action::RevokeOperator | Action::GetApproval | Action::Approve);
+        if !of_this_node && !stops_an_admin {
             self.check_not_draining()?;
         }
         Ok(core)
@@ -237,7 +240,8 @@ impl Node {
         // Before the lease: a node that cannot record gives up its lease, and the cause is more useful than the effect.
         core.check_audit_writable()?;
         core.lease.check(Clocks::now())?;
-        self.certificates.check_verifiable(&core.state(), core.clock.time_of_most())
+        // The later of the two: when all clocks jump forward, the cluster's estimate lags for a few seconds.
+        self.certificates.check_verifiable(&core.state(), core.clock.time_of_most().max(crate::clock::now()))
     }
 
     /// Whether the cluster still knows this node, as far as this node's own state says.

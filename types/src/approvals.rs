@@ -85,9 +85,11 @@ impl Guarded {
             Action::SetApprovalRules | Action::GrantRole | Action::EnrolOperator | Action::CreateJoinToken => {
                 Some(Self::Govern)
             }
-            Action::RevokeOperator | Action::RevokeRole | Action::SuspendOperator | Action::ResumeOperator => {
-                Some(Self::Govern)
-            }
+            Action::RevokeOperator
+            | Action::RevokeRole
+            | Action::RenewOperator
+            | Action::SuspendOperator
+            | Action::ResumeOperator => Some(Self::Govern),
             Action::ImportKey | Action::ImportKeyVersion => Some(Self::Import),
             Action::Seal | Action::AddSeal | Action::DropSeal | Action::SetPeerUnseal | Action::ApproveUnseal => {
                 Some(Self::Seal)

@@ -288,7 +288,15 @@ async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
         Failure::from(error).hint_for(Reason::ApprovalRequired, hint)
     })?;
     match context.format() {
-        Format::Table => line(&format!("revoked {}", revoked.name)),
+        Format::Table => {
+            line(&format!("revoked {}", revoked.name))?;
+            crate::output::note(&format!(
+                "note: operators, roles, entries and attestors that it created remain; review them with \
+                 `chancery audit search --principal {}`",
+                revoked.name
+            ));
+            Ok(())
+        }
         _ => context.print(&EnrolledView::from(revoked)),
     }
 }
@@ -313,8 +321,11 @@ async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -
         Some(operator) => operator_name(operator)?,
         None => client.cluster().who_am_i(WhoAmIRequest {}).await?.principal,
     };
+    let hint =
+        format!("only an admin can renew: check the name, or ask an admin to run `chancery operator renew {name}`");
     let request = RenewOperatorRequest { name, ttl: ttl.map(to_wire_duration), ..RenewOperatorRequest::default() };
-    let view = EnrolledView::from(client.operators().renew(request).await?);
+    let renewed = client.operators().renew(request).await;
+    let view = EnrolledView::from(renewed.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?);
     print_operator(context, &view, &format!("renewed {} until {}", view.name, view.until()))
 }
 

@@ -194,6 +194,14 @@ pub(super) fn make_shares(
             Failure::new(Exit::Conflict, format!("`{}` holds shares of a different request", dir.display()))
                 .hint("repeat the first command unchanged, or use a new directory")
         })?;
+        // A seal whose shares are lost could never be opened.
+        for path in (1..=count).map(|number| dir.join(format!("share-{number}.txt"))) {
+            let share = std::fs::read(&path).map(SecretBytes::from_vec);
+            if !share.is_ok_and(|share| server::is_share_of(&public, cluster, share.expose())) {
+                let message = format!("`{}` is missing or is not a share of the pending request", path.display());
+                return Err(Failure::new(Exit::Conflict, message).hint("put the share back, or use a new directory"));
+            }
+        }
         return Ok((public, pending));
     }
     let (public, texts) = server::new_shares(cluster, threshold, count)

@@ -61,7 +61,10 @@ impl SealService for Api {
         let node = Arc::clone(&self.node);
         // One task: a caller that goes away after the record was written does not leave the node open.
         let sealing = tokio::spawn(async move {
-            let answer = query::serve(&node, request).await?;
+            let answer = match request.extensions().get::<ApiConnection>() {
+                Some(_) => query::serve(&node, request).await?,
+                None => Response::new(record_local_seal(&node, request.get_ref()).await.map_err(|why| status(&why))?),
+            };
             let stays = by_hand::about_to_seal(&node).await;
             Arc::clone(&node).spawn_finite("seal", async move {
                 if let Err(refusal) = formation::seal_node(&node).await {
@@ -249,25 +252,29 @@ impl Query for wire::SealRequest {
     }
 
     async fn answer(self, desk: &query::Desk<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
-        let node = super::slots::addressed_node(desk, self.node)?;
-        // The host's owner needs no approval, being able to stop the process anyway. This is the emergency path.
-        if desk.caller.principal != types::Principal::LocalAdmin {
-            let approved = super::seal_approval::require(desk, Self { node, request_id: String::new() }).await;
-            approved.map_err(|refusal| {
-                let hint = "in an emergency, run `chancery seal seal --socket DATA_DIR/admin.sock` on the node's host";
-                Refusal::new(refusal.reason, format!("{}; {hint}", refusal.message))
-            })?;
-        }
-        let seal_type = seal_type(desk.node);
-        let status = wire::SealStatus {
-            sealed: true,
-            seal_type,
-            initialized: true,
-            node: desk.core.node.0,
-            ..Default::default()
-        };
-        Ok((status, Detail::new()))
+        let node = super::slots::addressed_node(desk.core, self.node)?;
+        super::seal_approval::require(desk, Self { node, request_id: String::new() }).await.map_err(|refusal| {
+            let hint = "in an emergency, run `chancery seal seal --socket DATA_DIR/admin.sock` on the node's host";
+            Refusal::new(refusal.reason, format!("{}; {hint}", refusal.message))
+        })?;
+        Ok((sealed_status(desk.node, node), Detail::new()))
     }
+}
+
+/// Records a `Seal` call on the admin socket. This is the emergency path: it needs no credential and no approval, because
+/// the host's owner could stop the process anyway, and it proceeds even if the audit log cannot be written.
+async fn record_local_seal(node: &Node, request: &wire::SealRequest) -> Result<wire::SealStatus, Refusal> {
+    let core = node.core()?;
+    let number = super::slots::addressed_node(&core, request.node)?;
+    let event = audit::Event::allowed(crate::clock::now(), Principal::LocalAdmin, Action::Seal);
+    if let Err(refusal) = core.record(event).await {
+        tracing::error!(%refusal, "sealing without an audit record");
+    }
+    Ok(sealed_status(node, number))
+}
+
+fn sealed_status(node: &Node, number: u64) -> wire::SealStatus {
+    wire::SealStatus { sealed: true, seal_type: seal_type(node), initialized: true, node: number, ..Default::default() }
 }
 
 #[cfg(test)]

@@ -18,7 +18,8 @@ use crate::request::{approval, query};
 
 /// Spends the approval for a seal change if the rules require one, or asks the other admins for it.
 ///
-/// A repeated request id spends nothing, so one approval covers adding the same seal to every node.
+/// A repeated request id spends nothing, so one approval covers adding the same seal to every node. See
+/// [`check_still_valid`] for when that ends.
 pub(super) async fn require<M: Mutation>(desk: &query::Desk<'_>, request: M) -> Result<(), Refusal> {
     if desk.state.approval_rules().is_none() {
         return Ok(());
@@ -61,8 +62,8 @@ impl Mutation for wire::AddSealRequest {
         spend_command(desk, self.clone())
     }
 
-    fn answer(&self, _desk: &Desk<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
-        Ok(wire::Approval::default())
+    fn answer(&self, desk: &Desk<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
+        check_still_valid(desk)
     }
 }
 
@@ -79,8 +80,8 @@ impl Mutation for wire::DropSealRequest {
         spend_command(desk, self.clone())
     }
 
-    fn answer(&self, _desk: &Desk<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
-        Ok(wire::Approval::default())
+    fn answer(&self, desk: &Desk<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
+        check_still_valid(desk)
     }
 }
 
@@ -97,8 +98,20 @@ impl Mutation for wire::SealRequest {
         spend_command(desk, self.clone())
     }
 
-    fn answer(&self, _desk: &Desk<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
-        Ok(wire::Approval::default())
+    fn answer(&self, desk: &Desk<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
+        check_still_valid(desk)
+    }
+}
+
+/// Refuses a repeated request id if anything that the approval depended on has changed since it was spent: a seal was
+/// dropped, or the root key, the nodes, the principals or the rules changed.
+fn check_still_valid(desk: &Desk<'_>) -> Result<wire::Approval, Refusal> {
+    match desk.state.remembered(&desk.caller.principal, desk.request_id) {
+        Some(spent) if spent.index >= desk.state.global_revision().0 => Ok(wire::Approval::default()),
+        _ => {
+            let text = "the cluster has changed since this approval was used: repeat the command to request a new one";
+            Err(Refusal::new(Reason::PreconditionFailed, text))
+        }
     }
 }
 

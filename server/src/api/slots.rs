@@ -11,7 +11,7 @@ use types::{Action, Reason, Refusal, RequestId};
 use super::members::tried;
 use super::seal::{seal_status, status_with};
 use super::seal_approval;
-use crate::core::StateView;
+use crate::core::{Core, StateView};
 use crate::formation::refused;
 use crate::request::authn::Caller;
 use crate::request::query::{self, Consistency, Query};
@@ -70,7 +70,7 @@ impl Query for wire::DropSealRequest {
     async fn answer(self, desk: &query::Desk<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
         request_id(&self.request_id)?;
         let detail = tried(Detail::new().count("slot", self.slot.into()), self.validate_only);
-        let node = addressed_node(desk, self.node)?;
+        let node = addressed_node(desk.core, self.node)?;
         let left = desk.core.seals.without(self.slot).await.map_err(|error| refused(&error))?;
         // Slot numbers differ between nodes, so the approval names this node.
         seal_approval::require(desk, Self { node, ..self.clone() }).await?;
@@ -85,8 +85,8 @@ impl Query for wire::DropSealRequest {
 }
 
 /// Returns this node's number, after checking that the request names either this node or none (0).
-pub(super) fn addressed_node(desk: &query::Desk<'_>, requested: u64) -> Result<u64, Refusal> {
-    let node = desk.core.node.0;
+pub(super) fn addressed_node(core: &Core, requested: u64) -> Result<u64, Refusal> {
+    let node = core.node.0;
     if requested != 0 && requested != node {
         let text = format!("the request is for node {requested}, but node {node} received it: check the address");
         return Err(Refusal::new(Reason::PreconditionFailed, text));

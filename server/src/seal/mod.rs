@@ -19,8 +19,8 @@ mod token;
 
 pub(crate) use desk::{Addition, SealDesk};
 pub(crate) use record::{Opened, SealRecord, Slot};
-pub use shamir::new_shares;
 pub(crate) use shamir::{Quorum, draw};
+pub use shamir::{is_share_of, new_shares};
 pub(crate) use shares::Shares;
 pub(crate) use slot::{Offer, Place};
 

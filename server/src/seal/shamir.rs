@@ -95,6 +95,13 @@ pub fn new_shares(
     }
 }
 
+/// Returns true if `share` is one of the shares of `seal` in that cluster.
+#[must_use]
+pub fn is_share_of(seal: &wire::ShamirSeal, cluster: ClusterId, share: &[u8]) -> bool {
+    let (Ok(quorum), Ok(text)) = (Quorum::from_wire(seal), std::str::from_utf8(share)) else { return false };
+    quorum.recognise(cluster, text).is_ok()
+}
+
 impl Quorum {
     /// Takes a share's text, if it is one of this seal's.
     ///

@@ -97,9 +97,10 @@ fn guarded(state: &State, proposal: &Proposal, reading: Time) -> Option<Guarded>
         C::EnrolOperator { name, spki, expires } => {
             let stands = state.check_standing(&Principal::Operator(name.clone()), reading).is_ok();
             let same = stands && state.operator(name).is_some_and(|row| row.spki == *spki);
-            // An earlier expiry removes an approver just as a revocation does.
-            let shortens = !is_self(name) && state.operator(name).is_some_and(|row| *expires < row.expires);
-            (state.is_admin(name) && (!same || shortens)).then_some(Guarded::Govern)
+            // An earlier expiry removes an approver, and a later one extends a term that the others agreed to.
+            let is_harmless = |old: Time| *expires == old || (*expires < old && is_self(name));
+            let keeps_term = state.operator(name).is_some_and(|row| is_harmless(row.expires));
+            (state.is_admin(name) && !(same && keeps_term)).then_some(Guarded::Govern)
         }
         // Admins may always give up their own access, for example after their key was stolen.
         C::RevokeOperator { name } => {
@@ -116,7 +117,7 @@ fn guarded(state: &State, proposal: &Proposal, reading: Time) -> Option<Guarded>
             (reading < last_end.after(OPERATOR_SUSPENSION_COOLDOWN)).then_some(Guarded::Govern)
         }
         C::SuspendOperator { .. } | C::ResumeOperator { .. } => actor_is_suspended().then_some(Guarded::Govern),
-        C::RenewOperator { .. } => None,
+        C::RenewOperator { name, .. } => state.is_admin(name).then_some(Guarded::Govern),
         C::CreateKey { material, .. } | C::AddKeyVersion { material, .. } | C::AddPreActiveVersion { material, .. } => {
             matches!(material.origin, Origin::Imported { .. }).then_some(Guarded::Import)
         }
@@ -233,9 +234,26 @@ fn delete(turn: &mut Turn<'_>, asked: Revision, by: Action) -> Handled {
     turn.fact_text("asked_by", &row.by.to_string());
     if by != Action::DeleteApproval {
         turn.fact_text("approved_by", &names(&row));
+    } else if row.by != *turn.actor && Guarded::of(row.action) == Some(Guarded::Govern) {
+        // Otherwise an admin could block their own removal by deleting every request for it.
+        let text = format!("only `{}` can delete this request: to reject it, do not approve it", row.by);
+        return refuse(Reason::PermissionDenied, text);
+    }
+    if by == Action::DropSeal {
+        // Ends the reuse of an earlier `AddSeal` approval, which could otherwise bring the dropped seal back.
+        turn.bump_global();
     }
     turn.state.remove_approval(asked);
     Ok(Reply::Approval(asked))
+}
+
+/// Deletes the open requests of an operator that loses its key or its admin role, so that a successor with the same
+/// name does not inherit their approvals.
+pub(crate) fn delete_requests_of(turn: &mut Turn<'_>, requester: &Principal) {
+    let requests = turn.state.approval_table().iter().filter(|(_, row)| row.by == *requester);
+    for request in requests.map(|(request, _)| *request).collect::<Vec<_>>() {
+        turn.state.remove_approval(request);
+    }
 }
 
 fn set_rules(turn: &mut Turn<'_>, required: Option<&BTreeMap<Guarded, u32>>) -> Handled {
@@ -270,6 +288,7 @@ fn set_rules(turn: &mut Turn<'_>, required: Option<&BTreeMap<Guarded, u32>>) -> 
     let words: Vec<_> = required.iter().map(|(kind, count)| format!("{}={count}", kind.as_str())).collect();
     turn.fact_text("rules", &words.join(" "));
     turn.state.put_approval_rules(ApprovalRules { required, revision: turn.revision });
+    turn.bump_global();
     Ok(Reply::Done)
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn resume(turn: &mut Turn<'_>, name: &OperatorName) -> Handled {
     Ok(Reply::Done)
 }
 
-/// Extends a credential. It cannot shorten one or revive an expired one, so it needs no approval.
+/// Extends a credential. It cannot shorten one or revive an expired one.
 pub(crate) fn renew(turn: &mut Turn<'_>, name: &OperatorName, expires: Time) -> Handled {
     let row = find_unrevoked(turn, name)?;
     checks::enrolment(expires, turn.now)?;
@@ -54,7 +54,7 @@ pub(crate) fn renew(turn: &mut Turn<'_>, name: &OperatorName, expires: Time) -> 
     if expires < row.expires {
         let message = format!(
             "the credential of operator `{name}` is already valid until {}: use a longer TTL, or shorten it with \
-             `chancery operator enroll --ttl`",
+             `chancery operator enroll {name} --public-key-file FILE --ttl DURATION`",
             row.expires
         );
         return refuse(Reason::PreconditionFailed, message);

@@ -40,6 +40,7 @@ pub(crate) fn enrol(turn: &mut Turn<'_>, name: &OperatorName, spki: SpkiHash, ex
         // What was over stays over: nobody gives an approval again by prolonging who gave it.
         peer_unseal::end_those_of(turn, &principal);
         tokens::revoke_created_by(turn, &principal);
+        super::approvals::delete_requests_of(turn, &principal);
     }
     let row = Operator { spki, enrolled: turn.now, expires, revoked: None, suspended_until, revision: turn.revision };
     turn.state.put_operator(name.clone(), row);

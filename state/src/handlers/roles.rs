@@ -49,6 +49,7 @@ pub(crate) fn remove(turn: &mut Turn<'_>, binding: &Binding) {
         if binding.role == Role::Admin {
             peer_unseal::end_those_of(turn, &binding.principal);
             tokens::revoke_created_by(turn, &binding.principal);
+            super::approvals::delete_requests_of(turn, &binding.principal);
         }
         changed(turn, binding);
     }

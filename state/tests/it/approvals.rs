@@ -344,7 +344,10 @@ fn suspension_expires_and_repeating_it_needs_approval_until_the_cooldown_ends() 
     let (alice, suspend) = (Principal::Operator(named("alice")), || Command::SuspendOperator { name: named("alice") });
     let start = admins.cluster.state.time();
     let renew = Command::RenewOperator { name: named("alice"), expires: start.after(Millis::from_days(300)) };
-    admins.cluster.ask(renew).expect("renewing needs no approval");
+    assert_eq!(reason(admins.cluster.ask(renew.clone())), Some(Reason::ApprovalRequired));
+    let asked = admins.ask(Action::RenewOperator, b"alice");
+    admins.approve("bob", asked).expect("approves");
+    admins.send(Action::RenewOperator, b"alice", renew).expect("renews");
     admins.cluster.ask(suspend()).expect("the first suspension needs no approval");
     let end = start.after(OPERATOR_SUSPENSION);
 

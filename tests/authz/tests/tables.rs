@@ -21,7 +21,7 @@ fn every_change_can_be_repeated_and_tried() {
         ClusterService.TransferLeader request_id
         ClusterService.DrainNode request_id
         SealService.Unseal request_id validate_only
-        SealService.Seal request_id validate_only
+        SealService.Seal validate_only
         SealService.RecoverOperator validate_only
     "#]]
     .assert_eq(&conventions::not_tried().unwrap());

@@ -1,10 +1,13 @@
-//! Limits on what one administrator can do, and the errors that explain them. Every test drives the CLI.
+//! Limits on what one administrator can do, and the errors that explain them.
 
 use std::io::{Read as _, Write as _};
 
+use proto::cluster::v1::add_seal_request::Seal;
+use proto::cluster::v1::{AddSealRequest, PassphraseSeal};
 use serde_json::Value;
+use types::Reason;
 
-use crate::support::{Cluster, Operator, Plan, command, files_under, join_token, private, until};
+use crate::support::{Cluster, Operator, Plan, command, files_under, join_token, private, refusal, until};
 
 const PASSPHRASE: &str = "a passphrase that approvers must not see";
 
@@ -42,10 +45,22 @@ impl Shell<'_> {
         let is_named =
             |approval: &&Value| refusal.contains(&format!("{}`", approval["name"].as_str().expect("a name")));
         let approval = open.iter().find(is_named).expect("the error names an open approval");
-        let field = |name: &str| approval[name].as_str().expect("a string");
-        approver.ok(&format!("approval approve {} --change {}", field("name"), field("change")));
+        approver.approve(approval);
         self.ok(line);
         approval["request"].clone()
+    }
+
+    /// Signs the only open request.
+    #[track_caller]
+    fn approve_open_request(&self) {
+        let [approval]: [Value; 1] = serde_json::from_str(&self.ok("approval list -o json")).expect("one request");
+        self.approve(&approval);
+    }
+
+    #[track_caller]
+    fn approve(&self, approval: &Value) {
+        let field = |name: &str| approval[name].as_str().expect("a string");
+        self.ok(&format!("approval approve {} --change {}", field("name"), field("change")));
     }
 }
 
@@ -100,6 +115,7 @@ async fn flags_that_do_not_apply_are_usage_errors() {
         ("key create z --after 1", "--after"),
         ("key create z --dry-run", "--dry-run"),
         ("key list --validate-only", "--validate-only"),
+        ("key export z --recipient-key @none --validate-only", "--validate-only"),
         ("key --validate-only list", "--validate-only"),
         ("bundle show -o json", "--output"),
         ("completions bash --timeout 1s", "--timeout"),
@@ -193,6 +209,47 @@ async fn one_admin_can_suspend_but_not_remove_an_approver() {
     alice.ok("key create z");
     alice.fails("operator suspend root", "APPROVAL_REQUIRED");
     alice.ok("operator revoke app");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_spent_seal_approval_cannot_bring_back_a_dropped_seal() {
+    let cluster = Cluster::form(Plan::of(1)).await;
+    let mallory = enroll_admin(&cluster, "mallory").await;
+    let client = cluster.client_to(&mallory, &[0]).await;
+    let (root, mallory) = (Shell(&cluster, &cluster.root), Shell(&cluster, &mallory));
+    root.ok("approval set-rules --all 1");
+    let seal = Seal::Passphrase(PassphraseSeal { passphrase: PASSPHRASE.into() });
+    let request =
+        AddSealRequest { seal: Some(seal), request_id: chancery_client::api::request_id(), validate_only: false };
+    let first = AddSealRequest { request_id: chancery_client::api::request_id(), ..request.clone() };
+    assert_eq!(refusal(client.seal().add(first).await).0, Reason::ApprovalRequired);
+    root.approve_open_request();
+    client.seal().add(request.clone()).await.expect("is approved");
+    client.seal().add(request.clone()).await.expect("a retry is harmless");
+
+    root.with_approval(&mallory, "seal drop 2");
+    assert_eq!(refusal(client.seal().add(request).await).0, Reason::PreconditionFailed);
+    assert!(!root.ok("seal status").contains("passphrase"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_admin_cannot_extend_their_term_or_block_their_removal() {
+    let cluster = Cluster::form(Plan::of(1)).await;
+    let (mallory, alice) = (enroll_admin(&cluster, "mallory").await, enroll_admin(&cluster, "alice").await);
+    write_public_key(&cluster, &mallory, "mallory.pub");
+    let [root, mallory, alice] = [&cluster.root, &mallory, &alice].map(|operator| Shell(&cluster, operator));
+    root.ok("approval set-rules --all 1");
+    mallory.ok("operator enroll mallory --public-key-file @mallory.pub --ttl 1h");
+
+    root.fails("operator revoke mallory", "APPROVAL_REQUIRED");
+    let open: Value = serde_json::from_str(&root.ok("approval list -o json")).expect("a list");
+    mallory.fails(&format!("approval delete {}", open[0]["name"].as_str().expect("a name")), "only `operators/root`");
+    alice.approve_open_request();
+    mallory.fails("operator renew", "APPROVAL_REQUIRED");
+    mallory.fails("operator enroll mallory --public-key-file @mallory.pub", "APPROVAL_REQUIRED");
+
+    assert!(root.ok("operator revoke mallory").contains("audit search --principal operators/mallory"));
+    assert_eq!(root.ok("approval list -o json").trim(), "[]", "her requests end with her");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -48,6 +48,17 @@ pub fn split_certificates(mut concatenated: &[u8]) -> Result<Vec<(Vec<u8>, Time)
     Ok(certificates)
 }
 
+/// Returns the period in which a DER certificate is valid. Nothing is verified.
+///
+/// # Errors
+/// [`Fault::Parse`] if the bytes do not start with a certificate.
+pub fn validity(der: &[u8]) -> Result<std::ops::Range<Time>, Fault> {
+    let (_, certificate) =
+        x509_parser::certificate::X509Certificate::from_der(der).map_err(|error| Fault::Parse(error.to_string()))?;
+    let time = |at: x509_parser::time::ASN1Time| Time(u64::try_from(at.timestamp()).unwrap_or(0).saturating_mul(1_000));
+    Ok(time(certificate.validity().not_before)..time(certificate.validity().not_after))
+}
+
 /// The key identifier of RFC 7093 §2 method 1: the first 160 bits of SHA-256 over the public key's bit string.
 pub(crate) fn key_identifier(public_point: &[u8]) -> Vec<u8> {
     crypto::hash::sha256(public_point).into_iter().take(20).collect()

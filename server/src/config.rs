@@ -214,7 +214,7 @@ pub enum ConfigError {
     PassphraseWithoutSeal(SealKind),
     /// An advertised address is not `host:port`.
     #[error(
-        "`{port}.advertise` (--{port}-advertise) must be host:port, for example node-1.example.org:7443, not `{text}`"
+        "`{port}.advertise` (--{port}-advertise) must be host:port, with a DNS name or a reachable IP address, for example node-1.example.org:7443, not `{text}`"
     )]
     Advertise {
         /// `api` or `peer`.
@@ -385,9 +385,14 @@ impl BackupSettings {
     }
 }
 
-/// Whether the text is an address with an explicit port.
+/// Whether the text is an IP address or a valid DNS name, with an explicit port.
 pub(crate) fn is_host_and_port(text: &str) -> bool {
-    chancery_client::Address::parse(text).is_ok_and(|address| address.as_str().eq_ignore_ascii_case(text))
+    let fits_certificate = |host: &str| {
+        host.parse::<std::net::IpAddr>().is_ok_and(|ip| !ip.is_unspecified())
+            || ca::DnsName::parse(host.trim_end_matches('.')).is_ok()
+    };
+    chancery_client::Address::parse(text)
+        .is_ok_and(|address| address.as_str().eq_ignore_ascii_case(text) && fits_certificate(&address.host()))
 }
 
 /// A number with `m`, `h` or `d`.

@@ -422,7 +422,8 @@ impl MemberService for Member {
         &self,
         request: Request<wire::SignNodeSvidRequest>,
     ) -> Result<Response<wire::SignNodeSvidResponse>, Status> {
-        answer(self.caller(&request).and_then(|(core, caller)| node_svid::sign(&core, caller, request.get_ref())))
+        let (core, caller) = self.caller(&request).map_err(|refusal| status(&refusal))?;
+        answer(node_svid::sign(&core, caller, request.get_ref()).await)
     }
 
     async fn count_uses(

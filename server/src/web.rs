@@ -3,9 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State as Shared;
@@ -14,10 +12,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use ca::Bundle;
 use futures::StreamExt;
-use rustls::sign::CertifiedKey;
 use serde_json::json;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use types::Action;
 use types::limits::WEB_CONNECTION_LIFE;
@@ -28,18 +24,12 @@ use crate::node::Node;
 use crate::run::RunError;
 
 const HTTP_1: &[u8] = b"http/1.1";
-/// How often the certificate is read again: whoever renews it tells nobody.
-const READ_AGAIN: Duration = Duration::from_secs(60);
 
 /// Serves until the node stops.
 ///
 /// # Errors
-/// When the certificate that was named cannot be used, or the listener fails.
+/// If TLS cannot be set up or the listener fails.
 pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>) -> Result<(), RunError> {
-    let reloads = node.reload.subscribe();
-    if let Some((certificate, key)) = &node.config.web.certificate {
-        node.web_certificate.replace(read(certificate, key).map_err(RunError::Setup)?);
-    }
     let slot = Arc::clone(&node.web_certificate);
     let tls = chancery_client::https::server_config(slot);
     let mut tls = tls.map_err(|error| RunError::Setup(error.to_string()))?;
@@ -48,11 +38,7 @@ pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>) -> Result<(), 
     let incoming = net::incoming(listener, Arc::new(tls), &node.limiters.web, &node.supervisor);
     let connections = Connections { incoming, address };
     let stopped = node.stop.clone().cancelled_owned();
-    let serving = axum::serve(connections, routes(&node)).with_graceful_shutdown(stopped);
-    tokio::select! {
-        served = async { serving.await } => Ok(served?),
-        () = follow_certificate(&node, reloads) => Ok(()),
-    }
+    Ok(axum::serve(connections, routes(&node)).with_graceful_shutdown(stopped).await?)
 }
 
 /// Where the issuer has a path, discovery stands below it.
@@ -106,23 +92,6 @@ fn answer(node: &Node, write: impl FnOnce(&Bundle) -> Option<String>) -> Respons
 
 fn as_json(document: String) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], document).into_response()
-}
-
-/// Reloads the certificate periodically and on SIGHUP, for as long as the node runs.
-async fn follow_certificate(node: &Node, mut reloads: watch::Receiver<()>) {
-    let Some((certificate, key)) = &node.config.web.certificate else { return std::future::pending().await };
-    loop {
-        // The node owns the sender, so the channel stays open.
-        let _ = tokio::time::timeout(READ_AGAIN, reloads.changed()).await;
-        match read(certificate, key) {
-            Ok(certified) => node.web_certificate.replace(certified),
-            Err(error) => tracing::warn!(error, "cannot reload `web.certificate`; keeping the current certificate"),
-        }
-    }
-}
-
-pub(crate) fn read(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, String> {
-    chancery_client::pki_file::certified_key(certificate, key).map_err(|error| error.to_string())
 }
 
 /// Connections whose handshake is done, as axum takes them.

@@ -67,7 +67,7 @@ pub(super) struct RelationshipView {
     #[serde(skip_serializing_if = "String::is_empty")]
     endpoint_spiffe_id: String,
     sequence: u64,
-    status: &'static str,
+    status: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     fetch_error: String,
     update_time: Option<String>,
@@ -83,12 +83,8 @@ impl From<Relationship> for RelationshipView {
             EndpointProfile::HttpsWeb => "https_web",
             EndpointProfile::HttpsSpiffe => "https_spiffe",
         };
-        let status = match (wire.bundle.is_empty(), wire.fetch_error.is_empty()) {
-            (false, true) => "ready",
-            (false, false) => "stale",
-            (true, true) => "pending",
-            (true, false) => "fetch-failed",
-        };
+        let status = wire.status().as_str_name().trim_start_matches("RELATIONSHIP_STATUS_");
+        let status = status.to_lowercase().replace('_', "-");
         Self {
             endpoint_profile,
             status,
@@ -117,7 +113,7 @@ impl Row for RelationshipView {
             self.endpoint_profile.to_owned(),
             url,
             updated,
-            fetch_status(self.status, &self.fetch_error),
+            fetch_status(&self.status, &self.fetch_error),
         ]);
     }
 }

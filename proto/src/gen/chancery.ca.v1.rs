@@ -4705,6 +4705,9 @@ pub struct Relationship {
     /// Output only. Why the last fetch from the endpoint failed; empty if it did not.
     #[prost(string, tag = "9")]
     pub fetch_error: ::prost::alloc::string::String,
+    /// Output only.
+    #[prost(enumeration = "RelationshipStatus", tag = "10")]
+    pub status: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetRelationshipRequest {
@@ -4775,6 +4778,46 @@ impl EndpointProfile {
             "ENDPOINT_PROFILE_UNSPECIFIED" => Some(Self::Unspecified),
             "ENDPOINT_PROFILE_HTTPS_WEB" => Some(Self::HttpsWeb),
             "ENDPOINT_PROFILE_HTTPS_SPIFFE" => Some(Self::HttpsSpiffe),
+            _ => None,
+        }
+    }
+}
+/// Whether the other trust domain's bundle is available.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RelationshipStatus {
+    Unspecified = 0,
+    /// The bundle is available.
+    Ready = 1,
+    /// The bundle has not been fetched yet.
+    Pending = 2,
+    /// The last fetch failed, and there is no earlier bundle.
+    FetchFailed = 3,
+    /// The last fetch failed, and an earlier bundle is in use.
+    Stale = 4,
+}
+impl RelationshipStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RELATIONSHIP_STATUS_UNSPECIFIED",
+            Self::Ready => "RELATIONSHIP_STATUS_READY",
+            Self::Pending => "RELATIONSHIP_STATUS_PENDING",
+            Self::FetchFailed => "RELATIONSHIP_STATUS_FETCH_FAILED",
+            Self::Stale => "RELATIONSHIP_STATUS_STALE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RELATIONSHIP_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
+            "RELATIONSHIP_STATUS_READY" => Some(Self::Ready),
+            "RELATIONSHIP_STATUS_PENDING" => Some(Self::Pending),
+            "RELATIONSHIP_STATUS_FETCH_FAILED" => Some(Self::FetchFailed),
+            "RELATIONSHIP_STATUS_STALE" => Some(Self::Stale),
             _ => None,
         }
     }

@@ -7,6 +7,9 @@ pub struct SignNodeSvidRequest {
     /// If true, the SVID is for the bundle endpoint; otherwise for the API.
     #[prost(bool, tag = "2")]
     pub bundle_endpoint: bool,
+    /// The signer first applies this log index, so that it knows the caller's current names.
+    #[prost(uint64, tag = "3")]
+    pub min_index: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignNodeSvidResponse {

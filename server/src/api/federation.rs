@@ -52,7 +52,14 @@ fn shown(state: &State, name: &TrustDomain, row: &rows::Federation) -> wire::Rel
         Some(EndpointProfile::Web) => (wire::EndpointProfile::HttpsWeb, String::new()),
         Some(EndpointProfile::Spiffe(id)) => (wire::EndpointProfile::HttpsSpiffe, id.to_string()),
     };
+    let status = match (row.document.is_empty(), &row.fetch_error) {
+        (false, None) => wire::RelationshipStatus::Ready,
+        (false, Some(_)) => wire::RelationshipStatus::Stale,
+        (true, None) => wire::RelationshipStatus::Pending,
+        (true, Some(_)) => wire::RelationshipStatus::FetchFailed,
+    };
     wire::Relationship {
+        status: status.into(),
         trust_domain: name.to_string(),
         endpoint_profile: profile.into(),
         endpoint_url: row.endpoint.as_ref().map(|endpoint| endpoint.url.clone()).unwrap_or_default(),

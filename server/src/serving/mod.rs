@@ -9,18 +9,22 @@ mod renewal;
 pub(crate) mod supplied;
 
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use ca::{DnsName, SPIFFE_SERVER_NAME};
+use ca::{Authority, AuthorityState, DnsName, SPIFFE_SERVER_NAME};
 use chancery_client::Address;
 use chancery_client::tls::{ALPN_PINNED, Identity};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use state::State;
 use types::limits::SVID_BACKDATE;
-use types::{NodeId, Reason, Refusal, SpkiHash, Time};
+use types::{Millis, NodeId, Reason, Refusal, SpkiHash, Time};
 
 pub(crate) use renewal::Renewal;
+
+/// A published CA that waits for no agent becomes active well within this time.
+const CA_STARTUP: Millis = Millis::from_secs(10);
 
 /// Selects the API port's certificate for each handshake.
 #[derive(Debug)]
@@ -34,8 +38,8 @@ pub(crate) struct ServingCertificates {
 struct Current {
     under_api_root: Option<Arc<Certificate>>,
     svid: Option<Arc<Certificate>>,
-    /// The operator's certificate and its expiry time.
-    supplied: Option<(Arc<CertifiedKey>, Time)>,
+    /// The operator's certificate.
+    supplied: Option<Arc<CertifiedKey>>,
 }
 
 /// A certificate for the node's identity key, with what is needed to decide when to renew it.
@@ -67,13 +71,13 @@ impl ServingCertificates {
     pub(crate) fn check_verifiable(&self, state: &State, now: Time) -> Result<(), Refusal> {
         let Current { under_api_root, svid, supplied } = self.current();
         let is_root = |issuer| state.api_tls().is_some_and(|tls| tls.active.id == issuer);
-        let is_in_bundle = |issuer| state.authority(&issuer).is_some_and(ca::Authority::is_in_bundle);
-        let message = if supplied.as_ref().is_some_and(|(_, not_after)| *not_after <= now) {
-            "the certificate in `tls.certificate` has expired: replace the file"
+        let is_in_bundle = |issuer| state.authority(&issuer).is_some_and(Authority::is_in_bundle);
+        let message = if supplied.is_some_and(|held| !validity(&held).is_ok_and(|valid| valid.contains(&now))) {
+            "the certificate in `tls.certificate` has expired or is not valid yet: replace the file"
         } else if !under_api_root.is_some_and(|held| held.is_valid(now) && is_root(held.issuer)) {
-            "this node has no valid certificate under the API root yet: if this lasts, see the node's log"
-        } else if !svid.is_some_and(|held| held.is_valid(now) && is_in_bundle(held.issuer)) {
-            "this node has no valid X.509-SVID yet: if this lasts, see `chancery ca status`"
+            "this node has no valid certificate under the API root yet: if this lasts, check its clock and its log"
+        } else if !svid.is_some_and(|held| held.is_valid(now) && is_in_bundle(held.issuer)) && !awaits_agents(state) {
+            "this node has no valid X.509-SVID yet: if this lasts, check its clock and `chancery ca status`"
         } else {
             return Ok(());
         };
@@ -95,7 +99,7 @@ impl ResolvesServerCert for ServingCertificates {
         let pins_keys = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == ALPN_PINNED));
         let own = match supplied {
             _ if hello.server_name() == Some(SPIFFE_SERVER_NAME) => svid,
-            Some((certified, _)) if !pins_keys => return Some(certified),
+            Some(certified) if !pins_keys => return Some(certified),
             _ => under_api_root,
         };
         Some(Arc::clone(own.as_ref().map_or(&self.self_signed, |held| &held.certified)))
@@ -129,7 +133,7 @@ impl Names {
     }
 
     fn add(&mut self, host: &str) {
-        match (host.parse::<IpAddr>(), DnsName::parse(host)) {
+        match (host.parse::<IpAddr>(), DnsName::parse(host.trim_end_matches('.'))) {
             (Ok(address), _) if !self.addresses.contains(&address) => self.addresses.push(address),
             (Err(_), Ok(name)) if !self.dns.contains(&name) => self.dns.push(name),
             _ => {}
@@ -137,11 +141,18 @@ impl Names {
     }
 }
 
-/// Returns the expiry time of the chain's leaf.
-fn expiry(certified: &CertifiedKey) -> Result<Time, Refusal> {
-    let leaf = certified.end_entity_cert().map_err(internal)?;
-    let parsed = ca::keys::split_certificates(leaf).map_err(internal)?;
-    parsed.first().map(|(_, not_after)| *not_after).ok_or_else(|| internal("the certificate is empty"))
+/// Returns true if no CA can sign because the next one is waiting for agents, as after a restore. No node can obtain an
+/// SVID then, and the nodes must stay in the load balancer so that the agents can reach them.
+fn awaits_agents(state: &State) -> bool {
+    let is_waiting = |ca: &Authority| {
+        ca.state == AuthorityState::Published && ca.published.is_some_and(|at| state.time().since(at) > CA_STARTUP)
+    };
+    state.authorities().all(|ca| ca.state != AuthorityState::Active) && state.authorities().any(is_waiting)
+}
+
+/// Returns the period in which the chain's leaf is valid.
+fn validity(certified: &CertifiedKey) -> Result<Range<Time>, Refusal> {
+    ca::keys::validity(certified.end_entity_cert().map_err(internal)?).map_err(internal)
 }
 
 fn internal(error: impl std::fmt::Display) -> Refusal {

@@ -20,7 +20,14 @@ const SIGN_TIMEOUT: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// If this node has no lease or no active CA, or the CSR is not for the identity key of `node`.
-pub(crate) fn sign(core: &Core, node: NodeId, request: &SignNodeSvidRequest) -> Result<SignNodeSvidResponse, Refusal> {
+pub(crate) async fn sign(
+    core: &Core,
+    node: NodeId,
+    request: &SignNodeSvidRequest,
+) -> Result<SignNodeSvidResponse, Refusal> {
+    if core.state().index() < request.min_index {
+        core.raft.await_applied(request.min_index, SIGN_TIMEOUT).await.map_err(internal)?;
+    }
     core.lease.check(Clocks::now())?;
     let state = core.state();
     let key = RequestedKey::from_csr(&request.csr)?;
@@ -59,7 +66,7 @@ pub(super) async fn obtain(core: &Core, request: SignNodeSvidRequest) -> Result<
     let mut result = Err(Refusal::new(Reason::NoAuthority, "no node has an active CA"));
     for signer in who_signs(core) {
         result = match signer == core.node {
-            true => sign(core, core.node, &request),
+            true => sign(core, core.node, &request).await,
             false => ask(core, signer, request.clone()).await,
         };
         if result.is_ok() {

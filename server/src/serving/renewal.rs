@@ -9,13 +9,15 @@ use state::{ApiTlsChange, Command, State};
 use types::limits::API_CERTIFICATE_TTL;
 use types::{Refusal, SpkiHash};
 
-use super::{Certificate, Names, api_root, expiry, internal, node_svid};
+use super::{Certificate, Names, api_root, internal, node_svid, validity};
 use crate::core::Core;
 use crate::node::Node;
 
 /// How often the certificates are compared with the cluster state. Short, because a tainted CA can leave the bundle
 /// within a second.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// While renewal fails, the interval grows to this.
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A failure is logged once it has lasted this long, and again at this interval. Short ones are normal during startup.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -35,18 +37,18 @@ impl Renewal {
     /// Runs until the node is sealed or stopped.
     pub(crate) async fn run(mut self) {
         let stop = self.core.stop.clone();
-        let mut quiet_since = Instant::now();
+        let (mut succeeded, mut warned) = (Instant::now(), Instant::now());
         let renewing = async {
             loop {
                 match self.reconcile().await {
-                    Ok(()) => quiet_since = Instant::now(),
-                    Err(refusal) if quiet_since.elapsed() >= WARNING_INTERVAL => {
+                    Ok(()) => (succeeded, warned) = (Instant::now(), Instant::now()),
+                    Err(refusal) if warned.elapsed() >= WARNING_INTERVAL => {
                         tracing::warn!(%refusal, "cannot renew this node's serving certificate");
-                        quiet_since = Instant::now();
+                        warned = Instant::now();
                     }
                     Err(_) => {}
                 }
-                tokio::time::sleep(CHECK_INTERVAL).await;
+                tokio::time::sleep((succeeded.elapsed() / 10).clamp(CHECK_INTERVAL, RETRY_INTERVAL_MAX)).await;
             }
         };
         stop.run_until_cancelled(renewing).await;
@@ -108,7 +110,8 @@ impl Renewal {
     }
 
     async fn obtain_svid(&self, names: &Names, bundle_endpoint: bool) -> Result<Arc<Certificate>, Refusal> {
-        let signed = node_svid::obtain(&self.core, SignNodeSvidRequest { csr: self.csr()?, bundle_endpoint }).await?;
+        let request = SignNodeSvidRequest { csr: self.csr()?, bundle_endpoint, min_index: self.core.state().index() };
+        let signed = node_svid::obtain(&self.core, request).await?;
         let issuer = SpkiHash(signed.authority.as_slice().try_into().map_err(internal)?);
         self.certificate(signed.certificate, issuer, names)
     }
@@ -119,7 +122,7 @@ impl Renewal {
 
     fn certificate(&self, der: Vec<u8>, issuer: SpkiHash, names: &Names) -> Result<Arc<Certificate>, Refusal> {
         let certified = self.node.identity.with_chain(vec![der]).map_err(internal)?;
-        let (issued, not_after) = (self.core.clock.time_of_most(), expiry(&certified)?);
+        let (issued, not_after) = (self.core.clock.time_of_most(), validity(&certified)?.end);
         Ok(Arc::new(Certificate { certified, issuer, names: names.clone(), issued, not_after }))
     }
 }

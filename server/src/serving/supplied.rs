@@ -1,34 +1,99 @@
-//! Loads and reloads the operator-supplied API certificate (`[tls]`).
+//! Loads and reloads the operator-supplied certificates of the API (`[tls]`) and the web port (`[web]`).
 
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::expiry;
+use rustls::sign::CertifiedKey;
+
+use super::validity;
+use crate::clock;
 use crate::node::Node;
-use crate::web;
 
 /// How often the files are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Reads the configured certificate and key, if any, and presents them from now on.
+/// A port for which the operator can supply a certificate.
+#[derive(Clone, Copy)]
+enum Port {
+    Api,
+    Web,
+}
+
+/// Reads the configured certificates at startup. An expired one does not stop the node, which can still serve clients
+/// that pin its key.
 ///
 /// # Errors
-/// If a file cannot be read or the key does not match. The previous certificate stays in use.
+/// If a file cannot be read or a key does not match its certificate.
 pub(crate) fn load(node: &Node) -> Result<(), String> {
-    let Some((certificate, key)) = &node.config.api_certificate else { return Ok(()) };
-    let certified = web::read(certificate, key).map_err(|why| format!("cannot use `[tls]`: {why}"))?;
-    let not_after = expiry(&certified).map_err(|why| format!("cannot use `{}`: {why}", certificate.display()))?;
-    node.certificates.update(|current| current.supplied = Some((certified, not_after)));
+    for port in [Port::Api, Port::Web] {
+        let Some(certified) = port.read(node)? else { continue };
+        if let Err(error) = port.check_dates(&certified) {
+            tracing::warn!(error, "clients will reject this certificate");
+        }
+        port.install(node, certified);
+    }
     Ok(())
 }
 
-/// Reloads the files periodically and on SIGHUP. Never returns.
+/// Reloads the files periodically and on SIGHUP. A certificate that is unusable or not valid now never replaces the
+/// current one. Never returns.
 pub(crate) async fn reload(node: &Node) {
     let mut reloads = node.reload.subscribe();
     loop {
         // The node owns the sender, so the channel stays open.
-        let _ = tokio::time::timeout(RELOAD_INTERVAL, reloads.changed()).await;
-        if let Err(error) = load(node) {
-            tracing::warn!(error, "the API keeps its previous certificate");
+        let on_sighup = tokio::time::timeout(RELOAD_INTERVAL, reloads.changed()).await.is_ok();
+        for port in [Port::Api, Port::Web] {
+            match port.reload(node) {
+                Ok(true) if on_sighup => tracing::info!(setting = port.setting(), "reloaded a certificate"),
+                Ok(_) => {}
+                Err(error) => tracing::warn!(error, "keeping the current certificate"),
+            }
+        }
+    }
+}
+
+impl Port {
+    /// Returns false if the port has no supplied certificate.
+    fn reload(self, node: &Node) -> Result<bool, String> {
+        let Some(certified) = self.read(node)? else { return Ok(false) };
+        self.check_dates(&certified)?;
+        self.install(node, certified);
+        Ok(true)
+    }
+
+    fn read(self, node: &Node) -> Result<Option<Arc<CertifiedKey>>, String> {
+        let files: Option<&(PathBuf, PathBuf)> = match self {
+            Self::Api => node.config.api_certificate.as_ref(),
+            Self::Web => node.config.web.certificate.as_ref().filter(|_| node.config.web.listen.is_some()),
+        };
+        let read = files.map(|(certificate, key)| chancery_client::pki_file::certified_key(certificate, key));
+        read.transpose().map_err(|why| self.error(why))
+    }
+
+    fn check_dates(self, certified: &CertifiedKey) -> Result<(), String> {
+        let valid = validity(certified).map_err(|why| self.error(why.message))?;
+        if valid.contains(&clock::now()) {
+            return Ok(());
+        }
+        Err(self.error(format!("it is valid only from {} to {}", valid.start, valid.end)))
+    }
+
+    fn install(self, node: &Node, certified: Arc<CertifiedKey>) {
+        match self {
+            Self::Api => node.certificates.update(|current| current.supplied = Some(certified)),
+            Self::Web => node.web_certificate.replace(certified),
+        }
+    }
+
+    fn error(self, why: impl std::fmt::Display) -> String {
+        format!("cannot use `{}`: {why}", self.setting())
+    }
+
+    const fn setting(self) -> &'static str {
+        match self {
+            Self::Api => "tls.certificate",
+            Self::Web => "web.certificate",
         }
     }
 }

@@ -53,6 +53,15 @@ fn accept_names(turn: &mut Turn<'_>, names: &[String]) -> Result<BTreeSet<String
         Err(_) => DnsName::parse(name).map(String::from),
     };
     let names = names.iter().map(canonical).collect::<Result<BTreeSet<_>, _>>()?;
+    for ((namespace, entry), row) in turn.state.entry_table().iter() {
+        if let Some(name) = row.spec().dns_names.iter().find(|name| names.contains(name.as_str())) {
+            let message = format!(
+                "entry `namespaces/{namespace}/entries/{entry}` has the DNS name `{name}` and would get no more SVIDs: \
+                 remove the name from the entry first"
+            );
+            return refuse(Reason::PreconditionFailed, message);
+        }
+    }
     turn.fact_text("names", &Vec::from_iter(names.iter().map(String::as_str)).join(" "));
     Ok(names)
 }

@@ -59,6 +59,11 @@ async fn the_root_rotates_with_overlap_and_extra_names_are_served() {
     until("the new names", async || handshake(&cluster.nodes[0], &old, "kms.example.org").is_ok()).await;
     handshake(&cluster.nodes[0], &old, "192.0.2.10").expect("an extra address");
     assert!(!cluster.cli(&cluster.root, &["ca", "root", "set-names", "not a name"]).status.success());
+    cli(&cluster, &["namespace", "update", "default", "--dns-suffix", "example.org"]);
+    let entry = "entry create /ns/default/db --parent agents/- --selector unix:uid:1 --dns-name db.example.org";
+    cli(&cluster, &entry.split(' ').collect::<Vec<_>>());
+    let in_use = cluster.cli(&cluster.root, &["ca", "root", "set-names", "db.example.org"]);
+    assert!(String::from_utf8_lossy(&in_use.stderr).contains("would get no more SVIDs"), "{in_use:?}");
 
     let prepared: Value = serde_json::from_str(&cli(&cluster, &["ca", "root", "prepare", "-o", "json"])).expect("JSON");
     let field = |index: usize, name: &str| prepared["roots"][index][name].as_str().expect("text").to_owned();

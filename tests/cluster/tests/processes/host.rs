@@ -133,10 +133,15 @@ async fn sighup_reloads_the_log_level_and_certificates() {
     configure("lo ud=!");
     hang_up();
     // The certificate warnings appear only if the level is still `info`.
-    for reason in ["`lo ud=!` is not a log filter", "cannot reload `web.certificate`", "cannot use `[tls]`"] {
+    for reason in ["`lo ud=!` is not a log filter", "cannot use `web.certificate`", "cannot use `tls.certificate`"] {
         let logged = until(reason, async || node.log().contains(reason));
         tokio::time::timeout(BEFORE_PERIODIC_RELOAD, logged).await.expect(reason);
     }
+    assert!(presents(web, &second).await);
+
+    write_certificate_at(&certificate, &key, Time(1_000_000_000_000));
+    hang_up();
+    until("the expired certificate to be refused", async || node.log().matches("is valid only").count() >= 2).await;
     assert!(presents(web, &second).await);
 
     write_certificate(&certificate, &key);
@@ -263,8 +268,14 @@ fn pid_of(node: &Node) -> Pid {
 
 /// Writes a new self-signed certificate and its key.
 fn write_certificate(certificate: &Path, key: &Path) -> Identity {
+    let since_epoch = std::time::UNIX_EPOCH.elapsed().expect("after 1970");
+    write_certificate_at(certificate, key, Time(since_epoch.as_secs() * 1_000))
+}
+
+/// Writes a certificate that is valid for ten years from `issued`.
+fn write_certificate_at(certificate: &Path, key: &Path, issued: Time) -> Identity {
     let signer = P256Signer::generate();
-    let identity = Identity::self_signed(&signer, "web", Time(1_700_000_000_000)).expect("an identity");
+    let identity = Identity::self_signed(&signer, "web", issued).expect("an identity");
     fs::write(certificate, ca::certificate_pem(&identity.certified().cert[0])).expect("writes");
     let encoded = STANDARD.encode(signer.to_pkcs8().expose());
     private(key.to_owned(), &format!("-----BEGIN PRIVATE KEY-----\n{encoded}\n-----END PRIVATE KEY-----\n"));

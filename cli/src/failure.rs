@@ -4,11 +4,15 @@ use chancery_client::envelope::EnvelopeError;
 use chancery_client::identity::{IdentityError, KeyFileError};
 use chancery_client::pki_file::LoadError;
 use chancery_client::private_file::FileError;
+use chancery_client::trust::TrustError;
 use chancery_client::workload::WorkloadError;
 use prost_types::FieldMask;
 use types::Reason;
 
 use crate::exit::Exit;
+
+const NO_QUORUM_HINT: &str = "`chancery cluster status`, then start and unseal the missing nodes; if a majority is lost \
+                              for good, `chancery cluster recover --help`";
 
 /// A failure with its exit code and, where there is one, the next thing to try.
 #[derive(Debug)]
@@ -123,6 +127,11 @@ impl std::fmt::Display for Failure {
     }
 }
 
+/// Returns true if every node would give this error, because the request is invalid or the caller is not allowed.
+pub(crate) fn concerns_the_request(error: &chancery_client::Error) -> bool {
+    matches!(error.reason().map(Exit::of_reason), Some(Exit::Denied | Exit::Invalid))
+}
+
 /// Why one node did not answer, for a row that names it already.
 pub(crate) fn of_one_node(error: &chancery_client::Error) -> String {
     match error {
@@ -150,10 +159,7 @@ impl From<chancery_client::Error> for Failure {
                 Some("check `--identity`; an admin sees who is enrolled with `chancery operator list`")
             }
             (_, Some(Reason::NotInitialized)) => Some("chancery init"),
-            (_, Some(Reason::NoQuorum | Reason::LeaseExpired)) => Some(
-                "`chancery cluster status`, then start and unseal the missing nodes; if a majority is lost for good, \
-                 `chancery cluster recover --help`",
-            ),
+            (_, Some(Reason::NoQuorum | Reason::LeaseExpired)) => Some(NO_QUORUM_HINT),
             (_, Some(Reason::Stale)) => Some("the same command again"),
             (_, Some(Reason::LedgerPending)) => {
                 Some("make the ledger writable on the leader; `chancery cluster status` shows why it is not")
@@ -161,6 +167,16 @@ impl From<chancery_client::Error> for Failure {
             (_, Some(Reason::FencePending)) => {
                 Some("wait that long: what you asked for is done; `chancery cluster status` shows who is away")
             }
+            (Error::Unreachable { tried }, _) if tried.iter().any(|node| node.why == "sealed") => {
+                Some("`chancery seal unseal`, and start the other nodes")
+            }
+            // A leader that has lost its followers accepts the call and then waits for a quorum.
+            (Error::Unreachable { tried }, _) if tried.len() > 1 && tried.iter().any(|node| timed_out(&node.why)) => {
+                Some(NO_QUORUM_HINT)
+            }
+            (Error::Trust(TrustError::Older { .. }), _) => Some(
+                "if the cluster was restored, restore it again with `--seen-generation` set to the generation seen before",
+            ),
             (Error::Unreachable { .. }, _) => Some("check `--addr` and that the nodes run"),
             (Error::Trust(_), _) => Some("check that `--addr` and `--identity` belong to the same cluster"),
             _ => None,
@@ -172,6 +188,10 @@ impl From<chancery_client::Error> for Failure {
         };
         Self { message, hint: hint.map(str::to_owned), reason, exit, of_command: None }
     }
+}
+
+fn timed_out(why: &str) -> bool {
+    why.contains("Timeout expired") || why.contains("no answer in time")
 }
 
 impl From<EnvelopeError> for Failure {

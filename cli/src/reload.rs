@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use crate::exit::Exit;
@@ -14,8 +15,14 @@ pub(crate) type FilterHandle = reload::Handle<EnvFilter, Registry>;
 
 /// Parses a log level such as `info` or `warn,raft=debug`.
 pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, Failure> {
-    EnvFilter::try_new(filter)
-        .map_err(|error| Failure::new(Exit::Usage, format!("`{filter}` is not a log filter: {error}")))
+    let invalid =
+        |why: &dyn std::fmt::Display| Failure::new(Exit::Usage, format!("`{filter}` is not a log filter: {why}"));
+    let parsed = EnvFilter::try_new(filter).map_err(|error| invalid(&error))?;
+    // `EnvFilter` takes a bare word for a module name, so a mistyped level would turn logging off.
+    match filter.split(',').find(|word| !word.contains('=') && word.parse::<LevelFilter>().is_err()) {
+        Some(word) => Err(invalid(&format!("`{word}` is not one of off, error, warn, info, debug, trace"))),
+        None => Ok(parsed),
+    }
 }
 
 /// Installs the SIGHUP handler. On each signal, the returned future applies the level that `read_level` returns.
@@ -44,4 +51,17 @@ pub(crate) fn log_level_on_sighup(
         }
         std::future::pending().await
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistyped_level_is_rejected() {
+        assert!(parse_filter("warn,raft=debug").is_ok());
+        for filter in ["warning", "info,inof", "raft=loud"] {
+            assert!(parse_filter(filter).is_err(), "{filter}");
+        }
+    }
 }

@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
@@ -74,6 +74,17 @@ struct Group {
     protected: usize,
     /// By id, so the oldest comes first.
     evictable: BTreeMap<u64, Arc<SlotState>>,
+}
+
+impl Source {
+    /// Returns the source of a TCP connection. An IPv6 /64 counts as one source, because one host can use all of it.
+    #[must_use]
+    pub fn of(address: IpAddr) -> Self {
+        Self::Address(match address.to_canonical() {
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+            address => address,
+        })
+    }
 }
 
 impl ConnectionLimiter {
@@ -263,6 +274,14 @@ mod tests {
         assert_eq!(flood.iter().position(|slot| !slot.is_evicted()), Some(44), "the newest six remain");
         flood[0].protect();
         assert!(!flood[0].is_protected());
+    }
+
+    #[test]
+    fn an_ipv6_prefix_is_one_source() {
+        let source = |text: &str| Source::of(text.parse().expect("an address"));
+        assert_eq!(source("2001:db8::1"), source("2001:db8::2"));
+        assert_ne!(source("2001:db8::1"), source("2001:db8:0:1::1"));
+        assert_ne!(source("::ffff:192.0.2.1"), source("::ffff:192.0.2.2"));
     }
 
     #[tokio::test]

@@ -48,6 +48,10 @@ pub fn set_peer_addresses(data_dir: &Path, addresses: &[(NodeId, String)]) -> Re
         };
         member.address.clone_from(address);
     }
+    let count = |address: &String| members.all.values().filter(|member| member.address == *address).count();
+    if let Some((_, shared)) = addresses.iter().find(|(_, address)| count(address) > 1) {
+        return Err(Refusal::new(Reason::InvalidArgument, format!("two nodes would have the address `{shared}`")));
+    }
     write_members(&folder, &members).map_err(failed)?;
     Ok(members.all.into_iter().map(|(id, member)| (id, member.address)).collect())
 }

@@ -226,10 +226,10 @@ mod tests {
 
     #[test]
     fn table_numbers_lead_back() {
-        for byte in 1..=38 {
+        for byte in 1..=39 {
             assert_eq!(TableId::from_byte(byte).map(|id| id as u8), Some(byte));
         }
         assert_eq!(TableId::from_byte(0), None);
-        assert_eq!(TableId::from_byte(39), None);
+        assert_eq!(TableId::from_byte(40), None);
     }
 }

@@ -18,7 +18,7 @@ use types::NodeId;
 use super::pages::PAGE_SIZE;
 use crate::context::Context;
 use crate::exit::Exit;
-use crate::failure::{Failure, of_one_node};
+use crate::failure::{Failure, concerns_the_request, of_one_node};
 use crate::nodes::{MISSING_HINT, Nodes, ReachedNode};
 use crate::output::{self, Format, Show, Table, line, note, printable};
 use crate::views::rfc3339;
@@ -177,7 +177,10 @@ async fn verify(client: &Client, context: &Context) -> Result<(), Failure> {
     let mut members = Vec::new();
     let Nodes { reached, missing } = Nodes::connect(client, context).await;
     for ReachedNode { id, address, client, .. } in reached {
-        let heads = client.audit().heads(GetHeadsRequest {}).await;
+        let heads = match client.audit().heads(GetHeadsRequest {}).await {
+            Err(error) if concerns_the_request(&error) => return Err(error.into()),
+            heads => heads,
+        };
         members.push(Member { id, address: address.to_string(), client, heads });
     }
     // Every node's word on what is anchored is held against every log: a node that lies alone is found out.

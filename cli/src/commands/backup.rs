@@ -176,6 +176,7 @@ async fn list(context: &Context) -> Result<(), Failure> {
         };
         match all(fetch).await {
             Ok(pages) => view.add_node(pages),
+            Err(error) if crate::failure::concerns_the_request(&error) => return Err(error.into()),
             Err(error) => view.add_silent(&address.to_string(), crate::failure::of_one_node(&error)),
         }
     }

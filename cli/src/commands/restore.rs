@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use chancery_client::identity::Folder;
 use clap::Args;
 use serde::Serialize;
 use server::backup::Accounting;
@@ -42,7 +43,7 @@ pub(crate) struct RestoreArgs {
     /// What the old nodes knew may be in others' hands: their authorities are tainted instead of drained
     #[arg(long)]
     compromised: bool,
-    /// The latest generation that there has been, if the cluster was restored before and this backup is older than that
+    /// The cluster's latest generation, if it was restored or recovered after this backup; the identity's is the default
     #[arg(long, value_name = "N", default_value_t = 0)]
     seen_generation: u64,
 }
@@ -115,6 +116,14 @@ impl Show for RestoredView {
     }
 }
 
+/// Returns the latest generation of that cluster that the local identity has seen, or 0. The identity would reject a
+/// cluster that reused it.
+fn generation_seen_by_identity(context: &Context, cluster_key: Option<types::SpkiHash>) -> u64 {
+    let folder = context.identity_folder().ok().and_then(|path| Folder::open(&path).ok());
+    let document = folder.zip(cluster_key).and_then(|(folder, key)| folder.trust_cache().load(key).ok().flatten());
+    document.map_or(0, |document| document.statement().generation)
+}
+
 /// Restores. Ctrl-C leaves the data folder as it was.
 pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Failure> {
     crate::private_memory::keep()?;
@@ -132,7 +141,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     let pinned = origin.pinned(context)?;
     let config = node.load(Settings::default())?;
     let identities = opening.required().await?;
-    let seen = Generation::try_from(seen_generation)
+    let seen = Generation::try_from(seen_generation.max(generation_seen_by_identity(context, pinned)))
         .map_err(|error| Failure::new(crate::exit::Exit::Invalid, error.to_string()))?;
     shares.make_folder()?;
     let counts = shares.seal_shares_dir.is_some().then_some((shares.seal_shares, shares.seal_threshold));

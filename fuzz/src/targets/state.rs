@@ -293,7 +293,7 @@ fn rare(spki: SpkiHash, expires: Time) -> Vec<Command> {
         Command::ApproveUnseal { node },
         Command::ReleaseRoot(Release { node, by: NodeId(1), address: "127.0.0.1".to_owned(), at_home: true }),
         Command::CancelApproval { node },
-        Command::RevokeJoinToken { id: token },
+        Command::RevokeJoinToken { id: TokenId([9; 16]) },
         Command::UpdateNode {
             node,
             change: ::state::NodeChange::Addresses { peer: "a:1".to_owned(), api: "a:2".to_owned() },

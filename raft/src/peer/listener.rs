@@ -97,7 +97,7 @@ impl Acceptor {
             if let Err(error) = tcp.set_nodelay(true) {
                 tracing::debug!(%error, %address, "cannot set TCP_NODELAY on a peer connection");
             }
-            let tcp = limiter.admit(Source::Address(address.ip()), tcp).await;
+            let tcp = limiter.admit(Source::of(address.ip()), tcp).await;
             let this = Arc::clone(&this);
             let shaking = async move {
                 let deadline = Duration::from_millis(limits::HANDSHAKE_TIMEOUT.0);

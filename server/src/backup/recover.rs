@@ -35,7 +35,7 @@ use crate::seal::{self, Place, SealRecord};
 use crate::{clock, formation, join};
 
 /// How long another node may take to show that it is still running.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What to recover, and how.
 #[derive(Debug)]

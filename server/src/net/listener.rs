@@ -102,7 +102,7 @@ async fn accept_loop(
         let (tcp, source) = accept_with_retry(limiter.name(), || listener.accept()).await;
         // Answers are small and latency is what callers feel.
         let _ = tcp.set_nodelay(true);
-        let tcp = limiter.admit(Source::Address(source.ip()), tcp).await;
+        let tcp = limiter.admit(Source::of(source.ip()), tcp).await;
         tokio::spawn(handshake(acceptor.clone(), tcp, source, ready.clone()));
     }
 }

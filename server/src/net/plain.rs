@@ -24,7 +24,7 @@ impl axum::serve::Listener for LimitedListener {
 
     async fn accept(&mut self) -> (Self::Io, SocketAddr) {
         let (tcp, source) = accept_with_retry(self.limiter.name(), || self.listener.accept()).await;
-        (self.limiter.admit(Source::Address(source.ip()), tcp).await, source)
+        (self.limiter.admit(Source::of(source.ip()), tcp).await, source)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {

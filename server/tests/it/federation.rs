@@ -123,7 +123,8 @@ pub(crate) async fn web_server_at(address: &str, svid: Workload, document: Strin
         .expect("a certificate and its key");
     let (acceptor, listener) =
         (TlsAcceptor::from(Arc::new(tls)), TcpListener::bind((address, 0)).await.expect("binds"));
-    let port = listener.local_addr().expect("bound").port();
+    let bound = listener.local_addr().expect("bound");
+    let port = bound.port();
     tokio::spawn(async move {
         while let Ok((tcp, _)) = listener.accept().await {
             let Ok(mut stream) = acceptor.accept(tcp).await else { continue };
@@ -139,7 +140,7 @@ pub(crate) async fn web_server_at(address: &str, svid: Workload, document: Strin
             let (status, location, body) = match request.split(' ').nth(1) {
                 Some("/real") => ("200 OK", String::new(), document.clone()),
                 Some("/.well-known/openid-configuration") => {
-                    let at = format!("https://localhost:{port}");
+                    let at = format!("https://{bound}");
                     let said = serde_json::json!({ "issuer": at, "jwks_uri": format!("{at}/real") });
                     ("200 OK", String::new(), said.to_string())
                 }

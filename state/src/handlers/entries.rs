@@ -108,7 +108,8 @@ fn create(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &EntryName, body
         turn.state.check_not_reserved(&body.dns_names)?;
         check_federation(turn.state, body, None)?;
         check_end(turn.now, body.expires)?;
-        ca::Entry::new(parse(&owned, body)?, owned.grant(namespace), turn.now, turn.revision)?
+        // The leader's clock, because agents order a workload's identities by it and cluster time moves in steps.
+        ca::Entry::new(parse(&owned, body)?, owned.grant(namespace), turn.reading, turn.revision)?
     };
     write(turn, namespace, name, entry);
     Ok(Reply::Done)

@@ -12,7 +12,7 @@ use crate::commands::context_pairs::pair;
 use crate::commands::pages::PAGE_SIZE;
 use crate::context::Context;
 use crate::exit::Exit;
-use crate::failure::{Failure, of_one_node};
+use crate::failure::{Failure, concerns_the_request, of_one_node};
 use crate::nodes::{MISSING_HINT, Nodes, ReachedNode};
 use crate::output::{self, note};
 use crate::values::{now, time_or_ago, to_wire_time};
@@ -94,7 +94,7 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
         for mut member in members {
             match member.fill().await {
                 Ok(()) => read.push(member),
-                Err(error) if is_of_asker(&error) => return Err(error.into()),
+                Err(error) if concerns_the_request(&error) => return Err(error.into()),
                 Err(error) => unread.push(format!("{}: {}", member.address, of_one_node(&error))),
             }
         }
@@ -133,11 +133,6 @@ async fn is_more(members: &mut [Found], changes: &BTreeSet<u64>) -> bool {
         }
     }
     false
-}
-
-/// Whether every member would answer so: who asks may not, or asks for what there cannot be. A sealed one speaks for itself.
-fn is_of_asker(error: &Error) -> bool {
-    matches!(error.reason().map(Exit::of_reason), Some(Exit::Denied | Exit::Invalid))
 }
 
 fn count(nodes: usize) -> String {

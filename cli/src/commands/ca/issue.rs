@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use chancery_client::pki_file::PkiFile;
+use chancery_client::pki_file::{self, PkiFile};
 use chancery_client::private_file;
 use chancery_client::proto::ca::v1::{CertificateProfile, GetBundleRequest, IssueCertificateRequest};
 use clap::{Args, ValueEnum};
@@ -69,9 +69,6 @@ impl Show for IssuedView {
 
 /// Asks for it and writes it.
 pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failure> {
-    if context.only_checks() {
-        return Err(Failure::new(Exit::Usage, "`ca issue` changes nothing that could be checked first"));
-    }
     let csr = args.csr.as_deref().map(read_csr).transpose()?.unwrap_or_default();
     let client = context.client().await?;
     let names: Vec<_> = args.dns.iter().cloned().chain(args.ip.iter().map(ToString::to_string)).collect();
@@ -102,6 +99,10 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
     }
     private_file::write(&args.out.join("cert.pem"), certificates(&issued.chain).as_bytes())?;
     private_file::write(&args.out.join("bundle.pem"), certificates(&bundle.x509_authorities).as_bytes())?;
+    let (certificate, key) = (args.out.join("cert.pem"), args.out.join("key.pem"));
+    if args.csr.is_some() && key.exists() && pki_file::certified_key(&certificate, &key).is_err() {
+        crate::output::note(&format!("warning: `{}` is not a usable key for the new certificate", key.display()));
+    }
     let left = issued.expire_time.as_ref().map(|end| from_wire_time(end).since(now()).to_string());
     context.print(&IssuedView {
         names,

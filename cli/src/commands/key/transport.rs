@@ -197,11 +197,6 @@ fn pending_import(
 
 /// Takes a version out.
 pub(super) async fn export(args: ExportArgs, context: &Context) -> Result<(), Failure> {
-    if context.only_checks() {
-        let message =
-            "an export cannot be tried: it changes nothing, and whoever is answered has the key; nothing was asked for";
-        return Err(Failure::new(Exit::Usage, message).hint("leave `--validate-only` out"));
-    }
     let name = context.key(&args.key)?;
     // The file may also hold the private key, which must not leave this machine.
     let recipient = PkiFile::open(&args.recipient_key)?.parse(pki_file::public_key)?;
@@ -284,18 +279,7 @@ fn is_line_of_text(text: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
-
     use super::*;
-    use crate::args::Cli;
-
-    #[tokio::test]
-    async fn an_export_is_no_dry_run() {
-        let line = "chancery key export archive --recipient-key /nowhere --validate-only";
-        let cli = Cli::try_parse_from(line.split(' ')).expect("is understood");
-        let refused = crate::commands::dispatch(cli).await.expect_err("nobody is asked");
-        assert!(refused.to_string().contains("an export cannot be tried"), "{refused}");
-    }
 
     #[test]
     fn the_format_of_a_key_file_is_recognized() {

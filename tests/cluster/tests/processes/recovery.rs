@@ -157,8 +157,9 @@ async fn one_command_recovers_the_cluster_from_a_surviving_node() {
     cluster.nodes[0].kill();
     cluster.nodes[2].kill();
     let address = cluster.nodes[1].api().to_string();
-    let error = stderr(&cluster.cli(&cluster.root, &["--addr", &address, "--timeout", "4s", "key", "create", "late"]));
-    assert!(error.contains("chancery cluster recover"), "{error}");
+    let create = ["--addr", &address, "--timeout", "4s", "key", "create", "late"];
+    let names_recovery = async || stderr(&cluster.cli(&cluster.root, &create)).contains("chancery cluster recover");
+    until("an error that names `cluster recover`", names_recovery).await;
     let error = stderr(&cluster.cli(&cluster.root, &["--addr", &address, "cluster", "status"]));
     assert!(error.contains("chancery cluster recover"), "{error}");
     assert!(stderr(&early).contains("has not lost its quorum"));

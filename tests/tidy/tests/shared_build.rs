@@ -1,0 +1,35 @@
+//! Checks that README's two commands share the expensive part of their build.
+
+#![expect(clippy::unwrap_used, reason = "test helpers")]
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+/// Only the CLI's log filter uses these with other features, so a difference rebuilds the CLI and nothing below it.
+const EXEMPT: [&str; 2] = ["regex-automata ", "regex-syntax "];
+
+#[test]
+fn the_cargo_alias_enables_the_same_features_as_the_tests() {
+    let config = std::fs::read_to_string(tidy::root().join(".cargo/config.toml")).unwrap();
+    let features = config.split(' ').skip_while(|word| *word != "--features").nth(1).unwrap();
+    let alias = packages(&["--edges", "no-dev", "--package", "cli", "--features", features]);
+    let tests = packages(&["--workspace"]);
+    let is_exempt = |package: &&String| EXEMPT.iter().any(|name| package.starts_with(name));
+    let rebuilt: Vec<_> = alias.difference(&tests).filter(|package| !is_exempt(package)).collect();
+    assert!(
+        rebuilt.is_empty(),
+        "the tests enable more features of these; add them in .cargo/config.toml: {rebuilt:#?}"
+    );
+}
+
+/// Returns each package of a build with its enabled features.
+fn packages(selection: &[&str]) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--locked", "--prefix", "none", "--format", "{p} {f}"])
+        .args(selection)
+        .current_dir(tidy::root())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}

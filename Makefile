@@ -1,5 +1,5 @@
 # The targets are a contract: their names stay.
-.PHONY: verify deny fix proto programs interop acceptance bench chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify test-slow deny fix proto programs interop acceptance bench chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Programs are built as releases. PROFILE=dev takes what `cargo test` has built: with one of its tests selected as well, libraries get the
 # features that they have there.
@@ -12,6 +12,11 @@ verify:
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 	cargo test --workspace --locked
+	$(MAKE) test-slow
+
+# The cluster tests that take more than 20 seconds each, which `cargo test` skips. It reuses that build.
+test-slow:
+	cargo test --workspace --locked --no-fail-fast --test it --test processes -- --ignored
 
 # Checks dependency bans, licenses and sources against deny.toml. Installs cargo-deny under target/: from conda-forge if
 # micromamba is available, otherwise from source.

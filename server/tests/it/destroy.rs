@@ -77,6 +77,7 @@ async fn no_node_serves_what_was_destroyed_and_every_disk_lets_go_of_it() {
 /// A node that is cut off goes on under its lease although it was removed. The leader that removed it knows; one that was elected
 /// since found it neither in state nor in the membership, and told its callers too early that nobody serves the old state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn a_new_leader_waits_for_a_removed_node_too() {
     let mut nodes = Cluster::form(3).await;
     let leader = nodes.leader().await;

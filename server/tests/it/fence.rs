@@ -111,6 +111,7 @@ async fn with_every_node_up_a_fence_costs_milliseconds() {
 
 /// A follower dies without a word: nobody is told that the key is disabled until the lease that it may hold has run out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn a_dead_node_makes_a_disable_wait_for_its_lease_and_no_longer() {
     let mut cluster = Cluster::form(3).await;
     let leader = cluster.leader().await;
@@ -157,6 +158,7 @@ async fn a_dead_node_makes_a_disable_wait_for_its_lease_and_no_longer() {
 
 /// The leader dies behind a fence: its successor knows nothing of the leases that it granted, and assumes the longest.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn a_new_leader_waits_for_what_the_old_one_may_have_granted() {
     let mut cluster = Cluster::form(3).await;
     let leader = cluster.leader().await;

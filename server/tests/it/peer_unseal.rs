@@ -88,6 +88,7 @@ async fn a_voter_that_restarts_is_opened_by_the_others_once_that_is_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn a_copied_disk_gets_nothing_while_its_node_is_there_nor_does_one_that_does_not_vote() {
     let mut cluster = Cluster::form_sealed(3, SealKind::Shamir).await;
     switch(&cluster, true).await;

@@ -56,6 +56,7 @@ async fn whoever_brings_its_token_reads_its_own_writes_on_any_node() {
 
 /// Alone, a node says what it has applied, and how old that may be, until its lease ends.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn a_node_alone_answers_stale_reads_until_its_lease_ends() {
     let mut cluster = Cluster::form(3).await;
     let client = cluster.client().await;
@@ -95,6 +96,7 @@ async fn a_node_alone_answers_stale_reads_until_its_lease_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn a_token_of_another_life_or_of_the_future_is_refused() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;

@@ -198,6 +198,7 @@ impl Step {
 /// A node dies at each step of the change, as the leader, who has drawn the key, or as another, and comes back with what is
 /// on its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn a_node_that_is_killed_at_any_step_of_the_change_opens_again() {
     let mut cluster = Cluster::form(3).await;
     let client = cluster.client().await;

@@ -94,6 +94,7 @@ fn gauge(metrics: &str, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn ten_thousand_keys_that_are_due_at_once_are_rotated_once_each() {
     let cluster = Cluster::form(3).await;
     let client = cluster.client().await;

@@ -269,6 +269,7 @@ async fn bytes_are_those_of_what_is_made_into_something() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn a_node_that_is_alone_spends_what_it_has_and_no_more() {
     let mut cluster = Cluster::form(3).await;
     let client = cluster.client().await;

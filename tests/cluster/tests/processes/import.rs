@@ -81,6 +81,7 @@ async fn assert_holds(client: &Client, key: &str, secrets: &[u32]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn the_leader_killed_at_every_step_of_an_import_doubles_and_loses_nothing() {
     let mut cluster = Cluster::form(Plan::of(3)).await;
     let client = cluster.client().await;

@@ -47,6 +47,7 @@ enum Request {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn the_leader_killed_ten_times_loses_no_acknowledged_write() {
     survive(|leader, _| leader).await;
 }

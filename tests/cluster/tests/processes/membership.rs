@@ -68,6 +68,7 @@ async fn the_leader_is_removed_as_well_and_of_two_voters_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn a_node_that_was_down_when_it_was_removed_finds_out() {
     let mut cluster = Cluster::form(Plan::of(3)).await;
     let client = cluster.client().await;

@@ -105,6 +105,7 @@ pub(crate) async fn assert_everywhere(nodes: &Cluster, name: &str, versions: &[(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn the_leader_killed_at_every_step_of_a_rotation_doubles_and_loses_nothing() {
     let mut nodes = Cluster::form(Plan::of(3)).await;
     let client = nodes.client().await;
@@ -123,6 +124,7 @@ async fn the_leader_killed_at_every_step_of_a_rotation_doubles_and_loses_nothing
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn the_leader_killed_at_every_step_of_a_destruction_doubles_and_loses_nothing() {
     let mut nodes = Cluster::form(Plan::of(3)).await;
     let client = nodes.client().await;

@@ -72,6 +72,7 @@ proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 0, ..ProptestConfig::with_cases(2) })]
 
     #[test]
+    #[ignore = "slow: run by `make test-slow`"]
     fn no_order_of_changes_deaths_and_retries_bares_doubles_or_revives_a_version(
         first in select(&Kind::ALL),
         steps in prop::collection::vec((wish(), prop::option::weighted(0.25, select(&Death::ALL))), 30),
@@ -81,6 +82,7 @@ proptest! {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn rotation_import_and_destruction_are_done_once_wherever_their_entry_is_when_the_leader_dies() {
     let mut world = World::form().await;
     world.change(world.model.create(Kind::Aes), None).await;

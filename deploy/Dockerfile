@@ -1,4 +1,4 @@
-# The one binary, for nodes and agents alike. From the root of the repository:
+# One image for both nodes and agents. Build it from the repository root:
 #
 #   docker build -f deploy/Dockerfile -t registry.example.org/chancery:0.1.0 .
 
@@ -10,7 +10,7 @@ RUN cargo build --profile dist --locked --package cli
 # deploy/kubernetes needs a shell: it passes `--join` only if the pod has a join token.
 FROM debian:trixie-slim
 COPY --from=build /chancery/target/dist/chancery /usr/local/bin/chancery
-# Whom everybody believes on the web: there other trust domains may publish their bundles.
+# Public root CAs, used to verify the bundle endpoints of federated trust domains.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
 USER 10001:10001
 ENTRYPOINT ["chancery"]

@@ -1,8 +1,9 @@
-//! What the agent knows, kept for its next start: whom to trust, its entries, and the SVIDs in use with their keys. An agent that starts while its
-//! cluster is away goes on with that.
+//! On-disk cache of the agent's trust bundles, entries and SVIDs with their keys, so that an agent can serve workloads
+//! if it restarts while the cluster is unreachable.
 //!
-//! The file is sealed under a key that is derived from the agent's own, so it is worth nothing without the agent's key and nothing to an agent that
-//! enrolled anew. Beside that key, in one folder, it is as safe as the key is. Nothing in it outlives its certificates.
+//! The file is encrypted with a key derived from the agent's private key. It is useless without that key, and to an
+//! agent that enrolled again with another one. Both are in the same directory, so the cache is as well protected as the
+//! key. Cached SVIDs are not served after they expire.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use ca::{Bundle, Distrust, EntrySpec, Selector, Values, Whose};
+use ca::{Bundle, EntrySpec, Revocation, RevocationTarget, Selector, TemplateValues};
 use chancery_client::private_file;
 use crypto::{Secret, SecretBytes, kdf, wrap};
 use postcard::ser_flavors::Size;
@@ -20,38 +21,38 @@ use types::limits::AGENT_CACHE_BYTES_MAX;
 use types::{Millis, NamespaceName, Time, TrustDomain};
 
 use crate::svid::Svid;
-use crate::upstream::{Beliefs, Issued, Registration, Snapshot, Trust, Workload};
-use crate::view::{Certificate, View};
+use crate::upstream::{IssuedCertificate, Registration, Snapshot, Trust, TrustPolicy, Workload};
+use crate::view::{SvidStatus, View};
 
 const PURPOSE: &[u8] = b"chancery agent cache v1";
-/// Changes that come together are written together.
-const PAUSE: Duration = Duration::from_secs(1);
-/// Writing takes at most one part in so many of the time.
-const PAUSE_FACTOR: u32 = 20;
+/// Delay before each write, so that a burst of changes is written once.
+const WRITE_DELAY: Duration = Duration::from_secs(1);
+/// After a write, the writer sleeps for this multiple of the time that the write took.
+const WRITE_BACKOFF_FACTOR: u32 = 20;
 
-/// Where an agent keeps what it knows.
+/// An encrypted file that preserves the agent's state across restarts.
 #[derive(Debug)]
 pub struct Cache {
     path: PathBuf,
     key: Mutex<Secret<32>>,
-    /// The cluster does not want this agent: nothing is kept. Held while the file changes.
-    refused: Mutex<bool>,
+    /// Set while the cluster rejects this agent, which disables writes. The lock is held while the file is modified.
+    disabled: Mutex<bool>,
 }
 
-/// What was known when it was written.
-pub(crate) struct Recalled {
+/// The state loaded from the cache file.
+pub(crate) struct CachedState {
     pub(crate) snapshot: Snapshot,
     pub(crate) svids: Vec<(Workload, Svid)>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored<'a> {
+struct StoredState<'a> {
     entries: Vec<StoredEntry<'a>>,
     bundle: StoredBundle<'a>,
     tainted: StoredBundle<'a>,
-    foreign: Vec<StoredBundle<'a>>,
-    distrusted: Vec<(NamespaceName, Whose, Option<u64>)>,
-    node: Cow<'a, BTreeSet<Selector>>,
+    federated: Vec<StoredBundle<'a>>,
+    revocations: Vec<(NamespaceName, RevocationTarget, Option<u64>)>,
+    node_selectors: Cow<'a, BTreeSet<Selector>>,
     svids: Vec<StoredSvid<'a>>,
 }
 
@@ -78,15 +79,15 @@ struct StoredSvid<'a> {
     values: Cow<'a, BTreeMap<String, String>>,
     chain: Cow<'a, [Vec<u8>]>,
     key: Cow<'a, [u8]>,
-    renew: Time,
+    renew_at: Time,
     expires: Time,
 }
 
 impl Cache {
-    /// The file at that path, for the agent with that private key.
+    /// Creates a cache at `path`, encrypted with a key derived from the agent's private key.
     #[must_use]
-    pub fn at(path: PathBuf, agent_key: &SecretBytes) -> Self {
-        Self { path, key: Mutex::new(Self::derive_key(agent_key)), refused: Mutex::default() }
+    pub fn new(path: PathBuf, agent_key: &SecretBytes) -> Self {
+        Self { path, key: Mutex::new(Self::derive_key(agent_key)), disabled: Mutex::default() }
     }
 
     /// Encrypts later writes for the agent's new private key.
@@ -95,7 +96,7 @@ impl Cache {
     }
 
     fn derive_key(agent_key: &SecretBytes) -> Secret<32> {
-        // The agent's key is as random as a salt would be; the purpose keeps what is derived from it apart.
+        // The agent's key is already random, so no random salt is needed. `PURPOSE` provides domain separation.
         kdf::extract_sha512(PURPOSE, agent_key.expose()).expand(&[PURPOSE])
     }
 
@@ -103,134 +104,149 @@ impl Cache {
         self.key.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn refused(&self) -> MutexGuard<'_, bool> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+    fn disabled(&self) -> MutexGuard<'_, bool> {
+        self.disabled.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What was known; none when there is no file, or not one of this agent.
-    pub(crate) fn recall(&self) -> Option<Recalled> {
-        let sealed = match private_file::read_up_to(&self.path, AGENT_CACHE_BYTES_MAX) {
-            Ok(sealed) => sealed,
+    /// Loads the cached state. Returns `None` if the file is missing, unreadable or was written with another key.
+    pub(crate) fn load(&self) -> Option<CachedState> {
+        let ciphertext = match private_file::read_up_to(&self.path, AGENT_CACHE_BYTES_MAX) {
+            Ok(ciphertext) => ciphertext,
             Err(error) if error.is_missing() => return None,
             Err(error) => {
-                tracing::warn!(%error, "nothing is known from before the start");
+                tracing::warn!(%error, "cannot read the cache file; starting without cached state");
                 return None;
             }
         };
-        let opened = wrap::unwrap(self.key().expose(), PURPOSE, &sealed).ok();
-        let recalled = opened.and_then(|plain| postcard::from_bytes::<Stored<'_>>(plain.expose()).ok()?.recall());
-        if recalled.is_none() {
-            tracing::warn!(path = %self.path.display(), "what was known before the start cannot be read: another agent or version wrote it");
+        let decrypted = wrap::unwrap(self.key().expose(), PURPOSE, &ciphertext).ok();
+        let cached = decrypted.and_then(|plaintext| {
+            postcard::from_bytes::<StoredState<'_>>(plaintext.expose()).ok()?.into_cached_state()
+        });
+        if cached.is_none() {
+            tracing::warn!(path = %self.path.display(), "cannot decode the cache file, which another agent or version wrote; starting without cached state");
         }
-        recalled
+        cached
     }
 
-    /// The cluster does not want this agent: what was known is gone, and nothing is kept until it wants it again. What is served by then ends with its
-    /// certificates, or with the agent.
-    pub(crate) fn forget(&self) {
-        let mut refused = self.refused();
-        *refused = true;
+    /// Deletes the file and disables writes until `enable` is called. Used when the cluster rejects this agent. SVIDs
+    /// in memory are not affected here; they last at most until they expire or the agent stops.
+    pub(crate) fn invalidate(&self) {
+        let mut disabled = self.disabled();
+        *disabled = true;
         if let Err(error) = private_file::remove(&self.path) {
-            tracing::warn!(%error, "what was known before cannot be forgotten");
+            tracing::warn!(%error, "cannot delete the cache file");
         }
     }
 
-    /// The cluster has spoken to this agent.
-    pub(crate) fn is_wanted(&self) {
-        *self.refused() = false;
+    /// Enables writes again, because the cluster has accepted this agent.
+    pub(crate) fn enable(&self) {
+        *self.disabled() = false;
     }
 
-    /// Writes what is known now; nothing while nothing is.
-    fn keep(&self, view: &View) -> Result<(), String> {
-        let refused = self.refused();
-        if *refused {
+    /// Writes `view` to the file. Does nothing if writes are disabled or the view has no snapshot.
+    fn save(&self, view: &View) -> Result<(), String> {
+        let disabled = self.disabled();
+        if *disabled {
             return Ok(());
         }
         let Some(snapshot) = &view.snapshot else { return Ok(()) };
-        let stored = Stored::of(snapshot, view);
-        // Measured first, so that no key stays behind in memory that was outgrown.
-        let bytes = postcard::serialize_with_flavor(&stored, Size::default()).map_err(|error| error.to_string())?;
-        let plain = postcard::to_extend(&stored, Vec::with_capacity(bytes)).map_err(|error| error.to_string())?;
-        let plain = SecretBytes::from_vec(plain);
-        let sealed = wrap::wrap(self.key().expose(), crypto::entropy::array(), PURPOSE, plain.expose());
-        let sealed = sealed.map_err(|error| error.to_string())?;
-        if sealed.len() as u64 > AGENT_CACHE_BYTES_MAX {
-            return Err(format!("it has {} bytes, and {AGENT_CACHE_BYTES_MAX} at most are read again", sealed.len()));
+        let stored = StoredState::from_view(snapshot, view);
+        // Allocate the exact size first: a reallocation would leave private keys in freed memory.
+        let size = postcard::serialize_with_flavor(&stored, Size::default()).map_err(|error| error.to_string())?;
+        let plaintext = postcard::to_extend(&stored, Vec::with_capacity(size)).map_err(|error| error.to_string())?;
+        let plaintext = SecretBytes::from_vec(plaintext);
+        let ciphertext = wrap::wrap(self.key().expose(), crypto::entropy::array(), PURPOSE, plaintext.expose());
+        let ciphertext = ciphertext.map_err(|error| error.to_string())?;
+        if ciphertext.len() as u64 > AGENT_CACHE_BYTES_MAX {
+            return Err(format!(
+                "the cache has {} bytes, which exceeds the limit of {AGENT_CACHE_BYTES_MAX}",
+                ciphertext.len()
+            ));
         }
-        private_file::write(&self.path, &sealed).map_err(|error| error.to_string())
+        private_file::write(&self.path, &ciphertext).map_err(|error| error.to_string())
     }
 }
 
-/// Writes what is known whenever it has changed, until the agent stops.
-pub(crate) async fn keep(cache: Arc<Cache>, mut view: watch::Receiver<Arc<View>>) {
+/// Saves the view whenever it changes, until the agent stops.
+pub(crate) async fn run_writer(cache: Arc<Cache>, mut view: watch::Receiver<Arc<View>>) {
     while view.changed().await.is_ok() {
-        tokio::time::sleep(PAUSE).await;
-        let begun = Instant::now();
-        let newest = Arc::clone(&view.borrow_and_update());
-        keep_now(&cache, newest).await;
-        tokio::time::sleep(begun.elapsed() * PAUSE_FACTOR).await;
+        tokio::time::sleep(WRITE_DELAY).await;
+        let started = Instant::now();
+        let latest = Arc::clone(&view.borrow_and_update());
+        save_now(&cache, latest).await;
+        tokio::time::sleep(started.elapsed() * WRITE_BACKOFF_FACTOR).await;
     }
 }
 
-/// Writes what is known now.
-pub(crate) async fn keep_now(cache: &Arc<Cache>, view: Arc<View>) {
+/// Saves `view` on a blocking thread and logs any failure.
+pub(crate) async fn save_now(cache: &Arc<Cache>, view: Arc<View>) {
     let cache = Arc::clone(cache);
-    let written = tokio::task::spawn_blocking(move || cache.keep(&view)).await;
-    if let Err(error) = written.unwrap_or_else(|broken| Err(broken.to_string())) {
-        tracing::warn!(error, "what is known now is not kept for the next start");
+    let result = tokio::task::spawn_blocking(move || cache.save(&view)).await;
+    if let Err(error) = result.unwrap_or_else(|join_error| Err(join_error.to_string())) {
+        tracing::warn!(error, "cannot write the cache file");
     }
 }
 
-impl<'a> Stored<'a> {
-    fn of(snapshot: &'a Snapshot, view: &'a View) -> Self {
+impl<'a> StoredState<'a> {
+    fn from_view(snapshot: &'a Snapshot, view: &'a View) -> Self {
         let entry = |entry: &'a Arc<Registration>| StoredEntry {
             name: Cow::Borrowed(&entry.name),
             created: entry.created,
             spec: Cow::Borrowed(&entry.spec),
         };
-        let beliefs = snapshot.beliefs();
+        let trust_policy = snapshot.trust_policy();
         Self {
             entries: snapshot.registrations().iter().map(entry).collect(),
-            bundle: StoredBundle::of(snapshot.bundle()),
-            tainted: StoredBundle::of(snapshot.trust().tainted()),
-            foreign: beliefs.foreign.values().map(StoredBundle::of).collect(),
-            distrusted: beliefs.distrusted.iter().cloned().map(|one| (one.namespace, one.whose, one.upto)).collect(),
-            node: Cow::Borrowed(snapshot.node()),
-            svids: view.certificates.iter().filter_map(|(of, svid)| StoredSvid::of(of, svid, snapshot)).collect(),
+            bundle: StoredBundle::from_bundle(snapshot.bundle()),
+            tainted: StoredBundle::from_bundle(snapshot.trust().tainted()),
+            federated: trust_policy.federated.values().map(StoredBundle::from_bundle).collect(),
+            revocations: trust_policy
+                .revocations
+                .iter()
+                .cloned()
+                .map(|revocation| (revocation.namespace, revocation.target, revocation.max_sequence))
+                .collect(),
+            node_selectors: Cow::Borrowed(snapshot.node_selectors()),
+            svids: view
+                .svids
+                .iter()
+                .filter_map(|(workload, svid)| StoredSvid::from_status(workload, svid, snapshot))
+                .collect(),
         }
     }
 
-    fn recall(self) -> Option<Recalled> {
+    fn into_cached_state(self) -> Option<CachedState> {
         let entry = |entry: StoredEntry<'_>| {
             let (name, spec) = (entry.name.into_owned().into(), entry.spec.into_owned());
             Arc::new(Registration { name, created: entry.created, spec })
         };
-        let trust = Arc::new(Trust::new(self.bundle.recall()?, self.tainted.recall()?));
-        let foreign = self.foreign.into_iter().filter_map(StoredBundle::recall);
-        let distrust = |(namespace, whose, upto)| Distrust { namespace, whose, upto };
-        let beliefs = Beliefs {
-            distrusted: self.distrusted.into_iter().map(distrust).collect(),
-            foreign: foreign.map(|bundle| (bundle.trust_domain.clone(), bundle)).collect(),
+        let trust = Arc::new(Trust::new(self.bundle.into_bundle()?, self.tainted.into_bundle()?));
+        let federated = self.federated.into_iter().filter_map(StoredBundle::into_bundle);
+        let to_revocation = |(namespace, target, max_sequence)| Revocation { namespace, target, max_sequence };
+        let trust_policy = TrustPolicy {
+            revocations: self.revocations.into_iter().map(to_revocation).collect(),
+            federated: federated.map(|bundle| (bundle.trust_domain.clone(), bundle)).collect(),
         };
         let snapshot = Snapshot::new(self.entries.into_iter().map(entry).collect(), trust);
-        let snapshot = snapshot.on(self.node.into_owned()).believing(Arc::new(beliefs));
-        let svids = self.svids.into_iter().filter_map(|svid| svid.recall(&snapshot)).collect();
-        Some(Recalled { snapshot, svids })
+        let snapshot =
+            snapshot.with_node_selectors(self.node_selectors.into_owned()).with_trust_policy(Arc::new(trust_policy));
+        let svids = self.svids.into_iter().filter_map(|svid| svid.into_svid(&snapshot)).collect();
+        Some(CachedState { snapshot, svids })
     }
 }
 
 impl<'a> StoredBundle<'a> {
-    fn of(bundle: &'a Bundle) -> Self {
+    fn from_bundle(bundle: &'a Bundle) -> Self {
         Self {
             trust_domain: bundle.trust_domain.clone(),
             sequence: bundle.sequence,
             refresh_hint: bundle.refresh_hint,
             roots: Cow::Borrowed(&bundle.roots),
-            jwt_keys: bundle.jwt_json(),
+            jwt_keys: bundle.jwt_jwks_json(),
         }
     }
 
-    fn recall(self) -> Option<Bundle> {
+    fn into_bundle(self) -> Option<Bundle> {
         let keys = Bundle::from_json(self.trust_domain, &self.jwt_keys).ok()?;
         let (sequence, refresh_hint) = (self.sequence, self.refresh_hint);
         Some(Bundle { sequence, refresh_hint, roots: self.roots.into_owned(), ..keys })
@@ -238,26 +254,28 @@ impl<'a> StoredBundle<'a> {
 }
 
 impl<'a> StoredSvid<'a> {
-    /// None unless it is one that its entry, as it is now, would be given.
-    fn of(workload: &'a Workload, certificate: &'a Certificate, snapshot: &Snapshot) -> Option<Self> {
-        let Certificate::Ready(svid) = certificate else { return None };
+    /// Returns `None` unless the SVID is ready and matches the current version of its entry.
+    fn from_status(workload: &'a Workload, status: &'a SvidStatus, snapshot: &Snapshot) -> Option<Self> {
+        let SvidStatus::Ready(svid) = status else { return None };
         snapshot.identity(workload).filter(|identity| identity == svid.identity())?;
         Some(Self {
             entry: Cow::Borrowed(&workload.entry),
             values: Cow::Borrowed(workload.values.as_map()),
             chain: Cow::Borrowed(svid.chain()),
             key: Cow::Borrowed(svid.key().expose()),
-            renew: svid.renew(),
+            renew_at: svid.renew_at(),
             expires: svid.expires(),
         })
     }
 
-    fn recall(self, snapshot: &Snapshot) -> Option<(Workload, Svid)> {
+    fn into_svid(self, snapshot: &Snapshot) -> Option<(Workload, Svid)> {
         let key = SecretBytes::from_vec(self.key.into_owned());
-        let workload =
-            Workload { entry: self.entry.into_owned().into(), values: Values::new(self.values.into_owned()).ok()? };
-        let issued = Issued { chain: self.chain.into_owned(), expires: self.expires };
-        let svid = Svid::recalled(snapshot.identity(&workload)?, issued, key, self.renew);
+        let workload = Workload {
+            entry: self.entry.into_owned().into(),
+            values: TemplateValues::new(self.values.into_owned()).ok()?,
+        };
+        let issued = IssuedCertificate { chain: self.chain.into_owned(), expires: self.expires };
+        let svid = Svid::from_cached(snapshot.identity(&workload)?, issued, key, self.renew_at);
         Some((workload, svid))
     }
 }
@@ -267,20 +285,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_that_is_not_wanted_keeps_nothing() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let cache = Cache::at(folder.path().join("cache"), &SecretBytes::from_vec(vec![1; 32]));
-        let bundle = Bundle::of_authorities(TrustDomain::parse("td").expect("a name"), 1, []);
+    fn invalidated_cache_ignores_writes() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let cache = Cache::new(dir.path().join("cache"), &SecretBytes::from_vec(vec![1; 32]));
+        let bundle = Bundle::from_authorities(TrustDomain::parse("td").expect("valid name"), 1, []);
         let snapshot = Snapshot::new(Vec::new(), Arc::new(Trust::new(bundle.clone(), bundle)));
         let view = View { snapshot: Some(Arc::new(snapshot)), ..View::default() };
-        let is_kept = || {
-            cache.keep(&view).expect("writes");
-            cache.recall().is_some()
+        let is_saved = || {
+            cache.save(&view).expect("writes");
+            cache.load().is_some()
         };
-        assert!(is_kept());
-        cache.forget();
-        assert!(cache.recall().is_none() && !is_kept(), "also what it goes on serving");
-        cache.is_wanted();
-        assert!(is_kept());
+        assert!(is_saved());
+        cache.invalidate();
+        assert!(cache.load().is_none() && !is_saved(), "writes should stay disabled after invalidation");
+        cache.enable();
+        assert!(is_saved());
     }
 }

@@ -1,30 +1,35 @@
-//! What manages a process, by its control group (cgroups(7)): a service of systemd, or a container. Specified in `docs/spec/workload-api.md`.
+//! Derives the systemd unit or container ID of a process from its control group (cgroups(7)). See
+//! `docs/spec/workload-api.md`.
 
 use ca::Selector;
 
-/// What the first group from the root says that does more than hold others together. Those below it are made by whoever runs in it, under any name they
-/// like: also when it is a whole system in a container (`lxc.payload.c1`, `machine-c1.scope`), and so nothing that is known here.
-pub(crate) fn manager(cgroup: &str) -> Option<Selector> {
-    // The one hierarchy of cgroup v2. Those of v1 may disagree with one another.
+/// Returns the selector for the first cgroup below the root that is not a grouping cgroup such as a slice.
+///
+/// Deeper cgroups are ignored, because the processes in that cgroup can create them under any name. This also applies
+/// to system containers (`lxc.payload.c1`, `machine-c1.scope`), which yield no selector.
+pub(crate) fn parse_selector(cgroup: &str) -> Option<Selector> {
+    // Use only the unified cgroup v2 hierarchy, because v1 hierarchies can disagree with each other.
     let path = cgroup.lines().find_map(|line| line.strip_prefix("0::"))?;
-    let manager = path.split('/').find(|group| !holds_others(group))?;
-    unit(manager).or_else(|| container(manager))
+    let group_name = path.split('/').find(|group| !is_grouping_cgroup(group))?;
+    unit_selector(group_name).or_else(|| container_selector(group_name))
 }
 
-/// Slices of systemd, and what stands in their place where runtimes make the groups themselves: `/docker/{id}`, `/kubepods/burstable/pod{uid}/{id}`.
-fn holds_others(group: &str) -> bool {
+/// Returns whether the cgroup only groups others: a systemd slice, or its equivalent where the runtime creates cgroups
+/// itself (`/docker/{id}`, `/kubepods/burstable/pod{uid}/{id}`).
+fn is_grouping_cgroup(group: &str) -> bool {
     let is_pod = group.starts_with("pod") && !group.contains('.');
     is_pod
         || group.ends_with(".slice")
         || matches!(group, "" | ".." | "docker" | "kubepods" | "burstable" | "besteffort")
 }
 
-fn unit(group: &str) -> Option<Selector> {
+fn unit_selector(group: &str) -> Option<Selector> {
     Selector::parse(&format!("systemd:unit:{group}")).ok()
 }
 
-/// Runtimes name the group after the id, some with their own name before it and `.scope` behind: `cri-containerd-{id}.scope`, `{id}`.
-fn container(group: &str) -> Option<Selector> {
+/// Parses a container ID from a cgroup name. Runtimes use the bare ID, or add a prefix and `.scope`, as in
+/// `cri-containerd-{id}.scope`.
+fn container_selector(group: &str) -> Option<Selector> {
     let name = group.strip_suffix(".scope").unwrap_or(group);
     let id = name.rsplit(['-', ':']).next()?;
     Selector::parse(&format!("container:id:{id}")).ok()
@@ -34,35 +39,39 @@ fn container(group: &str) -> Option<Selector> {
 mod tests {
     use super::*;
 
-    fn named(cgroup: &str) -> Option<String> {
-        manager(cgroup).map(|selector| selector.to_string())
+    fn selector_text(cgroup: &str) -> Option<String> {
+        parse_selector(cgroup).map(|selector| selector.to_string())
     }
 
     #[test]
-    fn services_and_containers_are_told_by_the_first_group_that_names_one() {
+    fn detects_systemd_units_and_containers() {
         let id = "0f".repeat(32);
-        let container = Some(format!("container:id:{id}"));
-        assert_eq!(named("0::/system.slice/nginx.service\n").as_deref(), Some("systemd:unit:nginx.service"));
-        assert_eq!(named(&format!("0::/system.slice/docker-{id}.scope\n")), container);
-        assert_eq!(named(&format!("0::/docker/{id}\n")), container);
-        assert_eq!(named(&format!("0::/kubepods/burstable/pod1a-2b/{id}\n")), container);
+        let expected = Some(format!("container:id:{id}"));
+        assert_eq!(selector_text("0::/system.slice/nginx.service\n").as_deref(), Some("systemd:unit:nginx.service"));
+        assert_eq!(selector_text(&format!("0::/system.slice/docker-{id}.scope\n")), expected);
+        assert_eq!(selector_text(&format!("0::/docker/{id}\n")), expected);
+        assert_eq!(selector_text(&format!("0::/kubepods/burstable/pod1a-2b/{id}\n")), expected);
         let pod = "kubepods.slice/kubepods-burstable.slice/kubepods-burstable-pod1a_2b.slice";
-        assert_eq!(named(&format!("0::/{pod}/cri-containerd-{id}.scope\n")), container);
-        assert_eq!(named(&format!("0::/../{pod}/crio-{id}.scope/init\n")), container, "seen from another namespace");
+        assert_eq!(selector_text(&format!("0::/{pod}/cri-containerd-{id}.scope\n")), expected);
+        assert_eq!(
+            selector_text(&format!("0::/../{pod}/crio-{id}.scope/init\n")),
+            expected,
+            "path as seen from another cgroup namespace"
+        );
     }
 
     #[test]
-    fn what_a_service_calls_the_groups_below_it_is_not_believed() {
+    fn ignores_nested_cgroup_names() {
         let id = "0f".repeat(32);
         let forged = format!("0::/user.slice/user-1000.slice/user@1000.service/docker-{id}.scope/nginx.service\n");
-        assert_eq!(named(&forged).as_deref(), Some("systemd:unit:user@1000.service"));
+        assert_eq!(selector_text(&forged).as_deref(), Some("systemd:unit:user@1000.service"));
         for system in ["lxc.payload.c1", "lxc/c1", "machine.slice/machine-c1.scope/payload"] {
             for forged in [format!("system.slice/docker-{id}.scope"), "system.slice/nginx.service".to_owned()] {
-                assert_eq!(named(&format!("0::/{system}/{forged}\n")), None, "{system}");
+                assert_eq!(selector_text(&format!("0::/{system}/{forged}\n")), None, "{system}");
             }
         }
-        for nobody in ["", "0::/\n", "0::/user.slice/session-1.scope\n", "3:pids:/system.slice/nginx.service\n"] {
-            assert_eq!(named(nobody), None, "{nobody}");
+        for unmanaged in ["", "0::/\n", "0::/user.slice/session-1.scope\n", "3:pids:/system.slice/nginx.service\n"] {
+            assert_eq!(selector_text(unmanaged), None, "{unmanaged}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What an agent is started with.
+//! Agent configuration.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,76 +8,78 @@ use chancery_client::token::JoinToken;
 use types::{AttestorName, ClusterId, SpkiHash};
 
 use crate::cache::Cache;
-use crate::files::Delivery;
-use crate::kubelet::Kubelet;
+use crate::files::FileDelivery;
+use crate::kubelet::KubeletConfig;
 
-/// Where the socket is when nothing else is said.
+/// The default path of the workload socket.
 pub const SOCKET_PATH_DEFAULT: &str = "/run/chancery/agent.sock";
 
-/// What an agent is started with.
+/// The configuration of an agent.
 #[derive(Debug)]
 pub struct Config {
-    /// Where its key, its enrolment and the trust document are kept: a folder of mode 0700, made when missing. Two
-    /// agents cannot share one.
+    /// The directory for the agent's key, enrollment and trust document. Created with mode 0700 if missing. Each agent
+    /// needs its own.
     pub data_dir: PathBuf,
-    /// Where workloads connect; absolute.
+    /// The absolute path of the workload socket.
     pub socket_path: PathBuf,
-    /// API addresses of nodes to try first; may be empty: the token, the enrolment and the trust document know some.
+    /// Node API addresses to try first. May be empty, because the join token, the enrollment and the trust document
+    /// also list addresses.
     pub endpoints: Vec<Address>,
-    /// Admits this agent, once. Not needed after the first start, and then ignored.
+    /// A single-use token that enrolls this agent. An enrolled agent uses it only if the cluster no longer recognizes
+    /// the agent.
     pub join_token: Option<JoinToken>,
-    /// Admits it by what its platform vouches for, whenever the cluster does not know it.
+    /// Node attestation settings, used to enroll whenever the cluster does not recognize this agent.
     pub attestation: Option<Attestation>,
-    /// Programs that get their identity as files.
-    pub deliveries: Vec<Delivery>,
-    /// Knows the pods of this host; none: entries that ask for pods match nobody.
-    pub kubelet: Option<Kubelet>,
+    /// Programs that receive their SVID as files.
+    pub deliveries: Vec<FileDelivery>,
+    /// The kubelet of this host. If `None`, entries with `k8s` selectors do not match.
+    pub kubelet: Option<KubeletConfig>,
 }
 
-/// What an agent does for the workloads of its host.
+/// The configuration of the services that an agent provides to local workloads.
 #[derive(Debug)]
-pub struct Offer {
-    /// Where they connect; absolute.
+pub struct ServeConfig {
+    /// The absolute path of the workload socket.
     pub socket_path: PathBuf,
-    /// Programs that get their identity as files.
-    pub deliveries: Vec<Delivery>,
-    /// Knows the pods of this host.
-    pub kubelet: Option<Kubelet>,
-    /// Where it keeps what it knows for its next start.
+    /// Programs that receive their SVID as files.
+    pub deliveries: Vec<FileDelivery>,
+    /// The kubelet of this host, used for `k8s` selectors.
+    pub kubelet: Option<KubeletConfig>,
+    /// The cache that preserves state across restarts.
     pub cache: Option<Arc<Cache>>,
 }
 
-impl Offer {
-    /// The Workload API on that socket, and nothing else.
+impl ServeConfig {
+    /// Creates a configuration that serves `socket_path`, without file delivery, kubelet or cache.
     #[must_use]
-    pub fn on(socket_path: PathBuf) -> Self {
+    pub fn new(socket_path: PathBuf) -> Self {
         Self { socket_path, deliveries: Vec::new(), kubelet: None, cache: None }
     }
 }
 
-/// How an agent joins without a join token.
+/// Settings for enrolling by node attestation instead of a join token.
 #[derive(Clone, Debug)]
 pub struct Attestation {
-    /// Who believes it.
+    /// The attestor that verifies the evidence.
     pub attestor: AttestorName,
-    /// The cluster that it joins.
+    /// The cluster to join.
     pub cluster_id: ClusterId,
-    /// SHA-256 of the cluster key's SubjectPublicKeyInfo: what it pins before it says anything.
+    /// SHA-256 of the cluster key's SubjectPublicKeyInfo. The agent checks this pin before it sends any evidence.
     pub cluster_key_hash: SpkiHash,
-    /// What it shows.
+    /// The evidence to present.
     pub evidence: Evidence,
 }
 
-/// Files that prove who a machine is. They are read again each time, for platforms replace them.
+/// Files that prove the identity of a machine. They are read on every use, because platforms rotate them.
 #[derive(Clone, Debug)]
 pub enum Evidence {
-    /// A token of an identity provider.
+    /// The path of a token from an identity provider.
     Token(PathBuf),
-    /// A certificate, PEM, leaf first, and its key.
+    /// A machine certificate and its key.
     Machine {
-        /// The chain.
+        /// The path of the certificate chain, in PEM, leaf first.
         chain: PathBuf,
-        /// The private key.
+        /// The path of the private key.
         key: PathBuf,
     },
 }

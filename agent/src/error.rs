@@ -1,125 +1,125 @@
-//! Why the agent stopped or did not start.
+//! The agent's error type.
 
 use std::io;
 use std::path::PathBuf;
 
-use chancery_client::identity::IdentityError;
+use chancery_client::credentials::CredentialsError;
 use chancery_client::private_file::FileError;
-use chancery_client::tls::IdentityFault;
+use chancery_client::tls::TlsIdentityError;
 use chancery_client::token::TokenError;
 use types::{AttestorName, ClusterId};
 
-/// Why the agent stopped or did not start.
+/// An error that stops the agent or prevents it from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     /// Neither `SO_PEERPIDFD` nor `pidfd_open` works, so callers cannot be identified.
     #[error(
-        "this kernel cannot name the process behind a unix socket ({0}); \
+        "this kernel cannot identify the peer of a Unix socket ({0}); \
          the agent needs Linux 5.3 or later, and a seccomp profile that allows pidfd_open"
     )]
     Kernel(io::Error),
-    /// The agent's folder.
+    /// The data directory or a file in it is unusable.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The agent's key.
+    /// The agent's key cannot be read or created.
     #[error(transparent)]
-    Key(#[from] IdentityError),
-    /// The agent's certificate over its own key.
+    Key(#[from] CredentialsError),
+    /// The agent's self-signed certificate cannot be created.
     #[error(transparent)]
-    Identity(#[from] IdentityFault),
-    /// The lock file in the agent's folder.
+    Identity(#[from] TlsIdentityError),
+    /// The lock file in the data directory cannot be locked.
     #[error("`{}`: {source}", path.display())]
     Lock {
-        /// Which file.
+        /// The path of the lock file.
         path: PathBuf,
-        /// Why it cannot be locked.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Another agent uses the folder.
-    #[error("another agent runs in `{}`: give this one a folder of its own", folder.display())]
+    /// Another agent is using the data directory.
+    #[error("another agent is running in `{}`: use a separate data directory", dir.display())]
     AlreadyRunning {
-        /// Which folder.
-        folder: PathBuf,
+        /// The data directory.
+        dir: PathBuf,
     },
-    /// The first start needs a token, or something else to show.
+    /// The agent is not enrolled and has neither a join token nor attestation evidence.
     #[error(
-        "this agent is not enrolled: make a join token with `chancery cluster token --for agent` and start it with that, in a new folder and under another \
-         name if it was revoked"
+        "this agent is not enrolled: create a join token with `chancery cluster token --for agent` and start the \
+         agent with it; if the agent was revoked, use a new data directory and a new name"
     )]
     NotEnrolled,
-    /// What it would show to join cannot be used.
-    #[error("`{}`: {why}", path.display())]
+    /// A file with attestation evidence is unusable.
+    #[error("`{}`: {reason}", path.display())]
     Evidence {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong.
-        why: String,
+        /// The reason it is unusable.
+        reason: String,
     },
-    /// The cluster does not believe what was shown.
-    #[error(
-        "attestor `{attestor}` does not accept what this agent shows: the log of the node that it asked says why, at level debug"
-    )]
-    NotBelieved {
-        /// Which.
+    /// The cluster rejected the attestation evidence.
+    #[error("attestor `{attestor}` rejected this agent's evidence: see the node's debug log for the reason")]
+    AttestationRejected {
+        /// The name of the attestor.
         attestor: AttestorName,
     },
-    /// The token admits a node.
-    #[error("this join token admits a node, not an agent: make one with `chancery cluster token --for agent`")]
+    /// The join token is for a node, not an agent.
+    #[error("this join token is for a node, not an agent: create one with `chancery cluster token --for agent`")]
     TokenForNode,
-    /// The token is no token.
+    /// The join token is malformed.
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// The cluster does not take the token.
+    /// The cluster rejected the join token.
     #[error(
-        "the join token for `{name}` was refused: it has been used, has expired or was never made; \
-         make a new one with `chancery cluster token --for agent`"
+        "the join token for `{name}` was refused: it has been used, has expired or does not exist; \
+         create a new one with `chancery cluster token --for agent`"
     )]
     TokenRejected {
-        /// Whom it was for.
+        /// The agent name in the token.
         name: String,
     },
-    /// The token belongs to another cluster than the folder.
+    /// The join token or attestation settings are for a different cluster than the data directory.
     #[error(
-        "this folder is enrolled in cluster {enrolled}, what it was started with is for {token}: use another folder"
+        "this agent is enrolled in cluster {enrolled} but configured for cluster {configured}: use another data directory"
     )]
-    OtherCluster {
-        /// Where the agent is enrolled.
+    ClusterMismatch {
+        /// The cluster in which the agent is enrolled.
         enrolled: ClusterId,
-        /// Whose token was given.
-        token: ClusterId,
+        /// The cluster in the join token or attestation settings.
+        configured: ClusterId,
     },
-    /// The cluster's answer does not fit the token.
-    #[error("this agent is `{wanted}`, the cluster enrolled `{got}`: to go by that name it needs a new folder")]
-    EnrolledAsOther {
-        /// What the token says.
-        wanted: String,
-        /// What the cluster says.
-        got: String,
+    /// The cluster enrolled the agent under an unexpected name.
+    #[error(
+        "this agent is `{expected}`, but the cluster enrolled it as `{actual}`: use a new data directory for that name"
+    )]
+    NameMismatch {
+        /// The name in the join token or the saved enrollment.
+        expected: String,
+        /// The name that the cluster returned.
+        actual: String,
     },
-    /// The cluster cannot be used.
+    /// A call to the cluster failed.
     #[error(transparent)]
     Cluster(#[from] chancery_client::Error),
-    /// The workload socket.
-    #[error("the workload socket `{}`: {source}", path.display())]
+    /// The workload socket cannot be bound.
+    #[error("cannot bind the workload socket `{}`: {source}", path.display())]
     Socket {
-        /// Where it should be.
+        /// The path of the socket.
         path: PathBuf,
-        /// Why it is not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Files that were asked for cannot be written.
-    #[error("the files in `{}`: {why}", folder.display())]
+    /// A file delivery is misconfigured.
+    #[error("cannot deliver files to `{}`: {reason}", dir.display())]
     Delivery {
-        /// Where they should be.
-        folder: PathBuf,
-        /// What is wrong.
-        why: String,
+        /// The output directory.
+        dir: PathBuf,
+        /// The reason for the failure.
+        reason: String,
     },
-    /// gRPC on the socket.
-    #[error("the workload socket broke: {0}")]
+    /// The gRPC server on the workload socket failed.
+    #[error("the gRPC server on the workload socket failed: {0}")]
     Transport(#[from] tonic::transport::Error),
-    /// The reflection service did not take our own descriptors.
-    #[error("the descriptors of the API are damaged: {0}")]
+    /// The reflection service rejected the built-in API descriptors.
+    #[error("the built-in API descriptors are invalid: {0}")]
     Reflection(#[from] tonic_reflection::server::Error),
     /// A background task panicked or exited. This is a bug.
     #[error("the agent has stopped: {0}")]

@@ -1,32 +1,33 @@
-//! Doors for `fuzz/`: what unprivileged processes, the kubelet and the cluster send to an agent. Only with `--cfg fuzzing`.
+//! Entry points for `fuzz/`, covering input from unprivileged processes, the kubelet and the cluster. Compiled only
+//! with `--cfg fuzzing`.
 
 use proto::ca::v1::{IssueX509SvidResponse, WatchResponse};
 
 use crate::wire;
 
-pub use crate::authority::mended;
-pub use crate::kubelet::listed;
+pub use crate::h2_authority_fix::rewrite_connection;
+pub use crate::kubelet::parse_pods;
 
-/// A state as the watch sends it: how many entries could be read.
+/// Decodes a watch response and returns the number of valid entries.
 #[must_use]
-pub fn snapshot(state: WatchResponse) -> Option<usize> {
-    wire::Known::default().take(state).ok().flatten().map(|snapshot| snapshot.registrations().len())
+pub fn decode_snapshot(state: WatchResponse) -> Option<usize> {
+    wire::SnapshotBuilder::default().apply(state).ok().flatten().map(|decoded| decoded.registrations().len())
 }
 
-/// A certificate as the cluster sends it: when it ends.
+/// Decodes an X.509-SVID response and returns its expiry time.
 #[must_use]
-pub fn issued(answer: IssueX509SvidResponse) -> Option<u64> {
-    wire::issued(answer).ok().map(|issued| issued.expires.0)
+pub fn decode_svid_expiry(response: IssueX509SvidResponse) -> Option<u64> {
+    wire::parse_x509_response(response).ok().map(|certificate| certificate.expires.0)
 }
 
-/// The `status` of a process as the kernel shows it.
+/// Returns whether the content of `/proc/{pid}/status` can be parsed.
 #[must_use]
-pub fn credentials(status: &str) -> bool {
+pub fn parse_credentials(status: &str) -> bool {
     crate::attest::has_credentials(status)
 }
 
-/// The `cgroup` of a process as the kernel shows it: what manages the process.
+/// Parses the content of `/proc/{pid}/cgroup` into a systemd unit or container selector.
 #[must_use]
-pub fn manager(cgroup: &str) -> Option<ca::Selector> {
-    crate::cgroup::manager(cgroup)
+pub fn parse_cgroup(cgroup: &str) -> Option<ca::Selector> {
+    crate::cgroup::parse_selector(cgroup)
 }

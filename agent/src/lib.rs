@@ -1,61 +1,63 @@
-//! The workload agent: the SPIFFE Workload API and Envoy's SDS on a unix socket, and files, for the processes of one host.
+//! The workload agent. It serves the SPIFFE Workload API and Envoy SDS on a Unix socket, and writes SVIDs to files, for
+//! the processes of one host.
 //!
-//! The agent is admitted once by a join token and known from then on by its key. It learns which entries are its own
-//! and whom to trust, asks the kernel who is calling, and hands each process the identities that match it. Private keys of
-//! workloads are made here and leave only to the workload. It decides nothing: entries say who gets what, and the
-//! cluster signs. The promises are in `docs/spec/workload-api.md`; how to run it is in `docs/operate/agent.md`.
+//! The agent enrolls once, with a join token or by node attestation, and then authenticates with its own key. It
+//! watches the cluster for registration entries and trust bundles, identifies each caller through the kernel, and
+//! returns the SVIDs of the matching entries. Workload private keys are generated here and sent only to the workload.
+//! The agent makes no policy decisions: entries assign identities, and the cluster signs. See
+//! `docs/spec/workload-api.md` for the guarantees and `docs/operate/agent.md` for operation.
 
 pub mod upstream;
 
-mod attachments;
 mod attest;
-mod authority;
 mod cache;
-mod calls;
+mod call_tracking;
 mod cgroup;
 mod claims;
 mod clock;
-mod compose;
-mod condition;
+mod cluster_sync;
 mod config;
-mod enrol;
+mod context;
+mod enroll;
 mod error;
 mod evidence;
-mod executable;
+mod executable_hashes;
 mod files;
-mod folder;
-mod follow;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
-mod hub;
-mod keeper;
+mod grpc_upstream;
+mod h2_authority_fix;
+mod health;
+mod jwt_cache;
 mod kubelet;
-mod link;
 mod mismatch;
 mod peer;
 mod process_paths;
-mod pushes;
+mod responses;
 mod run;
+mod safe_fs;
 mod sds;
 mod serve;
-mod shares;
-mod slot;
 mod socket;
+mod subscribers;
 mod svid;
+mod svid_manager;
+mod svid_slot;
 #[cfg(test)]
 mod testkit;
-mod tokens;
+mod uid_limiter;
+mod update_stream;
 mod view;
 mod wire;
 mod workload_api;
 
 pub use cache::Cache;
-pub use condition::{Condition, condition};
-pub use config::{Attestation, Config, Evidence, Offer, SOCKET_PATH_DEFAULT};
+pub use config::{Attestation, Config, Evidence, SOCKET_PATH_DEFAULT, ServeConfig};
 pub use error::AgentError;
-pub use files::Delivery;
-pub use kubelet::Kubelet;
+pub use files::FileDelivery;
+pub use health::{HealthStatus, check_health};
+pub use kubelet::KubeletConfig;
 pub use run::run;
 pub use serve::serve;
 pub use upstream::Upstream;

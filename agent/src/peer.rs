@@ -1,11 +1,12 @@
-//! The process at the other end of a unix socket, as the kernel names it. Nothing the process says is looked at.
+//! Identifies the process at the other end of a Unix socket, using only information from the kernel.
 //!
-//! A pidfd (SO_PEERPIDFD, Linux 6.5) names one process for ever, where a pid may be given to another. Whatever is read
-//! under `/proc/{pid}` counts only if the process behind the pidfd was still alive afterwards: then the pid was its own
-//! all the while.
+//! A pid can be reused, but a pidfd (`SO_PEERPIDFD`, Linux 6.5) always refers to the same process. Data read from
+//! `/proc/{pid}` is trusted only if the pidfd shows that the process was still alive afterward, which proves that the
+//! pid was not reused.
 //!
-//! On older kernels the pidfd comes from `pidfd_open` (Linux 5.3) on the pid of `SO_PEERCRED`. That pid may have been reused
-//! since the caller connected, so attestation also rejects a process that started after the connection was accepted.
+//! On older kernels the pidfd comes from `pidfd_open` (Linux 5.3) on the pid of `SO_PEERCRED`. That pid may have been
+//! reused since the caller connected, so attestation also rejects a process that started after the connection was
+//! accepted.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -20,7 +21,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// One executable file, as long as it is held open or running.
+/// A device and inode pair, which identifies a file while it is open or being executed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct FileId {
     pub(crate) device: u64,
@@ -35,66 +36,66 @@ pub(crate) struct Peer {
     gid: u32,
     pidfd: AsyncFd<OwnedFd>,
     /// When the connection was accepted, in clock ticks since boot. Only set if the pidfd was opened by pid.
-    accepted: Option<u64>,
+    accepted_at: Option<u64>,
     /// The first verified path of its executable.
     path: OnceLock<String>,
-    /// The program it ran when it was first attested. One that becomes another program is a stranger.
+    /// The executable at the first attestation. Later attestations fail if the process runs a different one.
     program: OnceLock<FileId>,
-    /// It runs in a container of which the kubelet knew nothing when it was asked last.
-    awaits_pod: AtomicBool,
+    /// Whether the process runs in a container that the kubelet did not list at the last lookup.
+    is_pod_pending: AtomicBool,
 }
 
 impl Peer {
-    /// Who connected this socket. Must be called inside a tokio runtime.
+    /// Identifies the peer of `socket`. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// When the kernel does not say: no pidfd support, the process is gone, or it lives in a pid namespace that
-    /// cannot be seen from here.
-    pub(crate) fn of(socket: &impl AsFd) -> io::Result<Self> {
+    /// Fails if the kernel has no pidfd support, or if the process has exited or is in a pid namespace that the agent
+    /// cannot see.
+    pub(crate) fn from_socket(socket: &impl AsFd) -> io::Result<Self> {
         let peer = Self::new(identify(socket)?)?;
-        if peer.is_alive() { Ok(peer) } else { Err(io::Error::other("the process has ended")) }
+        if peer.is_alive() { Ok(peer) } else { Err(io::Error::other("the process has exited")) }
     }
 
-    fn new(Identified { pid, uid, gid, pidfd, accepted }: Identified) -> io::Result<Self> {
-        let (path, program, awaits_pod) = (OnceLock::new(), OnceLock::new(), AtomicBool::new(false));
-        Ok(Self { pid, uid, gid, pidfd: watched(pidfd)?, accepted, path, program, awaits_pod })
+    fn new(PeerInfo { pid, uid, gid, pidfd, accepted_at }: PeerInfo) -> io::Result<Self> {
+        let (path, program, is_pod_pending) = (OnceLock::new(), OnceLock::new(), AtomicBool::new(false));
+        Ok(Self { pid, uid, gid, pidfd: register_pidfd(pidfd)?, accepted_at, path, program, is_pod_pending })
     }
 
-    /// Its process id; meaningful only while [`Peer::is_alive`].
+    /// Returns the process ID, which is meaningful only while [`Peer::is_alive`] is true.
     pub(crate) fn pid(&self) -> i32 {
         self.pid
     }
 
-    /// Its effective user id when it connected.
+    /// Returns the effective uid at connection time.
     pub(crate) fn uid(&self) -> u32 {
         self.uid
     }
 
-    /// Its effective group id when it connected.
+    /// Returns the effective gid at connection time.
     pub(crate) fn gid(&self) -> u32 {
         self.gid
     }
 
-    /// Whether a process that started at `started`, in clock ticks since boot, can have made this connection.
+    /// Returns whether a process that started at `started`, in clock ticks since boot, can have made this connection.
     pub(crate) fn can_have_started_at(&self, started: u64) -> bool {
-        self.accepted.is_none_or(|accepted| started <= accepted)
+        self.accepted_at.is_none_or(|accepted_at| started <= accepted_at)
     }
 
-    /// The first verified path of its executable, kept for the life of the connection.
+    /// Returns the first verified path of the executable, which is kept as long as the connection.
     pub(crate) fn path(&self) -> &OnceLock<String> {
         &self.path
     }
 
-    /// Whether the process still runs: a pidfd becomes readable when it ends.
+    /// Returns whether the process is still running. A pidfd becomes readable when its process exits.
     pub(crate) fn is_alive(&self) -> bool {
         let mut fds = [PollFd::new(self.pidfd.get_ref(), PollFlags::IN)];
-        let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-        // A failed poll proves nothing, so it counts as an end.
-        matches!(rustix::event::poll(&mut fds, Some(&now)), Ok(0))
+        let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+        // Fail closed: treat a poll error as an exit.
+        matches!(rustix::event::poll(&mut fds, Some(&no_wait)), Ok(0))
     }
 
-    /// Waits for the end of the process.
-    pub(crate) async fn ended(&self) {
+    /// Waits until the process exits.
+    pub(crate) async fn exited(&self) {
         while self.is_alive() {
             match self.pidfd.readable().await {
                 Ok(mut ready) if self.is_alive() => ready.clear_ready(),
@@ -103,29 +104,30 @@ impl Peer {
         }
     }
 
-    /// Notes whether something may still be found out about its container.
-    pub(crate) fn set_awaits_pod(&self, awaits: bool) {
-        self.awaits_pod.store(awaits, Ordering::Relaxed);
+    /// Records whether the kubelet has yet to list the process's container.
+    pub(crate) fn set_pod_pending(&self, pending: bool) {
+        self.is_pod_pending.store(pending, Ordering::Relaxed);
     }
 
-    /// Whether looking again may find more.
-    pub(crate) fn awaits_pod(&self) -> bool {
-        self.awaits_pod.load(Ordering::Relaxed)
+    /// Returns whether attesting again may yield pod selectors.
+    pub(crate) fn is_pod_pending(&self) -> bool {
+        self.is_pod_pending.load(Ordering::Relaxed)
     }
 
-    /// Whether this is the program it ran when it was first attested; the first answer is always yes.
-    pub(crate) fn still_runs(&self, program: FileId) -> bool {
+    /// Returns whether `program` is the executable seen at the first attestation. The first call records it and returns
+    /// `true`.
+    pub(crate) fn is_same_program(&self, program: FileId) -> bool {
         *self.program.get_or_init(|| program) == program
     }
 }
 
-/// Whether this kernel can name the peer of a socket at all.
+/// Checks that this kernel can identify the peer of a socket.
 ///
 /// # Errors
-/// What the kernel answered.
-pub(crate) fn probe() -> io::Result<()> {
-    let (one, _other) = StdUnixStream::pair()?;
-    if identify(&one)?.accepted.is_some() {
+/// Returns the error from the kernel.
+pub(crate) fn check_kernel_support() -> io::Result<()> {
+    let (socket, _other) = StdUnixStream::pair()?;
+    if identify(&socket)?.accepted_at.is_some() {
         tracing::info!("this kernel has no SO_PEERPIDFD (Linux 6.5); identifying callers by pid and start time");
     }
     Ok(())
@@ -133,37 +135,37 @@ pub(crate) fn probe() -> io::Result<()> {
 
 #[expect(
     deprecated,
-    reason = "what replaces it is unsafe code, for types whose descriptor may change; an OwnedFd keeps its own"
+    reason = "the replacement is unsafe because some types can change their descriptor, which OwnedFd cannot"
 )]
-fn watched(pidfd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+fn register_pidfd(pidfd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(pidfd, Interest::READABLE)
 }
 
 /// What the kernel reports about the peer of a socket; see the fields of [`Peer`].
-struct Identified {
+struct PeerInfo {
     pid: i32,
     uid: u32,
     gid: u32,
     pidfd: OwnedFd,
-    accepted: Option<u64>,
+    accepted_at: Option<u64>,
 }
 
-fn identify(socket: &impl AsFd) -> io::Result<Identified> {
+fn identify(socket: &impl AsFd) -> io::Result<PeerInfo> {
     let now = ticks_since_boot();
     let credentials = getsockopt(socket, sockopt::PeerCredentials)?;
     let Some(pid) = Pid::from_raw(credentials.pid().max(0)) else {
-        return Err(io::Error::other("the process lives in a pid namespace that the agent cannot see into"));
+        return Err(io::Error::other("the process is in a pid namespace that the agent cannot see"));
     };
-    let (pidfd, accepted) = match getsockopt(socket, sockopt::PeerPidfd) {
+    let (pidfd, accepted_at) = match getsockopt(socket, sockopt::PeerPidfd) {
         Ok(pidfd) => (pidfd, None),
         Err(nix::errno::Errno::ENOPROTOOPT) => (pidfd_open(pid, PidfdFlags::empty())?, Some(now)),
         // The caller may have exited, and its pid may be another process's by now: do not fall back.
         Err(error) => return Err(error.into()),
     };
-    Ok(Identified { pid: credentials.pid(), uid: credentials.uid(), gid: credentials.gid(), pidfd, accepted })
+    Ok(PeerInfo { pid: credentials.pid(), uid: credentials.uid(), gid: credentials.gid(), pidfd, accepted_at })
 }
 
-/// The current time in the unit of a process's start time in `/proc/{pid}/stat`.
+/// Returns the current time in clock ticks since boot, the unit of the start time in `/proc/{pid}/stat`.
 fn ticks_since_boot() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
     let [seconds, nanos] = [now.tv_sec, now.tv_nsec].map(|part| u64::try_from(part).unwrap_or_default());
@@ -173,18 +175,18 @@ fn ticks_since_boot() -> u64 {
 
 #[cfg(test)]
 impl Peer {
-    /// A child of this test, as if it had connected.
-    pub(crate) fn of_child(child: &std::process::Child) -> Self {
+    /// Creates a peer for a child process, as if it had connected.
+    pub(crate) fn from_child(child: &std::process::Child) -> Self {
         let pid = Pid::from_child(child);
-        let pidfd = pidfd_open(pid, PidfdFlags::empty()).expect("a pidfd");
+        let pidfd = pidfd_open(pid, PidfdFlags::empty()).expect("open pidfd");
         let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
-        let (pid, accepted) = (pid.as_raw_nonzero().get(), Some(ticks_since_boot()));
-        Self::new(Identified { pid, uid, gid, pidfd, accepted }).expect("registers")
+        let (pid, accepted_at) = (pid.as_raw_nonzero().get(), Some(ticks_since_boot()));
+        Self::new(PeerInfo { pid, uid, gid, pidfd, accepted_at }).expect("registers")
     }
 
-    /// The same peer, as if its connection had been accepted at boot on a kernel without `SO_PEERPIDFD`.
+    /// Makes the peer look as if its connection had been accepted at boot on a kernel without `SO_PEERPIDFD`.
     pub(crate) fn accepted_at_boot(self) -> Self {
-        Self { accepted: Some(0), ..self }
+        Self { accepted_at: Some(0), ..self }
     }
 }
 
@@ -195,35 +197,35 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_peer_of_a_pair_is_this_process() {
-        let (one, _other) = tokio::net::UnixStream::pair().expect("a pair");
-        let peer = Peer::of(&one).expect("a peer");
-        assert_eq!(peer.pid(), i32::try_from(std::process::id()).expect("a pid"));
+    async fn socket_pair_peer_is_current_process() {
+        let (socket, _other) = tokio::net::UnixStream::pair().expect("create socket pair");
+        let peer = Peer::from_socket(&socket).expect("identify peer");
+        assert_eq!(peer.pid(), i32::try_from(std::process::id()).expect("pid should fit in i32"));
         assert_eq!(peer.uid(), rustix::process::geteuid().as_raw());
         assert!(peer.is_alive());
     }
 
     #[tokio::test]
-    async fn the_end_of_a_process_is_seen() {
-        let mut child = Command::new("sleep").arg("600").spawn().expect("a child");
-        let peer = Peer::of_child(&child);
+    async fn detects_process_exit() {
+        let mut child = Command::new("sleep").arg("600").spawn().expect("spawn child");
+        let peer = Peer::from_child(&child);
         assert!(peer.is_alive());
         child.kill().expect("ends");
-        peer.ended().await;
+        peer.exited().await;
         assert!(!peer.is_alive());
-        child.wait().expect("is reaped");
+        child.wait().expect("reap child");
         assert!(!peer.is_alive());
     }
 
     #[test]
-    fn a_process_that_becomes_another_program_is_noticed() {
-        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        let _inside = runtime.enter();
-        let (one, _other) = tokio::net::UnixStream::pair().expect("a pair");
-        let peer = Peer::of(&one).expect("a peer");
+    fn detects_change_of_executable() {
+        let runtime = tokio::runtime::Runtime::new().expect("create runtime");
+        let _guard = runtime.enter();
+        let (socket, _other) = tokio::net::UnixStream::pair().expect("create socket pair");
+        let peer = Peer::from_socket(&socket).expect("identify peer");
         let program = FileId { device: 1, inode: 2 };
-        assert!(peer.still_runs(program));
-        assert!(peer.still_runs(program));
-        assert!(!peer.still_runs(FileId { device: 1, inode: 3 }));
+        assert!(peer.is_same_program(program));
+        assert!(peer.is_same_program(program));
+        assert!(!peer.is_same_program(FileId { device: 1, inode: 3 }));
     }
 }

@@ -9,7 +9,7 @@ use types::limits::PROCESS_PATHS_MAX;
 
 use crate::peer::FileId;
 
-/// One process while it runs one executable. The start time tells apart processes that had the same pid.
+/// Identifies a process and its executable. The start time distinguishes processes that had the same pid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct ProcessKey {
     pub(crate) pid: i32,
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_recently_attested_process_is_dropped() {
+    fn evicts_least_recently_attested_process() {
         let key = |started| ProcessKey { pid: 7, started, program: FileId { device: 1, inode: 2 } };
         let paths = ProcessPaths::default();
         for started in 0..=PROCESS_PATHS_MAX as u64 {

@@ -1,44 +1,44 @@
-//! The whole agent: enrolled, linked to its cluster, serving.
+//! The agent's entry point: enrolls, connects to the cluster and serves workloads.
 
 use std::future::Future;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
-use crate::config::{Config, Offer};
-use crate::enrol::enrol;
+use crate::config::{Config, ServeConfig};
+use crate::enroll::enroll;
 use crate::error::AgentError;
-use crate::link::Link;
+use crate::grpc_upstream::GrpcUpstream;
 use crate::serve::serve;
 
-/// Runs the agent until `shutdown` resolves. The first start enrols it with its join token; later ones need none.
+/// Runs the agent until `shutdown` resolves. The first start enrolls the agent; later starts need no join token.
 ///
 /// # Errors
-/// When it cannot be enrolled, its folder or socket cannot be used, or a part breaks. An unreachable cluster is no
-/// error for an agent that was enrolled before: it serves what it knew last, for as long as that holds.
+/// Fails if enrollment fails, the data directory or socket is unusable, or a background task fails. For an enrolled
+/// agent an unreachable cluster is not an error: it serves its cached SVIDs while they are valid.
 pub async fn run(config: Config, shutdown: impl Future<Output = ()> + Send) -> Result<(), AgentError> {
-    boxed(config, Box::pin(shutdown)).await
+    run_boxed(config, Box::pin(shutdown)).await
 }
 
-/// Pointers in and out, so that the whole agent is compiled once, here, and not where it is awaited.
-fn boxed<'a>(config: Config, shutdown: BoxFuture<'a, ()>) -> BoxFuture<'a, Result<(), AgentError>> {
-    Box::pin(run_here(config, shutdown))
+/// Takes and returns boxed futures, so that the agent is compiled once in this crate and not in each caller.
+fn run_boxed<'a>(config: Config, shutdown: BoxFuture<'a, ()>) -> BoxFuture<'a, Result<(), AgentError>> {
+    Box::pin(run_inner(config, shutdown))
 }
 
-async fn run_here(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Result<(), AgentError> {
+async fn run_inner(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Result<(), AgentError> {
     // Before enrollment, so that an unsuitable host does not use up the join token.
     daemon::raise_open_files_limit(types::limits::AGENT_OPEN_FILES_MIN)?;
     let join_token = config.join_token.take();
-    let enrolled = tokio::select! {
-        enrolled = enrol(&config, join_token) => enrolled?,
+    let enrollment = tokio::select! {
+        enrollment = enroll(&config, join_token) => enrollment?,
         () = &mut shutdown => return Ok(()),
     };
-    tracing::info!(agent = enrolled.name(), "enrolled");
-    let offer = Offer {
+    tracing::info!(agent = enrollment.name(), "enrolled");
+    let serve_config = ServeConfig {
         socket_path: config.socket_path,
         deliveries: config.deliveries,
         kubelet: config.kubelet,
-        cache: Some(Arc::clone(enrolled.cache())),
+        cache: Some(Arc::clone(enrollment.cache())),
     };
-    serve(Link::new(enrolled), offer, shutdown).await
+    serve(GrpcUpstream::new(enrollment), serve_config, shutdown).await
 }

@@ -1,8 +1,13 @@
-//! Envoy's secret discovery service (SDS v3) on the agent's socket: the same identities and bundles as the Workload API, under the names that the
-//! configuration of an Envoy asks for.
+//! Envoy's secret discovery service (SDS v3) on the workload socket. It serves the same SVIDs and bundles as the
+//! Workload API, under these resource names:
 //!
-//! `default` is the process' default identity and its SPIFFE ID that one; `ROOTCA` is the bundle of its own trust domain, `spiffe://td` that of another,
-//! and `ALL` every bundle that it may know, each for its own trust domain alone. Envoy sends no security header, so none is asked for.
+//! - `default`: the default SVID of the process.
+//! - A workload's SPIFFE ID: the SVID with that ID.
+//! - `ROOTCA`: the bundle of the local trust domain.
+//! - `spiffe://td`: the bundle of that trust domain.
+//! - `ALL`: every bundle available to the process, each valid only for its own trust domain.
+//!
+//! Envoy does not send the Workload API security header, so it is not required here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,240 +20,247 @@ use proto::envoy as wire;
 use proto::envoy::secret_discovery_service_server::SecretDiscoveryService;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::compose::{Compose, Composed, Digest, Matched, foreign, unavailable};
-use crate::hub::Hub;
-use crate::pushes::Pushes;
+use crate::context::WorkloadContext;
+use crate::responses::{BuildResult, MatchedEntry, MessageDigest, ResponseBuilder, federated_bundles, upstream_status};
 use crate::svid::Svid;
+use crate::update_stream::UpdateStream;
 use crate::upstream::Snapshot;
-use crate::view::{Certificate, View};
-use crate::workload_api::process_of;
+use crate::view::{SvidStatus, View};
+use crate::workload_api::request_peer;
 
-const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
-const VALIDATOR: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.SPIFFECertValidatorConfig";
+const SECRET_TYPE_URL: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
+const VALIDATOR_TYPE_URL: &str =
+    "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.SPIFFECertValidatorConfig";
 const VALIDATOR_NAME: &str = "envoy.tls.cert_validator.spiffe";
-const DEFAULT: &str = "default";
-const OWN_BUNDLE: &str = "ROOTCA";
+const DEFAULT_SVID: &str = "default";
+const LOCAL_BUNDLE: &str = "ROOTCA";
 const ALL_BUNDLES: &str = "ALL";
 
 /// Encoded secrets by name.
 type Secrets = BTreeMap<String, Vec<u8>>;
 
-/// The names that an Envoy asks for.
+/// The resource names that an Envoy has subscribed to.
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Names {
+enum ResourceNames {
     All,
-    These(BTreeSet<String>),
+    Only(BTreeSet<String>),
 }
 
-impl Names {
-    fn of(names: Vec<String>) -> Self {
-        if names.is_empty() { Self::All } else { Self::These(names.into_iter().collect()) }
+impl ResourceNames {
+    fn from_list(names: Vec<String>) -> Self {
+        if names.is_empty() { Self::All } else { Self::Only(names.into_iter().collect()) }
     }
 
-    fn has(&self, name: &str) -> bool {
+    fn contains(&self, name: &str) -> bool {
         match self {
             Self::All => true,
-            Self::These(names) => names.contains(name),
+            Self::Only(names) => names.contains(name),
         }
     }
 
-    fn is_nothing(&self) -> bool {
-        matches!(self, Self::These(names) if names.is_empty())
+    fn is_empty(&self) -> bool {
+        matches!(self, Self::Only(names) if names.is_empty())
     }
 }
 
-impl Compose for Names {
+impl ResponseBuilder for ResourceNames {
     type Message = Secrets;
     const NEEDS_CERTIFICATES: bool = true;
 
-    fn compose(&self, matched: &[Matched<'_>], view: &View, snapshot: &Snapshot) -> Result<Composed<Secrets>, Status> {
+    fn build(
+        &self,
+        matched: &[MatchedEntry<'_>],
+        view: &View,
+        snapshot: &Snapshot,
+    ) -> Result<BuildResult<Secrets>, Status> {
         let (mut secrets, mut failure) = (Secrets::new(), None);
-        for (place, one) in matched.iter().enumerate() {
-            let id = one.identity.spiffe_id.to_string();
-            let names = [Some(id.as_str()), (place == 0).then_some(DEFAULT)];
-            for name in names.into_iter().flatten().filter(|name| self.has(name)) {
-                match view.certificate(&one.workload) {
-                    Certificate::Pending => return Ok(Composed::Incomplete),
-                    Certificate::Failed(error) => failure = Some(error),
-                    Certificate::Ready(svid) | Certificate::Replacing(svid) => {
-                        secrets.insert(name.to_owned(), certificate(name, svid));
+        for (index, entry_match) in matched.iter().enumerate() {
+            let id = entry_match.identity.spiffe_id.to_string();
+            let names = [Some(id.as_str()), (index == 0).then_some(DEFAULT_SVID)];
+            for name in names.into_iter().flatten().filter(|name| self.contains(name)) {
+                match view.svid_status(&entry_match.workload) {
+                    SvidStatus::Pending => return Ok(BuildResult::Pending),
+                    SvidStatus::Failed(error) => failure = Some(error),
+                    SvidStatus::Ready(svid) | SvidStatus::Replacing(svid) => {
+                        secrets.insert(name.to_owned(), svid_secret(name, svid));
                     }
                 }
             }
         }
-        secrets.extend(bundles(matched, snapshot).into_iter().filter(|(name, _)| self.has(name)));
+        secrets.extend(bundle_secrets(matched, snapshot).into_iter().filter(|(name, _)| self.contains(name)));
         match failure {
             _ if !secrets.is_empty() => {
-                let mut digest = Digest::new();
-                digest.all(&secrets);
-                Ok(Composed::Complete { message: secrets, digest: digest.finish() })
+                let mut digest = MessageDigest::new();
+                digest.add_map(&secrets);
+                Ok(BuildResult::Ready { message: secrets, digest: digest.finish() })
             }
-            Some(error) => Err(unavailable(error)),
-            None => {
-                Err(Status::permission_denied("this process has no identity and no bundle under the names asked for"))
-            }
+            Some(error) => Err(upstream_status(error)),
+            None => Err(Status::permission_denied(
+                "no SVID or bundle with the requested names is available to this process",
+            )),
         }
     }
 }
 
-fn certificate(name: &str, svid: &Svid) -> Vec<u8> {
+fn svid_secret(name: &str, svid: &Svid) -> Vec<u8> {
     let source = |pem: &str| Some(wire::DataSource { inline_bytes: pem.as_bytes().to_vec() });
     let pair =
         wire::TlsCertificate { certificate_chain: source(&svid.chain_pem()), private_key: source(&svid.key_pem()) };
     wire::Secret { name: name.to_owned(), tls_certificate: Some(pair), validation_context: None }.encode_to_vec()
 }
 
-/// Each bundle that the process may know, and all of them as one.
-fn bundles(matched: &[Matched<'_>], snapshot: &Snapshot) -> Secrets {
-    let own = snapshot.bundle();
+/// Returns a secret for each bundle available to the process, and the combined `ALL` secret.
+fn bundle_secrets(matched: &[MatchedEntry<'_>], snapshot: &Snapshot) -> Secrets {
+    let local = snapshot.bundle();
     let source = |pem: String| Some(wire::DataSource { inline_bytes: pem.into_bytes() });
     let (mut secrets, mut trust_domains) = (Secrets::new(), Vec::new());
     let mut insert = |name: String, context: wire::CertificateValidationContext| {
         let secret = wire::Secret { name: name.clone(), tls_certificate: None, validation_context: Some(context) };
         secrets.insert(name, secret.encode_to_vec());
     };
-    let others = foreign(matched, snapshot).into_iter().filter(|bundle| !bundle.roots.is_empty());
-    for bundle in std::iter::once(own).chain(others) {
+    let federated = federated_bundles(matched, snapshot).into_iter().filter(|bundle| !bundle.roots.is_empty());
+    for bundle in std::iter::once(local).chain(federated) {
         let context = wire::CertificateValidationContext {
             trusted_ca: source(bundle.roots_pem()),
             custom_validator_config: None,
         };
-        if bundle.trust_domain == own.trust_domain {
-            insert(OWN_BUNDLE.to_owned(), context.clone());
+        if bundle.trust_domain == local.trust_domain {
+            insert(LOCAL_BUNDLE.to_owned(), context.clone());
         }
         insert(bundle.trust_domain.id().to_string(), context);
         let name = bundle.trust_domain.to_string();
         trust_domains.push(wire::SpiffeTrustDomain { name, trust_bundle: source(bundle.roots_pem()) });
     }
     let config = wire::SpiffeCertValidatorConfig { trust_domains };
-    let typed_config = Some(Any { type_url: VALIDATOR.to_owned(), value: config.encode_to_vec() });
+    let typed_config = Some(Any { type_url: VALIDATOR_TYPE_URL.to_owned(), value: config.encode_to_vec() });
     let validator = wire::TypedExtensionConfig { name: VALIDATOR_NAME.to_owned(), typed_config };
     let context = wire::CertificateValidationContext { trusted_ca: None, custom_validator_config: Some(validator) };
     insert(ALL_BUNDLES.to_owned(), context);
     secrets
 }
 
-/// One of the two ways in which Envoy asks.
+/// An xDS protocol variant: state-of-the-world or delta.
 trait Protocol: Default + Send + 'static {
     type Request: Send + 'static;
     type Response: Send + 'static;
 
-    /// Takes a request; the names that are asked for from now on, when it says so.
-    fn hear(&mut self, request: Self::Request) -> Result<Heard, Status>;
+    /// Updates the subscription from a request and classifies the request.
+    fn handle_request(&mut self, request: Self::Request) -> Result<RequestKind, Status>;
 
-    /// The response with what there is now.
-    fn answer(&mut self, secrets: Secrets) -> Self::Response;
+    /// Builds the response for the current secrets.
+    fn build_response(&mut self, secrets: Secrets) -> Self::Response;
 }
 
-/// What a request comes to.
-enum Heard {
-    /// It is about an earlier response.
-    Nothing,
-    /// The last response is taken.
-    Settled,
-    /// It is not, and Envoy goes on with what it had.
-    Refused,
-    /// These names are wanted, whatever was sent.
-    Asks(Names),
+/// The meaning of a discovery request.
+enum RequestKind {
+    /// The request refers to an outdated response and is ignored.
+    Stale,
+    /// Envoy accepted the last response.
+    Ack,
+    /// Envoy rejected the last response and keeps its previous secrets.
+    Nack,
+    /// Envoy subscribed to these names and needs a new response.
+    Subscribe(ResourceNames),
 }
 
-/// Everything that was asked for, each time.
+/// The state-of-the-world protocol, in which every response contains all subscribed secrets.
 #[derive(Default)]
-struct Whole {
-    asked: Option<Names>,
+struct StateOfTheWorld {
+    subscription: Option<ResourceNames>,
     nonce: u64,
 }
 
-/// What is new and what is gone.
+/// The delta protocol, in which a response contains only changed and removed secrets.
 #[derive(Default)]
-struct Differences {
-    asked: Option<Names>,
+struct Delta {
+    subscription: Option<ResourceNames>,
     nonce: u64,
-    /// What Envoy has, by name, with its version.
-    held: BTreeMap<String, String>,
+    /// The version of each secret that Envoy has, by name.
+    client_versions: BTreeMap<String, String>,
 }
 
-impl Protocol for Whole {
+impl Protocol for StateOfTheWorld {
     type Request = wire::DiscoveryRequest;
     type Response = wire::DiscoveryResponse;
 
-    fn hear(&mut self, request: Self::Request) -> Result<Heard, Status> {
+    fn handle_request(&mut self, request: Self::Request) -> Result<RequestKind, Status> {
         check_type(&request.type_url)?;
-        let settled = settled(request.error_detail);
+        let ack = ack_or_nack(request.error_detail);
         if !request.response_nonce.is_empty() && request.response_nonce != self.nonce.to_string() {
-            return Ok(Heard::Nothing);
+            return Ok(RequestKind::Stale);
         }
-        let names = match (&self.asked, Names::of(request.resource_names)) {
-            // No names at all are all of them only while none were named: afterwards nothing is wanted any more.
-            (Some(Names::These(_)), Names::All) => Names::These(BTreeSet::new()),
+        let names = match (&self.subscription, ResourceNames::from_list(request.resource_names)) {
+            // An empty list is a wildcard only until a name has been requested. After that it unsubscribes from
+            // everything.
+            (Some(ResourceNames::Only(_)), ResourceNames::All) => ResourceNames::Only(BTreeSet::new()),
             (_, names) => names,
         };
-        if self.asked.as_ref() == Some(&names) {
-            return Ok(settled);
+        if self.subscription.as_ref() == Some(&names) {
+            return Ok(ack);
         }
-        self.asked = Some(names.clone());
-        Ok(Heard::Asks(names))
+        self.subscription = Some(names.clone());
+        Ok(RequestKind::Subscribe(names))
     }
 
-    fn answer(&mut self, secrets: Secrets) -> Self::Response {
+    fn build_response(&mut self, secrets: Secrets) -> Self::Response {
         self.nonce += 1;
         let version = secrets.values().map(|secret| version(secret)).collect::<String>();
         wire::DiscoveryResponse {
             version_info: self::version(version.as_bytes()),
-            resources: secrets.into_values().map(any).collect(),
-            type_url: SECRET.to_owned(),
+            resources: secrets.into_values().map(to_any).collect(),
+            type_url: SECRET_TYPE_URL.to_owned(),
             nonce: self.nonce.to_string(),
         }
     }
 }
 
-impl Protocol for Differences {
+impl Protocol for Delta {
     type Request = wire::DeltaDiscoveryRequest;
     type Response = wire::DeltaDiscoveryResponse;
 
-    fn hear(&mut self, request: Self::Request) -> Result<Heard, Status> {
+    fn handle_request(&mut self, request: Self::Request) -> Result<RequestKind, Status> {
         check_type(&request.type_url)?;
-        let settled = settled(request.error_detail);
+        let ack = ack_or_nack(request.error_detail);
         let (subscribed, unsubscribed) = (request.resource_names_subscribe, request.resource_names_unsubscribe);
-        let is_first = self.asked.is_none();
-        let mut names = match self.asked.take() {
+        let is_first = self.subscription.is_none();
+        let mut names = match self.subscription.take() {
             None => {
-                self.held = request.initial_resource_versions;
-                Names::of(subscribed.clone())
+                self.client_versions = request.initial_resource_versions;
+                ResourceNames::from_list(subscribed.clone())
             }
             Some(names) => names,
         };
-        if let Names::These(names) = &mut names {
+        if let ResourceNames::Only(names) = &mut names {
             names.extend(subscribed.iter().cloned());
             names.retain(|name| !unsubscribed.contains(name));
         }
-        // Who asks for a name again wants to be told again.
-        self.held.retain(|name, _| !unsubscribed.contains(name) && (is_first || !subscribed.contains(name)));
-        self.asked = Some(names.clone());
-        let changes = is_first || !subscribed.is_empty() || !unsubscribed.is_empty();
-        let is_last = request.response_nonce == self.nonce.to_string();
-        Ok(match (changes, is_last) {
-            (true, _) => Heard::Asks(names),
-            (false, true) => settled,
-            (false, false) => Heard::Nothing,
+        // Subscribing to a name again must resend the resource.
+        self.client_versions.retain(|name, _| !unsubscribed.contains(name) && (is_first || !subscribed.contains(name)));
+        self.subscription = Some(names.clone());
+        let has_changed = is_first || !subscribed.is_empty() || !unsubscribed.is_empty();
+        let is_current_nonce = request.response_nonce == self.nonce.to_string();
+        Ok(match (has_changed, is_current_nonce) {
+            (true, _) => RequestKind::Subscribe(names),
+            (false, true) => ack,
+            (false, false) => RequestKind::Stale,
         })
     }
 
-    fn answer(&mut self, secrets: Secrets) -> Self::Response {
+    fn build_response(&mut self, secrets: Secrets) -> Self::Response {
         self.nonce += 1;
-        let removed = self.held.keys().filter(|name| !secrets.contains_key(*name)).cloned().collect();
-        let newest: BTreeMap<_, _> = secrets.iter().map(|(name, secret)| (name.clone(), version(secret))).collect();
-        let is_new = |(name, _): &(String, Vec<u8>)| self.held.get(name) != newest.get(name);
+        let removed = self.client_versions.keys().filter(|name| !secrets.contains_key(*name)).cloned().collect();
+        let versions: BTreeMap<_, _> = secrets.iter().map(|(name, secret)| (name.clone(), version(secret))).collect();
+        let is_new = |(name, _): &(String, Vec<u8>)| self.client_versions.get(name) != versions.get(name);
         let resources = secrets.into_iter().filter(is_new).map(|(name, secret)| {
-            let version = newest.get(&name).cloned().unwrap_or_default();
-            wire::Resource { version, resource: Some(any(secret)), name }
+            let version = versions.get(&name).cloned().unwrap_or_default();
+            wire::Resource { version, resource: Some(to_any(secret)), name }
         });
         let resources = resources.collect();
-        self.held = newest;
+        self.client_versions = versions;
         wire::DeltaDiscoveryResponse {
             system_version_info: String::new(),
             resources,
-            type_url: SECRET.to_owned(),
+            type_url: SECRET_TYPE_URL.to_owned(),
             nonce: self.nonce.to_string(),
             removed_resources: removed,
         }
@@ -256,121 +268,123 @@ impl Protocol for Differences {
 }
 
 fn check_type(type_url: &str) -> Result<(), Status> {
-    if type_url.is_empty() || type_url == SECRET {
+    if type_url.is_empty() || type_url == SECRET_TYPE_URL {
         return Ok(());
     }
-    Err(Status::invalid_argument(format!("this agent serves `{SECRET}` and nothing else")))
+    Err(Status::invalid_argument(format!("unsupported resource type: this agent serves only `{SECRET_TYPE_URL}`")))
 }
 
-fn settled(error: Option<wire::ErrorDetail>) -> Heard {
-    let Some(error) = error else { return Heard::Settled };
-    tracing::warn!(error = error.message, "an Envoy does not take what it was sent");
-    Heard::Refused
+fn ack_or_nack(error: Option<wire::ErrorDetail>) -> RequestKind {
+    let Some(error) = error else { return RequestKind::Ack };
+    tracing::warn!(error = error.message, "Envoy rejected an SDS response");
+    RequestKind::Nack
 }
 
-fn any(secret: Vec<u8>) -> Any {
-    Any { type_url: SECRET.to_owned(), value: secret }
+fn to_any(secret: Vec<u8>) -> Any {
+    Any { type_url: SECRET_TYPE_URL.to_owned(), value: secret }
 }
 
-/// Tells contents apart; a hash of a key is no key, and eight bytes of one are no help to anybody.
+/// Returns a version string for a secret. The truncated hash reveals nothing useful about a private key.
 fn version(secret: &[u8]) -> String {
     hash::sha256(secret).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// One stream. The next response waits until Envoy has settled the last one: so a bundle counts as taken when Envoy uses it.
-struct Conversation<P: Protocol> {
+/// One SDS stream. Each response waits until Envoy has acknowledged or rejected the previous one, so a bundle counts as
+/// delivered only when Envoy uses it.
+struct SdsStream<P: Protocol> {
     requests: Streaming<P::Request>,
     protocol: P,
-    pushes: Pushes<Names>,
-    is_free: bool,
+    updates: UpdateStream<ResourceNames>,
+    can_send: bool,
 }
 
-impl<P: Protocol> Conversation<P> {
+impl<P: Protocol> SdsStream<P> {
     async fn next(&mut self) -> Result<Option<P::Response>, Status> {
         loop {
-            let Self { requests, protocol, pushes, is_free } = self;
-            let push = async { if *is_free { pushes.next().await } else { Err(pushes.broken().await) } };
+            let Self { requests, protocol, updates, can_send } = self;
+            let update = async { if *can_send { updates.next().await } else { Err(updates.closed().await) } };
             tokio::select! {
                 biased;
                 request = requests.message() => {
                     let Some(request) = request? else { return Ok(None) };
-                    match protocol.hear(request)? {
-                        Heard::Nothing => {}
-                        Heard::Settled => *is_free = true,
-                        Heard::Refused => {
-                            pushes.was_refused();
-                            *is_free = true;
+                    match protocol.handle_request(request)? {
+                        RequestKind::Stale => {}
+                        RequestKind::Ack => *can_send = true,
+                        RequestKind::Nack => {
+                            updates.mark_rejected();
+                            *can_send = true;
                         }
-                        Heard::Asks(names) => {
-                            *is_free = !names.is_nothing();
-                            pushes.start_over(names);
+                        RequestKind::Subscribe(names) => {
+                            *can_send = !names.is_empty();
+                            updates.reset(names);
                         }
                     }
                 }
-                secrets = push => {
-                    *is_free = false;
-                    return Ok(Some(protocol.answer(secrets?)));
+                secrets = update => {
+                    *can_send = false;
+                    return Ok(Some(protocol.build_response(secrets?)));
                 }
             }
         }
     }
 }
 
-/// The service.
-pub(crate) struct Sds {
-    hub: Hub,
+/// The SDS gRPC service.
+pub(crate) struct SdsService {
+    context: WorkloadContext,
 }
 
-impl Sds {
-    pub(crate) fn new(hub: Hub) -> Self {
-        Self { hub }
+impl SdsService {
+    pub(crate) fn new(context: WorkloadContext) -> Self {
+        Self { context }
     }
 
-    fn converse<P: Protocol>(&self, request: Request<Streaming<P::Request>>) -> Answers<P::Response> {
-        let nothing = Names::These(BTreeSet::new());
-        let pushes = Pushes::new(self.hub.clone(), process_of(&request)?, nothing);
-        let conversation =
-            Conversation { requests: request.into_inner(), protocol: P::default(), pushes, is_free: false };
-        let answers = futures::stream::unfold(Some(conversation), |conversation| async move {
-            let mut conversation = conversation?;
-            match conversation.next().await {
-                Ok(answer) => answer.map(|answer| (Ok(answer), Some(conversation))),
+    fn open_stream<P: Protocol>(&self, request: Request<Streaming<P::Request>>) -> StreamResult<P::Response> {
+        let no_names = ResourceNames::Only(BTreeSet::new());
+        let updates = UpdateStream::new(self.context.clone(), request_peer(&request)?, no_names);
+        let stream = SdsStream { requests: request.into_inner(), protocol: P::default(), updates, can_send: false };
+        let responses = futures::stream::unfold(Some(stream), |stream| async move {
+            let mut stream = stream?;
+            match stream.next().await {
+                Ok(response) => response.map(|response| (Ok(response), Some(stream))),
                 Err(status) => Some((Err(status), None)),
             }
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 }
 
-type Answers<R> = Result<Response<BoxStream<'static, Result<R, Status>>>, Status>;
+type StreamResult<R> = Result<Response<BoxStream<'static, Result<R, Status>>>, Status>;
 
 #[tonic::async_trait]
-impl SecretDiscoveryService for Sds {
+impl SecretDiscoveryService for SdsService {
     type DeltaSecretsStream = BoxStream<'static, Result<wire::DeltaDiscoveryResponse, Status>>;
     type StreamSecretsStream = BoxStream<'static, Result<wire::DiscoveryResponse, Status>>;
 
     async fn delta_secrets(
         &self,
         request: Request<Streaming<wire::DeltaDiscoveryRequest>>,
-    ) -> Answers<wire::DeltaDiscoveryResponse> {
-        self.converse::<Differences>(request)
+    ) -> StreamResult<wire::DeltaDiscoveryResponse> {
+        self.open_stream::<Delta>(request)
     }
 
     async fn stream_secrets(
         &self,
         request: Request<Streaming<wire::DiscoveryRequest>>,
-    ) -> Answers<wire::DiscoveryResponse> {
-        self.converse::<Whole>(request)
+    ) -> StreamResult<wire::DiscoveryResponse> {
+        self.open_stream::<StateOfTheWorld>(request)
     }
 
     async fn fetch_secrets(
         &self,
         request: Request<wire::DiscoveryRequest>,
     ) -> Result<Response<wire::DiscoveryResponse>, Status> {
-        let (process, request) = (process_of(&request)?, request.into_inner());
+        let (peer, request) = (request_peer(&request)?, request.into_inner());
         check_type(&request.type_url)?;
-        let secrets = Pushes::new(self.hub.clone(), process, Names::of(request.resource_names)).next().await?;
-        Ok(Response::new(Whole::default().answer(secrets)))
+        let secrets = UpdateStream::new(self.context.clone(), peer, ResourceNames::from_list(request.resource_names))
+            .next()
+            .await?;
+        Ok(Response::new(StateOfTheWorld::default().build_response(secrets)))
     }
 }
 
@@ -379,16 +393,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_envoy_may_refuse_what_it_gets_and_want_nothing_more() {
-        let mut protocol = Whole::default();
-        let mut hear = |names: &[&str], error_detail| {
+    fn handles_ack_nack_and_unsubscribe() {
+        let mut protocol = StateOfTheWorld::default();
+        let mut send = |names: &[&str], error_detail| {
             let resource_names = names.iter().map(|name| (*name).to_owned()).collect();
             let request = wire::DiscoveryRequest { resource_names, error_detail, ..Default::default() };
-            protocol.hear(request).expect("is heard")
+            protocol.handle_request(request).expect("the request should be valid")
         };
-        assert!(matches!(hear(&[DEFAULT], None), Heard::Asks(Names::These(_))));
-        assert!(matches!(hear(&[DEFAULT], None), Heard::Settled));
-        assert!(matches!(hear(&[DEFAULT], Some(wire::ErrorDetail::default())), Heard::Refused));
-        assert!(matches!(hear(&[], None), Heard::Asks(names) if names.is_nothing()), "not everything");
+        assert!(matches!(send(&[DEFAULT_SVID], None), RequestKind::Subscribe(ResourceNames::Only(_))));
+        assert!(matches!(send(&[DEFAULT_SVID], None), RequestKind::Ack));
+        assert!(matches!(send(&[DEFAULT_SVID], Some(wire::ErrorDetail::default())), RequestKind::Nack));
+        assert!(
+            matches!(send(&[], None), RequestKind::Subscribe(names) if names.is_empty()),
+            "an empty list should now unsubscribe from everything"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Puts the parts together and serves the socket until told to stop.
+//! Starts the agent's background tasks and serves the workload socket until shutdown.
 
 use std::future::Future;
 use std::io;
@@ -18,110 +18,121 @@ use tonic_health::server::HealthReporter;
 use tower::layer::util::{Identity, Stack};
 use types::limits::{SDS_REQUEST_BYTES_MAX, TOKEN_CALLS_PER_UID_MAX, WORKLOAD_REQUEST_BYTES_MAX, WORKLOAD_STREAMS_MAX};
 
-use crate::attachments::Attachments;
 use crate::attest::ProcessAttestor;
 use crate::cache;
-use crate::calls::TrackCallsLayer;
-use crate::config::Offer;
+use crate::call_tracking::TrackCallsLayer;
+use crate::cluster_sync::{acknowledge_bundles, watch_cluster};
+use crate::config::ServeConfig;
+use crate::context::WorkloadContext;
 use crate::error::AgentError;
-use crate::files::{Prepared, deliver};
-use crate::follow::{acknowledge, follow};
-use crate::hub::Hub;
-use crate::keeper::Keeper;
+use crate::files::{FileWriter, run_delivery};
+use crate::jwt_cache::JwtSvidCache;
 use crate::peer;
-use crate::sds::Sds;
-use crate::shares::Shares;
+use crate::sds::SdsService;
 use crate::socket::{Socket, connection_limiter};
-use crate::tokens::Tokens;
+use crate::subscribers::Subscribers;
+use crate::svid_manager::SvidManager;
+use crate::uid_limiter::UidLimiter;
 use crate::upstream::Upstream;
 use crate::view::View;
 use crate::workload_api::WorkloadApi;
 
-/// How long open connections may take to end after their streams have.
-const DRAIN: Duration = Duration::from_secs(2);
-/// Requests that wait for the keeper; past it callers wait.
-const WANTED_QUEUE: usize = 1_024;
-/// Largest header list; the API needs one header of its own.
+/// Time allowed for connections to close after their streams have ended.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Capacity of the SVID manager's request queue. Callers wait when it is full.
+const SVID_REQUEST_QUEUE_LEN: usize = 1_024;
+/// Maximum size of a request's header list. The Workload API needs only one custom header.
 const HEADER_LIST_BYTES_MAX: u32 = 16 * 1_024;
-pub(crate) const SERVICE: &str = "SpiffeWorkloadAPI";
-/// gRPC health's name for a server as a whole.
-pub(crate) const WHOLE: &str = "";
+pub(crate) const WORKLOAD_API_SERVICE: &str = "SpiffeWorkloadAPI";
+/// The service name that gRPC health checking uses for the whole server.
+pub(crate) const OVERALL_SERVICE: &str = "";
 
-/// Serves the Workload API on a unix socket over that cluster until `shutdown` resolves. The socket answers from the
-/// first moment, with `Unavailable` until the cluster has been reached.
+/// Serves the Workload API and SDS on a Unix socket, backed by `upstream`, until `shutdown` resolves. The socket
+/// accepts calls immediately and returns `Unavailable` until the agent has state from the cluster or the cache.
 ///
 /// # Errors
-/// When the kernel cannot attest, the socket cannot be bound, or a part breaks.
+/// Fails if the kernel cannot identify callers, the socket cannot be bound, a file delivery is misconfigured, or a
+/// background task fails.
 pub async fn serve<U: Upstream>(
     upstream: U,
-    offer: Offer,
+    config: ServeConfig,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
-    let Offer { socket_path, deliveries, kubelet, cache } = offer;
-    peer::probe().map_err(AgentError::Kernel)?;
+    let ServeConfig { socket_path, deliveries, kubelet, cache } = config;
+    peer::check_kernel_support().map_err(AgentError::Kernel)?;
     let limiter = connection_limiter()?;
     let socket =
         Socket::bind(&socket_path).map_err(|source| AgentError::Socket { path: socket_path.clone(), source })?;
-    let deliveries = deliveries.into_iter().map(Prepared::new).collect::<Result<Vec<_>, _>>()?;
+    let deliveries = deliveries.into_iter().map(FileWriter::new).collect::<Result<Vec<_>, _>>()?;
     let upstream = Arc::new(upstream);
-    let (news_in, news) = mpsc::channel(1);
-    let (wanted_in, wanted) = mpsc::channel(WANTED_QUEUE);
-    let (view_in, view) = watch::channel(Arc::new(View::default()));
-    let attachments = Arc::new(Attachments::default());
-    let closing = CancellationToken::new();
+    let (events_tx, events) = mpsc::channel(1);
+    let (svid_requests_tx, svid_requests) = mpsc::channel(SVID_REQUEST_QUEUE_LEN);
+    let (view_tx, view) = watch::channel(Arc::new(View::default()));
+    let subscribers = Arc::new(Subscribers::default());
+    let cancel = CancellationToken::new();
     let (reporter, health) = tonic_health::server::health_reporter();
-    tell(&reporter, Health::default()).await;
+    set_health(&reporter, Health::default()).await;
 
-    let supervisor = Supervisor::new(closing.clone());
-    let mut parts = JoinSet::new();
-    let recalled = cache.as_ref().and_then(|cache| cache.recall());
-    parts.spawn(supervisor.supervise("cluster watch", follow(Arc::clone(&upstream), news_in, cache.clone())));
-    let keeper = Keeper::new(Arc::clone(&upstream), news, wanted, view_in, recalled);
-    parts.spawn(supervisor.supervise("SVID renewal", keeper.run()));
-    let issuing = Arc::clone(&upstream);
-    parts.spawn(
-        supervisor.supervise("bundle acknowledgment", acknowledge(upstream, view.clone(), Arc::clone(&attachments))),
+    let supervisor = Supervisor::new(cancel.clone());
+    let mut tasks = JoinSet::new();
+    let cached = cache.as_ref().and_then(|cache| cache.load());
+    tasks.spawn(supervisor.supervise("cluster watch", watch_cluster(Arc::clone(&upstream), events_tx, cache.clone())));
+    let manager = SvidManager::new(Arc::clone(&upstream), events, svid_requests, view_tx, cached);
+    tasks.spawn(supervisor.supervise("SVID renewal", manager.run()));
+    let jwt_upstream = Arc::clone(&upstream);
+    tasks.spawn(
+        supervisor
+            .supervise("bundle acknowledgment", acknowledge_bundles(upstream, view.clone(), Arc::clone(&subscribers))),
     );
-    parts.spawn(supervisor.supervise("health reporting", report(reporter, view.clone())));
+    tasks.spawn(supervisor.supervise("health reporting", report_health(reporter, view.clone())));
 
     if let Some(cache) = &cache {
-        parts.spawn(supervisor.supervise("cache writer", cache::keep(Arc::clone(cache), view.clone())));
+        tasks.spawn(supervisor.supervise("cache writer", cache::run_writer(Arc::clone(cache), view.clone())));
     }
     let attestor = ProcessAttestor::new(kubelet);
-    let token_calls = Arc::new(Shares::of(TOKEN_CALLS_PER_UID_MAX));
-    let hub =
-        Hub { view: view.clone(), wanted: wanted_in, attachments, attestor, token_calls, closing: closing.clone() };
+    let jwt_limiter = Arc::new(UidLimiter::new(TOKEN_CALLS_PER_UID_MAX));
+    let context = WorkloadContext {
+        view: view.clone(),
+        svid_requests: svid_requests_tx,
+        subscribers,
+        attestor,
+        jwt_limiter,
+        shutdown: cancel.clone(),
+    };
     for delivery in deliveries {
-        parts.spawn(supervisor.supervise("file delivery", deliver(hub.clone(), delivery)));
+        tasks.spawn(supervisor.supervise("file delivery", run_delivery(context.clone(), delivery)));
     }
     let connections = futures::stream::unfold((socket, limiter), |(socket, limiter)| async move {
         let connection = socket.accept(&limiter).await;
         Some((Ok::<_, io::Error>(connection), (socket, limiter)))
     });
-    let router = router(hub, Tokens::new(issuing))?.add_service(health);
-    tracing::info!(socket = %socket_path.display(), "workloads may connect");
-    let serving = router.serve_with_incoming_shutdown(Box::pin(connections), closing.cancelled());
-    tokio::pin!(serving, shutdown);
+    let router = router(context, JwtSvidCache::new(jwt_upstream))?.add_service(health);
+    tracing::info!(socket = %socket_path.display(), "listening for workloads");
+    let server = router.serve_with_incoming_shutdown(Box::pin(connections), cancel.cancelled());
+    tokio::pin!(server, shutdown);
     tokio::select! {
-        served = &mut serving => served?,
-        // Only a failed task cancels it this early.
-        () = closing.cancelled() => {}
+        result = &mut server => result?,
+        // At this point only a failed background task cancels the token.
+        () = cancel.cancelled() => {}
         () = &mut shutdown => {}
     }
     if let Some(failure) = supervisor.failure() {
         return Err(failure.into());
     }
-    // Streams end with `Unavailable` first; then the connections have nothing left to wait for.
-    closing.cancel();
-    let _ = tokio::time::timeout(DRAIN, &mut serving).await;
+    // End all streams with `Unavailable` first, so that the connections can drain.
+    cancel.cancel();
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, &mut server).await;
     if let Some(cache) = &cache {
-        let last = Arc::clone(&view.borrow());
-        cache::keep_now(cache, last).await;
+        let final_view = Arc::clone(&view.borrow());
+        cache::save_now(cache, final_view).await;
     }
     Ok(())
 }
 
-fn router<U: Upstream>(hub: Hub, tokens: Tokens<U>) -> Result<Router<Stack<TrackCallsLayer, Identity>>, AgentError> {
+fn router<U: Upstream>(
+    context: WorkloadContext,
+    tokens: JwtSvidCache<U>,
+) -> Result<Router<Stack<TrackCallsLayer, Identity>>, AgentError> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
@@ -132,11 +143,11 @@ fn router<U: Upstream>(hub: Hub, tokens: Tokens<U>) -> Result<Router<Stack<Track
             .with_service_name(tonic_health::pb::health_server::SERVICE_NAME)
             .with_service_name(tonic_reflection::pb::v1::server_reflection_server::SERVICE_NAME)
             .with_service_name(tonic_reflection::pb::v1alpha::server_reflection_server::SERVICE_NAME)
-            .with_service_name(SERVICE)
+            .with_service_name(WORKLOAD_API_SERVICE)
             .with_service_name(secret_discovery_service_server::SERVICE_NAME)
     };
-    let sds = SecretDiscoveryServiceServer::new(Sds::new(hub.clone()));
-    let api = SpiffeWorkloadApiServer::new(WorkloadApi::new(hub, tokens));
+    let sds = SecretDiscoveryServiceServer::new(SdsService::new(context.clone()));
+    let api = SpiffeWorkloadApiServer::new(WorkloadApi::new(context, tokens));
     let api = api.max_decoding_message_size(WORKLOAD_REQUEST_BYTES_MAX);
     Ok(Server::builder()
         .max_concurrent_streams(WORKLOAD_STREAMS_MAX)
@@ -148,34 +159,35 @@ fn router<U: Upstream>(hub: Hub, tokens: Tokens<U>) -> Result<Router<Stack<Track
         .add_service(reflection().build_v1alpha()?))
 }
 
-/// What the agent says of itself.
+/// The state reported through the gRPC health service.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct Health {
-    /// The API serves from the first state on, and goes on doing so while the cluster is away.
-    serves: bool,
-    /// A certificate is not renewed although half of the time for it is over: the whole is not well, long before anything expires.
-    late: bool,
+    /// True once the agent has a snapshot, including while the cluster is unreachable.
+    is_serving: bool,
+    /// True if a renewal is still failing halfway between its due time and expiry. The server then reports unhealthy
+    /// well before the SVID expires.
+    is_renewal_overdue: bool,
 }
 
-async fn tell(reporter: &HealthReporter, health: Health) {
-    let status = |well: bool| if well { ServingStatus::Serving } else { ServingStatus::NotServing };
-    reporter.set_service_status(SERVICE, status(health.serves)).await;
-    reporter.set_service_status(WHOLE, status(health.serves && !health.late)).await;
+async fn set_health(reporter: &HealthReporter, health: Health) {
+    let status = |is_healthy: bool| if is_healthy { ServingStatus::Serving } else { ServingStatus::NotServing };
+    reporter.set_service_status(WORKLOAD_API_SERVICE, status(health.is_serving)).await;
+    reporter.set_service_status(OVERALL_SERVICE, status(health.is_serving && !health.is_renewal_overdue)).await;
 }
 
-async fn report(reporter: HealthReporter, mut view: watch::Receiver<Arc<View>>) {
-    let mut told = Health::default();
+async fn report_health(reporter: HealthReporter, mut view: watch::Receiver<Arc<View>>) {
+    let mut reported = Health::default();
     loop {
         let health = {
             let view = view.borrow_and_update();
-            Health { serves: view.snapshot.is_some(), late: view.late }
+            Health { is_serving: view.snapshot.is_some(), is_renewal_overdue: view.is_renewal_overdue }
         };
-        if health != told {
-            if health.late {
-                tracing::error!("certificates are not renewed in time: is the cluster reachable?");
+        if health != reported {
+            if health.is_renewal_overdue {
+                tracing::error!("SVID renewal is overdue: check that the cluster is reachable");
             }
-            tell(&reporter, health).await;
-            told = health;
+            set_health(&reporter, health).await;
+            reported = health;
         }
         if view.changed().await.is_err() {
             return;
@@ -186,33 +198,33 @@ async fn report(reporter: HealthReporter, mut view: watch::Receiver<Arc<View>>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::upstream::{Issued, Snapshots, Taken, Token, UpstreamError, Workload};
+    use crate::upstream::{BundleProgress, IssuedCertificate, IssuedJwt, SnapshotStream, UpstreamError, Workload};
 
-    struct Panicking;
+    struct PanickingUpstream;
 
-    impl Upstream for Panicking {
-        async fn watch(&self) -> Result<Snapshots, UpstreamError> {
+    impl Upstream for PanickingUpstream {
+        async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
             panic!("injected")
         }
 
-        async fn issue(&self, _: &Workload, _: Vec<u8>) -> Result<Issued, UpstreamError> {
+        async fn issue_x509(&self, _: &Workload, _: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
             std::future::pending().await
         }
 
-        async fn issue_token(&self, _: &Workload, _: &[String]) -> Result<Token, UpstreamError> {
+        async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {
             std::future::pending().await
         }
 
-        async fn acknowledge(&self, _: Taken) -> Result<(), UpstreamError> {
+        async fn acknowledge(&self, _: BundleProgress) -> Result<(), UpstreamError> {
             std::future::pending().await
         }
     }
 
     #[tokio::test]
-    async fn a_failed_background_task_stops_the_agent_and_is_named() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let offer = Offer::on(directory.path().join("agent.sock"));
-        let error = serve(Panicking, offer, std::future::pending()).await.expect_err("fails");
+    async fn failed_task_stops_agent_with_task_name() {
+        let directory = tempfile::tempdir().expect("create temp dir");
+        let config = ServeConfig::new(directory.path().join("agent.sock"));
+        let error = serve(PanickingUpstream, config, std::future::pending()).await.expect_err("fails");
         assert_eq!(error.to_string(), "the agent has stopped: background task `cluster watch` panicked");
     }
 }

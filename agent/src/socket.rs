@@ -1,5 +1,7 @@
-//! The unix socket that workloads open: bound without taking another agent's place, open to every uid, removed at the
-//! end. Each accepted connection carries the process behind it, or is closed.
+//! The Unix socket that workloads connect to.
+//!
+//! The socket is open to every uid, never replaces that of a running agent, and is removed on shutdown. A connection is
+//! closed if its peer process cannot be identified.
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -20,20 +22,20 @@ use types::limits::{
     WORKLOAD_CONNECTIONS_PER_UID_MAX,
 };
 
-use crate::authority::MendAuthority;
-use crate::calls::ConnectionInfo;
-use crate::folder;
+use crate::call_tracking::ConnectionInfo;
+use crate::h2_authority_fix::AuthorityRewriter;
 use crate::peer::{FileId, Peer};
+use crate::safe_fs;
 
-/// How long to wait when no connection can be accepted, for example because file descriptors ran out.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// The socket, the pidfd, and one file under `/proc` during attestation.
+/// Delay after a failed `accept`, for example when file descriptors run out.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// File descriptors per connection: the socket, the pidfd, and one file under `/proc` during attestation.
 const FILES_PER_CONNECTION: usize = 3;
 
 /// Raises the limit on open files and derives the workload socket's connection limit from it.
 ///
 /// # Errors
-/// If the limit is too low for the agent to run.
+/// Fails if the limit is too low for the agent to run.
 pub(crate) fn connection_limiter() -> Result<ConnectionLimiter, OpenFilesError> {
     daemon::raise_open_files_limit(AGENT_OPEN_FILES_MIN).map(limiter_for)
 }
@@ -59,17 +61,18 @@ struct SocketFile {
 }
 
 impl Socket {
-    /// Binds the socket, making its folder when that is missing.
+    /// Binds the socket, creating its directory if it is missing.
     ///
     /// # Errors
-    /// When somebody listens there already, something else stands in the way, or others could replace the socket.
+    /// Fails if another process listens on `path`, if `path` is not a socket, or if other users could replace the
+    /// socket.
     pub(crate) fn bind(path: &Path) -> io::Result<Self> {
-        let folder = path
+        let dir = path
             .parent()
-            .filter(|folder| folder.is_absolute())
+            .filter(|dir| dir.is_absolute())
             .ok_or_else(|| io::Error::other(format!("the socket path `{}` is not absolute", path.display())))?;
-        // Whoever may write it could put a socket of their own there and pose as the agent.
-        folder::open(folder)?;
+        // A user who can write the directory could replace the socket and impersonate the agent.
+        safe_fs::ensure_dir(dir)?;
         let listener = match UnixListener::bind(path) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 remove_stale(path)?;
@@ -79,66 +82,66 @@ impl Socket {
         };
         let metadata = fs::symlink_metadata(path)?;
         let file = SocketFile { path: path.to_owned(), id: FileId { device: metadata.dev(), inode: metadata.ino() } };
-        // Workloads of any uid connect; who they are is asked of the kernel, not of the file mode.
+        // Any uid may connect. Access is controlled by attestation, not by the file mode.
         fs::set_permissions(path, Permissions::from_mode(0o777))?;
         Ok(Self { listener, _file: file })
     }
 
-    /// The next connection of a process that the kernel names. Others are closed with a word in the log.
+    /// Returns the next connection whose peer can be identified. Other connections are logged and closed.
     pub(crate) async fn accept(&self, limiter: &ConnectionLimiter) -> Connection {
         loop {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 }
             };
-            let peer = match Peer::of(&stream) {
+            let peer = match Peer::from_socket(&stream) {
                 Ok(peer) => Arc::new(peer),
                 Err(error) => {
-                    tracing::warn!(%error, "closing a connection: the kernel does not say whose it is");
+                    tracing::warn!(%error, "closing a connection whose peer cannot be identified");
                     continue;
                 }
             };
             let stream = limiter.admit(Source::Uid(peer.uid()), stream).await;
             let info = ConnectionInfo { peer, slot: stream.slot().clone() };
-            return Connection { stream: MendAuthority::new(stream), info };
+            return Connection { stream: AuthorityRewriter::new(stream), info };
         }
     }
 }
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        let ours =
-            fs::symlink_metadata(&self.path).is_ok_and(|now| FileId { device: now.dev(), inode: now.ino() } == self.id);
-        if ours && let Err(error) = fs::remove_file(&self.path) {
-            tracing::warn!(%error, path = %self.path.display(), "the socket file stays behind");
+        let is_ours = fs::symlink_metadata(&self.path)
+            .is_ok_and(|metadata| FileId { device: metadata.dev(), inode: metadata.ino() } == self.id);
+        if is_ours && let Err(error) = fs::remove_file(&self.path) {
+            tracing::warn!(%error, path = %self.path.display(), "cannot remove the socket file");
         }
     }
 }
 
-/// Removes a socket file that nobody listens on.
+/// Removes a socket file that has no listener.
 fn remove_stale(path: &Path) -> io::Result<()> {
-    let in_the_way = |what: &str| {
-        let text = format!("`{}` is in the way: {what}", path.display());
-        Err(io::Error::new(io::ErrorKind::AddrInUse, text))
+    let in_use_error = |reason: &str| {
+        let message = format!("`{}` already exists: {reason}", path.display());
+        Err(io::Error::new(io::ErrorKind::AddrInUse, message))
     };
     if !fs::symlink_metadata(path)?.file_type().is_socket() {
-        return in_the_way("it is not a socket; remove it or use another path");
+        return in_use_error("it is not a socket; remove it or use another path");
     }
     match StdUnixStream::connect(path) {
-        Ok(_) => in_the_way("an agent listens there already"),
+        Ok(_) => in_use_error("an agent listens there already"),
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path),
-        Err(error) => in_the_way(&format!("whether anybody listens there cannot be told ({error})")),
+        Err(error) => in_use_error(&format!("cannot determine whether it is in use ({error})")),
     }
 }
 
 /// A connection and the process that made it.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    stream: MendAuthority<LimitedStream<UnixStream>>,
+    stream: AuthorityRewriter<LimitedStream<UnixStream>>,
     info: ConnectionInfo,
 }
 
@@ -175,19 +178,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stale_file_is_replaced_and_a_living_agent_is_not() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("run/agent.sock");
+    async fn replaces_only_stale_socket() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let path = dir.path().join("run/agent.sock");
         let first = Socket::bind(&path).expect("binds");
         assert_eq!(fs::metadata(&path).expect("exists").mode() & 0o777, 0o777);
-        let refused = Socket::bind(&path).expect_err("taken");
-        assert!(refused.to_string().contains("listens there already"), "{refused}");
+        let error = Socket::bind(&path).expect_err("taken");
+        assert!(error.to_string().contains("listens there already"), "{error}");
         drop(first);
         assert!(!path.exists());
 
         drop(std::os::unix::net::UnixListener::bind(&path).expect("binds"));
-        assert!(path.exists(), "the standard library leaves the file behind");
-        drop(Socket::bind(&path).expect("replaces it"));
+        assert!(path.exists(), "the standard library should leave the socket file behind");
+        drop(Socket::bind(&path).expect("a stale socket should be replaced"));
 
         fs::write(&path, "precious").expect("writes");
         assert!(Socket::bind(&path).is_err());
@@ -195,9 +198,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_that_took_our_place_stays() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("agent.sock");
+    async fn drop_keeps_replacement_file() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let path = dir.path().join("agent.sock");
         let socket = Socket::bind(&path).expect("binds");
         fs::remove_file(&path).expect("removes");
         fs::write(&path, "another").expect("writes");
@@ -206,18 +209,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_folder_that_others_may_write_is_refused() {
-        let folder = tempfile::tempdir().expect("a folder");
-        fs::set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("changes");
-        let refused = Socket::bind(&folder.path().join("agent.sock")).expect_err("refused");
-        assert_eq!(refused.kind(), io::ErrorKind::PermissionDenied);
-        fs::set_permissions(folder.path(), Permissions::from_mode(0o1777)).expect("changes");
-        Socket::bind(&folder.path().join("agent.sock")).expect("a sticky folder is safe");
+    async fn rejects_world_writable_directory() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        fs::set_permissions(dir.path(), Permissions::from_mode(0o777)).expect("changes");
+        let error = Socket::bind(&dir.path().join("agent.sock")).expect_err("refused");
+        assert_eq!(error.kind(), io::ErrorKind::PermissionDenied);
+        fs::set_permissions(dir.path(), Permissions::from_mode(0o1777)).expect("changes");
+        Socket::bind(&dir.path().join("agent.sock")).expect("a sticky directory should be accepted");
         assert!(Socket::bind(Path::new("agent.sock")).is_err());
     }
 
     #[tokio::test]
-    async fn one_uid_cannot_shut_the_others_out() {
+    async fn one_uid_cannot_starve_others() {
         let limiter = limiter_for(1_024);
         // Like the gRPC server, each connection reads until it fails, and is then closed.
         let connect = async |uid| {
@@ -233,8 +236,8 @@ mod tests {
                 others.push(connect(2).await);
             }
         }
-        assert!(others.iter().all(|(_, served)| !served.is_finished()));
-        let open = flood.iter().chain(&others).filter(|(_, served)| !served.is_finished()).count();
+        assert!(others.iter().all(|(_, task)| !task.is_finished()));
+        let open = flood.iter().chain(&others).filter(|(_, task)| !task.is_finished()).count();
         assert_eq!(open, (1_024 - AGENT_RESERVED_FILES) / FILES_PER_CONNECTION);
     }
 }

@@ -1,5 +1,7 @@
-//! An X.509-SVID and its private key, checked before any workload can see it: the chain verifies against the bundle,
-//! its SPIFFE ID is the entry's, and the key is the leaf's. Third-party clients do not check the last two themselves.
+//! An X.509-SVID and its private key.
+//!
+//! Before serving an SVID, the agent checks that the chain verifies against the bundle, that the SPIFFE ID is that of
+//! the entry, and that the key matches the leaf. Third-party clients do not check the last two.
 
 use ca::{Bundles, Identity, Serial};
 use crypto::SecretBytes;
@@ -8,58 +10,58 @@ use rustls::pki_types::CertificateDer;
 use types::{Millis, Time};
 use zeroize::Zeroizing;
 
-use crate::upstream::{Issued, UpstreamError};
+use crate::upstream::{IssuedCertificate, UpstreamError};
 
-/// A certificate and its key, which belong together. A view holds one only if its bundle vouches for it.
+/// A certificate chain and its matching key. A view contains only SVIDs that verify against its bundle.
 #[derive(Debug)]
 pub(crate) struct Svid {
     identity: Identity,
-    /// DER, leaf first.
+    /// DER certificates, leaf first.
     chain: Vec<Vec<u8>>,
-    /// PKCS#8 DER, unencrypted, as the Workload API wants it.
+    /// Unencrypted PKCS#8 DER, as the Workload API requires.
     key: SecretBytes,
     serial: Option<Serial>,
-    renew: Time,
+    renew_at: Time,
     expires: Time,
 }
 
-/// A key that waits for its certificate. The private half stays here.
-pub(crate) struct Request {
+/// A key pair that is waiting for its certificate. The private key is never sent to the cluster.
+pub(crate) struct SvidRequest {
     signer: P256Signer,
     identity: Identity,
 }
 
-impl Request {
-    /// Draws a key for a certificate of that identity.
+impl SvidRequest {
+    /// Generates a key pair for `identity`.
     pub(crate) fn new(identity: Identity) -> Self {
         Self { signer: P256Signer::generate(), identity }
     }
 
-    /// The signing request (PKCS#10, DER): a public key and the proof that its private half is held.
+    /// Returns the certificate signing request (PKCS#10, DER).
     ///
     /// # Errors
-    /// When the encoder fails.
+    /// Fails if the request cannot be encoded.
     pub(crate) fn csr(&self) -> Result<Vec<u8>, UpstreamError> {
-        ca::csr::certificate_request(&self.signer).map_err(|fault| UpstreamError::Unusable(fault.to_string()))
+        ca::csr::certificate_request(&self.signer).map_err(|fault| UpstreamError::InvalidResponse(fault.to_string()))
     }
 
-    /// Joins the key with the certificate that came back for it; [`Svid::verify`] judges the rest. `spread` is a random
-    /// byte: it places the renewal within ±10 % of the half-life.
+    /// Combines the key with the issued certificate. The caller must still call [`Svid::verify`]. `jitter` is a random
+    /// byte that places the renewal within ±10% of the half-life.
     ///
     /// # Errors
-    /// When the certificate is over another key.
-    pub(crate) fn finish(self, issued: Issued, now: Time, spread: u8) -> Result<Svid, UpstreamError> {
-        let unusable = |why: String| UpstreamError::Unusable(why);
-        let leaf = issued.chain.first().ok_or_else(|| unusable("no certificate was sent".to_owned()))?;
+    /// Fails if the certificate is missing, malformed or for a different key.
+    pub(crate) fn finish(self, issued: IssuedCertificate, now: Time, jitter: u8) -> Result<Svid, UpstreamError> {
+        let unusable = |reason: String| UpstreamError::InvalidResponse(reason);
+        let leaf = issued.chain.first().ok_or_else(|| unusable("the response contains no certificate".to_owned()))?;
         let key = ca::spki_hash_of_cert(leaf).map_err(|fault| unusable(fault.to_string()))?;
         if key != ca::spki_hash(&self.signer.spki_der()) {
-            return Err(unusable("the certificate is over another key than the one sent".to_owned()));
+            return Err(unusable("the certificate is for another key than the one requested".to_owned()));
         }
         Ok(Svid {
             identity: self.identity,
             key: self.signer.to_pkcs8(),
-            serial: Serial::of_certificate(leaf),
-            renew: renewal(now, issued.expires, spread),
+            serial: Serial::from_certificate(leaf),
+            renew_at: renewal_time(now, issued.expires, jitter),
             expires: issued.expires,
             chain: issued.chain,
         })
@@ -67,82 +69,86 @@ impl Request {
 }
 
 impl Svid {
-    /// One that was kept, with its key.
-    pub(crate) fn recalled(identity: Identity, issued: Issued, key: SecretBytes, renew: Time) -> Self {
-        let serial = issued.chain.first().and_then(|leaf| Serial::of_certificate(leaf));
-        Self { identity, chain: issued.chain, key, serial, renew, expires: issued.expires }
+    /// Rebuilds an SVID from its cached parts.
+    pub(crate) fn from_cached(identity: Identity, issued: IssuedCertificate, key: SecretBytes, renew_at: Time) -> Self {
+        let serial = issued.chain.first().and_then(|leaf| Serial::from_certificate(leaf));
+        Self { identity, chain: issued.chain, key, serial, renew_at, expires: issued.expires }
     }
 
-    /// Whether the bundle vouches for it now, under the id of its entry.
+    /// Verifies the SVID against `anchors` at `now`.
     ///
     /// # Errors
-    /// Why not.
+    /// Fails if the SVID has expired, does not chain to `anchors`, or has a different SPIFFE ID than its entry.
     pub(crate) fn verify(&self, anchors: &Bundles, now: Time) -> Result<(), UpstreamError> {
         if now >= self.expires {
-            return Err(UpstreamError::Unusable("the certificate has expired".to_owned()));
+            return Err(UpstreamError::InvalidResponse("the certificate has expired".to_owned()));
         }
         let chain: Vec<_> = self.chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
         let id = ca::verify_peer(&chain, anchors, now)
-            .map_err(|why| UpstreamError::Unusable(format!("the certificate does not verify: {why}")))?;
+            .map_err(|reason| UpstreamError::InvalidResponse(format!("certificate verification failed: {reason}")))?;
         if id == self.identity.spiffe_id {
             Ok(())
         } else {
-            Err(UpstreamError::Unusable(format!("the certificate is for `{id}`, not `{}`", self.identity.spiffe_id)))
+            Err(UpstreamError::InvalidResponse(format!(
+                "the certificate is for `{id}`, not `{}`",
+                self.identity.spiffe_id
+            )))
         }
     }
 
-    /// What it says.
+    /// Returns the identity for which the SVID was requested.
     pub(crate) fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// Its serial number, when that is one of ours.
+    /// Returns the serial number, if it has the format that Chancery issues.
     pub(crate) fn serial(&self) -> Option<&Serial> {
         self.serial.as_ref()
     }
 
-    /// The certificates, DER, leaf first.
+    /// Returns the DER certificates, leaf first.
     pub(crate) fn chain(&self) -> &[Vec<u8>] {
         &self.chain
     }
 
-    /// The chain, PEM, leaf first.
+    /// Returns the chain as PEM, leaf first.
     pub(crate) fn chain_pem(&self) -> String {
         self.chain.iter().map(|der| ca::certificate_pem(der)).collect()
     }
 
-    /// Its private key, PKCS#8 PEM.
+    /// Returns the private key as PKCS#8 PEM.
     pub(crate) fn key_pem(&self) -> Zeroizing<String> {
         let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
         Zeroizing::new(pem::encode_config(&pem::Pem::new("PRIVATE KEY", self.key.expose()), config))
     }
 
-    /// The chain, concatenated DER, leaf first.
+    /// Returns the chain as concatenated DER, leaf first.
     pub(crate) fn chain_der(&self) -> Vec<u8> {
         self.chain.concat()
     }
 
-    /// Its private key, PKCS#8 DER.
+    /// Returns the private key as PKCS#8 DER.
     pub(crate) fn key(&self) -> &SecretBytes {
         &self.key
     }
 
-    /// When to ask for the next one.
-    pub(crate) fn renew(&self) -> Time {
-        self.renew
+    /// Returns the time at which to renew the SVID.
+    pub(crate) fn renew_at(&self) -> Time {
+        self.renew_at
     }
 
-    /// When it stops being valid.
+    /// Returns the expiry time.
     pub(crate) fn expires(&self) -> Time {
         self.expires
     }
 }
 
-/// Half-life, ±10 % of it: agents that started together do not renew together.
-fn renewal(now: Time, expires: Time, spread: u8) -> Time {
-    let life = expires.since(now).0;
-    let tenth_steps = u64::from(spread); // 0..=255 over 20 % of the half-life
-    Time(now.0.saturating_add(life / 2 - life / 20 + life / 10 * tenth_steps / 255)).min(expires.before(Millis(1)))
+/// Returns the half-life with ±10% jitter, so that agents that started together do not renew together.
+fn renewal_time(now: Time, expires: Time, jitter: u8) -> Time {
+    let lifetime = expires.since(now).0;
+    let steps = u64::from(jitter); // 0..=255 spans 20% of the half-life
+    Time(now.0.saturating_add(lifetime / 2 - lifetime / 20 + lifetime / 10 * steps / 255))
+        .min(expires.before(Millis(1)))
 }
 
 #[cfg(test)]
@@ -150,12 +156,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p70_renewal_is_at_half_life_within_a_tenth() {
+    fn p70_renews_within_ten_percent_of_half_life() {
         let (now, expires) = (Time(1_000_000), Time(1_000_000 + 3_600_000));
-        assert_eq!(renewal(now, expires, 0), Time(1_000_000 + 1_620_000));
-        assert_eq!(renewal(now, expires, 255), Time(1_000_000 + 1_980_000));
-        let middle = renewal(now, expires, 127).since(now).0;
+        assert_eq!(renewal_time(now, expires, 0), Time(1_000_000 + 1_620_000));
+        assert_eq!(renewal_time(now, expires, 255), Time(1_000_000 + 1_980_000));
+        let middle = renewal_time(now, expires, 127).since(now).0;
         assert!((1_790_000..1_810_000).contains(&middle), "{middle}");
-        assert!(renewal(now, now, 255) <= now);
+        assert!(renewal_time(now, now, 255) <= now);
     }
 }

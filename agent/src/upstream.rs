@@ -1,57 +1,59 @@
-//! What the agent needs of the cluster, as a trait: the gRPC link implements it, and tests implement it over a real
-//! authority in the same process. Wire types end before this line.
+//! The agent's interface to the cluster, and the types that it exchanges.
+//!
+//! The gRPC client implements [`Upstream`] in production. Tests implement it with a real authority in the same process.
+//! No protobuf types appear in this interface.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
 
-use ca::{Bundle, Bundles, Distrusted, EntrySpec, Identity, Pattern, Selector, Values};
+use ca::{Bundle, Bundles, EntrySpec, Identity, Pattern, RevocationSet, Selector, TemplateValues};
 use futures::stream::BoxStream;
 use types::{Time, TrustDomain};
 
-use crate::attest::Depth;
+use crate::attest::AttestOptions;
 use crate::svid::Svid;
 
-/// One entry that this agent delivers.
+/// A registration entry that this agent serves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Registration {
-    /// `namespaces/{ns}/entries/{entry}`.
+    /// The resource name, `namespaces/{ns}/entries/{entry}`.
     pub name: Arc<str>,
-    /// The oldest matching entry is a workload's default identity.
+    /// The creation time. The oldest matching entry provides a workload's default identity.
     pub created: Time,
-    /// What it says.
+    /// The entry's SPIFFE ID, selectors and other settings.
     pub spec: EntrySpec,
 }
 
-/// One workload of an entry: every process of it shares its certificates.
+/// An entry together with values for its template variables. All processes of a workload share its SVIDs.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Workload {
-    /// `namespaces/{ns}/entries/{entry}`.
+    /// The entry's resource name, `namespaces/{ns}/entries/{entry}`.
     pub entry: Arc<str>,
-    /// What the entry's variables stand for in it.
-    pub values: Values,
+    /// The values of the entry's template variables.
+    pub values: TemplateValues,
 }
 
-/// Whom workloads trust.
+/// The bundle of the local trust domain, and its tainted subset.
 #[derive(Clone, Debug)]
 pub struct Trust {
     bundle: Bundle,
-    /// Those of its authorities whose keys others may know: what they signed is replaced.
+    /// The authorities whose keys may be compromised. SVIDs that they signed are replaced.
     tainted: Bundle,
-    /// The same bundles, ready to verify with.
+    /// `bundle` and `tainted`, prepared for verification.
     anchors: Bundles,
     tainted_anchors: Bundles,
 }
 
 impl Trust {
-    /// Takes a bundle, and what of it is tainted.
+    /// Creates the trust state from a bundle and its tainted subset.
     #[must_use]
     pub fn new(bundle: Bundle, tainted: Bundle) -> Self {
         let [anchors, tainted_anchors] = [&bundle, &tainted].map(|bundle| Bundles::new([bundle.clone()]));
         Self { bundle, tainted, anchors, tainted_anchors }
     }
 
-    /// The bundle: the tainted ones are in it until all that they signed was replaced.
+    /// Returns the bundle. It includes tainted authorities until all SVIDs that they signed have been replaced.
     #[must_use]
     pub fn bundle(&self) -> &Bundle {
         &self.bundle
@@ -65,229 +67,235 @@ impl Trust {
         &self.tainted
     }
 
-    /// Whether others could have made that certificate, too.
+    /// Returns whether a tainted authority signed `svid`.
     pub(crate) fn is_tainted(&self, svid: &Svid, now: Time) -> bool {
         !self.tainted.roots.is_empty() && svid.verify(&self.tainted_anchors, now).is_ok()
     }
 }
 
-/// What the agent believes beside the bundle, and what not although the bundle vouches for it.
+/// The revocations and federated bundles that apply in addition to the local bundle.
 #[derive(Default, Debug)]
-pub struct Beliefs {
-    /// Identities in quarantine, and SVIDs that were revoked.
-    pub distrusted: Distrusted,
-    /// The bundles of other trust domains, by name. A workload knows those that its entries federate with.
-    pub foreign: BTreeMap<TrustDomain, Bundle>,
+pub struct TrustPolicy {
+    /// Quarantined identities and revoked SVIDs.
+    pub revocations: RevocationSet,
+    /// The bundles of other trust domains, by name. A workload receives those that its entries federate with.
+    pub federated: BTreeMap<TrustDomain, Bundle>,
 }
 
-/// What SVIDs are held against.
+/// Checks X.509-SVIDs against the bundle and the revocations.
 #[derive(Clone, Copy)]
-pub(crate) struct Judge<'a> {
+pub(crate) struct SvidValidator<'a> {
     trust: &'a Trust,
-    distrusted: &'a Distrusted,
+    revocations: &'a RevocationSet,
 }
 
-impl<'a> Judge<'a> {
-    pub(crate) fn new(trust: &'a Trust, distrusted: &'a Distrusted) -> Self {
-        Self { trust, distrusted }
+impl<'a> SvidValidator<'a> {
+    pub(crate) fn new(trust: &'a Trust, revocations: &'a RevocationSet) -> Self {
+        Self { trust, revocations }
     }
 
-    /// Whether an SVID is to be handed out.
+    /// Checks that `svid` verifies against the bundle and is not revoked.
     pub(crate) fn check(&self, svid: &Svid, now: Time) -> Result<(), UpstreamError> {
         svid.verify(self.trust.anchors(), now)?;
-        if self.distrusted.covers(&svid.identity().spiffe_id, svid.serial()) {
-            return Err(UpstreamError::Unavailable("what was signed is revoked".to_owned()));
+        if self.revocations.covers(&svid.identity().spiffe_id, svid.serial()) {
+            return Err(UpstreamError::Unavailable("the issued SVID is revoked".to_owned()));
         }
         Ok(())
     }
 
-    /// Whether others could have made it, too.
+    /// Returns whether a tainted authority signed `svid`.
     pub(crate) fn is_tainted(&self, svid: &Svid, now: Time) -> bool {
         self.trust.is_tainted(svid, now)
     }
 }
 
-/// Everything this agent is to know: the full state, never a difference.
+/// The complete state that the cluster has sent to this agent, never a delta.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     registrations: Vec<Arc<Registration>>,
-    /// Where each stands among them.
-    places: BTreeMap<Arc<str>, usize>,
-    /// Likewise, by one property that a process must have: of those that an entry asks for, the one that the fewest others ask for.
+    /// Indexes into `registrations`, by entry name.
+    by_name: BTreeMap<Arc<str>, usize>,
+    /// Indexes into `registrations`, by exact selector. Each entry is listed under its least common one.
     by_selector: BTreeMap<Selector, Vec<usize>>,
-    /// Those that ask for nothing that can be looked up.
-    by_pattern: Vec<usize>,
+    /// Indexes of the entries that have no exact selector.
+    unindexed: Vec<usize>,
     trust: Arc<Trust>,
-    beliefs: Arc<Beliefs>,
-    /// What holds for every process on this host, as the cluster found out when the agent joined.
-    node: BTreeSet<Selector>,
-    depth: Depth,
+    trust_policy: Arc<TrustPolicy>,
+    /// Selectors from node attestation, which apply to every process on this host.
+    node_selectors: BTreeSet<Selector>,
+    attest_options: AttestOptions,
 }
 
 impl Snapshot {
-    /// Puts the entries into the one order that workloads see: oldest first, then by name.
+    /// Creates a snapshot, sorting the entries in the order that workloads see: oldest first, then by name.
     #[must_use]
     pub fn new(mut registrations: Vec<Arc<Registration>>, trust: Arc<Trust>) -> Self {
         registrations.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
-        let places = registrations.iter().enumerate().map(|(place, entry)| (Arc::clone(&entry.name), place)).collect();
-        let depth = depth_of(registrations.iter().flat_map(|entry| &entry.spec.selectors));
-        let mut asking: BTreeMap<&Selector, usize> = BTreeMap::new();
-        for selector in registrations.iter().flat_map(|entry| exact(entry)) {
-            *asking.entry(selector).or_default() += 1;
+        let by_name = registrations.iter().enumerate().map(|(index, entry)| (Arc::clone(&entry.name), index)).collect();
+        let attest_options = required_attest_options(registrations.iter().flat_map(|entry| &entry.spec.selectors));
+        let mut entry_counts: BTreeMap<&Selector, usize> = BTreeMap::new();
+        for selector in registrations.iter().flat_map(|entry| exact_selectors(entry)) {
+            *entry_counts.entry(selector).or_default() += 1;
         }
-        let (mut by_selector, mut by_pattern) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-        for (place, entry) in registrations.iter().enumerate() {
-            match exact(entry).min_by_key(|selector| asking.get(selector)) {
-                Some(rarest) => by_selector.entry(rarest.clone()).or_default().push(place),
-                None => by_pattern.push(place),
+        let (mut by_selector, mut unindexed) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for (index, entry) in registrations.iter().enumerate() {
+            match exact_selectors(entry).min_by_key(|selector| entry_counts.get(selector)) {
+                Some(rarest) => by_selector.entry(rarest.clone()).or_default().push(index),
+                None => unindexed.push(index),
             }
         }
-        let (beliefs, node) = (Arc::default(), BTreeSet::new());
-        Self { registrations, places, by_selector, by_pattern, trust, beliefs, node, depth }
+        let (trust_policy, node_selectors) = (Arc::default(), BTreeSet::new());
+        Self { registrations, by_name, by_selector, unindexed, trust, trust_policy, node_selectors, attest_options }
     }
 
-    /// The same, on a host of which this is known.
+    /// Sets the selectors that apply to every process on this host.
     #[must_use]
-    pub fn on(self, node: BTreeSet<Selector>) -> Self {
-        Self { node, ..self }
+    pub fn with_node_selectors(self, node_selectors: BTreeSet<Selector>) -> Self {
+        Self { node_selectors, ..self }
     }
 
-    /// The same, for an agent that believes this.
+    /// Sets the revocations and federated bundles.
     #[must_use]
-    pub fn believing(self, beliefs: Arc<Beliefs>) -> Self {
-        Self { beliefs, ..self }
+    pub fn with_trust_policy(self, trust_policy: Arc<TrustPolicy>) -> Self {
+        Self { trust_policy, ..self }
     }
 
-    /// The entries, oldest first.
+    /// Returns the entries, oldest first.
     #[must_use]
     pub fn registrations(&self) -> &[Arc<Registration>] {
         &self.registrations
     }
 
-    /// Those that a process with these properties may match, oldest first: a host has thousands of entries, and each process few.
-    pub(crate) fn candidates(&self, facts: &BTreeSet<Selector>) -> impl Iterator<Item = &Registration> {
-        let found = facts.iter().filter_map(|fact| self.by_selector.get(fact)).flatten();
-        let mut places: Vec<usize> = found.chain(&self.by_pattern).copied().collect();
-        places.sort_unstable();
-        places.into_iter().filter_map(|place| self.registrations.get(place).map(Arc::as_ref))
+    /// Returns the entries that may match `selectors`, oldest first. The index avoids scanning the thousands of entries
+    /// that a host can have.
+    pub(crate) fn candidates(&self, selectors: &BTreeSet<Selector>) -> impl Iterator<Item = &Registration> {
+        let indexed = selectors.iter().filter_map(|selector| self.by_selector.get(selector)).flatten();
+        let mut indexes: Vec<usize> = indexed.chain(&self.unindexed).copied().collect();
+        indexes.sort_unstable();
+        indexes.into_iter().filter_map(|index| self.registrations.get(index).map(Arc::as_ref))
     }
 
-    /// Who a workload is now; none when its entry is gone or asks for something else, or the identity is in quarantine.
+    /// Returns the current identity of `workload`, or `None` if its entry was deleted, its values no longer fit the
+    /// entry, or the identity is quarantined.
     pub(crate) fn identity(&self, workload: &Workload) -> Option<Identity> {
-        let entry = self.places.get(&workload.entry).and_then(|place| self.registrations.get(*place))?;
+        let entry = self.by_name.get(&workload.entry).and_then(|index| self.registrations.get(*index))?;
         let identity = entry.spec.identity(&workload.values).ok();
-        identity.filter(|identity| !self.beliefs.distrusted.quarantines(&identity.spiffe_id))
+        identity.filter(|identity| !self.trust_policy.revocations.is_quarantined(&identity.spiffe_id))
     }
 
-    /// Whom workloads trust.
+    /// Returns the bundle of the local trust domain.
     #[must_use]
     pub fn bundle(&self) -> &Bundle {
         self.trust.bundle()
     }
 
-    /// The same value while nothing in it has changed.
+    /// Returns the trust state. Snapshots share the `Arc` until the cluster sends a bundle again.
     pub(crate) fn trust(&self) -> &Arc<Trust> {
         &self.trust
     }
 
-    /// The same value while nothing in it has changed.
-    pub(crate) fn beliefs(&self) -> &Arc<Beliefs> {
-        &self.beliefs
+    /// Returns the trust policy. Snapshots share the `Arc` until the cluster replaces the policy.
+    pub(crate) fn trust_policy(&self) -> &Arc<TrustPolicy> {
+        &self.trust_policy
     }
 
-    pub(crate) fn judge(&self) -> Judge<'_> {
-        Judge::new(&self.trust, &self.beliefs.distrusted)
+    pub(crate) fn validator(&self) -> SvidValidator<'_> {
+        SvidValidator::new(&self.trust, &self.trust_policy.revocations)
     }
 
-    pub(crate) fn node(&self) -> &BTreeSet<Selector> {
-        &self.node
+    pub(crate) fn node_selectors(&self) -> &BTreeSet<Selector> {
+        &self.node_selectors
     }
 
-    /// What its entries ask of processes that costs more than a look.
-    pub(crate) fn depth(&self) -> Depth {
-        self.depth
+    /// Returns the expensive attestation steps that the entries need.
+    pub(crate) fn attest_options(&self) -> AttestOptions {
+        self.attest_options
     }
 }
 
-/// What an entry asks for word by word.
-fn exact(entry: &Registration) -> impl Iterator<Item = &Selector> {
-    entry.spec.selectors.iter().filter_map(|wanted| match wanted {
-        Pattern::Exactly(selector) => Some(selector),
-        Pattern::Varying(_) => None,
+/// Returns the selectors of `entry` that contain no variables.
+fn exact_selectors(entry: &Registration) -> impl Iterator<Item = &Selector> {
+    entry.spec.selectors.iter().filter_map(|pattern| match pattern {
+        Pattern::Literal(selector) => Some(selector),
+        Pattern::Templated(_) => None,
     })
 }
 
-fn depth_of<'a>(mut asked: impl Iterator<Item = &'a Pattern> + Clone) -> Depth {
-    let is_hash = |wanted: &Pattern| matches!(wanted, Pattern::Exactly(Selector::UnixSha256(_)));
-    let pod = asked.clone().any(|wanted| wanted.to_string().starts_with("k8s:"));
-    Depth { hash: asked.any(is_hash), pod }
+fn required_attest_options<'a>(mut patterns: impl Iterator<Item = &'a Pattern> + Clone) -> AttestOptions {
+    let is_hash = |pattern: &Pattern| matches!(pattern, Pattern::Literal(Selector::UnixSha256(_)));
+    let pod = patterns.clone().any(|pattern| pattern.to_string().starts_with("k8s:"));
+    AttestOptions { hash_executable: patterns.any(is_hash), lookup_pod: pod }
 }
 
-/// A certificate as the cluster signed it, not yet checked by the agent.
+/// A certificate chain from the cluster that the agent has not verified yet.
 #[derive(Clone, Debug)]
-pub struct Issued {
-    /// DER, leaf first.
+pub struct IssuedCertificate {
+    /// DER certificates, leaf first.
     pub chain: Vec<Vec<u8>>,
-    /// When it stops being valid.
+    /// The expiry time.
     pub expires: Time,
 }
 
-/// A JWT-SVID as the cluster signed it, not yet checked by the agent.
+/// A JWT-SVID from the cluster that the agent has not verified yet.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Token {
-    /// JWS compact serialization.
+pub struct IssuedJwt {
+    /// The token in JWS compact serialization.
     pub token: String,
-    /// When it stops being valid.
+    /// The expiry time.
     pub expires: Time,
 }
 
-impl std::fmt::Debug for Token {
+impl std::fmt::Debug for IssuedJwt {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Token(until {}, redacted)", self.expires)
+        write!(f, "IssuedJwt(until {}, redacted)", self.expires)
     }
 }
 
-/// How far a bundle has come on this host.
+/// The progress of a bundle's delivery to the workloads on this host.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
-pub struct Taken {
-    /// Which: every attached workload has it.
+pub struct BundleProgress {
+    /// The sequence number of the bundle that has been delivered.
     pub sequence: u64,
-    /// None of them has anything left that was signed by an authority which this bundle calls tainted.
+    /// Whether all SVIDs signed by the bundle's tainted authorities have been replaced.
     pub replaced: bool,
 }
 
-/// Why the cluster did not do what the agent asked.
+/// A failed call to the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum UpstreamError {
-    /// It said no; asking at once again does not help.
-    #[error("the cluster refused: {0}")]
+    /// The cluster refused the request. An immediate retry will not help.
+    #[error("the cluster refused the request: {0}")]
     Refused(String),
-    /// It did not answer, or cannot now.
-    #[error("the cluster cannot be reached: {0}")]
+    /// The cluster is unreachable or temporarily unable to serve the request.
+    #[error("the cluster is unavailable: {0}")]
     Unavailable(String),
-    /// It answered nonsense: its side or ours has a bug.
-    #[error("the cluster's answer is unusable: {0}")]
-    Unusable(String),
+    /// The response is invalid, which indicates a bug in the cluster or the agent.
+    #[error("invalid response from the cluster: {0}")]
+    InvalidResponse(String),
 }
 
-/// States as they come; an error ends the stream, and the agent watches again.
-pub type Snapshots = BoxStream<'static, Result<Snapshot, UpstreamError>>;
+/// A stream of snapshots. An error ends the stream, and the agent then starts a new watch.
+pub type SnapshotStream = BoxStream<'static, Result<Snapshot, UpstreamError>>;
 
-/// The cluster, as the agent sees it.
+/// The cluster operations that the agent needs.
 pub trait Upstream: Send + Sync + 'static {
-    /// The full state at once and again on every change.
-    fn watch(&self) -> impl Future<Output = Result<Snapshots, UpstreamError>> + Send;
+    /// Streams the full state, once immediately and again after every change.
+    fn watch(&self) -> impl Future<Output = Result<SnapshotStream, UpstreamError>> + Send;
 
-    /// Signs a certificate for a workload over the key of a PKCS#10 request (DER).
-    fn issue(&self, workload: &Workload, csr: Vec<u8>) -> impl Future<Output = Result<Issued, UpstreamError>> + Send;
+    /// Issues an X.509-SVID for `workload` and the key in `csr` (PKCS#10, DER).
+    fn issue_x509(
+        &self,
+        workload: &Workload,
+        csr: Vec<u8>,
+    ) -> impl Future<Output = Result<IssuedCertificate, UpstreamError>> + Send;
 
-    /// Signs a JWT-SVID for a workload.
-    fn issue_token(
+    /// Issues a JWT-SVID for `workload`.
+    fn issue_jwt(
         &self,
         workload: &Workload,
         audience: &[String],
-    ) -> impl Future<Output = Result<Token, UpstreamError>> + Send;
+    ) -> impl Future<Output = Result<IssuedJwt, UpstreamError>> + Send;
 
-    /// Tells how far a bundle has come.
-    fn acknowledge(&self, taken: Taken) -> impl Future<Output = Result<(), UpstreamError>> + Send;
+    /// Reports the delivery progress of a bundle.
+    fn acknowledge(&self, progress: BundleProgress) -> impl Future<Output = Result<(), UpstreamError>> + Send;
 }

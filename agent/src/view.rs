@@ -1,6 +1,7 @@
-//! What the agent knows now, as one value that every stream reads: the entries, the bundle, and how far each wanted
-//! certificate is. Entries and certificates change together, so a stream never sees a certificate that its bundle does
-//! not vouch for.
+//! The agent's current state as one value that all streams read: the entries, the bundle and the status of each
+//! requested SVID.
+//!
+//! These are published together, so a stream never sees an SVID that does not verify against the bundle.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,115 +12,116 @@ use tokio::sync::watch::error::RecvError;
 use crate::svid::Svid;
 use crate::upstream::{Snapshot, UpstreamError, Workload};
 
-/// The whole state. Replaced, never changed.
+/// An immutable copy of the agent's state. Each change publishes a new one.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct View {
-    /// `None` until the cluster has answered for the first time.
+    /// `None` until the agent has state from the cluster or the cache.
     pub(crate) snapshot: Option<Arc<Snapshot>>,
-    /// One that no process has asked for yet is not there.
-    pub(crate) certificates: BTreeMap<Workload, Certificate>,
-    /// One of them should have been renewed long ago and was not: there is still time to do something about it.
-    pub(crate) late: bool,
+    /// The SVID status of each workload. Workloads that no process has requested are absent.
+    pub(crate) svids: BTreeMap<Workload, SvidStatus>,
+    /// Whether any renewal is overdue. This is set before the SVID expires, so that an operator can react.
+    pub(crate) is_renewal_overdue: bool,
 }
 
-/// How far the certificate of a workload is.
+/// The status of a workload's X.509-SVID.
 #[derive(Clone, Debug)]
-pub(crate) enum Certificate {
-    /// Asked for, no answer yet.
+pub(crate) enum SvidStatus {
+    /// The SVID has not been issued yet.
     Pending,
-    /// Here, checked against the bundle of the same view.
+    /// The SVID has been verified against the bundle of the same view.
     Ready(Arc<Svid>),
-    /// The same, but others may know its authority's key: it serves until the next one is here.
+    /// The SVID is valid, but its authority is tainted. It is served until its replacement arrives.
     Replacing(Arc<Svid>),
-    /// Not to be had now; the agent goes on trying while somebody wants it.
+    /// Issuance failed. The agent retries while a process requests the SVID.
     Failed(Arc<UpstreamError>),
 }
 
 impl View {
-    /// How far the certificate of a workload is.
-    pub(crate) fn certificate(&self, workload: &Workload) -> &Certificate {
-        self.certificates.get(workload).unwrap_or(&Certificate::Pending)
+    /// Returns the status of the workload's SVID.
+    pub(crate) fn svid_status(&self, workload: &Workload) -> &SvidStatus {
+        self.svids.get(workload).unwrap_or(&SvidStatus::Pending)
     }
 
-    /// Whether the certificate of a workload is to be replaced although it is good.
+    /// Returns whether the workload's SVID is valid but must be replaced because its authority is tainted.
     pub(crate) fn is_replacing(&self, workload: &Workload) -> bool {
-        matches!(self.certificate(workload), Certificate::Replacing(_))
+        matches!(self.svid_status(workload), SvidStatus::Replacing(_))
     }
 
-    /// Whether both hold the very same things.
+    /// Returns whether both views are identical, comparing shared values by pointer.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         is_same(self.snapshot.as_ref(), other.snapshot.as_ref())
-            && self.late == other.late
-            && self.certificates.len() == other.certificates.len()
-            && self.certificates.iter().zip(&other.certificates).all(|(a, b)| a.0 == b.0 && a.1.is_same(b.1))
+            && self.is_renewal_overdue == other.is_renewal_overdue
+            && self.svids.len() == other.svids.len()
+            && self.svids.iter().zip(&other.svids).all(|(a, b)| a.0 == b.0 && a.1.is_same(b.1))
     }
 }
 
-fn is_same(one: Option<&Arc<Snapshot>>, another: Option<&Arc<Snapshot>>) -> bool {
-    match (one, another) {
-        (Some(one), Some(another)) => Arc::ptr_eq(one, another),
+fn is_same(left: Option<&Arc<Snapshot>>, right: Option<&Arc<Snapshot>>) -> bool {
+    match (left, right) {
+        (Some(left), Some(right)) => Arc::ptr_eq(left, right),
         (None, None) => true,
         _ => false,
     }
 }
 
-/// Reads every view that says something new to whoever has it. On a host with ten thousand workloads nearly all changes are about others.
-pub(crate) struct Reader {
+/// Yields only the views that are relevant to one consumer. On a host with thousands of workloads, most changes concern
+/// other workloads.
+pub(crate) struct ViewReader {
     views: watch::Receiver<Arc<View>>,
-    /// What was read last; nothing yet, or everything is to be read again.
-    read: Option<Read>,
+    /// `None` before the first read and after a reset.
+    last_read: Option<ReadState>,
 }
 
-/// What of a view concerned its reader.
-struct Read {
+/// The parts of a view that the consumer used.
+struct ReadState {
     snapshot: Option<Arc<Snapshot>>,
-    certificates: Vec<(Workload, Certificate)>,
+    svids: Vec<(Workload, SvidStatus)>,
 }
 
-impl Reader {
+impl ViewReader {
     pub(crate) fn new(views: watch::Receiver<Arc<View>>) -> Self {
-        Self { views, read: None }
+        Self { views, last_read: None }
     }
 
-    /// The newest view, as soon as it says something that was not read. The same one again until [`Reader::has_read`] is told of it.
+    /// Waits for a view with relevant unread changes. Returns the latest view repeatedly until
+    /// [`ViewReader::mark_read`] is called.
     ///
     /// # Errors
-    /// When there will be no more views: the agent stops.
+    /// Fails if the sender has been dropped because the agent is stopping.
     pub(crate) async fn next(&mut self) -> Result<Arc<View>, RecvError> {
-        let Self { views, read } = self;
-        let is_new = |view: &Arc<View>| !read.as_ref().is_some_and(|read| read.is_all_of(view));
+        let Self { views, last_read } = self;
+        let is_new = |view: &Arc<View>| !last_read.as_ref().is_some_and(|last_read| last_read.is_up_to_date(view));
         views.wait_for(is_new).await.map(|view| Arc::clone(&view))
     }
 
-    /// That view was read, by somebody whom these workloads concern.
-    pub(crate) fn has_read<'a>(&mut self, view: &View, workloads: impl IntoIterator<Item = &'a Workload>) {
-        let certificate = |workload: &Workload| (workload.clone(), view.certificate(workload).clone());
-        let certificates = workloads.into_iter().map(certificate).collect();
-        self.read = Some(Read { snapshot: view.snapshot.clone(), certificates });
+    /// Marks `view` as read, and records the workloads whose changes are relevant from now on.
+    pub(crate) fn mark_read<'a>(&mut self, view: &View, workloads: impl IntoIterator<Item = &'a Workload>) {
+        let to_entry = |workload: &Workload| (workload.clone(), view.svid_status(workload).clone());
+        let svids = workloads.into_iter().map(to_entry).collect();
+        self.last_read = Some(ReadState { snapshot: view.snapshot.clone(), svids });
     }
 
-    /// Everything is new again.
-    pub(crate) fn start_over(&mut self) {
-        self.read = None;
-    }
-}
-
-impl Read {
-    fn is_all_of(&self, view: &View) -> bool {
-        let is_known =
-            |(workload, certificate): &(Workload, Certificate)| view.certificate(workload).is_same(certificate);
-        is_same(self.snapshot.as_ref(), view.snapshot.as_ref()) && self.certificates.iter().all(is_known)
+    /// Makes the current view unread again.
+    pub(crate) fn reset(&mut self) {
+        self.last_read = None;
     }
 }
 
-impl Certificate {
+impl ReadState {
+    fn is_up_to_date(&self, view: &View) -> bool {
+        let is_unchanged = |(workload, status): &(Workload, SvidStatus)| view.svid_status(workload).is_same(status);
+        is_same(self.snapshot.as_ref(), view.snapshot.as_ref()) && self.svids.iter().all(is_unchanged)
+    }
+}
+
+impl SvidStatus {
     fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Pending, Self::Pending) => true,
-            (Self::Ready(one), Self::Ready(another)) | (Self::Replacing(one), Self::Replacing(another)) => {
-                Arc::ptr_eq(one, another)
+            (Self::Ready(left), Self::Ready(right)) | (Self::Replacing(left), Self::Replacing(right)) => {
+                Arc::ptr_eq(left, right)
             }
-            (Self::Failed(one), Self::Failed(another)) => Arc::ptr_eq(one, another),
+            (Self::Failed(left), Self::Failed(right)) => Arc::ptr_eq(left, right),
             _ => false,
         }
     }
@@ -127,7 +129,7 @@ impl Certificate {
 
 #[cfg(test)]
 mod tests {
-    use ca::{Bundle, Values};
+    use ca::{Bundle, TemplateValues};
     use futures::FutureExt as _;
     use types::TrustDomain;
 
@@ -135,42 +137,48 @@ mod tests {
     use crate::upstream::Trust;
 
     fn workload(name: &str) -> Workload {
-        Workload { entry: name.into(), values: Values::default() }
+        Workload { entry: name.into(), values: TemplateValues::default() }
     }
 
-    fn failed() -> Certificate {
-        Certificate::Failed(Arc::new(UpstreamError::Unavailable("away".to_owned())))
+    fn failed() -> SvidStatus {
+        SvidStatus::Failed(Arc::new(UpstreamError::Unavailable("away".to_owned())))
     }
 
     #[tokio::test]
-    async fn what_is_about_others_is_no_news() {
-        let trust_domain = TrustDomain::parse("td").expect("a name");
-        let bundle = Bundle::of_authorities(trust_domain, 1, []);
+    async fn reader_ignores_changes_to_other_workloads() {
+        let trust_domain = TrustDomain::parse("td").expect("valid name");
+        let bundle = Bundle::from_authorities(trust_domain, 1, []);
         let snapshot =
             || Some(Arc::new(Snapshot::new(Vec::new(), Arc::new(Trust::new(bundle.clone(), bundle.clone())))));
         let (mine, other) = (workload("mine"), workload("other"));
-        let (views_in, views) = watch::channel(Arc::new(View { snapshot: snapshot(), ..View::default() }));
-        let mut reader = Reader::new(views);
-        let show = |change: &dyn Fn(&mut View)| {
-            views_in.send_modify(|view| change(Arc::make_mut(view)));
+        let (views_tx, views) = watch::channel(Arc::new(View { snapshot: snapshot(), ..View::default() }));
+        let mut reader = ViewReader::new(views);
+        let publish = |change: &dyn Fn(&mut View)| {
+            views_tx.send_modify(|view| change(Arc::make_mut(view)));
         };
-        let first = reader.next().await.expect("what is there is new");
-        assert!(reader.next().now_or_never().is_some(), "it was given up, so it comes again");
-        reader.has_read(&first, [&mine]);
+        let first = reader.next().await.expect("the initial view should be unread");
+        assert!(reader.next().now_or_never().is_some(), "a view should repeat until it is marked as read");
+        reader.mark_read(&first, [&mine]);
         assert!(reader.next().now_or_never().is_none());
 
-        show(&|view| {
-            view.certificates = BTreeMap::from([(other.clone(), failed()), (mine.clone(), Certificate::Pending)])
-        });
-        assert!(reader.next().now_or_never().is_none(), "nothing has come of it for this one");
-        show(&|view| drop(view.certificates.insert(mine.clone(), failed())));
-        let second = reader.next().now_or_never().expect("its own").expect("goes on");
-        reader.has_read(&second, [&mine]);
-        show(&|view| view.snapshot = snapshot());
-        let third = reader.next().now_or_never().expect("who is who is for all").expect("goes on");
-        reader.has_read(&third, [&mine]);
+        publish(&|view| view.svids = BTreeMap::from([(other.clone(), failed()), (mine.clone(), SvidStatus::Pending)]));
+        assert!(reader.next().now_or_never().is_none(), "changes to other workloads should be ignored");
+        publish(&|view| drop(view.svids.insert(mine.clone(), failed())));
+        let second = reader
+            .next()
+            .now_or_never()
+            .expect("a change to this workload should be reported")
+            .expect("the sender should be alive");
+        reader.mark_read(&second, [&mine]);
+        publish(&|view| view.snapshot = snapshot());
+        let third = reader
+            .next()
+            .now_or_never()
+            .expect("a new snapshot should be reported to every reader")
+            .expect("the sender should be alive");
+        reader.mark_read(&third, [&mine]);
         assert!(reader.next().now_or_never().is_none());
-        reader.start_over();
+        reader.reset();
         assert!(reader.next().now_or_never().is_some());
     }
 }

@@ -1,5 +1,5 @@
-//! `SpiffeWorkloadAPI` on the agent's socket: the security header first, then streams over what attestation says about
-//! the caller. WIT-SVIDs are not offered and answer `Unimplemented`.
+//! The `SpiffeWorkloadAPI` gRPC service. Each call checks the security header and then attests the caller. WIT-SVID
+//! calls return `Unimplemented`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,36 +11,39 @@ use proto::workload::spiffe_workload_api_server::SpiffeWorkloadApi;
 use tonic::{Request, Response, Status};
 use types::SpiffeId;
 
-use crate::compose::{Bundles, Compose, JwtBundles, Matched, Svids, foreign, unavailable};
-use crate::hub::{Hub, known};
+use crate::context::{WorkloadContext, require_snapshot};
+use crate::jwt_cache::JwtSvidCache;
 use crate::peer::Peer;
-use crate::pushes::Pushes;
-use crate::tokens::Tokens;
+use crate::responses::{
+    JwtBundlesBuilder, MatchedEntry, ResponseBuilder, X509BundlesBuilder, X509SvidBuilder, federated_bundles,
+    upstream_status,
+};
+use crate::update_stream::UpdateStream;
 use crate::upstream::Upstream;
 use crate::{claims, clock};
 
-/// Workload Endpoint §3: it keeps forged requests of browsers and proxies out, whoever they come through.
+/// Required on every call, to block requests forged through a browser or proxy (Workload Endpoint §3).
 const SECURITY_HEADER: &str = "workload.spiffe.io";
 
-/// The service. One for all connections; who calls is in each request.
+/// The Workload API service, shared by all connections. Each request carries its caller as an extension.
 pub(crate) struct WorkloadApi<U> {
-    hub: Hub,
-    tokens: Tokens<U>,
+    context: WorkloadContext,
+    jwt_svids: JwtSvidCache<U>,
 }
 
 impl<U: Upstream> WorkloadApi<U> {
-    pub(crate) fn new(hub: Hub, tokens: Tokens<U>) -> Self {
-        Self { hub, tokens }
+    pub(crate) fn new(context: WorkloadContext, jwt_svids: JwtSvidCache<U>) -> Self {
+        Self { context, jwt_svids }
     }
 
-    /// The first message decides between an answer and a refusal; the others follow as they come.
-    async fn stream<C: Compose>(&self, peer: Arc<Peer>, compose: C) -> Pushed<C::Message> {
-        let mut pushes = Pushes::new(self.hub.clone(), peer, compose);
-        let first = pushes.next().await?;
-        let rest = futures::stream::unfold(Some(pushes), |pushes| async move {
-            let mut pushes = pushes?;
-            match pushes.next().await {
-                Ok(message) => Some((Ok(message), Some(pushes))),
+    /// Opens a response stream. The first message is built before returning, so that an error fails the call itself.
+    async fn stream<C: ResponseBuilder>(&self, peer: Arc<Peer>, builder: C) -> StreamResult<C::Message> {
+        let mut updates = UpdateStream::new(self.context.clone(), peer, builder);
+        let first = updates.next().await?;
+        let rest = futures::stream::unfold(Some(updates), |updates| async move {
+            let mut updates = updates?;
+            match updates.next().await {
+                Ok(message) => Some((Ok(message), Some(updates))),
                 Err(status) => Some((Err(status), None)),
             }
         });
@@ -49,25 +52,31 @@ impl<U: Upstream> WorkloadApi<U> {
 }
 
 impl<U: Upstream> WorkloadApi<U> {
-    /// One token for each of the caller's identities, or for the one that it names.
-    async fn tokens(&self, peer: &Arc<Peer>, request: wire::JwtsvidRequest) -> Result<wire::JwtsvidResponse, Status> {
-        // An empty one is for nobody (JWT-SVID §3.2).
-        let audience: Vec<String> = request.audience.into_iter().filter(|one| !one.is_empty()).collect();
+    /// Returns a JWT-SVID for each of the caller's identities, or only for the requested one.
+    async fn jwt_svids(
+        &self,
+        peer: &Arc<Peer>,
+        request: wire::JwtsvidRequest,
+    ) -> Result<wire::JwtsvidResponse, Status> {
+        // Ignore empty audience values (JWT-SVID §3.2).
+        let audience: Vec<String> = request.audience.into_iter().filter(|item| !item.is_empty()).collect();
         ca::jwt::check_audience(&audience).map_err(|refusal| Status::invalid_argument(refusal.message))?;
-        let wanted = Some(request.spiffe_id).filter(|id| !id.is_empty()).map(|id| SpiffeId::parse(&id));
-        let wanted =
-            wanted.transpose().map_err(|why| Status::invalid_argument(format!("`spiffe_id` is none: {why}")))?;
-        let _share = self.hub.token_calls.take(peer.uid()).await;
-        let view = Arc::clone(&self.hub.view.borrow());
-        let snapshot = known(&view)?;
-        let matched = self.hub.matched(peer, snapshot).await?;
-        let is_wanted = |one: &&Matched<'_>| wanted.as_ref().is_none_or(|id| *id == one.identity.spiffe_id);
+        let requested_id = Some(request.spiffe_id).filter(|id| !id.is_empty()).map(|id| SpiffeId::parse(&id));
+        let requested_id = requested_id
+            .transpose()
+            .map_err(|reason| Status::invalid_argument(format!("`spiffe_id` is not a valid SPIFFE ID: {reason}")))?;
+        let _permit = self.context.jwt_limiter.acquire(peer.uid()).await;
+        let view = Arc::clone(&self.context.view.borrow());
+        let snapshot = require_snapshot(&view)?;
+        let matched = self.context.attest_and_match(peer, snapshot).await?;
+        let is_requested =
+            |item: &&MatchedEntry<'_>| requested_id.as_ref().is_none_or(|id| *id == item.identity.spiffe_id);
         let (mut svids, mut failure, mut hints) = (Vec::new(), None, BTreeSet::new());
-        for one in matched.iter().filter(is_wanted) {
-            let hint = &one.entry.spec.hint;
-            match self.tokens.get(one, &audience, snapshot).await {
+        for item in matched.iter().filter(is_requested) {
+            let hint = &item.entry.spec.hint;
+            match self.jwt_svids.get(item, &audience, snapshot).await {
                 Ok(token) => svids.push(wire::Jwtsvid {
-                    spiffe_id: one.identity.spiffe_id.to_string(),
+                    spiffe_id: item.identity.spiffe_id.to_string(),
                     svid: token.token,
                     hint: if hints.insert(hint) { hint.clone() } else { String::new() },
                 }),
@@ -76,31 +85,33 @@ impl<U: Upstream> WorkloadApi<U> {
         }
         match failure {
             _ if !svids.is_empty() => Ok(wire::JwtsvidResponse { svids }),
-            Some(error) => Err(unavailable(&error)),
+            Some(error) => Err(upstream_status(&error)),
             None => Err(Status::permission_denied("no identity issued")),
         }
     }
 
-    async fn validated(
+    async fn validate_jwt(
         &self,
         peer: &Arc<Peer>,
         request: wire::ValidateJwtsvidRequest,
     ) -> Result<wire::ValidateJwtsvidResponse, Status> {
-        for (given, what) in [(&request.svid, "`svid`, the token"), (&request.audience, "`audience`, whom it is for")] {
-            if given.is_empty() {
-                return Err(Status::invalid_argument(format!("{what}, is missing")));
+        for (value, field) in
+            [(&request.svid, "`svid` (the token)"), (&request.audience, "`audience` (the expected recipient)")]
+        {
+            if value.is_empty() {
+                return Err(Status::invalid_argument(format!("{field} is missing")));
             }
         }
-        let _share = self.hub.token_calls.take(peer.uid()).await;
-        let view = Arc::clone(&self.hub.view.borrow());
-        let snapshot = known(&view)?;
-        let matched = self.hub.matched(peer, snapshot).await?;
-        let mut bundles = foreign(&matched, snapshot);
+        let _permit = self.context.jwt_limiter.acquire(peer.uid()).await;
+        let view = Arc::clone(&self.context.view.borrow());
+        let snapshot = require_snapshot(&view)?;
+        let matched = self.context.attest_and_match(peer, snapshot).await?;
+        let mut bundles = federated_bundles(&matched, snapshot);
         bundles.push(snapshot.bundle());
-        let read = ca::jwt::verify(&request.svid, &request.audience, &bundles, clock::now());
-        let svid = read.map_err(|why| Status::invalid_argument(why.to_string()))?;
-        if snapshot.beliefs().distrusted.covers(&svid.spiffe_id, svid.serial().as_ref()) {
-            return Err(Status::invalid_argument("it was revoked, or its identity is in quarantine"));
+        let verified = ca::jwt::verify(&request.svid, &request.audience, &bundles, clock::now());
+        let svid = verified.map_err(|reason| Status::invalid_argument(reason.to_string()))?;
+        if snapshot.trust_policy().revocations.covers(&svid.spiffe_id, svid.serial().as_ref()) {
+            return Err(Status::invalid_argument("the JWT-SVID is revoked or its identity is quarantined"));
         }
         let claims = Some(claims::to_struct(svid.claims));
         Ok(wire::ValidateJwtsvidResponse { spiffe_id: svid.spiffe_id.to_string(), claims })
@@ -108,9 +119,9 @@ impl<U: Upstream> WorkloadApi<U> {
 }
 
 type Stream<M> = BoxStream<'static, Result<M, Status>>;
-type Pushed<M> = Result<Response<Stream<M>>, Status>;
+type StreamResult<M> = Result<Response<Stream<M>>, Status>;
 
-/// The process that a request comes from, once the request carries exactly the header that the specification wants.
+/// Checks the security header and returns the calling process.
 fn caller<T>(request: &Request<T>) -> Result<Arc<Peer>, Status> {
     let mut values = request.metadata().get_all(SECURITY_HEADER).iter();
     let (Some(value), None) = (values.next(), values.next()) else {
@@ -119,17 +130,17 @@ fn caller<T>(request: &Request<T>) -> Result<Arc<Peer>, Status> {
     if value.as_bytes() != b"true" {
         return Err(Status::invalid_argument(format!("the metadata `{SECURITY_HEADER}` must be `true`")));
     }
-    process_of(request)
+    request_peer(request)
 }
 
-/// The process that a request comes from, whatever it carries.
-pub(crate) fn process_of<T>(request: &Request<T>) -> Result<Arc<Peer>, Status> {
+/// Returns the calling process without checking the security header.
+pub(crate) fn request_peer<T>(request: &Request<T>) -> Result<Arc<Peer>, Status> {
     let peer = request.extensions().get::<Arc<Peer>>().map(Arc::clone);
-    peer.ok_or_else(|| Status::internal("the connection has no process"))
+    peer.ok_or_else(|| Status::internal("the connection has no peer process"))
 }
 
-fn not_offered<T>(what: &str) -> Result<T, Status> {
-    Err(Status::unimplemented(format!("this agent issues X.509-SVIDs and JWT-SVIDs, not {what}")))
+fn unsupported<T>(feature: &str) -> Result<T, Status> {
+    Err(Status::unimplemented(format!("this agent issues X.509-SVIDs and JWT-SVIDs, not {feature}")))
 }
 
 #[tonic::async_trait]
@@ -140,15 +151,15 @@ impl<U: Upstream> SpiffeWorkloadApi for WorkloadApi<U> {
     type FetchWITSVIDStream = Stream<wire::WitsvidResponse>;
     type FetchWITBundlesStream = Stream<wire::WitBundlesResponse>;
 
-    async fn fetch_x509svid(&self, request: Request<wire::X509svidRequest>) -> Pushed<wire::X509svidResponse> {
-        self.stream(caller(&request)?, Svids).await
+    async fn fetch_x509svid(&self, request: Request<wire::X509svidRequest>) -> StreamResult<wire::X509svidResponse> {
+        self.stream(caller(&request)?, X509SvidBuilder).await
     }
 
     async fn fetch_x509_bundles(
         &self,
         request: Request<wire::X509BundlesRequest>,
-    ) -> Pushed<wire::X509BundlesResponse> {
-        self.stream(caller(&request)?, Bundles).await
+    ) -> StreamResult<wire::X509BundlesResponse> {
+        self.stream(caller(&request)?, X509BundlesBuilder).await
     }
 
     async fn fetch_jwtsvid(
@@ -156,11 +167,14 @@ impl<U: Upstream> SpiffeWorkloadApi for WorkloadApi<U> {
         request: Request<wire::JwtsvidRequest>,
     ) -> Result<Response<wire::JwtsvidResponse>, Status> {
         let peer = caller(&request)?;
-        self.tokens(&peer, request.into_inner()).await.map(Response::new)
+        self.jwt_svids(&peer, request.into_inner()).await.map(Response::new)
     }
 
-    async fn fetch_jwt_bundles(&self, request: Request<wire::JwtBundlesRequest>) -> Pushed<wire::JwtBundlesResponse> {
-        self.stream(caller(&request)?, JwtBundles).await
+    async fn fetch_jwt_bundles(
+        &self,
+        request: Request<wire::JwtBundlesRequest>,
+    ) -> StreamResult<wire::JwtBundlesResponse> {
+        self.stream(caller(&request)?, JwtBundlesBuilder).await
     }
 
     async fn validate_jwtsvid(
@@ -168,14 +182,17 @@ impl<U: Upstream> SpiffeWorkloadApi for WorkloadApi<U> {
         request: Request<wire::ValidateJwtsvidRequest>,
     ) -> Result<Response<wire::ValidateJwtsvidResponse>, Status> {
         let peer = caller(&request)?;
-        self.validated(&peer, request.into_inner()).await.map(Response::new)
+        self.validate_jwt(&peer, request.into_inner()).await.map(Response::new)
     }
 
-    async fn fetch_witsvid(&self, request: Request<wire::WitsvidRequest>) -> Pushed<wire::WitsvidResponse> {
-        caller(&request).and_then(|_| not_offered("WIT-SVIDs"))
+    async fn fetch_witsvid(&self, request: Request<wire::WitsvidRequest>) -> StreamResult<wire::WitsvidResponse> {
+        caller(&request).and_then(|_| unsupported("WIT-SVIDs"))
     }
 
-    async fn fetch_wit_bundles(&self, request: Request<wire::WitBundlesRequest>) -> Pushed<wire::WitBundlesResponse> {
-        caller(&request).and_then(|_| not_offered("WIT bundles"))
+    async fn fetch_wit_bundles(
+        &self,
+        request: Request<wire::WitBundlesRequest>,
+    ) -> StreamResult<wire::WitBundlesResponse> {
+        caller(&request).and_then(|_| unsupported("WIT bundles"))
     }
 }

@@ -1,63 +1,68 @@
-//! The few facts a record adds to who, what and when. No fact can hold raw bytes (invariant 1).
+//! Named, action-specific fields of an audit record. No field can hold raw bytes (invariant 1).
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use types::limits::{AUDIT_FACTS_MAX, AUDIT_LEAF_BYTES_MAX, AUDIT_TEXT_BYTES_MAX};
+use types::limits::{AUDIT_DETAIL_FIELDS_MAX, AUDIT_LEAF_BYTES_MAX, AUDIT_TEXT_BYTES_MAX};
 
 use crate::Text;
 
-/// One fact about a call.
+/// The value of one detail field.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Fact {
-    /// A number: a key version, items in a batch, bytes.
+pub enum DetailValue {
+    /// A number, such as a key version, an item count or a size in bytes.
     Count(u64),
-    /// Text that is public to the log's readers: a state, a serial number, a SPIFFE ID.
+    /// Text that readers of the log may see, such as a state, a serial number or a SPIFFE ID.
     Text(Text),
-    /// SHA-256 of something public or of high entropy, such as a certificate. A guessable value needs [`Fact::Hmac`].
+    /// SHA-256 of a public or high-entropy value, such as a certificate. Use [`DetailValue::Hmac`] for guessable
+    /// values.
     Digest([u8; 32]),
     /// HMAC-SHA-256 of a sensitive value under a key that the log's readers do not have.
     Hmac([u8; 32]),
 }
 
-/// The facts of one record by name, at most [`AUDIT_FACTS_MAX`] and the count of those that were left out.
+/// The detail fields of one record, by name. Holds at most [`AUDIT_DETAIL_FIELDS_MAX`] fields, plus a count of omitted
+/// ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(try_from = "BTreeMap<Text, Fact>", into = "BTreeMap<Text, Fact>")]
-pub struct Detail(BTreeMap<Text, Fact>);
+#[serde(try_from = "BTreeMap<Text, DetailValue>", into = "BTreeMap<Text, DetailValue>")]
+pub struct Detail(BTreeMap<Text, DetailValue>);
 
-/// More facts than a record may hold, or a name that is too long.
+/// The detail has too many fields, or a field name is too long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a record holds at most {AUDIT_FACTS_MAX} facts, with names of at most {NAME_BYTES_MAX} bytes")]
+#[error(
+    "an audit record may have at most {AUDIT_DETAIL_FIELDS_MAX} detail fields, with names of at most {NAME_BYTES_MAX} bytes"
+)]
 pub struct DetailError;
 
-/// Where the number of facts stands that did not fit.
-const OMITTED: &str = "omitted";
-/// Longest name of a fact.
+/// Name of the field that counts the fields that did not fit.
+const OMITTED_FIELD: &str = "omitted";
+/// Maximum length of a field name.
 const NAME_BYTES_MAX: usize = 64;
-/// Every fact at its longest, the two other texts and what stands around them: a leaf never passes its bound.
-const LEAF_BYTES_WORST: usize =
-    (AUDIT_FACTS_MAX + 1) * (NAME_BYTES_MAX + AUDIT_TEXT_BYTES_MAX + 16) + 2 * AUDIT_TEXT_BYTES_MAX + 1_024;
-const _: () = assert!(LEAF_BYTES_WORST < AUDIT_LEAF_BYTES_MAX);
+/// Worst-case leaf size: all detail fields and the record's two other texts at maximum length, plus JSON overhead.
+const WORST_CASE_LEAF_BYTES: usize =
+    (AUDIT_DETAIL_FIELDS_MAX + 1) * (NAME_BYTES_MAX + AUDIT_TEXT_BYTES_MAX + 16) + 2 * AUDIT_TEXT_BYTES_MAX + 1_024;
+const _: () = assert!(WORST_CASE_LEAF_BYTES < AUDIT_LEAF_BYTES_MAX);
 
 impl Detail {
-    /// No facts.
+    /// Creates an empty detail.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a fact; a name that is there already gets the new fact. Past the bound it is only counted.
+    /// Sets a field, replacing any previous value. If the field limit is reached, a new field is only counted as
+    /// omitted.
     ///
-    /// The name is written in the code, never by a caller: snake case, at most 64 bytes.
+    /// `name` is a literal in the code, never client input: snake case, at most 64 bytes.
     #[must_use]
-    pub fn with(mut self, name: &'static str, fact: Fact) -> Self {
-        let name = Text::clipped(name.get(..NAME_BYTES_MAX).unwrap_or(name));
-        let held = self.0.keys().filter(|name| name.as_str() != OMITTED).count();
-        if self.0.contains_key(&name) || held < AUDIT_FACTS_MAX {
-            self.0.insert(name, fact);
+    pub fn with(mut self, name: &'static str, value: DetailValue) -> Self {
+        let name = Text::sanitize(name.get(..NAME_BYTES_MAX).unwrap_or(name));
+        let field_count = self.0.keys().filter(|name| name.as_str() != OMITTED_FIELD).count();
+        if self.0.contains_key(&name) || field_count < AUDIT_DETAIL_FIELDS_MAX {
+            self.0.insert(name, value);
         } else {
-            let count = self.0.entry(Text::clipped(OMITTED)).or_insert(Fact::Count(0));
-            if let Fact::Count(count) = count {
+            let count = self.0.entry(Text::sanitize(OMITTED_FIELD)).or_insert(DetailValue::Count(0));
+            if let DetailValue::Count(count) = count {
                 *count = count.saturating_add(1);
             }
         }
@@ -67,19 +72,20 @@ impl Detail {
     /// Adds a number.
     #[must_use]
     pub fn count(self, name: &'static str, count: u64) -> Self {
-        self.with(name, Fact::Count(count))
+        self.with(name, DetailValue::Count(count))
     }
 
-    /// Adds public text, made plain and cut to its bound.
+    /// Adds non-secret text, sanitized and truncated by [`Text::sanitize`].
     #[must_use]
     pub fn text(self, name: &'static str, text: &str) -> Self {
-        self.with(name, Fact::Text(Text::clipped(text)))
+        self.with(name, DetailValue::Text(Text::sanitize(text)))
     }
 
-    /// Adds a text that may be longer than a fact: it goes on under the next name, and is cut only under the last.
+    /// Adds text that may exceed the limit of one field by splitting it across `names`. Only the last field is
+    /// truncated.
     #[must_use]
     pub fn long_text(self, names: &[&'static str], text: &str) -> Self {
-        // Each character becomes one byte.
+        // Sanitizing turns each character into one byte, so split by characters.
         let parts = text.char_indices().nth(AUDIT_TEXT_BYTES_MAX).map(|(at, _)| text.split_at(at));
         match (names, parts) {
             ([], _) => self,
@@ -88,28 +94,28 @@ impl Detail {
         }
     }
 
-    /// The fact of that name.
+    /// Returns the value of the named field.
     #[must_use]
-    pub fn get(&self, name: &str) -> Option<&Fact> {
+    pub fn get(&self, name: &str) -> Option<&DetailValue> {
         self.0.get(&Text::parse(name).ok()?)
     }
 
-    /// The facts, sorted by name.
-    pub fn iter(&self) -> impl Iterator<Item = (&Text, &Fact)> {
+    /// Iterates over the fields, sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&Text, &DetailValue)> {
         self.0.iter()
     }
 }
 
-impl TryFrom<BTreeMap<Text, Fact>> for Detail {
+impl TryFrom<BTreeMap<Text, DetailValue>> for Detail {
     type Error = DetailError;
-    fn try_from(facts: BTreeMap<Text, Fact>) -> Result<Self, DetailError> {
-        let held = facts.keys().filter(|name| name.as_str() != OMITTED).count();
-        let short = facts.keys().all(|name| name.as_str().len() <= NAME_BYTES_MAX);
-        (held <= AUDIT_FACTS_MAX && short).then_some(Self(facts)).ok_or(DetailError)
+    fn try_from(fields: BTreeMap<Text, DetailValue>) -> Result<Self, DetailError> {
+        let field_count = fields.keys().filter(|name| name.as_str() != OMITTED_FIELD).count();
+        let names_valid = fields.keys().all(|name| name.as_str().len() <= NAME_BYTES_MAX);
+        (field_count <= AUDIT_DETAIL_FIELDS_MAX && names_valid).then_some(Self(fields)).ok_or(DetailError)
     }
 }
 
-impl From<Detail> for BTreeMap<Text, Fact> {
+impl From<Detail> for BTreeMap<Text, DetailValue> {
     fn from(detail: Detail) -> Self {
         detail.0
     }
@@ -120,37 +126,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_beginning_does_not_hide_the_end_of_a_text() {
-        let told = |text: &str| Detail::new().long_text(&["to", "to_02"], text);
+    fn long_text_continues_in_next_field() {
+        let split = |text: &str| Detail::new().long_text(&["to", "to_02"], text);
         let (long, shown) = ("é".repeat(AUDIT_TEXT_BYTES_MAX), "?".repeat(AUDIT_TEXT_BYTES_MAX));
-        assert_eq!(told(&long), Detail::new().text("to", &shown));
-        assert_eq!(told(&format!("{long} vault")), told(&long).text("to_02", " vault"));
-        assert_eq!(told(&long.repeat(3)), told(&long).text("to_02", &format!("{}~", &shown[1..])));
+        assert_eq!(split(&long), Detail::new().text("to", &shown));
+        assert_eq!(split(&format!("{long} vault")), split(&long).text("to_02", " vault"));
+        assert_eq!(split(&long.repeat(3)), split(&long).text("to_02", &format!("{}~", &shown[1..])));
     }
 
     #[test]
-    fn facts_past_the_bound_are_counted() {
-        let names: Vec<&'static str> = (0..AUDIT_FACTS_MAX + 3)
+    fn fields_over_limit_are_counted_as_omitted() {
+        let names: Vec<&'static str> = (0..AUDIT_DETAIL_FIELDS_MAX + 3)
             .map(|i| -> &'static str { Box::leak(format!("fact_{i:02}").into_boxed_str()) })
             .collect();
         let mut detail = Detail::new();
         for name in &names {
             detail = detail.count(name, 1);
         }
-        assert_eq!(detail.iter().count(), AUDIT_FACTS_MAX + 1);
-        assert_eq!(detail.get("omitted"), Some(&Fact::Count(3)));
+        assert_eq!(detail.iter().count(), AUDIT_DETAIL_FIELDS_MAX + 1);
+        assert_eq!(detail.get("omitted"), Some(&DetailValue::Count(3)));
         let replaced = detail.clone().text("fact_00", "again");
-        assert_eq!(replaced.get("fact_00"), Some(&Fact::Text(Text::clipped("again"))));
-        assert_eq!(replaced.get("omitted"), Some(&Fact::Count(3)));
+        assert_eq!(replaced.get("fact_00"), Some(&DetailValue::Text(Text::sanitize("again"))));
+        assert_eq!(replaced.get("omitted"), Some(&DetailValue::Count(3)));
     }
 
     #[test]
-    fn stored_facts_are_checked_when_they_are_read() {
-        let facts =
-            |n: usize| (0..n).map(|i| (Text::clipped(&format!("f{i}")), Fact::Count(0))).collect::<BTreeMap<_, _>>();
-        assert!(Detail::try_from(facts(AUDIT_FACTS_MAX)).is_ok());
-        assert_eq!(Detail::try_from(facts(AUDIT_FACTS_MAX + 1)), Err(DetailError));
-        let long = BTreeMap::from([(Text::clipped(&"n".repeat(65)), Fact::Count(0))]);
+    fn deserialization_enforces_limits() {
+        let facts = |n: usize| {
+            (0..n).map(|i| (Text::sanitize(&format!("f{i}")), DetailValue::Count(0))).collect::<BTreeMap<_, _>>()
+        };
+        assert!(Detail::try_from(facts(AUDIT_DETAIL_FIELDS_MAX)).is_ok());
+        assert_eq!(Detail::try_from(facts(AUDIT_DETAIL_FIELDS_MAX + 1)), Err(DetailError));
+        let long = BTreeMap::from([(Text::sanitize(&"n".repeat(65)), DetailValue::Count(0))]);
         assert_eq!(Detail::try_from(long), Err(DetailError));
     }
 }

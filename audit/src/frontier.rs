@@ -1,10 +1,11 @@
-//! The right edge of a Merkle tree: enough to append and to know the root, in at most 64 hashes.
+//! The right edge of a Merkle tree. At most 64 hashes suffice to append leaves and compute the root.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Hash, Head, LogName, leaf_hash};
 
-/// The size of a tree and the roots of its perfect subtrees, largest first: one for each bit set in the size.
+/// The size of a tree and the roots of its perfect subtrees, largest first. There is one root for each set bit of the
+/// size.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(try_from = "Stored", into = "Stored")]
 pub struct Frontier {
@@ -12,9 +13,9 @@ pub struct Frontier {
     peaks: Vec<Hash>,
 }
 
-/// The number of subtree roots does not fit the size.
+/// The number of subtree roots does not match the tree size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a frontier of size {size} has {} subtree roots, not {peaks}", size.count_ones())]
+#[error("a frontier of size {size} must have {} subtree roots, but has {peaks}", size.count_ones())]
 pub struct FrontierError {
     size: u64,
     peaks: usize,
@@ -27,13 +28,13 @@ struct Stored {
 }
 
 impl Frontier {
-    /// The frontier of no leaves.
+    /// Creates the frontier of an empty tree.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The number of leaves; also the index of the next one.
+    /// Returns the number of leaves, which is also the index of the next leaf.
     #[must_use]
     pub const fn size(&self) -> u64 {
         self.size
@@ -47,7 +48,7 @@ impl Frontier {
     /// Appends a leaf hash and returns its index.
     pub fn append(&mut self, leaf: Hash) -> u64 {
         let index = self.size;
-        // A tree of 2^64 leaves cannot be reached: at a million a second it takes half a million years.
+        // 2^64 leaves are unreachable in practice: at a million per second, that takes half a million years.
         self.size = self.size.saturating_add(1);
         let mut node = leaf;
         for _ in 0..index.trailing_ones() {
@@ -58,13 +59,13 @@ impl Frontier {
         index
     }
 
-    /// The root: RFC 6962 §2.1 Merkle tree hash.
+    /// Returns the Merkle tree hash (RFC 6962 §2.1).
     #[must_use]
     pub fn root(&self) -> Hash {
         self.peaks.iter().rev().copied().reduce(|right, left| Hash::node(left, right)).unwrap_or_else(Hash::empty_tree)
     }
 
-    /// The head of that log, if this is its frontier.
+    /// Returns the current tree head, labeled with `log`.
     #[must_use]
     pub fn head(&self, log: LogName) -> Head {
         Head { log, size: self.size, root: self.root() }
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_stored_and_checked_when_it_is_read() {
+    fn round_trips_and_rejects_inconsistent_size() {
         let mut frontier = Frontier::new();
         for leaf in leaves().iter().take(7) {
             frontier.push(leaf);

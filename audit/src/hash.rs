@@ -1,21 +1,22 @@
-//! The hashes of RFC 6962 §2.1 with SHA-256: leaves and nodes never collide, for their prefixes differ.
+//! Merkle tree hashing with SHA-256 (RFC 6962 §2.1). Leaves and interior nodes use different prefixes, so they cannot
+//! collide.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 
-/// A leaf hash, a node of the tree or its root.
+/// The hash of a leaf, an interior node or the root.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Hash(pub [u8; 32]);
 
 impl Hash {
-    /// The root of a tree without leaves: SHA-256 of nothing.
+    /// Returns the root of an empty tree, which is SHA-256 of the empty string.
     #[must_use]
     pub fn empty_tree() -> Self {
         Self(crypto::hash::sha256(&[]))
     }
 
-    /// The node above two others.
+    /// Returns the hash of the interior node with the given children.
     #[must_use]
     pub fn node(left: Self, right: Self) -> Self {
         let mut hash = crypto::hash::Sha256::new();
@@ -25,20 +26,20 @@ impl Hash {
         Self(hash.finish())
     }
 
-    /// Standard base64 with padding, as checkpoints write it.
+    /// Encodes the hash as standard padded base64, the format used in checkpoints.
     #[must_use]
     pub fn to_base64(self) -> String {
         STANDARD.encode(self.0)
     }
 
-    /// Reads what [`Hash::to_base64`] writes and nothing else.
+    /// Parses the output of [`Hash::to_base64`]. Returns `None` for any other encoding.
     #[must_use]
     pub fn from_base64(text: &str) -> Option<Self> {
         STANDARD.decode(text).ok()?.try_into().ok().map(Self)
     }
 }
 
-/// The hash of a leaf's bytes.
+/// Returns the Merkle hash of a leaf.
 #[must_use]
 pub fn leaf_hash(leaf: &[u8]) -> Hash {
     let mut hash = crypto::hash::Sha256::new();
@@ -61,8 +62,8 @@ impl std::fmt::Debug for Hash {
 
 #[cfg(test)]
 pub(crate) mod vectors {
-    //! The test data of RFC 6962 implementations: eight leaves and the root after each.
-    //! Source: google/certificate-transparency `merkletree/merkle_tree_test.cc`, repeated in transparency-dev/merkle.
+    //! Test vectors shared by RFC 6962 implementations: eight leaves and the root after each. Source:
+    //! google/certificate-transparency `merkletree/merkle_tree_test.cc`, also in transparency-dev/merkle.
 
     pub(crate) const LEAVES: [&str; 8] =
         ["", "00", "10", "2021", "3031", "40414243", "5051525354555657", "606162636465666768696a6b6c6d6e6f"];
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_has_one_form() {
+    fn only_canonical_base64_is_accepted() {
         let text = "47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=";
         assert_eq!(Hash::empty_tree().to_base64(), text);
         assert_eq!(Hash::from_base64(text), Some(Hash::empty_tree()));

@@ -1,45 +1,45 @@
-//! What is said about a log: its head, and the checkpoint text that others read and sign.
+//! Tree heads, and the checkpoint text format in which they are published and signed.
 
 use serde::{Deserialize, Serialize};
 use types::ClusterId;
 
 use crate::{Hash, LogName};
 
-/// The first `size` records of a log, in one hash.
+/// A tree head: a commitment to the first `size` records of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Head {
-    /// Which log.
+    /// The log that the head belongs to.
     pub log: LogName,
-    /// How many records.
+    /// Number of records.
     pub size: u64,
-    /// Their Merkle root.
+    /// Merkle root of those records.
     pub root: Hash,
 }
 
-/// A head in the C2SP tlog-checkpoint form: three lines, the body of a signed note.
+/// A tree head in C2SP tlog-checkpoint format: the three-line body of a signed note.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Checkpoint {
-    /// Names the log for all time: `chancery/{cluster id}/{log}`.
+    /// Permanent identifier of the log: `chancery/{cluster id}/{log}`.
     pub origin: String,
-    /// How many records.
+    /// Number of records.
     pub size: u64,
-    /// Their Merkle root.
+    /// Merkle root of those records.
     pub root: Hash,
 }
 
-/// The text is not a checkpoint body.
+/// The text is not a valid checkpoint body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a checkpoint is three lines: origin, size in decimal, root in base64")]
+#[error("invalid checkpoint: expected three lines with the origin, the size in decimal and the root in base64")]
 pub struct CheckpointError;
 
 impl Head {
-    /// The head of a log without records.
+    /// Returns the head of an empty log.
     #[must_use]
     pub fn empty(log: LogName) -> Self {
         Self { log, size: 0, root: Hash::empty_tree() }
     }
 
-    /// The checkpoint of this head in that cluster.
+    /// Returns this head as a checkpoint of the given cluster.
     #[must_use]
     pub fn checkpoint(&self, cluster: ClusterId) -> Checkpoint {
         Checkpoint { origin: format!("chancery/{cluster}/{}", self.log), size: self.size, root: self.root }
@@ -47,10 +47,10 @@ impl Head {
 }
 
 impl Checkpoint {
-    /// Reads a body: exactly three lines, each ended by a newline, each in its one form.
+    /// Parses a checkpoint body: exactly three newline-terminated lines in canonical form.
     ///
     /// # Errors
-    /// When it is anything else; extension lines and signatures are not taken.
+    /// Fails on any other input, including extension lines and signatures.
     pub fn parse(text: &str) -> Result<Self, CheckpointError> {
         let mut lines = text.split('\n');
         let mut line = || lines.next().ok_or(CheckpointError);
@@ -60,11 +60,11 @@ impl Checkpoint {
             size: size.parse().map_err(|_| CheckpointError)?,
             root: Hash::from_base64(root).ok_or(CheckpointError)?,
         };
-        let whole = !origin.is_empty() && rest.is_empty() && checkpoint.to_string() == text;
-        if whole { Ok(checkpoint) } else { Err(CheckpointError) }
+        let is_canonical = !origin.is_empty() && rest.is_empty() && checkpoint.to_string() == text;
+        if is_canonical { Ok(checkpoint) } else { Err(CheckpointError) }
     }
 
-    /// The head it states, when its origin is a log of that cluster.
+    /// Returns the tree head, or `None` if the origin is not a log of `cluster`.
     #[must_use]
     pub fn head(&self, cluster: ClusterId) -> Option<Head> {
         let log = self.origin.strip_prefix(&format!("chancery/{cluster}/"))?;
@@ -84,12 +84,12 @@ mod tests {
     use types::NodeId;
 
     #[test]
-    fn the_example_of_the_specification() {
+    fn checkpoint_matches_spec_example() {
         let cluster = ClusterId::from_hex("000102030405060708090a0b0c0d0e0f").expect("hex");
         let head = Head { log: LogName::Node(NodeId(1)), size: 88, root: Hash::empty_tree() };
         let text = head.checkpoint(cluster).to_string();
         assert!(include_str!("../../docs/spec/audit.md").contains(&format!("```\n{text}```")));
-        let read = Checkpoint::parse(&text).expect("a checkpoint");
+        let read = Checkpoint::parse(&text).expect("valid checkpoint");
         assert_eq!(read.head(cluster), Some(head));
         assert_eq!(read.head(ClusterId([9; 16])), None);
         for wrong in [

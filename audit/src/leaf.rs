@@ -1,4 +1,4 @@
-//! The one encoding of a record, docs/spec/audit.md §2: a JSON line that any reader can check.
+//! The canonical encoding of a record as one line of JSON (docs/spec/audit.md §2).
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,36 +7,36 @@ use serde::Deserialize;
 use types::limits::AUDIT_LEAF_BYTES_MAX;
 use types::{Action, Principal, Reason, RequestId, Time};
 
-use crate::{Detail, Event, Fact, LogName, Outcome, Record, Text};
+use crate::{Detail, DetailValue, Event, LogName, Outcome, Record, Text};
 
-/// The version of the encoding, first in every leaf.
+/// Encoding version, the first field of every leaf.
 pub const VERSION: u8 = 1;
 
-/// Why bytes are not a leaf.
+/// An error from decoding a leaf.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LeafError {
-    /// Longer than any leaf.
-    #[error("an audit leaf is at most {AUDIT_LEAF_BYTES_MAX} bytes, this one has {0}")]
+    /// The input exceeds the maximum leaf size.
+    #[error("audit leaf has {0} bytes, but the limit is {AUDIT_LEAF_BYTES_MAX}")]
     TooLong(usize),
-    /// Not the JSON object of the specification, or one of another version.
-    #[error("not an audit leaf of version {VERSION}: {0}")]
+    /// The input is not the specified JSON object, or has an unsupported version.
+    #[error("not a valid version {VERSION} audit leaf: {0}")]
     Malformed(String),
-    /// A field that does not hold what it should.
-    #[error("the field `{0}` of an audit leaf is malformed")]
+    /// The named field has an invalid value.
+    #[error("audit leaf has an invalid `{0}` field")]
     Field(&'static str),
-    /// It reads, but it is not how that record is written.
-    #[error("an audit leaf is not in its one encoding")]
+    /// The input parses, but is not the canonical encoding of the record.
+    #[error("audit leaf is not canonically encoded")]
     NotCanonical,
 }
 
 impl Record {
-    /// The leaf of this record. It always exists: every text is plain and every part has a bound.
+    /// Encodes the record as a leaf. This cannot fail, because no text needs escaping and every field has a size limit.
     #[must_use]
     pub fn to_leaf(&self) -> Vec<u8> {
         let Self { log, index, event } = self;
         let Event { at, principal, action, resource, outcome, request_id, source, detail } = event;
         let mut leaf = String::with_capacity(384);
-        // Writing to a String cannot fail; no text here needs an escape (`Text`, names, SPIFFE IDs).
+        // Writing to a String cannot fail. `Text`, names and SPIFFE IDs never need JSON escaping.
         let _ = write!(leaf, r#"{{"v":{VERSION},"log":"{log}","index":{index},"at_ms":{}"#, at.0);
         let _ = write!(leaf, r#","principal":"{principal}","action":"{}""#, action.as_str());
         let _ = write!(leaf, r#","resource":"{resource}","outcome":"{}""#, outcome.as_str());
@@ -53,34 +53,34 @@ impl Record {
         for (i, (name, fact)) in detail.iter().enumerate() {
             let comma = if i == 0 { "" } else { "," };
             let _ = match fact {
-                Fact::Count(count) => write!(leaf, r#"{comma}"{name}":{{"count":{count}}}"#),
-                Fact::Text(text) => write!(leaf, r#"{comma}"{name}":{{"text":"{text}"}}"#),
-                Fact::Digest(hash) => write!(leaf, r#"{comma}"{name}":{{"sha256":"{}"}}"#, hex::encode(hash)),
-                Fact::Hmac(mac) => write!(leaf, r#"{comma}"{name}":{{"hmac":"{}"}}"#, hex::encode(mac)),
+                DetailValue::Count(count) => write!(leaf, r#"{comma}"{name}":{{"count":{count}}}"#),
+                DetailValue::Text(text) => write!(leaf, r#"{comma}"{name}":{{"text":"{text}"}}"#),
+                DetailValue::Digest(hash) => write!(leaf, r#"{comma}"{name}":{{"sha256":"{}"}}"#, hex::encode(hash)),
+                DetailValue::Hmac(mac) => write!(leaf, r#"{comma}"{name}":{{"hmac":"{}"}}"#, hex::encode(mac)),
             };
         }
         leaf.push_str("}}");
         leaf.into_bytes()
     }
 
-    /// Reads a leaf.
+    /// Decodes a leaf.
     ///
     /// # Errors
-    /// When the bytes are not a leaf in its one encoding.
+    /// Fails if the bytes are not the canonical encoding of a record.
     pub fn from_leaf(leaf: &[u8]) -> Result<Self, LeafError> {
         if leaf.len() > AUDIT_LEAF_BYTES_MAX {
             return Err(LeafError::TooLong(leaf.len()));
         }
-        let wire: Wire = serde_json::from_slice(leaf).map_err(|e| LeafError::Malformed(e.to_string()))?;
+        let wire: WireRecord = serde_json::from_slice(leaf).map_err(|e| LeafError::Malformed(e.to_string()))?;
         let record = wire.into_record()?;
         if record.to_leaf() == leaf { Ok(record) } else { Err(LeafError::NotCanonical) }
     }
 }
 
-/// The JSON object as it is read.
+/// The JSON representation of a record, before validation.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wire {
+struct WireRecord {
     v: u8,
     log: String,
     index: u64,
@@ -92,19 +92,19 @@ struct Wire {
     reason: Option<String>,
     request_id: Option<String>,
     source: Option<String>,
-    detail: BTreeMap<String, WireFact>,
+    detail: BTreeMap<String, WireValue>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum WireFact {
+enum WireValue {
     Count(u64),
     Text(String),
     Sha256(String),
     Hmac(String),
 }
 
-impl Wire {
+impl WireRecord {
     fn into_record(self) -> Result<Record, LeafError> {
         if self.v != VERSION {
             return Err(LeafError::Malformed(format!("version {}", self.v)));
@@ -138,24 +138,24 @@ fn request_id(text: &str) -> Result<RequestId, LeafError> {
     RequestId::parse(text).ok_or(LeafError::Field("request_id"))
 }
 
-fn detail(facts: BTreeMap<String, WireFact>) -> Result<Detail, LeafError> {
-    let wrong = || LeafError::Field("detail");
-    let text = |text: &str| Text::parse(text).map_err(|_| wrong());
+fn detail(facts: BTreeMap<String, WireValue>) -> Result<Detail, LeafError> {
+    let invalid = || LeafError::Field("detail");
+    let text = |text: &str| Text::parse(text).map_err(|_| invalid());
     let bytes = |hex: &str| {
         let mut bytes = [0; 32];
-        hex::decode_to_slice(hex, &mut bytes).map(|()| bytes).map_err(|_| wrong())
+        hex::decode_to_slice(hex, &mut bytes).map(|()| bytes).map_err(|_| invalid())
     };
-    let mut read = BTreeMap::new();
+    let mut fields = BTreeMap::new();
     for (name, fact) in facts {
         let fact = match fact {
-            WireFact::Count(count) => Fact::Count(count),
-            WireFact::Text(value) => Fact::Text(text(&value)?),
-            WireFact::Sha256(hex) => Fact::Digest(bytes(&hex)?),
-            WireFact::Hmac(hex) => Fact::Hmac(bytes(&hex)?),
+            WireValue::Count(count) => DetailValue::Count(count),
+            WireValue::Text(value) => DetailValue::Text(text(&value)?),
+            WireValue::Sha256(hex) => DetailValue::Digest(bytes(&hex)?),
+            WireValue::Hmac(hex) => DetailValue::Hmac(bytes(&hex)?),
         };
-        read.insert(text(&name)?, fact);
+        fields.insert(text(&name)?, fact);
     }
-    Detail::try_from(read).map_err(|_| wrong())
+    Detail::try_from(fields).map_err(|_| invalid())
 }
 
 #[cfg(test)]
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The example of docs/spec/audit.md §2, byte for byte.
+    /// The example from docs/spec/audit.md §2, byte for byte.
     const EXAMPLE: &str = concat!(
         r#"{"v":1,"log":"cluster","index":431,"at_ms":1795358000000,"principal":"operators/root","#,
         r#""action":"KeyService.RotateKey","resource":"namespaces/default/keys/invoices","outcome":"allow","#,
@@ -171,17 +171,17 @@ mod tests {
     );
 
     #[test]
-    fn the_example_of_the_specification_is_what_is_written() {
+    fn encoding_matches_spec_example() {
         let spec = include_str!("../../docs/spec/audit.md");
         assert!(spec.lines().any(|line| line == EXAMPLE));
-        let record = Record::from_leaf(EXAMPLE.as_bytes()).expect("a leaf");
+        let record = Record::from_leaf(EXAMPLE.as_bytes()).expect("valid leaf");
         assert_eq!(record.log, LogName::Cluster);
-        assert_eq!(record.event.detail.get("version"), Some(&Fact::Count(2)));
+        assert_eq!(record.event.detail.get("version"), Some(&DetailValue::Count(2)));
         assert_eq!(record.to_leaf(), EXAMPLE.as_bytes());
     }
 
     #[test]
-    fn nothing_but_the_one_encoding_is_read() {
+    fn non_canonical_leaves_are_rejected() {
         let change = |from: &str, to: &str| {
             let changed = EXAMPLE.replacen(from, to, 1);
             assert_ne!(changed, EXAMPLE, "{from}");
@@ -221,15 +221,15 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_record_fits_a_leaf() {
+    fn largest_record_fits_leaf_limit() {
         let longest = "x".repeat(1 << 17);
         let mut detail = Detail::new();
         for i in 0..64 {
             detail = detail.text(Box::leak(format!("{i:02}{longest}").into_boxed_str()), &longest);
         }
-        let id = types::SpiffeId::parse(&format!("spiffe://td/{}", "a".repeat(2_036))).expect("an id");
+        let id = types::SpiffeId::parse(&format!("spiffe://td/{}", "a".repeat(2_036))).expect("valid SPIFFE ID");
         let record = Event {
-            resource: Text::clipped(&longest),
+            resource: Text::sanitize(&longest),
             detail,
             outcome: Outcome::Deny(Reason::RequestIdExpired),
             source: "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535".parse().ok(),
@@ -248,10 +248,10 @@ mod tests {
 
     fn facts() -> impl Strategy<Value = Detail> {
         let fact = prop_oneof![
-            any::<u64>().prop_map(Fact::Count),
-            any::<String>().prop_map(|text| Fact::Text(Text::clipped(&text))),
-            any::<[u8; 32]>().prop_map(Fact::Digest),
-            any::<[u8; 32]>().prop_map(Fact::Hmac),
+            any::<u64>().prop_map(DetailValue::Count),
+            any::<String>().prop_map(|text| DetailValue::Text(Text::sanitize(&text))),
+            any::<[u8; 32]>().prop_map(DetailValue::Digest),
+            any::<[u8; 32]>().prop_map(DetailValue::Hmac),
         ];
         let names = prop::sample::subsequence(vec!["a", "b_c", "version", "items", "omitted"], 0..=5);
         names
@@ -275,33 +275,33 @@ mod tests {
             "local-admin",
             "join-token",
         ])
-        .prop_map(|text| Principal::parse(text).expect("a principal"))
+        .prop_map(|text| Principal::parse(text).expect("valid principal"))
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(256))]
 
         #[test]
-        fn every_record_reads_back(
+        fn records_round_trip(
             log in logs(), (index, at) in any::<(u64, u64)>(), principal in principals(),
             action in prop::sample::select(Action::ALL), resource in any::<String>(), outcome in outcomes(),
             id in any::<Option<[u8; 16]>>(), source in any::<Option<std::net::SocketAddr>>(), detail in facts(),
         ) {
             let version_7 = |id: [u8; 16]| (u128::from_be_bytes(id) & !(0xf << 76) & !(3 << 62)) | 7 << 76 | 2 << 62;
             let request_id = id.map(|id| RequestId(version_7(id).to_be_bytes()));
-            let resource = Text::clipped(&resource);
+            let resource = Text::sanitize(&resource);
             let at = Time(at);
             let record = Event { at, principal, action, resource, outcome, request_id, source, detail }.into_record(log, index);
             let leaf = record.to_leaf();
-            // The flow label of an IPv6 source has no text form; everything else comes back.
-            let read = Record::from_leaf(&leaf).expect("reads back");
+            // The flow label of an IPv6 source is not encoded. Everything else round-trips.
+            let read = Record::from_leaf(&leaf).expect("leaf decodes");
             prop_assert_eq!(read.to_leaf(), leaf);
             prop_assert_eq!(read.event.detail, record.event.detail);
             prop_assert_eq!(read.event.outcome, record.event.outcome);
         }
 
         #[test]
-        fn no_bytes_make_the_reader_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_fail_without_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(Record::from_leaf(&bytes).is_err());
         }
     }

@@ -1,30 +1,33 @@
-//! Inclusion and consistency proofs, RFC 9162 §2.1.3 and §2.1.4: that a record is in a log, and that a log only grew.
+//! Inclusion and consistency proofs (RFC 9162 §2.1.3 and §2.1.4), which show that a record is in a log and that a log
+//! is append-only.
 //!
-//! They are built from stored hashes of perfect subtrees ([`Nodes`]) and checked from nothing but two heads.
+//! Proofs are built from stored hashes of perfect subtrees ([`SubtreeHashes`]). Verifying one requires only tree heads.
 
 use crate::{Hash, Head};
 
-/// Where hashes of perfect subtrees come from: leaf hashes in memory, or tiles.
-pub trait Nodes {
-    /// The root of the leaves from `index << level` on, `1 << level` of them; `None` when they are not all held.
-    fn node(&self, level: u32, index: u64) -> Option<Hash>;
+/// A source of perfect subtree hashes, such as in-memory leaf hashes or tiles.
+pub trait SubtreeHashes {
+    /// Returns the root of the `1 << level` leaves starting at `index << level`, or `None` if they are not all
+    /// available.
+    fn subtree_root(&self, level: u32, index: u64) -> Option<Hash>;
 }
 
-impl Nodes for [Hash] {
-    fn node(&self, level: u32, index: u64) -> Option<Hash> {
-        let Some(below) = level.checked_sub(1) else {
+impl SubtreeHashes for [Hash] {
+    fn subtree_root(&self, level: u32, index: u64) -> Option<Hash> {
+        let Some(child_level) = level.checked_sub(1) else {
             return self.get(usize::try_from(index).ok()?).copied();
         };
         let left = index.checked_mul(2)?;
-        Some(Hash::node(self.node(below, left)?, self.node(below, left.checked_add(1)?)?))
+        Some(Hash::node(self.subtree_root(child_level, left)?, self.subtree_root(child_level, left.checked_add(1)?)?))
     }
 }
 
-/// The hashes from the leaf's sibling up that lead from leaf `index` to the root of the first `size` leaves.
+/// Builds the inclusion proof for leaf `index` in the tree of the first `size` leaves, starting with the leaf's
+/// sibling.
 ///
-/// `None` when the leaf is not among them or a hash is not held.
+/// Returns `None` if the leaf is out of range or a hash is unavailable.
 #[must_use]
-pub fn inclusion(nodes: &(impl Nodes + ?Sized), index: u64, size: u64) -> Option<Vec<Hash>> {
+pub fn inclusion_proof(nodes: &(impl SubtreeHashes + ?Sized), index: u64, size: u64) -> Option<Vec<Hash>> {
     let (mut low, mut high) = (0, size);
     let mut path = Vec::new();
     if index >= size {
@@ -43,11 +46,11 @@ pub fn inclusion(nodes: &(impl Nodes + ?Sized), index: u64, size: u64) -> Option
     Some(path)
 }
 
-/// The hashes that lead from the first `old` leaves to both the old root and the root of the first `new` leaves.
+/// Builds the consistency proof between the trees of the first `old` and the first `new` leaves.
 ///
-/// `None` when the tree would shrink or a hash is not held. From the empty tree, and to itself, the proof is empty.
+/// Returns `None` if `old > new` or a hash is unavailable. The proof is empty if `old` is 0 or equals `new`.
 #[must_use]
-pub fn consistency(nodes: &(impl Nodes + ?Sized), old: u64, new: u64) -> Option<Vec<Hash>> {
+pub fn consistency_proof(nodes: &(impl SubtreeHashes + ?Sized), old: u64, new: u64) -> Option<Vec<Hash>> {
     if old > new {
         return None;
     }
@@ -66,7 +69,7 @@ pub fn consistency(nodes: &(impl Nodes + ?Sized), old: u64, new: u64) -> Option<
             low = split;
         }
     }
-    // What remains is the old tree itself, known to the verifier, or its right edge.
+    // The remaining range is either the entire old tree, whose root the verifier knows, or its right edge.
     if low != 0 {
         path.push(range_root(nodes, low, high)?);
     }
@@ -74,7 +77,7 @@ pub fn consistency(nodes: &(impl Nodes + ?Sized), old: u64, new: u64) -> Option<
     Some(path)
 }
 
-/// Whether that leaf is record `index` of the log with this head.
+/// Returns whether `path` proves that `leaf` is record `index` of the log with the given head.
 #[must_use]
 pub fn verify_inclusion(leaf: Hash, index: u64, head: &Head, path: &[Hash]) -> bool {
     let Some(last) = head.size.checked_sub(1).filter(|last| index <= *last) else { return false };
@@ -96,7 +99,7 @@ pub fn verify_inclusion(leaf: Hash, index: u64, head: &Head, path: &[Hash]) -> b
     edge == 0 && root == head.root
 }
 
-/// Whether the log of `old` only grew to become the log of `new`.
+/// Returns whether `path` proves that the log at `new` is an append-only extension of the log at `old`.
 #[must_use]
 pub fn verify_consistency(old: &Head, new: &Head, path: &[Hash]) -> bool {
     if old.log != new.log {
@@ -132,17 +135,18 @@ pub fn verify_consistency(old: &Head, new: &Head, path: &[Hash]) -> bool {
     edge == 0 && old_root == old.root && new_root == new.root
 }
 
-/// Where RFC 6962 splits the leaves `low..high`: the largest power of two below their number; `None` for one leaf.
+/// Returns the RFC 6962 split point of `low..high`: `low` plus the largest power of two below the leaf count. Returns
+/// `None` for a single leaf.
 fn split(low: u64, high: u64) -> Option<u64> {
     let count = high.checked_sub(low).filter(|count| *count > 1)?;
     Some(low + (1 << (count - 1).ilog2()))
 }
 
-/// The root of the leaves `low..high`, where `low` stands on a split of the whole tree.
-fn range_root(nodes: &(impl Nodes + ?Sized), low: u64, high: u64) -> Option<Hash> {
+/// Returns the root of the leaves `low..high`. `low` must be a split point of the entire tree.
+fn range_root(nodes: &(impl SubtreeHashes + ?Sized), low: u64, high: u64) -> Option<Hash> {
     let count = high.checked_sub(low).filter(|count| *count > 0)?;
     if count.is_power_of_two() {
-        return nodes.node(count.ilog2(), low >> count.ilog2());
+        return nodes.subtree_root(count.ilog2(), low >> count.ilog2());
     }
     let split = split(low, high)?;
     Some(Hash::node(range_root(nodes, low, split)?, range_root(nodes, split, high)?))
@@ -167,14 +171,14 @@ mod tests {
         frontier.head(LogName::Cluster)
     }
 
-    /// Paths of the RFC 6962 test data (certificate-transparency `merkle_tree_test.cc`): index or old size, size, path.
+    /// Checks proofs against the RFC 6962 test vectors (certificate-transparency `merkle_tree_test.cc`).
     #[test]
     fn rfc_6962_paths() {
         let leaves: Vec<Hash> = leaves().iter().map(|leaf| leaf_hash(leaf)).collect();
         let hex = |path: Vec<Hash>| path.iter().map(Hash::to_string).collect::<Vec<_>>();
         assert_eq!(head(&leaves, 8).root.to_string(), ROOTS[8]);
         assert_eq!(
-            hex(inclusion(&leaves[..], 0, 8).expect("held")),
+            hex(inclusion_proof(&leaves[..], 0, 8).expect("held")),
             [
                 "96a296d224f285c67bee93c30f8a309157f0daa35dc5b87e410b78630a09cfc7",
                 "5f083f0a1a33ca076a95279832580db3e0ef4584bdff1f54c8a360f50de3031e",
@@ -182,7 +186,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            hex(inclusion(&leaves[..], 5, 8).expect("held")),
+            hex(inclusion_proof(&leaves[..], 5, 8).expect("held")),
             [
                 "bc1a0643b12e4d2d7c77918f44e0f4f79a838b6cf9ec5b5c283e1f4d88599e6b",
                 "ca854ea128ed050b41b35ffc1b87b8eb2bde461e9e3b5596ece6b9d5975a0ae0",
@@ -190,7 +194,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            hex(consistency(&leaves[..], 6, 8).expect("held")),
+            hex(consistency_proof(&leaves[..], 6, 8).expect("held")),
             [
                 "0ebc5d3437fbe2db158b9f126a1d118e308181031d0a949f8dededebc558ef6a",
                 "ca854ea128ed050b41b35ffc1b87b8eb2bde461e9e3b5596ece6b9d5975a0ae0",
@@ -200,23 +204,23 @@ mod tests {
     }
 
     #[test]
-    fn every_proof_of_a_small_tree_verifies_and_no_other_does() {
+    fn small_trees_accept_only_correct_proofs() {
         let leaves = hashes(20);
         for size in 0..=20 {
             let new = head(&leaves, size);
             for index in 0..20 {
-                let path = inclusion(&leaves[..], index, size);
+                let path = inclusion_proof(&leaves[..], index, size);
                 assert_eq!(path.is_some(), index < size);
                 let Some(path) = path else { continue };
                 for other in 0..20 {
-                    let holds = verify_inclusion(leaves[other as usize], index, &new, &path);
-                    assert_eq!(holds, other == index, "leaf {other} as {index} of {size}");
+                    let verifies = verify_inclusion(leaves[other as usize], index, &new, &path);
+                    assert_eq!(verifies, other == index, "leaf {other} as {index} of {size}");
                     let moved = verify_inclusion(leaves[index as usize], other, &new, &path);
                     assert_eq!(moved, other == index, "leaf {index} at {other} of {size}");
                 }
             }
             for old in 0..=20 {
-                let path = consistency(&leaves[..], old, size);
+                let path = consistency_proof(&leaves[..], old, size);
                 assert_eq!(path.is_some(), old <= size);
                 let Some(path) = path else { continue };
                 let old = head(&leaves, old);
@@ -230,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_empty_log_and_other_logs() {
+    fn handles_empty_and_mismatched_logs() {
         let leaves = hashes(3);
         let (empty, three) = (Head::empty(LogName::Cluster), head(&leaves, 3));
         assert!(!verify_inclusion(leaves[0], 0, &empty, &[]));
@@ -244,31 +248,31 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn proofs_of_larger_trees(
+        fn large_tree_proofs_verify_unless_modified(
             size in 1u64..600, a in any::<u64>(), b in any::<u64>(), flip in any::<(usize, u8)>(),
         ) {
             let leaves = hashes(size);
             let (index, old) = (a % size, b % (size + 1));
             let (new, old) = (head(&leaves, size), head(&leaves, old));
             let leaf = leaves[index as usize];
-            let mut path = inclusion(&leaves[..], index, size).expect("held");
+            let mut path = inclusion_proof(&leaves[..], index, size).expect("held");
             prop_assert!(verify_inclusion(leaf, index, &new, &path));
             let mut longer = path.clone();
             longer.push(leaf);
             prop_assert!(!verify_inclusion(leaf, index, &new, &longer));
-            let mut grown = consistency(&leaves[..], old.size, size).expect("held");
-            prop_assert!(verify_consistency(&old, &new, &grown));
-            for (path, includes) in [(&mut path, true), (&mut grown, false)] {
+            let mut consistency_path = consistency_proof(&leaves[..], old.size, size).expect("held");
+            prop_assert!(verify_consistency(&old, &new, &consistency_path));
+            for (path, is_inclusion) in [(&mut path, true), (&mut consistency_path, false)] {
                 let at = flip.0 % path.len().max(1);
                 let Some(hash) = path.get_mut(at) else { continue };
                 hash.0[flip.0 % 32] ^= flip.1 | 1;
-                let holds = |path: &[Hash]| match includes {
+                let verifies = |path: &[Hash]| match is_inclusion {
                     true => verify_inclusion(leaf, index, &new, path),
                     false => verify_consistency(&old, &new, path),
                 };
-                prop_assert!(!holds(path));
+                prop_assert!(!verifies(path));
                 path.pop();
-                prop_assert!(!holds(path));
+                prop_assert!(!verifies(path));
             }
         }
     }

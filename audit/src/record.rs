@@ -1,4 +1,4 @@
-//! What is recorded: an event, and its place in a log.
+//! Audit events, and the records that give them a position in a log.
 
 use std::net::SocketAddr;
 
@@ -7,67 +7,67 @@ use types::{Action, NodeId, Principal, Reason, RequestId, Time};
 
 use crate::{Detail, Text};
 
-/// One of the logs of a cluster.
+/// Identifies one of a cluster's audit logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum LogName {
-    /// Changes of replicated state: leaves made in `apply`, the same on every node.
+    /// The log of changes to replicated state. Its leaves are created in `apply` and are identical on every node.
     Cluster,
-    /// Every other answer of one node.
+    /// One node's log of all other calls that it handled.
     Node(NodeId),
 }
 
-/// How a call ended.
+/// The outcome of a call.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It was allowed and done.
+    /// The call was allowed and succeeded.
     Allow,
-    /// It was refused: the caller may not, or is not in a state to.
+    /// The call was denied because of the caller's permissions or status.
     Deny(Reason),
-    /// It was allowed and did not succeed.
+    /// The call was allowed but failed.
     Fail(Reason),
 }
 
-/// One answered call, before it has a place in a log.
+/// An audited call that has not been appended to a log yet.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Event {
-    /// State time in the cluster log, the node's clock in a node's log.
+    /// The time of the call: cluster time in the cluster log, the node's clock in a node's log.
     pub at: Time,
-    /// Who called.
+    /// The caller.
     pub principal: Principal,
-    /// What was asked for.
+    /// The requested action.
     pub action: Action,
-    /// The resource's full name, so that a search by prefix finds a namespace's records; empty when there is none.
+    /// Full name of the resource, or empty if there is none. A prefix search on it finds all records of a namespace.
     pub resource: Text,
-    /// How it ended.
+    /// The outcome of the call.
     pub outcome: Outcome,
-    /// The caller's id for the request: it joins the record to the answer and to the caller's own log.
+    /// The caller's request ID, which correlates the record with the response and the caller's own logs.
     pub request_id: Option<RequestId>,
-    /// Where the call came from, when it came over the network.
+    /// The remote address, if the call came over the network.
     pub source: Option<SocketAddr>,
-    /// A few public facts.
+    /// Additional non-secret fields.
     pub detail: Detail,
 }
 
-/// One record of a log.
+/// An event with its position in a log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Record {
-    /// The log it stands in.
+    /// The log that contains the record.
     pub log: LogName,
-    /// Its number in that log, from 0 without gaps.
+    /// Index in that log. Indexes start at 0 and have no gaps.
     pub index: u64,
-    /// What happened.
+    /// The audited event.
     pub event: Event,
 }
 
 impl LogName {
-    /// Reads the text form, `cluster` or `node-{n}`.
+    /// Parses `cluster` or `node-{n}`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         if text == "cluster" {
             return Some(Self::Cluster);
         }
         let log = Self::Node(NodeId(text.strip_prefix("node-")?.parse().ok()?));
-        // One text form: `node-01` and `node-+1` are no logs.
+        // Accept only the canonical form, not `node-01` or `node-+1`.
         (log.to_string() == text).then_some(log)
     }
 }
@@ -82,7 +82,7 @@ impl std::fmt::Display for LogName {
 }
 
 impl Outcome {
-    /// `allow`, `deny` or `fail`.
+    /// Returns `allow`, `deny` or `fail`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -92,7 +92,7 @@ impl Outcome {
         }
     }
 
-    /// Why it was refused or failed.
+    /// Returns the reason that the call was denied or failed.
     #[must_use]
     pub const fn reason(self) -> Option<Reason> {
         match self {
@@ -103,7 +103,7 @@ impl Outcome {
 }
 
 impl Event {
-    /// An allowed call with no more than the three things every record has.
+    /// Creates an event for an allowed call, with all optional fields empty.
     #[must_use]
     pub fn allowed(at: Time, principal: Principal, action: Action) -> Self {
         Self {
@@ -118,7 +118,7 @@ impl Event {
         }
     }
 
-    /// Gives it its place.
+    /// Converts the event into record `index` of `log`.
     #[must_use]
     pub fn into_record(self, log: LogName, index: u64) -> Record {
         Record { log, index, event: self }
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logs_have_one_name_each() {
+    fn only_canonical_log_names_parse() {
         for text in ["cluster", "node-1", "node-18446744073709551615"] {
             assert_eq!(LogName::parse(text).map(|log| log.to_string()).as_deref(), Some(text));
         }

@@ -1,54 +1,56 @@
-//! Text that may stand in a record: printable ASCII that needs no escape, of bounded length.
+//! Text for audit records: length-limited printable ASCII that needs no JSON escaping.
 
 use serde::{Deserialize, Serialize};
 use types::limits::AUDIT_TEXT_BYTES_MAX;
 
 /// At most [`AUDIT_TEXT_BYTES_MAX`] bytes of printable ASCII without `"` and `\`.
 ///
-/// Never put a secret, a token, a plaintext or a ciphertext in one: those enter a record as a digest or not at all.
+/// Never use it for a secret, token, plaintext or ciphertext. Record those as a digest, or not at all.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Text(std::sync::Arc<str>);
 
-/// The text holds a character that a record cannot, or is too long.
+/// The text is too long or contains a disallowed character.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a record's text is at most {AUDIT_TEXT_BYTES_MAX} bytes of printable ASCII without quotes and backslashes")]
+#[error("audit text must be at most {AUDIT_TEXT_BYTES_MAX} bytes of printable ASCII without quotes or backslashes")]
 pub struct TextError;
 
 impl Text {
-    /// Takes text exactly as it is.
+    /// Validates `text` without modifying it.
     ///
     /// # Errors
-    /// When it is too long or holds another character.
+    /// Fails if the text is too long or contains a disallowed character.
     pub fn parse(text: &str) -> Result<Self, TextError> {
-        (text.len() <= AUDIT_TEXT_BYTES_MAX && text.bytes().all(is_plain)).then(|| Self(text.into())).ok_or(TextError)
+        (text.len() <= AUDIT_TEXT_BYTES_MAX && text.bytes().all(is_allowed_byte))
+            .then(|| Self(text.into()))
+            .ok_or(TextError)
     }
 
-    /// Takes any text: other characters become `?`, and what is too long is cut and ends in `~`.
+    /// Converts arbitrary text. Disallowed characters become `?`, and overlong text is truncated and ends in `~`.
     ///
-    /// It cannot fail, so that no caller escapes the log by the strangeness of what it asked for.
+    /// This cannot fail, so a client cannot avoid being audited by sending unusual input.
     #[must_use]
-    pub fn clipped(text: &str) -> Self {
+    pub fn sanitize(text: &str) -> Self {
         if let Ok(text) = Self::parse(text) {
             return text;
         }
-        let plain = |c: char| u8::try_from(c).ok().filter(|b| is_plain(*b)).map_or('?', char::from);
-        let mut clipped: String = text.chars().map(plain).take(AUDIT_TEXT_BYTES_MAX + 1).collect();
-        if clipped.len() > AUDIT_TEXT_BYTES_MAX {
-            clipped.truncate(AUDIT_TEXT_BYTES_MAX - 1);
-            clipped.push('~');
+        let replace_disallowed = |c: char| u8::try_from(c).ok().filter(|b| is_allowed_byte(*b)).map_or('?', char::from);
+        let mut sanitized: String = text.chars().map(replace_disallowed).take(AUDIT_TEXT_BYTES_MAX + 1).collect();
+        if sanitized.len() > AUDIT_TEXT_BYTES_MAX {
+            sanitized.truncate(AUDIT_TEXT_BYTES_MAX - 1);
+            sanitized.push('~');
         }
-        Self(clipped.into())
+        Self(sanitized.into())
     }
 
-    /// The text.
+    /// Returns the text as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-const fn is_plain(byte: u8) -> bool {
+const fn is_allowed_byte(byte: u8) -> bool {
     matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\')
 }
 
@@ -82,27 +84,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_text_stays_and_the_rest_is_made_plain() {
-        for (given, kept) in [
+    fn disallowed_characters_are_replaced() {
+        for (input, expected) in [
             ("namespaces/default/keys/a", "namespaces/default/keys/a"),
             ("", ""),
             ("a\"b\\c", "a?b?c"),
             ("line\nfeed\u{7f}\0", "line?feed??"),
             ("schlüssel 鍵", "schl?ssel ?"),
         ] {
-            assert_eq!(Text::clipped(given).as_str(), kept);
-            assert_eq!(Text::parse(given).is_ok(), given == kept, "{given}");
+            assert_eq!(Text::sanitize(input).as_str(), expected);
+            assert_eq!(Text::parse(input).is_ok(), input == expected, "{input}");
         }
     }
 
     #[test]
-    fn long_text_is_cut_and_says_so() {
+    fn long_text_is_truncated_with_marker() {
         let fits = "x".repeat(AUDIT_TEXT_BYTES_MAX);
-        assert_eq!(Text::clipped(&fits).as_str(), fits);
+        assert_eq!(Text::sanitize(&fits).as_str(), fits);
         for long in ["y".repeat(AUDIT_TEXT_BYTES_MAX + 1), "鍵".repeat(9_000)] {
-            let cut = Text::clipped(&long);
-            assert_eq!(cut.as_str().len(), AUDIT_TEXT_BYTES_MAX);
-            assert!(cut.as_str().ends_with('~'));
+            let truncated = Text::sanitize(&long);
+            assert_eq!(truncated.as_str().len(), AUDIT_TEXT_BYTES_MAX);
+            assert!(truncated.as_str().ends_with('~'));
             assert_eq!(Text::parse(&long), Err(TextError));
         }
     }

@@ -1,58 +1,59 @@
-//! Offline verification of one log, docs/spec/audit.md §4: leaves in, findings out.
+//! Offline verification of one audit log against trusted tree heads (docs/spec/audit.md §4).
 
 use crate::{Frontier, Hash, Head, LogName, Record};
 
-/// Findings listed in a report; further ones are counted.
+/// Maximum number of findings listed in a report. Further findings are only counted.
 const FINDINGS_MAX: usize = 100;
 
-/// Something wrong with a log.
+/// A problem found in a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Finding {
-    /// The bytes at this position are not a leaf.
+    /// The bytes at this position are not a valid leaf.
     Unreadable {
         /// Position in the log.
         position: u64,
-        /// What is wrong with them.
-        why: String,
+        /// The decoding error.
+        reason: String,
     },
-    /// The record at this position belongs elsewhere: something was deleted, swapped, repeated or brought in.
+    /// The record's log name or index does not match its position: records were deleted, reordered, duplicated or
+    /// inserted.
     Misplaced {
         /// Position in the log.
         position: u64,
-        /// The log that the record names.
+        /// The log name in the record.
         log: LogName,
-        /// The number that the record names.
+        /// The index in the record.
         index: u64,
     },
-    /// The records do not give the root of a head that others hold: an edit or a rewritten history.
+    /// The records do not hash to the root of a trusted head: a record was edited, or history was rewritten.
     Changed {
-        /// The first record that may be the changed one: the size of the last head that matches, or 0.
+        /// The first record that may have changed: the size of the last matching head, or 0.
         from: u64,
         /// The size of the first head that does not match.
         upto: u64,
     },
-    /// The log is shorter than a head that others hold.
+    /// The log is shorter than a trusted head.
     Truncated {
-        /// Records that are there.
-        held: u64,
-        /// Records that the head counts.
-        anchored: u64,
+        /// Number of records in the log.
+        local: u64,
+        /// Number of records that the head commits to.
+        committed: u64,
     },
-    /// Two heads that others hold have one size and different roots: the log was forked.
+    /// Two trusted heads have the same size but different roots: the log was forked.
     ConflictingHeads {
-        /// Their size.
+        /// The size of both heads.
         size: u64,
     },
 }
 
 impl Finding {
-    /// The first record it speaks about.
+    /// Returns the position of the first affected record.
     #[must_use]
     pub const fn position(&self) -> u64 {
         match self {
             Self::Unreadable { position, .. } | Self::Misplaced { position, .. } => *position,
             Self::Changed { from, .. } => *from,
-            Self::Truncated { held, .. } => *held,
+            Self::Truncated { local, .. } => *local,
             Self::ConflictingHeads { size } => size.saturating_sub(1),
         }
     }
@@ -61,83 +62,93 @@ impl Finding {
 impl std::fmt::Display for Finding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Unreadable { position, why } => write!(f, "record {position} is unreadable: {why}"),
+            Self::Unreadable { position, reason } => write!(f, "record {position} is unreadable: {reason}"),
             Self::Misplaced { position, log, index } => {
-                write!(f, "at {position} stands record {index} of {log}: records were deleted, swapped or repeated")
+                write!(
+                    f,
+                    "position {position} contains record {index} of {log}: records were deleted, reordered or duplicated"
+                )
             }
             Self::Changed { from, upto } => {
-                write!(f, "a record from {from} to {} was changed: the root at {upto} differs", upto.saturating_sub(1))
+                write!(
+                    f,
+                    "a record between {from} and {} was changed: the root at size {upto} does not match",
+                    upto.saturating_sub(1)
+                )
             }
-            Self::Truncated { held, anchored } => write!(f, "{held} records are there, {anchored} were anchored"),
+            Self::Truncated { local, committed } => {
+                write!(f, "the log is truncated: it has {local} records, but {committed} were committed")
+            }
             Self::ConflictingHeads { size } => write!(f, "two heads of size {size} differ: the log was forked"),
         }
     }
 }
 
-/// What verification found.
+/// The result of verifying a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
-    /// The head of the records as they are.
+    /// The tree head computed from the records.
     pub head: Head,
-    /// How many times a record is missing between two others, or at the end.
+    /// Number of places where records are missing, between two records or at the end.
     pub gaps: u64,
-    /// Records after the last head that matches: nobody else vouches for them yet.
-    pub unanchored: u64,
-    /// What is wrong, in the order it was found; at most a hundred.
+    /// Number of records after the last matching head. No trusted head covers them yet.
+    pub uncommitted: u64,
+    /// The first 100 findings, in the order they were detected.
     pub findings: Vec<Finding>,
-    /// Findings beyond the listed ones.
+    /// Number of findings that are not listed.
     pub findings_omitted: u64,
 }
 
 impl Report {
-    /// Whether nothing is wrong.
+    /// Returns whether there are no findings.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.findings.is_empty()
     }
 
-    /// The lowest number of a record that is not as it was.
+    /// Returns the lowest position affected by a finding.
     #[must_use]
-    pub fn first_bad(&self) -> Option<u64> {
+    pub fn first_bad_position(&self) -> Option<u64> {
         self.findings.iter().map(Finding::position).min()
     }
 }
 
-/// Verifies the leaves of one log, in order from 0, against heads of it that others hold. Heads of other logs are
-/// passed over.
+/// Verifies the leaves of one log, in order from index 0, against trusted heads obtained elsewhere. Heads of other logs
+/// are ignored.
 pub fn verify_log<L: AsRef<[u8]>>(log: LogName, leaves: impl IntoIterator<Item = L>, heads: &[Head]) -> Report {
     let mut verifier = Verifier::new(log, heads);
     for leaf in leaves {
-        verifier.take(leaf.as_ref());
+        verifier.push(leaf.as_ref());
     }
     verifier.finish()
 }
 
-/// The same, leaf by leaf, for readers that can fail in between.
+/// An incremental version of [`verify_log`], for callers whose reads can fail between leaves.
 pub struct Verifier {
     log: LogName,
     frontier: Frontier,
     /// Heads not reached yet, smallest last.
     heads: Vec<Head>,
-    matched: u64,
-    changed: bool,
-    /// What the last record's number was ahead of its position: a deletion is one finding, not one for each record
-    /// after it.
-    ahead: i128,
+    matched_size: u64,
+    change_reported: bool,
+    /// The previous record's index minus its position. Tracking it reports a deletion once, instead of for every later
+    /// record.
+    index_offset: i128,
     report: Report,
 }
 
 impl Verifier {
-    /// Begins with the first record.
+    /// Creates a verifier that expects record 0 next.
     #[must_use]
     pub fn new(log: LogName, heads: &[Head]) -> Self {
         let mut heads: Vec<Head> = heads.iter().filter(|head| head.log == log).copied().collect();
         heads.sort_by_key(|head| std::cmp::Reverse((head.size, head.root)));
         heads.dedup();
         let report =
-            Report { head: Head::empty(log), gaps: 0, unanchored: 0, findings: Vec::new(), findings_omitted: 0 };
+            Report { head: Head::empty(log), gaps: 0, uncommitted: 0, findings: Vec::new(), findings_omitted: 0 };
         let frontier = Frontier::new();
-        let mut verifier = Self { log, frontier, heads, matched: 0, changed: false, ahead: 0, report };
+        let mut verifier =
+            Self { log, frontier, heads, matched_size: 0, change_reported: false, index_offset: 0, report };
         let conflicts: Vec<u64> = verifier
             .heads
             .iter()
@@ -145,44 +156,44 @@ impl Verifier {
             .filter_map(|(a, b)| (a.size == b.size).then_some(a.size))
             .collect();
         for size in conflicts {
-            verifier.find(Finding::ConflictingHeads { size });
+            verifier.add_finding(Finding::ConflictingHeads { size });
         }
         verifier.compare_heads();
         verifier
     }
 
-    /// Takes the next leaf.
-    pub fn take(&mut self, leaf: &[u8]) {
+    /// Verifies the next leaf.
+    pub fn push(&mut self, leaf: &[u8]) {
         let position = self.frontier.push(leaf);
         match Record::from_leaf(leaf) {
-            Ok(record) => self.place(position, &record),
-            Err(why) => self.find(Finding::Unreadable { position, why: why.to_string() }),
+            Ok(record) => self.check_position(position, &record),
+            Err(reason) => self.add_finding(Finding::Unreadable { position, reason: reason.to_string() }),
         }
         self.compare_heads();
     }
 
-    /// Ends after the last leaf.
+    /// Completes the verification after the last leaf and returns the report.
     #[must_use]
     pub fn finish(mut self) -> Report {
-        let held = self.frontier.size();
-        if let Some(anchored) = self.heads.first().map(|head| head.size).filter(|anchored| *anchored > held) {
+        let local = self.frontier.size();
+        if let Some(committed) = self.heads.first().map(|head| head.size).filter(|committed| *committed > local) {
             self.report.gaps = self.report.gaps.saturating_add(1);
-            self.find(Finding::Truncated { held, anchored });
+            self.add_finding(Finding::Truncated { local, committed });
         }
         self.report.head = self.frontier.head(self.log);
-        self.report.unanchored = held - self.matched;
+        self.report.uncommitted = local - self.matched_size;
         self.report
     }
 
-    fn place(&mut self, position: u64, record: &Record) {
-        let ahead = i128::from(record.index) - i128::from(position);
+    fn check_position(&mut self, position: u64, record: &Record) {
+        let index_offset = i128::from(record.index) - i128::from(position);
         let foreign = record.log != self.log;
-        if foreign || (ahead != self.ahead && ahead != 0) {
-            self.find(Finding::Misplaced { position, log: record.log, index: record.index });
+        if foreign || (index_offset != self.index_offset && index_offset != 0) {
+            self.add_finding(Finding::Misplaced { position, log: record.log, index: record.index });
         }
         if !foreign {
-            self.report.gaps += u64::from(ahead > self.ahead && ahead > 0);
-            self.ahead = ahead;
+            self.report.gaps += u64::from(index_offset > self.index_offset && index_offset > 0);
+            self.index_offset = index_offset;
         }
     }
 
@@ -191,15 +202,15 @@ impl Verifier {
         let mut root: Option<Hash> = None;
         while let Some(head) = self.heads.pop_if(|head| head.size <= size) {
             if head.root == *root.get_or_insert_with(|| self.frontier.root()) {
-                self.matched = size;
-            } else if !self.changed {
-                self.changed = true;
-                self.find(Finding::Changed { from: self.matched, upto: size });
+                self.matched_size = size;
+            } else if !self.change_reported {
+                self.change_reported = true;
+                self.add_finding(Finding::Changed { from: self.matched_size, upto: size });
             }
         }
     }
 
-    fn find(&mut self, finding: Finding) {
+    fn add_finding(&mut self, finding: Finding) {
         if self.report.findings.len() < FINDINGS_MAX {
             self.report.findings.push(finding);
         } else {
@@ -217,8 +228,8 @@ mod tests {
     const LOG: LogName = LogName::Node(NodeId(1));
 
     fn leaf(index: u64, resource: &str) -> Vec<u8> {
-        let root = Principal::Operator(OperatorName::parse("root").expect("a name"));
-        let event = Event { resource: Text::clipped(resource), ..Event::allowed(Time(index), root, Action::Decrypt) };
+        let root = Principal::Operator(OperatorName::parse("root").expect("valid name"));
+        let event = Event { resource: Text::sanitize(resource), ..Event::allowed(Time(index), root, Action::Decrypt) };
         event.into_record(LOG, index).to_leaf()
     }
 
@@ -235,32 +246,32 @@ mod tests {
     }
 
     #[test]
-    fn an_untouched_log_is_sound() {
+    fn unmodified_log_verifies() {
         let leaves = log(20);
         let other = Head::empty(LogName::Cluster);
         for heads in [vec![], vec![head(&leaves, 0), head(&leaves, 7), head(&leaves, 7), head(&leaves, 16), other]] {
             let report = verify_log(LOG, &leaves, &heads);
-            assert!(report.is_sound(), "{report:?}");
+            assert!(report.is_valid(), "{report:?}");
             assert_eq!(report.head, head(&leaves, 20));
-            assert_eq!(report.unanchored, if heads.is_empty() { 20 } else { 4 });
-            assert_eq!((report.gaps, report.first_bad()), (0, None));
+            assert_eq!(report.uncommitted, if heads.is_empty() { 20 } else { 4 });
+            assert_eq!((report.gaps, report.first_bad_position()), (0, None));
         }
     }
 
-    /// Name of the attack, what it does, the findings, the gaps.
+    /// A tampering case: its name, the modification, the expected findings and the expected number of gaps.
     type Attack = (&'static str, fn(&mut Vec<Vec<u8>>), Vec<Finding>, u64);
 
     #[test]
-    fn every_way_to_tamper_is_found() {
+    fn detects_each_kind_of_tampering() {
         let misplaced = |position, index| Finding::Misplaced { position, log: LOG, index };
         let changed = Finding::Changed { from: 8, upto: 16 };
         let table: Vec<Attack> = vec![
             ("edit", |l| l[9] = leaf(9, "keys/b"), vec![changed.clone()], 0),
             (
-                "edit into nonsense",
+                "edit to non-canonical encoding",
                 |l| l[9].push(b' '),
                 vec![
-                    Finding::Unreadable { position: 9, why: crate::LeafError::NotCanonical.to_string() },
+                    Finding::Unreadable { position: 9, reason: crate::LeafError::NotCanonical.to_string() },
                     changed.clone(),
                 ],
                 0,
@@ -268,7 +279,7 @@ mod tests {
             (
                 "delete",
                 |l| drop(l.remove(9)),
-                vec![misplaced(9, 10), changed.clone(), Finding::Truncated { held: 19, anchored: 20 }],
+                vec![misplaced(9, 10), changed.clone(), Finding::Truncated { local: 19, committed: 20 }],
                 2,
             ),
             (
@@ -283,43 +294,43 @@ mod tests {
             ("swap", |l| l.swap(9, 10), vec![misplaced(9, 10), misplaced(10, 9), changed.clone()], 1),
             ("repeat", |l| l.insert(9, leaf(8, "keys/a")), vec![misplaced(9, 8), changed.clone()], 0),
             (
-                "a record of another log",
-                |l| l[9] = Record { log: LogName::Cluster, ..Record::from_leaf(&l[9]).expect("a leaf") }.to_leaf(),
+                "record from another log",
+                |l| l[9] = Record { log: LogName::Cluster, ..Record::from_leaf(&l[9]).expect("valid leaf") }.to_leaf(),
                 vec![Finding::Misplaced { position: 9, log: LogName::Cluster, index: 9 }, changed.clone()],
                 0,
             ),
-            ("truncate", |l| l.truncate(17), vec![Finding::Truncated { held: 17, anchored: 20 }], 1),
-            ("truncate everything", Vec::clear, vec![Finding::Truncated { held: 0, anchored: 20 }], 1),
+            ("truncate", |l| l.truncate(17), vec![Finding::Truncated { local: 17, committed: 20 }], 1),
+            ("truncate everything", Vec::clear, vec![Finding::Truncated { local: 0, committed: 20 }], 1),
             (
-                "fork: a history rewritten from 16 on",
+                "fork: history rewritten from index 16",
                 |l| (16..20).for_each(|i| l[i as usize] = leaf(i, "keys/b")),
                 vec![Finding::Changed { from: 16, upto: 20 }],
                 0,
             ),
         ];
-        let honest = log(20);
-        let heads = [head(&honest, 8), head(&honest, 16), head(&honest, 20)];
+        let original = log(20);
+        let heads = [head(&original, 8), head(&original, 16), head(&original, 20)];
         for (name, tamper, findings, gaps) in table {
-            let mut leaves = honest.clone();
+            let mut leaves = original.clone();
             tamper(&mut leaves);
             let report = verify_log(LOG, &leaves, &heads);
             assert_eq!(report.findings, findings, "{name}");
             assert_eq!(report.gaps, gaps, "{name}");
-            assert!(!report.is_sound() && report.first_bad().is_some(), "{name}");
+            assert!(!report.is_valid() && report.first_bad_position().is_some(), "{name}");
         }
     }
 
     #[test]
-    fn a_fork_shown_to_two_readers_is_found() {
+    fn conflicting_heads_reveal_fork() {
         let (one, mut other) = (log(10), log(10));
         other[4] = leaf(4, "keys/b");
         let report = verify_log(LOG, &one, &[head(&one, 10), head(&other, 10)]);
         assert!(report.findings.contains(&Finding::ConflictingHeads { size: 10 }), "{report:?}");
-        assert!(!report.is_sound());
+        assert!(!report.is_valid());
     }
 
     #[test]
-    fn findings_are_bounded() {
+    fn findings_over_limit_are_counted() {
         let leaves: Vec<Vec<u8>> = (0..300).map(|_| b"no leaf".to_vec()).collect();
         let report = verify_log(LOG, &leaves, &[]);
         assert_eq!((report.findings.len(), report.findings_omitted), (100, 200));

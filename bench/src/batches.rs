@@ -1,4 +1,4 @@
-//! Many items in one call beside as many calls: items a second, on one node.
+//! Compares the throughput of `BatchEncrypt` with that of single `Encrypt` calls on one node.
 
 use proto::kms::v1 as wire;
 use proto::kms::v1::crypto_service_client::CryptoServiceClient;
@@ -7,44 +7,49 @@ use crate::cluster::Cluster;
 use crate::load;
 use crate::report::{Row, median};
 use crate::unary::{Call, KEY};
-use crate::{Effort, Fault};
+use crate::{BenchConfig, BoxError};
 
-const ITEMS: u32 = 100;
-const DEPTH: usize = 16;
+const BATCH_SIZE: u32 = 100;
+const CONCURRENCY: usize = 16;
 
-/// Encrypt of 32 bytes, with as many calls in flight either way.
-pub(crate) async fn compare(cluster: &Cluster, effort: Effort) -> Result<Row, Fault> {
+/// Measures items per second for 32-byte plaintexts, with the same number of calls in flight in both modes.
+pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Result<Row, BoxError> {
     let channel = cluster.channel()?;
     let plaintext = vec![7; 32];
-    let one =
+    let single_call =
         Call::Encrypt(wire::EncryptRequest { name: KEY.into(), plaintext: plaintext.clone(), ..Default::default() });
     let item = wire::EncryptItem { plaintext, ..Default::default() };
-    let many = wire::BatchEncryptRequest { name: KEY.into(), items: vec![item; ITEMS as usize] };
+    let batch_request = wire::BatchEncryptRequest { name: KEY.into(), items: vec![item; BATCH_SIZE as usize] };
     let batch = || async {
-        let answer = CryptoServiceClient::new(channel.clone()).batch_encrypt(many.clone()).await?.into_inner();
-        let done =
-            answer.results.iter().filter(|of| matches!(of.result, Some(wire::encrypt_result::Result::Response(_))));
-        if done.count() == ITEMS as usize { Ok(()) } else { Err("an item was refused".into()) }
+        let response =
+            CryptoServiceClient::new(channel.clone()).batch_encrypt(batch_request.clone()).await?.into_inner();
+        let succeeded = response
+            .results
+            .iter()
+            .filter(|item_result| matches!(item_result.result, Some(wire::encrypt_result::Result::Response(_))));
+        if succeeded.count() == BATCH_SIZE as usize { Ok(()) } else { Err("an item in the batch failed".into()) }
     };
     let mut runs = Vec::new();
-    for n in 0..effort.runs {
-        let [mut in_batches, mut alone] = [0.0; 2];
-        // Who begins alternates, so that a drift of the machine meets both alike.
-        for turn in [n, n + 1] {
-            if turn % 2 == 0 {
-                in_batches = load::closed(DEPTH, effort.window, batch).await?.rate() * f64::from(ITEMS);
+    for n in 0..bench_config.runs {
+        let [mut batch_rate, mut single_rate] = [0.0; 2];
+        // Alternate which mode runs first, so that drift in machine speed affects both equally.
+        for step in [n, n + 1] {
+            if step % 2 == 0 {
+                batch_rate =
+                    load::closed_loop(CONCURRENCY, bench_config.window, batch).await?.rate() * f64::from(BATCH_SIZE);
             } else {
-                alone = load::closed(DEPTH, effort.window, || one.send(&channel)).await?.rate();
+                single_rate =
+                    load::closed_loop(CONCURRENCY, bench_config.window, || single_call.send(&channel)).await?.rate();
             }
         }
-        runs.push([in_batches, alone]);
+        runs.push([batch_rate, single_rate]);
     }
     Ok(Row {
-        name: format!("Encrypt 32 B, {ITEMS} in a batch, {DEPTH} in flight, 1 node, wall"),
-        value: median(runs.iter().map(|[in_batches, _]| *in_batches)),
+        name: format!("Encrypt 32 B, batches of {BATCH_SIZE}, {CONCURRENCY} in flight, 1 node, wall"),
+        value: median(runs.iter().map(|[batch_rate, _]| *batch_rate)),
         unit: "items/s",
-        against: "one a call".to_owned(),
-        against_value: median(runs.iter().map(|[_, alone]| *alone)),
-        ratio: median(runs.iter().map(|[in_batches, alone]| in_batches / alone)),
+        baseline: "one item per call".to_owned(),
+        baseline_value: median(runs.iter().map(|[_, single_rate]| *single_rate)),
+        ratio: median(runs.iter().map(|[batch_rate, single_rate]| batch_rate / single_rate)),
     })
 }

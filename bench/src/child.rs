@@ -1,5 +1,7 @@
-//! A server in a process of its own: this binary again. One line of JSON on its stdin asks what it has used so far, the
-//! end of stdin ends it, so that it never outlives the bench.
+//! Runs a server in a child process by re-executing this binary.
+//!
+//! The parent writes a line to the child's stdin to request its resource usage, and the child replies with one line of
+//! JSON. The child exits when its stdin closes, so it never outlives the benchmark.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, Write};
@@ -11,72 +13,73 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{ChildStdin, ChildStdout, Command};
 use tokio_util::sync::CancellationToken;
 
-use crate::Fault;
+use crate::BoxError;
 use crate::usage::Usage;
 
-/// The parent's end.
+/// The parent's handle to a child process.
 pub(crate) struct Child {
     process: tokio::process::Child,
-    asks: ChildStdin,
-    answers: Lines<BufReader<ChildStdout>>,
+    stdin: ChildStdin,
+    stdout: Lines<BufReader<ChildStdout>>,
 }
 
 impl Child {
-    /// Starts a part of this binary.
-    pub(crate) fn start<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Result<Self, Fault> {
+    /// Starts this binary with the given arguments.
+    pub(crate) fn start<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Result<Self, BoxError> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn()?;
-        let asks = process.stdin.take().ok_or("the child has no stdin")?;
-        let answers = BufReader::new(process.stdout.take().ok_or("the child has no stdout")?).lines();
-        Ok(Self { process, asks, answers })
+        let stdin = process.stdin.take().ok_or("the child has no stdin")?;
+        let stdout = BufReader::new(process.stdout.take().ok_or("the child has no stdout")?).lines();
+        Ok(Self { process, stdin, stdout })
     }
 
-    /// Writes a line to it.
-    pub(crate) async fn say(&mut self, line: &str) -> Result<(), Fault> {
-        self.asks.write_all(format!("{line}\n").as_bytes()).await?;
-        Ok(self.asks.flush().await?)
+    /// Writes a line to the child's stdin.
+    pub(crate) async fn write_line(&mut self, line: &str) -> Result<(), BoxError> {
+        self.stdin.write_all(format!("{line}\n").as_bytes()).await?;
+        Ok(self.stdin.flush().await?)
     }
 
-    /// The next line it says.
-    pub(crate) async fn answer<T: DeserializeOwned>(&mut self) -> Result<T, Fault> {
-        let line = self.answers.next_line().await?.ok_or("the child has ended; its reason is on stderr")?;
+    /// Reads the next line from the child's stdout and parses it as JSON.
+    pub(crate) async fn read_json<T: DeserializeOwned>(&mut self) -> Result<T, BoxError> {
+        let line = self.stdout.next_line().await?.ok_or("the child process exited; see stderr for the reason")?;
         Ok(serde_json::from_str(&line)?)
     }
 
-    /// What it has used so far.
-    pub(crate) async fn usage(&mut self) -> Result<Usage, Fault> {
-        self.say("usage").await?;
-        self.answer().await
+    /// Returns the child's resource usage so far.
+    pub(crate) async fn usage(&mut self) -> Result<Usage, BoxError> {
+        self.write_line("usage").await?;
+        self.read_json().await
     }
 
-    /// Ends it and waits for it.
-    pub(crate) async fn stop(self) -> Result<(), Fault> {
-        let Self { mut process, asks, answers } = self;
-        drop((asks, answers));
+    /// Closes the child's stdin and waits for it to exit.
+    pub(crate) async fn stop(self) -> Result<(), BoxError> {
+        let Self { mut process, stdin, stdout } = self;
+        drop((stdin, stdout));
         let status = process.wait().await?;
-        if status.success() { Ok(()) } else { Err(format!("the child failed: {status}").into()) }
+        if status.success() { Ok(()) } else { Err(format!("the child process failed: {status}").into()) }
     }
 }
 
-/// The child's end: answers on a thread of its own until stdin ends, then cancels what is returned.
-pub(crate) fn answer_parent() -> CancellationToken {
+/// Serves the parent's usage requests on a dedicated thread. The returned token is canceled when stdin closes.
+pub(crate) fn serve_parent_requests() -> CancellationToken {
     let stop = CancellationToken::new();
-    let stopping = stop.clone();
+    let stop_trigger = stop.clone();
     std::thread::spawn(move || {
         for line in std::io::stdin().lock().lines() {
-            let answered = line.map_err(Fault::from).and_then(|_| Usage::now()).and_then(|usage| tell(&usage));
-            if answered.is_err() {
+            let result =
+                line.map_err(BoxError::from).and_then(|_| Usage::now()).and_then(|usage| send_to_parent(&usage));
+            if result.is_err() {
                 break;
             }
         }
-        stopping.cancel();
+        stop_trigger.cancel();
     });
     stop
 }
 
-/// Says a line to the parent.
-pub(crate) fn tell(line: &impl Serialize) -> Result<(), Fault> {
+/// Writes one line of JSON to the parent.
+pub(crate) fn send_to_parent(line: &impl Serialize) -> Result<(), BoxError> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{}", serde_json::to_string(line)?)?;
     Ok(out.flush()?)

@@ -1,48 +1,48 @@
-//! A cluster of real nodes, each a process of its own, formed through the public calls.
+//! A cluster of real nodes, one process each, bootstrapped through the public API.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use chancery_client::tls::{Connector, Identity, PinSet, PinnedServers, channel, client_config, unix_channel};
+use chancery_client::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config, unix_channel};
 use chancery_client::{Address, Client, Config};
 use crypto::sign::P256Signer;
-use proto::ca::v1::{DeleteEntryRequest, IssueX509SvidRequest, RedeemAgentTokenRequest};
+use proto::ca::v1::{DeleteEntryRequest, IssueX509SvidRequest, RedeemTokenRequest};
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use tonic::transport::Channel;
 use types::{SpkiHash, Time, limits};
 
-use crate::Fault;
+use crate::BoxError;
 use crate::child::Child;
 use crate::usage::Usage;
 
-/// Where everything is measured.
+/// The namespace in which the benchmarks run.
 pub(crate) const NAMESPACE: &str = "namespaces/default";
-/// Where its SPIFFE IDs are.
+/// The cluster's trust domain.
 pub(crate) const TRUST_DOMAIN: &str = "bench.chancery";
 
-/// A running cluster and the operator that formed it.
+/// A running cluster and the operator that bootstrapped it.
 pub(crate) struct Cluster {
-    /// The first is the leader: it formed the cluster, and nobody disturbs it.
+    /// The first node bootstrapped the cluster and remains the leader, because nothing triggers an election.
     nodes: Vec<tokio::sync::Mutex<Child>>,
-    /// Who calls.
+    /// The operator's TLS credentials.
     pub(crate) operator: Identity,
-    /// The first node only.
+    /// A client that connects to the first node only.
     pub(crate) client: Client,
     address: Address,
     key_hash: SpkiHash,
 }
 
 impl Cluster {
-    /// Forms a cluster of that many voters under `folder`.
-    pub(crate) async fn form(folder: &Path, size: usize) -> Result<Self, Fault> {
+    /// Bootstraps a cluster of `size` voters, with their data directories under `base_dir`.
+    pub(crate) async fn bootstrap(base_dir: &Path, size: usize) -> Result<Self, BoxError> {
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/bench", now()?)?;
-        let dir = |n: usize| folder.join(format!("node-{n}"));
-        std::fs::create_dir_all(folder)?;
-        let first = Child::start([Path::new("node"), &dir(1)])?;
-        let socket = dir(1).join("admin.sock");
-        until("the admin socket", async || unix_channel(&socket).await.is_ok()).await?;
+        let node_dir = |n: usize| base_dir.join(format!("node-{n}"));
+        std::fs::create_dir_all(base_dir)?;
+        let first_node = Child::start([Path::new("node"), &node_dir(1)])?;
+        let socket = node_dir(1).join("admin.sock");
+        wait_until("the admin socket", async || unix_channel(&socket).await.is_ok()).await?;
         let mut admin = ClusterServiceClient::new(unix_channel(&socket).await?);
         let init = wire::InitRequest {
             trust_domain: TRUST_DOMAIN.into(),
@@ -50,26 +50,26 @@ impl Cluster {
             ..Default::default()
         };
         let key_hash = admin.init(init).await?.into_inner().cluster_key_hash;
-        let key_hash = SpkiHash::from_hex(&key_hash).ok_or("not the hash of a key")?;
-        let address = api_address(&dir(1))?;
+        let key_hash = SpkiHash::from_hex(&key_hash).ok_or("invalid cluster key hash")?;
+        let address = api_address(&node_dir(1))?;
         let config = Config {
             endpoints: vec![address.clone()],
             identity: operator.clone(),
             cluster_key_hash: key_hash,
             trust_cache: None,
-            deadline: Duration::from_secs(20),
+            timeout: Duration::from_secs(20),
         };
         let client = Client::connect(config).await?;
-        let mut nodes = vec![tokio::sync::Mutex::new(first)];
+        let mut nodes = vec![tokio::sync::Mutex::new(first_node)];
         for n in 2..=size {
             let request = wire::CreateJoinTokenRequest { kind: wire::JoinTokenKind::Node.into(), ..Default::default() };
             let token = client.cluster().create_join_token(request).await?.token;
-            let mut node = Child::start([Path::new("node"), &dir(n), Path::new("--join")])?;
-            node.say(&token).await?;
+            let mut node = Child::start([Path::new("node"), &node_dir(n), Path::new("--join")])?;
+            node.write_line(&token).await?;
             nodes.push(tokio::sync::Mutex::new(node));
         }
-        until("every node to vote", async || votes(&client).await == size).await?;
-        // Durable writes make more keys than a namespace may have by itself.
+        wait_until("all nodes to become voters", async || count_voters(&client).await == size).await?;
+        // The durable write benchmark creates more keys than the default namespace limit allows.
         let max_keys = u32::try_from(limits::KEYS_MAX).ok();
         let namespace = wire::Namespace { name: NAMESPACE.into(), max_keys, ..Default::default() };
         let update_mask = Some(prost_types::FieldMask { paths: vec!["max_keys".to_owned()] });
@@ -78,22 +78,25 @@ impl Cluster {
         Ok(Self { nodes, operator, client, address, key_hash })
     }
 
-    /// A bare channel to the first node, without the client's fail-over and retries: as the peer is called.
-    pub(crate) fn channel(&self) -> Result<Channel, Fault> {
-        self.dial()()
+    /// Returns a raw channel to the first node. Like the baseline's channel, it has none of the client's failover or
+    /// retries.
+    pub(crate) fn channel(&self) -> Result<Channel, BoxError> {
+        self.channel_factory()()
     }
 
-    /// Makes one on the thread that it is called on.
-    pub(crate) fn dial(&self) -> impl FnOnce() -> Result<Channel, Fault> + Send + 'static {
+    /// Returns a closure that creates a raw channel on the thread that calls it.
+    pub(crate) fn channel_factory(&self) -> impl FnOnce() -> Result<Channel, BoxError> + Send + 'static {
         let (operator, address) = (self.operator.clone(), self.address.clone());
-        let pins: Vec<_> = self.client.trust().pins().collect();
+        let pins: Vec<_> = self.client.trust_document().pins().collect();
         move || pinned_channel(&operator, address, pins.into_iter())
     }
 
-    /// The bare channel of a workload that may use keys and shows its SVID. Its entry is gone again, for no later agent to serve.
-    pub(crate) async fn workload(&self, name: &str) -> Result<Channel, Fault> {
-        crate::identities::register(self, name, "unix:uid:1999998").await?;
-        let ((agent, _), key) = (self.agent(name).await?, P256Signer::generate());
+    /// Returns a raw channel that authenticates with the SVID of a workload that has the `key-user` role.
+    ///
+    /// The workload's entry is deleted after issuance, so that agents started later do not serve it.
+    pub(crate) async fn workload_channel(&self, name: &str) -> Result<Channel, BoxError> {
+        crate::identities::create_entry(self, name, "unix:uid:1999998").await?;
+        let ((agent, _), key) = (self.enroll_agent(name).await?, P256Signer::generate());
         let (entry, csr) = (format!("{NAMESPACE}/entries/{name}"), ca::certificate_request(&key)?);
         let svid =
             agent.svids().issue_x509(IssueX509SvidRequest { entry: entry.clone(), csr, ..Default::default() }).await?;
@@ -101,12 +104,12 @@ impl Cluster {
         let binding =
             Some(wire::Binding { principal: svid.spiffe_id, role: "key-user".into(), scope: NAMESPACE.into() });
         self.client.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await?;
-        let identity = Identity::of_chain(key.to_pkcs8().expose(), svid.chain)?;
-        pinned_channel(&identity, self.address.clone(), self.client.trust().pins())
+        let identity = Identity::from_chain(key.to_pkcs8().expose(), svid.chain)?;
+        pinned_channel(&identity, self.address.clone(), self.client.trust_document().pins())
     }
 
-    /// A join token for an agent that delivers the identities of the default namespace.
-    pub(crate) async fn agent_token(&self, name: &str) -> Result<String, Fault> {
+    /// Creates a join token for an agent that serves the default namespace.
+    pub(crate) async fn create_agent_token(&self, name: &str) -> Result<String, BoxError> {
         let request = wire::CreateJoinTokenRequest {
             kind: wire::JoinTokenKind::Agent.into(),
             agent_id: name.to_owned(),
@@ -115,39 +118,39 @@ impl Cluster {
         Ok(self.client.cluster().create_join_token(request).await?.token)
     }
 
-    /// Such an agent, and its bare channel to the first node.
-    pub(crate) async fn agent(&self, name: &str) -> Result<(Client, Channel), Fault> {
-        let (client, dial) = self.agent_to_dial(name).await?;
-        Ok((client, dial()?))
+    /// Enrolls an agent and returns its client and a raw channel to the first node.
+    pub(crate) async fn enroll_agent(&self, name: &str) -> Result<(Client, Channel), BoxError> {
+        let (client, channel_factory) = self.enroll_agent_with_factory(name).await?;
+        Ok((client, channel_factory()?))
     }
 
-    /// Such an agent, and what makes its bare channel on the thread that it is called on.
-    pub(crate) async fn agent_to_dial(
+    /// Enrolls an agent and returns its client and a closure that creates its raw channel on the calling thread.
+    pub(crate) async fn enroll_agent_with_factory(
         &self,
         name: &str,
-    ) -> Result<(Client, impl FnOnce() -> Result<Channel, Fault> + Send + 'static), Fault> {
+    ) -> Result<(Client, impl FnOnce() -> Result<Channel, BoxError> + Send + 'static), BoxError> {
         let identity = Identity::self_signed(&P256Signer::generate(), &format!("agents/{name}"), now()?)?;
         let config = Config {
             endpoints: vec![self.address.clone()],
             identity: identity.clone(),
             cluster_key_hash: self.key_hash,
             trust_cache: None,
-            deadline: Duration::from_secs(60),
+            timeout: Duration::from_secs(60),
         };
         let client = Client::connect(config).await?;
-        let token = self.agent_token(name).await?;
-        client.agents().redeem_token(RedeemAgentTokenRequest { token, ..Default::default() }).await?;
-        let (address, pins) = (self.address.clone(), self.client.trust().pins().collect::<Vec<_>>());
+        let token = self.create_agent_token(name).await?;
+        client.agents().redeem_token(RedeemTokenRequest { token, ..Default::default() }).await?;
+        let (address, pins) = (self.address.clone(), self.client.trust_document().pins().collect::<Vec<_>>());
         Ok((client, move || pinned_channel(&identity, address, pins.into_iter())))
     }
 
-    /// What the first node has used so far.
-    pub(crate) async fn usage(&self) -> Result<Usage, Fault> {
-        self.nodes.first().ok_or("no node")?.lock().await.usage().await
+    /// Returns the first node's resource usage so far.
+    pub(crate) async fn usage(&self) -> Result<Usage, BoxError> {
+        self.nodes.first().ok_or("the cluster has no nodes")?.lock().await.usage().await
     }
 
-    /// Ends all nodes; the leader last, so that nobody elects another.
-    pub(crate) async fn stop(self) -> Result<(), Fault> {
+    /// Stops all nodes. The leader stops last, to avoid an election.
+    pub(crate) async fn stop(self) -> Result<(), BoxError> {
         for node in self.nodes.into_iter().rev() {
             node.into_inner().stop().await?;
         }
@@ -155,42 +158,42 @@ impl Cluster {
     }
 }
 
-/// A bare channel to a server of one of those keys.
+/// Creates a raw channel to a server whose key is one of `pins`.
 pub(crate) fn pinned_channel(
     identity: &Identity,
     address: Address,
     pins: impl Iterator<Item = SpkiHash>,
-) -> Result<Channel, Fault> {
-    let tls = client_config(identity, PinnedServers::new(PinSet::new(pins)))?;
+) -> Result<Channel, BoxError> {
+    let tls = client_config(identity, PinnedServerVerifier::new(PinSet::new(pins)))?;
     Ok(channel(Connector::new(address, tls.into()))?)
 }
 
-/// This machine's clock.
-pub(crate) fn now() -> Result<Time, Fault> {
+/// Returns the current system time.
+pub(crate) fn now() -> Result<Time, BoxError> {
     Ok(Time(u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?))
 }
 
-async fn votes(client: &Client) -> usize {
+async fn count_voters(client: &Client) -> usize {
     let Ok(status) = client.cluster().status(wire::GetStatusRequest {}).await else { return 0 };
-    let votes = |node: &&wire::NodeStatus| {
+    let is_voter = |node: &&wire::NodeStatus| {
         node.reachable && matches!(node.role(), wire::NodeRole::Leader | wire::NodeRole::Follower)
     };
-    status.nodes.iter().filter(votes).count()
+    status.nodes.iter().filter(is_voter).count()
 }
 
-fn api_address(data_dir: &Path) -> Result<Address, Fault> {
+fn api_address(data_dir: &Path) -> Result<Address, BoxError> {
     let file: PathBuf = data_dir.join("addresses.json");
     let addresses: serde_json::Value = serde_json::from_slice(&std::fs::read(file)?)?;
-    let api = addresses.get("api").and_then(serde_json::Value::as_str).ok_or("the node wrote no API address")?;
+    let api = addresses.get("api").and_then(serde_json::Value::as_str).ok_or("addresses.json has no API address")?;
     Ok(Address::parse(api)?)
 }
 
-/// Waits for a condition.
-pub(crate) async fn until(what: &str, holds: impl AsyncFn() -> bool) -> Result<(), Fault> {
+/// Polls `condition` until it is true, for at most 30 seconds.
+pub(crate) async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) -> Result<(), BoxError> {
     let started = Instant::now();
-    while !holds().await {
+    while !condition().await {
         if started.elapsed() > Duration::from_secs(30) {
-            return Err(format!("waited in vain for {what}").into());
+            return Err(format!("timed out waiting for {description}").into());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

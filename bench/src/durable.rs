@@ -1,8 +1,10 @@
-//! Keys created, each durable on a quorum and audited before its answer, against the plainest group commit on the same
-//! disk (callers hand 512 bytes to one thread, which appends what waits, calls fdatasync once, and answers all), and
-//! against three members of etcd where its binary is given.
+//! Measures `CreateKey` throughput. Each key is durable on a quorum and audited before the response is sent.
 //!
-//! This is a wall figure: what is bought here is the disk's time, not the processor's.
+//! There are two baselines on the same disk. The first is a minimal group commit: callers pass 512 bytes to one thread,
+//! which appends all pending records, calls fdatasync once and responds to every caller. The second is etcd, if its
+//! binary is given.
+//!
+//! The results are wall-clock rates, because the bottleneck is the disk and not the CPU.
 
 use std::fs::File;
 use std::io::Write;
@@ -16,113 +18,119 @@ use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, NAMESPACE};
 use crate::etcd::Etcd;
-use crate::load::Turns;
+use crate::load::RoundRobin;
 use crate::report::{Row, median};
-use crate::unary::report_nodes;
-use crate::{Effort, Fault, load};
+use crate::unary::format_node_count;
+use crate::{BenchConfig, BoxError, load};
 
 const RECORD_BYTES: usize = 512;
-/// Callers at once.
-const DEPTHS: [usize; 3] = [1, 16, 256];
-/// Connections that the callers share, to each side alike: one carries some hundred calls at once and no more.
+/// Numbers of concurrent callers to measure.
+const CONCURRENCY_LEVELS: [usize; 3] = [1, 16, 256];
+/// Number of connections that the callers share, for Chancery and etcd alike. One connection carries only a few hundred
+/// concurrent calls.
 const CONNECTIONS: usize = 8;
 
-/// Key creations at several depths; `etcd` is the binary of that peer.
+/// Measures key creation at each concurrency level. `etcd` is the path of the etcd binary, if any.
 pub(crate) async fn compare(
     cluster: &Cluster,
     nodes: usize,
-    folder: &Path,
+    dir: &Path,
     etcd: Option<&Path>,
-    effort: Effort,
-) -> Result<Vec<Row>, Fault> {
-    let ours = Contender::Ours(Keys::new(cluster)?);
-    let mut peers = vec![Contender::GroupCommit(GroupCommit::start(&folder.join("group-commit"))?)];
+    bench_config: BenchConfig,
+) -> Result<Vec<Row>, BoxError> {
+    let ours = WriteTarget::Chancery(KeyCreator::new(cluster)?);
+    let mut baselines = vec![WriteTarget::GroupCommit(GroupCommit::start(&dir.join("group-commit"))?)];
     if let Some(binary) = etcd {
-        let folder = folder.join(format!("etcd-{nodes}"));
-        peers.push(Contender::Etcd(Etcd::form(binary, &folder, nodes, &cluster.operator, CONNECTIONS).await?));
+        let dir = dir.join(format!("etcd-{nodes}"));
+        baselines.push(WriteTarget::Etcd(Etcd::start(binary, &dir, nodes, &cluster.operator, CONNECTIONS).await?));
     }
-    load::closed(1, effort.window, || ours.write()).await?;
+    load::closed_loop(1, bench_config.window, || ours.write()).await?;
     let mut rows = Vec::new();
-    for depth in DEPTHS {
-        for peer in &peers {
-            let rates = rates(&ours, peer, depth, effort).await?;
+    for concurrency in CONCURRENCY_LEVELS {
+        for baseline in &baselines {
+            let run_rates = measure_rates(&ours, baseline, concurrency, bench_config).await?;
             rows.push(Row {
-                name: format!("CreateKey, {depth} in flight, {}, wall", report_nodes(nodes)),
-                value: median(rates.iter().map(|(ours, _)| *ours)),
+                name: format!("CreateKey, {concurrency} in flight, {}, wall", format_node_count(nodes)),
+                value: median(run_rates.iter().map(|(ours, _)| *ours)),
                 unit: "keys/s",
-                against: peer.name(),
-                against_value: median(rates.iter().map(|(_, peer)| *peer)),
-                ratio: median(rates.iter().map(|(ours, peer)| ours / peer)),
+                baseline: baseline.name(),
+                baseline_value: median(run_rates.iter().map(|(_, baseline)| *baseline)),
+                ratio: median(run_rates.iter().map(|(ours, baseline)| ours / baseline)),
             });
         }
     }
-    for peer in peers {
-        if let Contender::Etcd(etcd) = peer {
+    for baseline in baselines {
+        if let WriteTarget::Etcd(etcd) = baseline {
             etcd.stop().await?;
         }
     }
     Ok(rows)
 }
 
-/// Runs in turn; who begins alternates.
-async fn rates(ours: &Contender, peer: &Contender, depth: usize, effort: Effort) -> Result<Vec<(f64, f64)>, Fault> {
-    let mut rates = Vec::new();
-    for n in 0..effort.runs {
-        let (mut mine, mut theirs) = (0.0, 0.0);
-        for turn in [n, n + 1] {
-            if turn % 2 == 0 {
-                mine = load::closed(depth, effort.window, || ours.write()).await?.rate();
+/// Returns the rates of Chancery and the baseline for each run, alternating which goes first.
+async fn measure_rates(
+    ours: &WriteTarget,
+    baseline: &WriteTarget,
+    concurrency: usize,
+    bench_config: BenchConfig,
+) -> Result<Vec<(f64, f64)>, BoxError> {
+    let mut run_rates = Vec::new();
+    for n in 0..bench_config.runs {
+        let (mut our_rate, mut baseline_rate) = (0.0, 0.0);
+        for step in [n, n + 1] {
+            if step % 2 == 0 {
+                our_rate = load::closed_loop(concurrency, bench_config.window, || ours.write()).await?.rate();
             } else {
-                theirs = load::closed(depth, effort.window, || peer.write()).await?.rate();
+                baseline_rate = load::closed_loop(concurrency, bench_config.window, || baseline.write()).await?.rate();
             }
         }
-        rates.push((mine, theirs));
+        run_rates.push((our_rate, baseline_rate));
     }
-    Ok(rates)
+    Ok(run_rates)
 }
 
-/// Who writes.
-enum Contender {
-    Ours(Keys),
+/// A system whose durable writes are measured.
+enum WriteTarget {
+    Chancery(KeyCreator),
     GroupCommit(GroupCommit),
     Etcd(Etcd),
 }
 
-impl Contender {
+impl WriteTarget {
     fn name(&self) -> String {
         match self {
-            Self::Ours(_) => "CreateKey".to_owned(),
+            Self::Chancery(_) => "CreateKey".to_owned(),
             Self::GroupCommit(_) => format!("group-commit fdatasync of {RECORD_BYTES} B"),
             Self::Etcd(etcd) => etcd.to_string(),
         }
     }
 
-    /// One durable write, answered.
-    async fn write(&self) -> Result<(), Fault> {
+    /// Performs one durable write and waits for the response.
+    async fn write(&self) -> Result<(), BoxError> {
         match self {
-            Self::Ours(keys) => keys.create().await,
-            Self::GroupCommit(raw) => raw.commit().await,
+            Self::Chancery(keys) => keys.create().await,
+            Self::GroupCommit(group_commit) => group_commit.commit().await,
             Self::Etcd(etcd) => etcd.put().await,
         }
     }
 }
 
-/// Creates one key after the other.
-struct Keys {
-    clients: Turns<KeyServiceClient<Channel>>,
-    created: AtomicU64,
+/// Creates keys with sequential names.
+struct KeyCreator {
+    clients: RoundRobin<KeyServiceClient<Channel>>,
+    next_id: AtomicU64,
 }
 
-impl Keys {
-    fn new(cluster: &Cluster) -> Result<Self, Fault> {
-        let clients = Turns::new(CONNECTIONS, || Ok(KeyServiceClient::new(cluster.channel()?)))?;
-        Ok(Self { clients, created: AtomicU64::new(0) })
+impl KeyCreator {
+    fn new(cluster: &Cluster) -> Result<Self, BoxError> {
+        let clients = RoundRobin::new(CONNECTIONS, || Ok(KeyServiceClient::new(cluster.channel()?)))?;
+        Ok(Self { clients, next_id: AtomicU64::new(0) })
     }
 
-    async fn create(&self) -> Result<(), Fault> {
+    async fn create(&self) -> Result<(), BoxError> {
         let request = wire::CreateKeyRequest {
             parent: NAMESPACE.into(),
-            key_id: format!("durable-{}", self.created.fetch_add(1, Ordering::Relaxed)),
+            key_id: format!("durable-{}", self.next_id.fetch_add(1, Ordering::Relaxed)),
             request_id: chancery_client::api::request_id(),
             ..Default::default()
         };
@@ -131,33 +139,33 @@ impl Keys {
     }
 }
 
-/// The least that any durable write costs.
+/// A minimal group commit: the lower bound on the cost of a durable write.
 struct GroupCommit(mpsc::Sender<oneshot::Sender<()>>);
 
 impl GroupCommit {
-    fn start(path: &Path) -> Result<Self, Fault> {
+    fn start(path: &Path) -> Result<Self, BoxError> {
         let mut file = File::create(path)?;
-        let (hand_in, mut waiting) = mpsc::channel::<oneshot::Sender<()>>(1_024);
+        let (sender, mut receiver) = mpsc::channel::<oneshot::Sender<()>>(1_024);
         std::thread::spawn(move || {
             let mut batch = Vec::new();
-            while let Some(first) = waiting.blocking_recv() {
+            while let Some(first) = receiver.blocking_recv() {
                 batch.push(first);
-                while let Ok(next) = waiting.try_recv() {
+                while let Ok(next) = receiver.try_recv() {
                     batch.push(next);
                 }
                 let bytes = vec![7; batch.len() * RECORD_BYTES];
                 if file.write_all(&bytes).and_then(|()| file.sync_data()).is_err() {
-                    return; // callers see their answers dropped
+                    return; // dropping the senders fails the callers
                 }
                 for done in batch.drain(..) {
                     let _ = done.send(());
                 }
             }
         });
-        Ok(Self(hand_in))
+        Ok(Self(sender))
     }
 
-    async fn commit(&self) -> Result<(), Fault> {
+    async fn commit(&self) -> Result<(), BoxError> {
         let (done, durable) = oneshot::channel();
         self.0.send(done).await?;
         Ok(durable.await?)

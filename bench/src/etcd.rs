@@ -1,5 +1,8 @@
-//! A peer for durable writes: as many members of etcd as we have nodes, each with its own folder on the same disk, TLS on every connection,
-//! asked for a `put` through the same generator. Nothing of etcd is built or changed: `--etcd` names its binary.
+//! An etcd cluster as a baseline for durable writes.
+//!
+//! It has as many members as the Chancery cluster has nodes, each with its own directory on the same disk. All
+//! connections use TLS, and the same load generator sends the `put` requests. etcd is not built or modified: `--etcd`
+//! gives the path of its binary.
 
 use std::ffi::OsString;
 use std::net::TcpListener;
@@ -17,22 +20,22 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic_prost::ProstCodec;
 
-use crate::Fault;
+use crate::BoxError;
 use crate::cluster::pinned_channel;
-use crate::load::Turns;
+use crate::load::RoundRobin;
 
-/// Key and value of one `put`, together.
+/// Combined size of the key and value of one `put`.
 const PAYLOAD_BYTES: usize = 256;
-const PUT: &str = "/etcdserverpb.KV/Put";
-const STATUS: &str = "/etcdserverpb.Maintenance/Status";
-const FORMING: Duration = Duration::from_secs(30);
+const PUT_PATH: &str = "/etcdserverpb.KV/Put";
+const STATUS_PATH: &str = "/etcdserverpb.Maintenance/Status";
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Members that run until they are stopped, or this is dropped.
+/// A running etcd cluster. Its members are killed on `stop` or on drop.
 pub(crate) struct Etcd {
-    /// What the binary calls itself.
+    /// The version reported by `etcd --version`.
     version: String,
-    channels: Turns<Channel>,
-    written: AtomicU64,
+    channels: RoundRobin<Channel>,
+    next_id: AtomicU64,
     members: Vec<tokio::process::Child>,
 }
 
@@ -42,22 +45,22 @@ impl std::fmt::Display for Etcd {
     }
 }
 
-/// Where one member listens and keeps its files.
-struct Seat {
+/// The name, data directory and ports of one etcd member.
+struct MemberConfig {
     name: String,
-    folder: PathBuf,
-    client: u16,
-    peer: u16,
+    dir: PathBuf,
+    client_port: u16,
+    peer_port: u16,
 }
 
-/// The files by which members know each other and the caller.
+/// TLS files with which the members authenticate each other and the client.
 struct Credentials {
     certificate: PathBuf,
     key: PathBuf,
-    trusted: PathBuf,
+    trusted_ca: PathBuf,
 }
 
-/// `etcdserverpb.PutRequest`, as far as it is used.
+/// The fields of `etcdserverpb.PutRequest` that the benchmark uses.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutRequest {
     #[prost(bytes = "vec", tag = "1")]
@@ -66,7 +69,7 @@ struct PutRequest {
     value: Vec<u8>,
 }
 
-/// `etcdserverpb.PutResponse`: that it came is enough.
+/// `etcdserverpb.PutResponse`. Its fields are ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
@@ -74,16 +77,16 @@ struct PutResponse {}
 #[derive(Clone, PartialEq, prost::Message)]
 struct StatusRequest {}
 
-/// `etcdserverpb.StatusResponse`, as far as it is used.
+/// The fields of `etcdserverpb.StatusResponse` that the benchmark uses.
 #[derive(Clone, PartialEq, prost::Message)]
 struct StatusResponse {
     #[prost(message, optional, tag = "1")]
     header: Option<ResponseHeader>,
     #[prost(uint64, tag = "4")]
-    leader: u64,
+    leader_id: u64,
 }
 
-/// `etcdserverpb.ResponseHeader`, as far as it is used.
+/// The fields of `etcdserverpb.ResponseHeader` that the benchmark uses.
 #[derive(Clone, PartialEq, prost::Message)]
 struct ResponseHeader {
     #[prost(uint64, tag = "2")]
@@ -91,34 +94,36 @@ struct ResponseHeader {
 }
 
 impl Etcd {
-    /// Starts members of `binary` under `folder`; the caller is `operator`, over so many connections to the leader.
-    pub(crate) async fn form(
+    /// Starts an etcd cluster under `dir` and opens `connections` channels to its leader, authenticated as `operator`.
+    pub(crate) async fn start(
         binary: &Path,
-        folder: &Path,
+        dir: &Path,
         members: usize,
         operator: &Identity,
         connections: usize,
-    ) -> Result<Self, Fault> {
-        std::fs::create_dir_all(folder)?;
+    ) -> Result<Self, BoxError> {
+        std::fs::create_dir_all(dir)?;
         let signer = P256Signer::generate();
-        let credentials = Credentials::write(folder, &signer, operator)?;
-        let seats = (1..=members).map(|n| Seat::new(folder, n)).collect::<Result<Vec<_>, _>>()?;
-        let cluster = seats.iter().map(Seat::advertised).collect::<Vec<_>>().join(",");
-        let members = seats.iter().map(|seat| seat.start(binary, &cluster, &credentials)).collect::<Result<_, _>>()?;
+        let credentials = Credentials::write(dir, &signer, operator)?;
+        let configs = (1..=members).map(|n| MemberConfig::new(dir, n)).collect::<Result<Vec<_>, _>>()?;
+        let cluster = configs.iter().map(MemberConfig::initial_cluster_entry).collect::<Vec<_>>().join(",");
+        let members =
+            configs.iter().map(|config| config.start(binary, &cluster, &credentials)).collect::<Result<_, _>>()?;
         let pin = ca::spki_hash(&signer.spki_der());
-        let leader = leader(&seats, pin, operator).await?;
-        let channels = Turns::new(connections, || pinned_channel(operator, leader.clone(), [pin].into_iter()))?;
+        let leader_address = find_leader(&configs, pin, operator).await?;
+        let channels =
+            RoundRobin::new(connections, || pinned_channel(operator, leader_address.clone(), [pin].into_iter()))?;
         let version = version(binary).await?;
-        Ok(Self { version, channels, written: AtomicU64::new(0), members })
+        Ok(Self { version, channels, next_id: AtomicU64::new(0), members })
     }
 
-    /// One durable write.
-    pub(crate) async fn put(&self) -> Result<(), Fault> {
-        put(self.channels.next()?, self.written.fetch_add(1, Ordering::Relaxed)).await
+    /// Performs one durable write.
+    pub(crate) async fn put(&self) -> Result<(), BoxError> {
+        put(self.channels.next()?, self.next_id.fetch_add(1, Ordering::Relaxed)).await
     }
 
-    /// Ends its members.
-    pub(crate) async fn stop(mut self) -> Result<(), Fault> {
+    /// Kills all members.
+    pub(crate) async fn stop(mut self) -> Result<(), BoxError> {
         for member in &mut self.members {
             member.kill().await?;
         }
@@ -126,35 +131,35 @@ impl Etcd {
     }
 }
 
-/// The member that leads, once each of them takes a write.
-async fn leader(seats: &[Seat], pin: types::SpkiHash, operator: &Identity) -> Result<Address, Fault> {
-    let mut leader = None;
-    for seat in seats {
-        let address = Address::parse(&format!("127.0.0.1:{}", seat.client))?;
+/// Waits until every member accepts a write, then returns the leader's address.
+async fn find_leader(configs: &[MemberConfig], pin: types::SpkiHash, operator: &Identity) -> Result<Address, BoxError> {
+    let mut leader_address = None;
+    for config in configs {
+        let address = Address::parse(&format!("127.0.0.1:{}", config.client_port))?;
         let channel = pinned_channel(operator, address.clone(), [pin].into_iter())?;
-        let begun = Instant::now();
+        let start = Instant::now();
         while let Err(error) = put(&channel, 0).await {
-            if begun.elapsed() > FORMING {
-                return Err(format!("etcd member `{}` takes no write: {error}", seat.name).into());
+            if start.elapsed() > STARTUP_TIMEOUT {
+                return Err(format!("etcd member `{}` does not accept writes: {error}", config.name).into());
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        let status: StatusResponse = call(&channel, STATUS, StatusRequest {}).await?;
-        if status.header.is_some_and(|header| header.member_id == status.leader) {
-            leader = Some(address);
+        let status: StatusResponse = call(&channel, STATUS_PATH, StatusRequest {}).await?;
+        if status.header.is_some_and(|header| header.member_id == status.leader_id) {
+            leader_address = Some(address);
         }
     }
-    leader.ok_or_else(|| "no member of etcd says that it leads".into())
+    leader_address.ok_or_else(|| "no etcd member reports being the leader".into())
 }
 
-async fn put(channel: &Channel, number: u64) -> Result<(), Fault> {
+async fn put(channel: &Channel, number: u64) -> Result<(), BoxError> {
     let key = format!("durable-{number:012}").into_bytes();
     let value = vec![7; PAYLOAD_BYTES - key.len()];
-    let PutResponse {} = call(channel, PUT, PutRequest { key, value }).await?;
+    let PutResponse {} = call(channel, PUT_PATH, PutRequest { key, value }).await?;
     Ok(())
 }
 
-async fn call<Q, A>(channel: &Channel, path: &'static str, request: Q) -> Result<A, Fault>
+async fn call<Q, A>(channel: &Channel, path: &'static str, request: Q) -> Result<A, BoxError>
 where
     Q: prost::Message + Default + 'static,
     A: prost::Message + Default + 'static,
@@ -165,23 +170,23 @@ where
     Ok(grpc.unary(tonic::Request::new(request), PathAndQuery::from_static(path), codec).await?.into_inner())
 }
 
-async fn version(binary: &Path) -> Result<String, Fault> {
+async fn version(binary: &Path) -> Result<String, BoxError> {
     let output = tokio::process::Command::new(binary).arg("--version").output().await?;
     let text = String::from_utf8_lossy(&output.stdout);
     let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
-    Ok(version.ok_or("`--version` names no version of etcd")?.to_owned())
+    Ok(version.ok_or("cannot find the etcd version in the output of `--version`")?.to_owned())
 }
 
-impl Seat {
-    fn new(folder: &Path, n: usize) -> Result<Self, Fault> {
-        Ok(Self { name: format!("m{n}"), folder: folder.join(format!("m{n}")), client: port()?, peer: port()? })
+impl MemberConfig {
+    fn new(dir: &Path, n: usize) -> Result<Self, BoxError> {
+        Ok(Self { name: format!("m{n}"), dir: dir.join(format!("m{n}")), client_port: port()?, peer_port: port()? })
     }
 
-    fn advertised(&self) -> String {
-        format!("{}=https://127.0.0.1:{}", self.name, self.peer)
+    fn initial_cluster_entry(&self) -> String {
+        format!("{}=https://127.0.0.1:{}", self.name, self.peer_port)
     }
 
-    fn start(&self, binary: &Path, cluster: &str, files: &Credentials) -> Result<tokio::process::Child, Fault> {
+    fn start(&self, binary: &Path, cluster: &str, files: &Credentials) -> Result<tokio::process::Child, BoxError> {
         let url = |port: u16| format!("https://127.0.0.1:{port}");
         let option = |name: &str, value: &dyn AsRef<std::ffi::OsStr>| {
             let mut option = OsString::from(format!("--{name}="));
@@ -191,53 +196,54 @@ impl Seat {
         let mut command = tokio::process::Command::new(binary);
         command.args([
             option("name", &self.name),
-            option("data-dir", &self.folder),
-            option("listen-client-urls", &url(self.client)),
-            option("advertise-client-urls", &url(self.client)),
-            option("listen-peer-urls", &url(self.peer)),
-            option("initial-advertise-peer-urls", &url(self.peer)),
+            option("data-dir", &self.dir),
+            option("listen-client-urls", &url(self.client_port)),
+            option("advertise-client-urls", &url(self.client_port)),
+            option("listen-peer-urls", &url(self.peer_port)),
+            option("initial-advertise-peer-urls", &url(self.peer_port)),
             option("initial-cluster", &cluster),
             option("cert-file", &files.certificate),
             option("key-file", &files.key),
-            option("trusted-ca-file", &files.trusted),
+            option("trusted-ca-file", &files.trusted_ca),
             option("peer-cert-file", &files.certificate),
             option("peer-key-file", &files.key),
-            option("peer-trusted-ca-file", &files.trusted),
+            option("peer-trusted-ca-file", &files.trusted_ca),
             OsString::from("--client-cert-auth"),
             OsString::from("--peer-client-cert-auth"),
             OsString::from("--log-level=error"),
         ]);
-        // Its complaints while members find each other are nobody's concern; a member that never forms is reported.
+        // Discard the errors that etcd logs while members discover each other. `execute_on_leader` reports a member
+        // that never starts.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
         command.spawn().map_err(|error| format!("cannot start `{}`: {error}", binary.display()).into())
     }
 }
 
 impl Credentials {
-    fn write(folder: &Path, signer: &P256Signer, operator: &Identity) -> Result<Self, Fault> {
-        let key = ca::Signing::new(signer);
+    fn write(dir: &Path, signer: &P256Signer, operator: &Identity) -> Result<Self, BoxError> {
+        let key = ca::RcgenKey::new(signer);
         let mut params = CertificateParams::default();
         params.serial_number = Some(SerialNumber::from(1_u64));
         params.key_identifier_method = KeyIdMethod::PreSpecified(key.key_identifier());
         params.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 1].into())];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let members = ca::certificate_pem(params.self_signed(&key)?.der());
-        let certified = operator.certified();
-        let caller = ca::certificate_pem(certified.cert.first().ok_or("the operator has no certificate")?);
-        let private = pem::encode(&pem::Pem::new("PRIVATE KEY", signer.to_pkcs8().expose()));
+        let member_pem = ca::certificate_pem(params.self_signed(&key)?.der());
+        let certified = operator.certified_key();
+        let client_pem = ca::certificate_pem(certified.cert.first().ok_or("the operator has no certificate")?);
+        let key_pem = pem::encode(&pem::Pem::new("PRIVATE KEY", signer.to_pkcs8().expose()));
         let write = |name: &str, text: String| {
-            let path = folder.join(name);
+            let path = dir.join(name);
             std::fs::write(&path, text).map(|()| path)
         };
         Ok(Self {
-            trusted: write("trusted.pem", format!("{members}{caller}"))?,
-            certificate: write("member.pem", members)?,
-            key: write("member.key", private)?,
+            trusted_ca: write("trusted.pem", format!("{member_pem}{client_pem}"))?,
+            certificate: write("member.pem", member_pem)?,
+            key: write("member.key", key_pem)?,
         })
     }
 }
 
-/// A port that was free a moment ago: etcd wants to know its peers' before any of them listens.
-fn port() -> Result<u16, Fault> {
+/// Returns a port that was free a moment ago. etcd needs all peer ports before any member listens.
+fn port() -> Result<u16, BoxError> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }

@@ -1,16 +1,16 @@
-//! What the parts cost, each beside a bare peer of the same run: `cargo run --profile dist -p bench -- [--short | --scale KEYS | --unseal KEYS | --durable] [--etcd PATH]`.
+//! Benchmarks Chancery's components, each against a baseline measured in the same run: `cargo run --profile dist -p
+//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable] [--etcd PATH]`.
 //!
-//! A ratio is better-is-higher: the peer's cost divided by ours. Costs are CPU time of the server process per operation,
-//! which does not depend on who else uses the machine; wall rates stand beside them. Every figure is the median of
-//! interleaved runs. Nothing here judges a figure: a machine that is slow today fails no build.
+//! A ratio is the baseline's cost divided by Chancery's, so higher is better. Cost is the server process's CPU time per
+//! operation, which does not depend on other load on the machine. Wall-clock rates are reported as well. Every result
+//! is the median of interleaved runs. No result is checked against a threshold, so a slow machine cannot fail a build.
 //!
-//! Servers are processes of their own: this binary again, with one of the hidden subcommands.
-#![expect(clippy::print_stdout, reason = "figures on stdout are what this program is for")]
+//! Servers run in child processes, which execute this binary with a hidden subcommand.
+#![expect(clippy::print_stdout, reason = "this program prints its results to stdout")]
 
 mod batches;
 mod child;
 mod cluster;
-mod drill;
 mod durable;
 mod echo;
 mod etcd;
@@ -22,6 +22,7 @@ mod node;
 mod report;
 mod scale;
 mod signing;
+mod taint_drill;
 mod unary;
 mod unseal;
 mod usage;
@@ -32,247 +33,250 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
-/// As in `chancery`.
+/// The same allocator as `chancery`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A bench ends at the first thing that goes wrong, and says it.
-pub(crate) type Fault = Box<dyn std::error::Error + Send + Sync>;
+/// Any error. The benchmark prints the first one and exits.
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Ratios against a bare peer of the same run
+/// Benchmark Chancery against baselines measured in the same run
 #[derive(Parser)]
 struct Arguments {
-    /// Fewer and shorter runs, within a minute; docs/BENCHMARKS.md stays as it is
+    /// Use fewer and shorter runs, finishing within a minute; does not update docs/BENCHMARKS.md
     #[arg(long)]
     short: bool,
-    /// Only what so many keys cost: pauses, start, memory; docs/BENCHMARKS.md stays as it is
+    /// Measure only apply pauses, startup time and memory with this many keys; does not update docs/BENCHMARKS.md
     #[arg(long, value_name = "KEYS", conflicts_with = "short")]
     scale: Option<usize>,
-    /// Only how long a sealed node with so many keys takes until it serves; docs/BENCHMARKS.md stays as it is
+    /// Measure only the time from unseal to serving with this many keys; does not update docs/BENCHMARKS.md
     #[arg(long, value_name = "KEYS", conflicts_with_all = ["short", "scale"])]
     unseal: Option<usize>,
-    /// Only durable writes, on one node and on three; docs/BENCHMARKS.md stays as it is
+    /// Measure only durable writes, on one node and on three; does not update docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = ["scale", "unseal"])]
     durable: bool,
-    /// Only the use of keys on one node; docs/BENCHMARKS.md stays as it is
+    /// Measure only key operations on one node; does not update docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = ["scale", "unseal", "durable"])]
     uses: bool,
-    /// Only identities: issuance, propagation, an agent with many workloads, the emergency drill; docs/BENCHMARKS.md stays as it is
+    /// Measure only identities: issuance, propagation, agent memory and the taint drill; does not update
+    /// docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = ["scale", "unseal", "durable", "uses"])]
     identities: bool,
-    /// A binary of etcd to compare durable writes with
+    /// Compare durable writes with this etcd binary
     #[arg(long, value_name = "PATH", conflicts_with_all = ["scale", "unseal"])]
     etcd: Option<PathBuf>,
     #[command(subcommand)]
-    part: Option<Part>,
+    part: Option<ChildCommand>,
 }
 
-/// What this binary is when it is started by itself.
+/// Hidden subcommands that the benchmark runs in child processes.
 #[derive(Subcommand)]
 #[command(hide = true)]
-enum Part {
-    /// A node
+enum ChildCommand {
+    /// Run a node
     Node {
         data_dir: PathBuf,
-        /// Join token, on stdin so that no process list shows it
+        /// Read a join token from stdin, which keeps it out of the process list
         #[arg(long)]
         join: bool,
     },
-    /// The bare peer
+    /// Run the baseline echo server
     Echo { client: String },
-    /// A member with many keys that says what its start took
+    /// Start a Raft node with many keys and report the startup time
     OpenScale { folder: PathBuf, keys: usize, index: u64 },
-    /// An agent that keeps files for so many users; its join token on stdin
+    /// Run an agent that writes SVID files for many users; reads its join token from stdin
     Agent { folder: PathBuf, users: usize },
-    /// One pass over a file
+    /// Run one encryption or decryption pass over a file
     File { pass: file::Pass, input: PathBuf, output: Option<PathBuf> },
 }
 
-/// How much is measured.
+/// The sizes and durations of the benchmarks.
 #[derive(Clone, Copy)]
-pub(crate) struct Effort {
-    /// Interleaved runs of each figure.
+pub(crate) struct BenchConfig {
+    /// Number of interleaved runs per result.
     pub(crate) runs: usize,
-    /// How long one run of one peer is.
+    /// Duration of one run against one target.
     pub(crate) window: Duration,
-    /// Calls before the first run, so that caches and connections are warm.
-    pub(crate) warm_up: usize,
-    /// Bytes of the large file, and of the small one whose peak memory is compared with it.
+    /// Number of calls before the first run, to warm up caches and connections.
+    pub(crate) warm_up_calls: usize,
+    /// Sizes of the large and the small file, whose peak memory is compared.
     pub(crate) file_bytes: [u64; 2],
-    /// Keys of the state whose snapshot and start are measured.
+    /// Number of keys in the snapshot and startup benchmarks.
     pub(crate) keys: usize,
-    /// Keys of the node that is sealed and opened again.
-    pub(crate) sealed_keys: usize,
-    /// Versions of the key that has many.
+    /// Number of keys in the unseal benchmark.
+    pub(crate) unseal_keys: usize,
+    /// Number of key versions in the versions benchmark.
     pub(crate) versions: usize,
-    /// SVIDs that are renewed at once.
+    /// Number of SVIDs in the renewal burst.
     pub(crate) renewals: usize,
-    /// Workloads of one agent.
+    /// Number of workloads in the agent memory benchmark.
     pub(crate) workloads: usize,
-    /// Agents in the emergency drill, each with ten SVIDs.
+    /// Number of agents in the taint drill, each with ten SVIDs.
     pub(crate) agents: usize,
 }
 
-impl Effort {
-    /// The same time in six times as many runs, for ratios that have a goal: a shared machine changes its speed from one second to the next.
-    pub(crate) fn in_short_turns(self) -> Self {
+impl BenchConfig {
+    /// Splits the same total time into six times as many runs. Used for ratios that have a target, because the speed of
+    /// a shared machine varies from second to second.
+    pub(crate) fn with_shorter_runs(self) -> Self {
         if self.runs == 1 { self } else { Self { runs: self.runs * 6, window: self.window / 6, ..self } }
     }
 }
 
 const MIB: u64 = 1_024 * 1_024;
-const FULL: Effort = Effort {
+const FULL: BenchConfig = BenchConfig {
     runs: 7,
     window: Duration::from_millis(1_500),
-    warm_up: 2_000,
+    warm_up_calls: 2_000,
     file_bytes: [256 * MIB, 8 * MIB],
     keys: 1_000_000,
-    sealed_keys: 100_000,
+    unseal_keys: 100_000,
     versions: 10_000,
     renewals: 100_000,
     workloads: 10_000,
     agents: 1_000,
 };
-/// What `--short` takes.
-const SHORT: Effort = if cfg!(debug_assertions) { ONCE } else { BRIEF };
-const BRIEF: Effort = Effort {
+/// The configuration for `--short`.
+const SHORT: BenchConfig = if cfg!(debug_assertions) { SMOKE_TEST } else { SHORT_OPTIMIZED };
+const SHORT_OPTIMIZED: BenchConfig = BenchConfig {
     runs: 5,
     window: Duration::from_millis(250),
-    warm_up: 300,
+    warm_up_calls: 300,
     file_bytes: [64 * MIB, 8 * MIB],
     keys: 20_000,
-    sealed_keys: 2_000,
+    unseal_keys: 2_000,
     versions: 500,
     renewals: 2_000,
     workloads: 200,
     agents: 20,
 };
-/// Each comparison once: the figures of a build without optimisation are no figures, and it is only seen that there are any.
-const ONCE: Effort = Effort {
+/// Runs each comparison once. Results of an unoptimized build are meaningless, so this only checks that the benchmarks
+/// work.
+const SMOKE_TEST: BenchConfig = BenchConfig {
     runs: 1,
     window: Duration::from_millis(100),
-    warm_up: 50,
+    warm_up_calls: 50,
     file_bytes: [16 * MIB, 8 * MIB],
     keys: 2_000,
-    sealed_keys: 500,
+    unseal_keys: 500,
     versions: 50,
     renewals: 200,
     workloads: 50,
     agents: 5,
 };
-/// Of parts that are asked for with many keys, whose every run takes long.
-const AT_SCALE: Effort = Effort { runs: 3, ..FULL };
+/// The configuration for `--scale` and `--unseal`, where each run is slow.
+const AT_SCALE: BenchConfig = BenchConfig { runs: 3, ..FULL };
 
-fn main() -> Result<(), Fault> {
+fn main() -> Result<(), BoxError> {
     crypto::tls::install_provider();
-    // As `chancery` does, so that servers and files are measured in the runtime that they have there.
+    // Use the same runtime as `chancery`, so that the results apply to it.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let arguments = Arguments::parse();
     let outcome = runtime.block_on(async {
         match &arguments.part {
             None => match (arguments.scale, arguments.unseal) {
                 (Some(keys), _) => {
-                    run_part(async |folder, effort| scale::compare(folder, keys, effort).await, AT_SCALE).await
+                    run_single(async |dir, bench_config| scale::compare(dir, keys, bench_config).await, AT_SCALE).await
                 }
                 (_, Some(keys)) => {
-                    run_part(async |folder, effort| unseal::compare(folder, keys, effort).await, AT_SCALE).await
+                    run_single(async |dir, bench_config| unseal::compare(dir, keys, bench_config).await, AT_SCALE).await
                 }
-                (None, None) if arguments.uses => run_part(uses, if arguments.short { SHORT } else { FULL }).await,
+                (None, None) if arguments.uses => run_single(uses, if arguments.short { SHORT } else { FULL }).await,
                 (None, None) if arguments.identities => {
-                    run_part(identities, if arguments.short { SHORT } else { FULL }).await
+                    run_single(identities, if arguments.short { SHORT } else { FULL }).await
                 }
                 (None, None) => run(&arguments).await,
             },
-            Some(Part::OpenScale { folder, keys, index }) => scale::open(folder, *keys, *index).await,
-            Some(Part::Node { data_dir, join }) => node::serve(data_dir.clone(), *join).await,
-            Some(Part::Echo { client }) => echo::serve(client).await,
-            Some(Part::Agent { folder, users }) => identities::agent(folder, *users).await,
-            Some(Part::File { pass, input, output }) => file::pass(*pass, input, output.as_deref()).await,
+            Some(ChildCommand::OpenScale { folder: dir, keys, index }) => scale::open(dir, *keys, *index).await,
+            Some(ChildCommand::Node { data_dir, join }) => node::serve(data_dir.clone(), *join).await,
+            Some(ChildCommand::Echo { client }) => echo::serve(client).await,
+            Some(ChildCommand::Agent { folder: dir, users }) => identities::run_agent(dir, *users).await,
+            Some(ChildCommand::File { pass, input, output }) => file::pass(*pass, input, output.as_deref()).await,
         }
     });
-    // A child's thread that waits for stdin must not keep it.
+    // Do not wait for a thread that is blocked reading stdin in a child process.
     runtime.shutdown_background();
     outcome
 }
 
-/// One part by itself.
-async fn run_part(
-    part: impl AsyncFn(&Path, Effort) -> Result<Vec<report::Row>, Fault>,
-    effort: Effort,
-) -> Result<(), Fault> {
-    let target = Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("the checkout has no root")?.join("target");
-    let folder = tempfile::Builder::new().prefix("bench-").tempdir_in(&target)?;
-    let rows = part(folder.path(), effort).await?;
+/// Runs a single benchmark in a temporary directory and prints its results.
+async fn run_single(
+    benchmark: impl AsyncFn(&Path, BenchConfig) -> Result<Vec<report::Row>, BoxError>,
+    bench_config: BenchConfig,
+) -> Result<(), BoxError> {
+    let target = Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("cannot find the workspace root")?.join("target");
+    let dir = tempfile::Builder::new().prefix("bench-").tempdir_in(&target)?;
+    let rows = benchmark(dir.path(), bench_config).await?;
     report::print(&rows);
-    Ok(folder.close()?)
+    Ok(dir.close()?)
 }
 
-/// The use of keys on one node: one item a call, and many.
-async fn uses(folder: &Path, effort: Effort) -> Result<Vec<report::Row>, Fault> {
-    let cluster = cluster::Cluster::form(folder, 1).await?;
-    let mut rows = unary::compare(&cluster, 1, effort).await?;
-    rows.push(batches::compare(&cluster, effort).await?);
+/// Runs the single and batch key operation benchmarks on one node.
+async fn uses(dir: &Path, bench_config: BenchConfig) -> Result<Vec<report::Row>, BoxError> {
+    let cluster = cluster::Cluster::bootstrap(dir, 1).await?;
+    let mut rows = unary::compare(&cluster, 1, bench_config).await?;
+    rows.push(batches::compare(&cluster, bench_config).await?);
     cluster.stop().await?;
     Ok(rows)
 }
 
-/// Identities, on one node; the drill on three.
-async fn identities(folder: &Path, effort: Effort) -> Result<Vec<report::Row>, Fault> {
-    let cluster = cluster::Cluster::form(&folder.join("one"), 1).await?;
-    // Printed at once: a failure later on must not take them along.
-    report::print(&identities::compare(&cluster, effort).await?);
+/// Runs the identity benchmarks on one node and the taint drill on three.
+async fn identities(dir: &Path, bench_config: BenchConfig) -> Result<Vec<report::Row>, BoxError> {
+    let cluster = cluster::Cluster::bootstrap(&dir.join("one"), 1).await?;
+    // Print immediately, so that a later failure does not lose these results.
+    report::print(&identities::compare(&cluster, bench_config).await?);
     cluster.stop().await?;
-    let cluster = cluster::Cluster::form(&folder.join("three"), 3).await?;
-    let rows = drill::compare(&cluster, effort).await?;
+    let cluster = cluster::Cluster::bootstrap(&dir.join("three"), 3).await?;
+    let rows = taint_drill::compare(&cluster, bench_config).await?;
     cluster.stop().await?;
     Ok(rows)
 }
 
-async fn run(arguments: &Arguments) -> Result<(), Fault> {
+async fn run(arguments: &Arguments) -> Result<(), BoxError> {
     let Arguments { short, durable, etcd, .. } = arguments;
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("the checkout has no root")?;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().ok_or("cannot find the workspace root")?;
     let target = root.join("target");
     std::fs::create_dir_all(&target)?;
-    // On the disk of the checkout: /tmp is memory on many machines, and syncs there cost nothing.
-    let folder = tempfile::Builder::new().prefix("bench-").tempdir_in(&target)?;
-    let effort = if *short { SHORT } else { FULL };
-    let host = host::facts(folder.path());
-    for fact in &host {
-        println!("{}: {}", fact.0, fact.1);
+    // Use the workspace's disk: /tmp is tmpfs on many machines, where fsync costs nothing.
+    let dir = tempfile::Builder::new().prefix("bench-").tempdir_in(&target)?;
+    let bench_config = if *short { SHORT } else { FULL };
+    let host = host::describe(dir.path());
+    for property in &host {
+        println!("{}: {}", property.0, property.1);
     }
 
     let mut rows = Vec::new();
-    // Printed at once: a failure later on must not take them along.
-    let mut add = |these: Vec<report::Row>| {
-        report::print(&these);
-        rows.extend(these);
+    // Print immediately, so that a later failure does not lose these results.
+    let mut add = |new_rows: Vec<report::Row>| {
+        report::print(&new_rows);
+        rows.extend(new_rows);
     };
     if !durable {
-        add(file::compare(folder.path(), effort).await?);
-        add(scale::compare(folder.path(), effort.keys, effort).await?);
-        add(unseal::compare(folder.path(), effort.sealed_keys, effort).await?);
+        add(file::compare(dir.path(), bench_config).await?);
+        add(scale::compare(dir.path(), bench_config.keys, bench_config).await?);
+        add(unseal::compare(dir.path(), bench_config.unseal_keys, bench_config).await?);
     }
     for nodes in [1, 3] {
-        let cluster = cluster::Cluster::form(&folder.path().join(format!("cluster-{nodes}")), nodes).await?;
+        let cluster = cluster::Cluster::bootstrap(&dir.path().join(format!("cluster-{nodes}")), nodes).await?;
         if !durable {
-            add(unary::compare(&cluster, nodes, effort).await?);
+            add(unary::compare(&cluster, nodes, bench_config).await?);
             if nodes == 1 {
-                add(vec![batches::compare(&cluster, effort).await?]);
-                add(signing::compare(&cluster, effort).await?);
-                add(versions::compare(&cluster, effort).await?);
-                add(identities::compare(&cluster, effort).await?);
+                add(vec![batches::compare(&cluster, bench_config).await?]);
+                add(signing::compare(&cluster, bench_config).await?);
+                add(versions::compare(&cluster, bench_config).await?);
+                add(identities::compare(&cluster, bench_config).await?);
             } else {
-                add(drill::compare(&cluster, effort).await?);
+                add(taint_drill::compare(&cluster, bench_config).await?);
             }
         }
-        add(durable::compare(&cluster, nodes, folder.path(), etcd.as_deref(), effort).await?);
+        add(durable::compare(&cluster, nodes, dir.path(), etcd.as_deref(), bench_config).await?);
         cluster.stop().await?;
     }
-    folder.close()?;
+    dir.close()?;
 
     report::write_json(&target.join("bench.json"), &rows)?;
     if !short && !durable {
-        report::write_markdown(&root.join("docs/BENCHMARKS.md"), &host, &rows, effort)?;
+        report::write_markdown(&root.join("docs/BENCHMARKS.md"), &host, &rows, bench_config)?;
     }
     Ok(())
 }

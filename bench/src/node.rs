@@ -1,15 +1,15 @@
-//! A real node as `chancery server` runs it, in a child process: policy, audit log, Raft and all, on free ports.
+//! Runs a real node in a child process, as `chancery server` does: with policy, audit log and Raft, on free ports.
 
 use std::path::PathBuf;
 
 use server::Config;
 use server::config::{Listener, SealKind, SealSettings, Settings};
 
-use crate::{Fault, child};
+use crate::{BoxError, child};
 
-/// Runs until the parent ends it. With `join`, the first line on stdin is the join token.
-pub(crate) async fn serve(data_dir: PathBuf, join: bool) -> Result<(), Fault> {
-    let token = join.then(first_line).transpose()?;
+/// Runs a node until the parent stops it. If `join` is set, reads the join token from the first line of stdin.
+pub(crate) async fn serve(data_dir: PathBuf, join: bool) -> Result<(), BoxError> {
+    let token = join.then(read_stdin_line).transpose()?;
     let any_port = || Listener { listen: Some(([127, 0, 0, 1], 0).into()), advertise: None };
     let settings = Settings {
         data_dir: Some(data_dir),
@@ -20,10 +20,10 @@ pub(crate) async fn serve(data_dir: PathBuf, join: bool) -> Result<(), Fault> {
         ..Settings::default()
     };
     let config = Config::resolve(settings)?;
-    Ok(server::run(config, token, child::answer_parent()).await?)
+    Ok(server::run(config, token, child::serve_parent_requests()).await?)
 }
 
-fn first_line() -> Result<String, Fault> {
+fn read_stdin_line() -> Result<String, BoxError> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     Ok(line.trim().to_owned())

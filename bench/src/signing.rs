@@ -1,9 +1,9 @@
-//! Signatures over the API against the bare primitive in this process, and the primitive with its key read for each signature
-//! against one whose key is ready (ADR 0009).
+//! Compares `Sign` through the API with the raw primitive in this process. Also compares parsing the key for each
+//! signature with reusing a parsed key (ADR 0009).
 
 use std::time::{Duration, Instant};
 
-use crypto::asymmetric::Signed;
+use crypto::asymmetric::SignatureInput;
 use crypto::sign::P256Signer;
 use proto::kms::v1 as wire;
 use proto::kms::v1::Algorithm;
@@ -12,91 +12,98 @@ use proto::kms::v1::crypto_service_client::CryptoServiceClient;
 use crate::cluster::{Cluster, NAMESPACE};
 use crate::load::{self, as_f64};
 use crate::report::{Row, median};
-use crate::{Effort, Fault};
+use crate::{BenchConfig, BoxError};
 
 const MESSAGE: &[u8] = &[7; 32];
-const DEPTH: usize = 16;
+const CONCURRENCY: usize = 16;
 
-/// Each algorithm on one node, and P-256 without any.
-pub(crate) async fn compare(cluster: &Cluster, effort: Effort) -> Result<Vec<Row>, Fault> {
+/// Measures each algorithm on one node, and P-256 in this process.
+pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Result<Vec<Row>, BoxError> {
     let mut rows = Vec::new();
     for algorithm in [Algorithm::Ed25519, Algorithm::EcdsaP256Sha256, Algorithm::RsaPss2048Sha256] {
         let name = algorithm.as_str_name().trim_start_matches("ALGORITHM_");
-        let key = key(cluster, algorithm).await?;
+        let key_name = create_key(cluster, algorithm).await?;
         let (kind, scheme) = primitive(name)?;
         let pair = kind.generate()?;
-        let bare = || scheme.sign(pair.private.expose(), Signed::Message(MESSAGE)).map(drop);
-        let request = wire::SignRequest { name: key, message: MESSAGE.to_vec(), ..Default::default() };
+        let baseline = || scheme.sign(pair.private.expose(), SignatureInput::Message(MESSAGE)).map(drop);
+        let request = wire::SignRequest { name: key_name, message: MESSAGE.to_vec(), ..Default::default() };
         let channel = cluster.channel()?;
         let call = || async {
             CryptoServiceClient::new(channel.clone()).sign(request.clone()).await?;
             Ok(())
         };
-        load::closed(DEPTH, effort.window, &call).await?;
+        load::closed_loop(CONCURRENCY, bench_config.window, &call).await?;
         let mut runs = Vec::new();
-        for _ in 0..effort.runs {
+        for _ in 0..bench_config.runs {
             let before = cluster.usage().await?;
-            let load = load::closed(DEPTH, effort.window, &call).await?;
+            let load = load::closed_loop(CONCURRENCY, bench_config.window, &call).await?;
             let cpu = cluster.usage().await?.cpu_since(&before);
-            runs.push((cpu.as_secs_f64() * 1e6 / as_f64(load.calls.max(1)), micros_each(effort.window, bare)?));
+            runs.push((
+                cpu.as_secs_f64() * 1e6 / as_f64(load.calls.max(1)),
+                micros_per_iteration(bench_config.window, baseline)?,
+            ));
         }
         rows.push(Row {
-            name: format!("Sign {name} 32 B, {DEPTH} in flight, 1 node"),
+            name: format!("Sign {name} 32 B, {CONCURRENCY} in flight, 1 node"),
             value: median(runs.iter().map(|run| run.0)),
             unit: "µs CPU/call",
-            against: "the primitive, key read each time".to_owned(),
-            against_value: median(runs.iter().map(|run| run.1)),
+            baseline: "raw primitive, key parsed each time".to_owned(),
+            baseline_value: median(runs.iter().map(|run| run.1)),
             ratio: median(runs.iter().map(|run| run.1 / run.0)),
         });
     }
-    rows.push(read_each_time(effort)?);
+    rows.push(measure_key_parsing(bench_config)?);
     Ok(rows)
 }
 
-/// What it costs not to keep a key ready.
-fn read_each_time(effort: Effort) -> Result<Row, Fault> {
+/// Measures the cost of parsing the key for each signature instead of caching it.
+fn measure_key_parsing(bench_config: BenchConfig) -> Result<Row, BoxError> {
     let (kind, scheme) = primitive("ECDSA_P256_SHA_256")?;
-    let (pair, ready) = (kind.generate()?, P256Signer::generate());
+    let (pair, parsed_signer) = (kind.generate()?, P256Signer::generate());
     let mut runs = Vec::new();
-    for _ in 0..effort.runs {
-        let ours =
-            micros_each(effort.window, || scheme.sign(pair.private.expose(), Signed::Message(MESSAGE)).map(drop))?;
-        let theirs = micros_each(effort.window, || {
-            std::hint::black_box(ready.sign(MESSAGE));
-            Ok::<_, crypto::Unverified>(())
+    for _ in 0..bench_config.runs {
+        let ours = micros_per_iteration(bench_config.window, || {
+            scheme.sign(pair.private.expose(), SignatureInput::Message(MESSAGE)).map(drop)
         })?;
-        runs.push((ours, theirs));
+        let baseline = micros_per_iteration(bench_config.window, || {
+            std::hint::black_box(parsed_signer.sign(MESSAGE));
+            Ok::<_, crypto::VerificationError>(())
+        })?;
+        runs.push((ours, baseline));
     }
     Ok(Row {
-        name: "ECDSA_P256_SHA_256 in this process, key read each time".to_owned(),
+        name: "ECDSA_P256_SHA_256 in process, key parsed each time".to_owned(),
         value: median(runs.iter().map(|run| run.0)),
         unit: "µs/signature",
-        against: "ring, key ready".to_owned(),
-        against_value: median(runs.iter().map(|run| run.1)),
+        baseline: "ring, key already parsed".to_owned(),
+        baseline_value: median(runs.iter().map(|run| run.1)),
         ratio: median(runs.iter().map(|run| run.1 / run.0)),
     })
 }
 
-async fn key(cluster: &Cluster, algorithm: Algorithm) -> Result<String, Fault> {
+async fn create_key(cluster: &Cluster, algorithm: Algorithm) -> Result<String, BoxError> {
     let key_id = algorithm.as_str_name().trim_start_matches("ALGORITHM_").to_lowercase().replace('_', "-");
     let request =
         wire::CreateKeyRequest { parent: NAMESPACE.into(), key_id, algorithm: algorithm.into(), ..Default::default() };
     Ok(cluster.client.keys().create(request).await?.name)
 }
 
-fn primitive(name: &str) -> Result<(crypto::asymmetric::KeyType, crypto::asymmetric::SignatureScheme), Fault> {
+fn primitive(name: &str) -> Result<(crypto::asymmetric::KeyType, crypto::asymmetric::SignatureScheme), BoxError> {
     match kms::Algorithm::parse(name).map(kms::Algorithm::primitive) {
         Some(kms::Primitive::Sign(kind, scheme)) => Ok((kind, scheme)),
-        _ => Err(format!("{name} does not sign").into()),
+        _ => Err(format!("{name} is not a signature algorithm").into()),
     }
 }
 
-/// One thread, one after the other: its wall time is the cost.
-pub(crate) fn micros_each<E: Into<Fault>>(window: Duration, work: impl Fn() -> Result<(), E>) -> Result<f64, Fault> {
-    let (started, mut done) = (Instant::now(), 0_u64);
+/// Calls `work` repeatedly on this thread and returns the wall time per call in microseconds.
+pub(crate) fn micros_per_iteration<E: Into<BoxError>>(
+    window: Duration,
+    work: impl Fn() -> Result<(), E>,
+) -> Result<f64, BoxError> {
+    let (started, mut iterations) = (Instant::now(), 0_u64);
     while started.elapsed() < window / 2 {
         work().map_err(Into::into)?;
-        done += 1;
+        iterations += 1;
     }
-    Ok(started.elapsed().as_secs_f64() * 1e6 / as_f64(done.max(1)))
+    Ok(started.elapsed().as_secs_f64() * 1e6 / as_f64(iterations.max(1)))
 }

@@ -1,4 +1,4 @@
-//! Encrypt and Decrypt of 32 bytes against the bare peer: CPU of the serving process per call, and wall rates.
+//! Compares 32-byte `Encrypt` and `Decrypt` with the echo server: server CPU time per call and wall-clock rate.
 
 use proto::kms::v1 as wire;
 use proto::kms::v1::crypto_service_client::CryptoServiceClient;
@@ -9,13 +9,13 @@ use crate::child::Child;
 use crate::cluster::{Cluster, NAMESPACE, pinned_channel};
 use crate::load::{self, as_f64};
 use crate::report::{Row, median};
-use crate::{Effort, Fault, echo};
+use crate::{BenchConfig, BoxError, echo};
 
-/// The key that is used.
+/// Name of the key that the benchmarks use.
 pub(crate) const KEY: &str = "namespaces/default/keys/bench";
 const PLAINTEXT_BYTES: usize = 32;
 
-/// A call, ready to be sent again and again.
+/// A request that can be sent repeatedly.
 #[derive(Clone)]
 pub(crate) enum Call {
     Encrypt(wire::EncryptRequest),
@@ -23,96 +23,100 @@ pub(crate) enum Call {
     Describe(wire::GetKeyRequest),
 }
 
-/// Two measurements of one run, ours and the peer's.
+/// Measurements of one run. Each array has Chancery's value first and the baseline's second.
 struct Run {
     cpu_us: [f64; 2],
     rate: [f64; 2],
 }
 
-/// Both calls at each depth on one node, and a workload's; on a cluster of several, one depth.
-pub(crate) async fn compare(cluster: &Cluster, nodes: usize, effort: Effort) -> Result<Vec<Row>, Fault> {
+/// Measures both calls. A single node is measured at several concurrency levels and also with an SVID caller; a larger
+/// cluster at one level only.
+pub(crate) async fn compare(cluster: &Cluster, nodes: usize, bench_config: BenchConfig) -> Result<Vec<Row>, BoxError> {
     let create = wire::CreateKeyRequest { parent: NAMESPACE.into(), key_id: "bench".into(), ..Default::default() };
     cluster.client.keys().create(create).await?;
-    let (mut peer, to_peer) = bare_peer(cluster).await?;
+    let (mut echo_server, echo_channel) = start_echo_server(cluster).await?;
 
     let encrypt = wire::EncryptRequest { name: KEY.into(), plaintext: vec![7; PLAINTEXT_BYTES], ..Default::default() };
-    let sealed = CryptoServiceClient::new(cluster.channel()?).encrypt(encrypt.clone()).await?.into_inner();
+    let encrypted = CryptoServiceClient::new(cluster.channel()?).encrypt(encrypt.clone()).await?.into_inner();
     let decrypt =
-        wire::DecryptRequest { parent: NAMESPACE.into(), ciphertext: sealed.ciphertext, ..Default::default() };
-    let depths: &[usize] = if nodes == 1 { &[1, 16, 64, 256] } else { &[16] };
+        wire::DecryptRequest { parent: NAMESPACE.into(), ciphertext: encrypted.ciphertext, ..Default::default() };
+    let concurrency_levels: &[usize] = if nodes == 1 { &[1, 16, 64, 256] } else { &[16] };
     let (encrypt, decrypt) = (Call::Encrypt(encrypt), Call::Decrypt(decrypt));
-    let mut series =
-        vec![("Encrypt", &encrypt, cluster.channel()?, depths), ("Decrypt", &decrypt, cluster.channel()?, depths)];
+    let mut series = vec![
+        ("Encrypt", &encrypt, cluster.channel()?, concurrency_levels),
+        ("Decrypt", &decrypt, cluster.channel()?, concurrency_levels),
+    ];
     if nodes == 1 {
-        series.push(("With an SVID, Encrypt", &encrypt, cluster.workload("encrypts").await?, &[64]));
+        series.push(("Encrypt with an SVID,", &encrypt, cluster.workload_channel("encrypts").await?, &[64]));
     }
-    let (mut rows, effort) = (Vec::new(), effort.in_short_turns());
-    for (name, call, ours, depths) in series {
-        let channels = [ours, to_peer.clone()];
+    let (mut rows, bench_config) = (Vec::new(), bench_config.with_shorter_runs());
+    for (name, call, ours, concurrency_levels) in series {
+        let channels = [ours, echo_channel.clone()];
         for channel in &channels {
-            for _ in 0..effort.warm_up {
+            for _ in 0..bench_config.warm_up_calls {
                 call.send(channel).await?;
             }
         }
-        for &depth in depths {
+        for &concurrency in concurrency_levels {
             let mut runs = Vec::new();
-            for n in 0..effort.runs {
-                runs.push(run(cluster, &mut peer, &channels, call, depth, n, effort).await?);
+            for n in 0..bench_config.runs {
+                runs.push(run(cluster, &mut echo_server, &channels, call, concurrency, n, bench_config).await?);
             }
-            let what = format!("{name} {PLAINTEXT_BYTES} B, {depth} in flight, {}", report_nodes(nodes));
-            rows.extend(summary(&what, &runs));
+            let label = format!("{name} {PLAINTEXT_BYTES} B, {concurrency} in flight, {}", format_node_count(nodes));
+            rows.extend(summarize(&label, &runs));
         }
     }
-    peer.stop().await?;
+    echo_server.stop().await?;
     Ok(rows)
 }
 
-/// The bare peer, and a channel to it.
-pub(crate) async fn bare_peer(cluster: &Cluster) -> Result<(Child, Channel), Fault> {
-    let mut peer = Child::start(["echo", &cluster.operator.spki().to_string()])?;
-    let at: echo::Address = peer.answer().await?;
-    let pin = types::SpkiHash::from_hex(&at.spki).ok_or("not the hash of a key")?;
-    let address = chancery_client::Address::parse(&at.address)?;
+/// Starts the echo server and returns its process and a channel to it.
+pub(crate) async fn start_echo_server(cluster: &Cluster) -> Result<(Child, Channel), BoxError> {
+    let mut echo_server = Child::start(["echo", &cluster.operator.spki().to_string()])?;
+    let endpoint: echo::EchoEndpoint = echo_server.read_json().await?;
+    let pin = types::SpkiHash::from_hex(&endpoint.spki).ok_or("invalid SPKI hash from the echo server")?;
+    let address = chancery_client::Address::parse(&endpoint.address)?;
     let channel = pinned_channel(&cluster.operator, address, [pin].into_iter())?;
-    Ok((peer, channel))
+    Ok((echo_server, channel))
 }
 
-/// "1 node", "3 nodes".
-pub(crate) fn report_nodes(nodes: usize) -> String {
+/// Formats a node count: "1 node", "3 nodes".
+pub(crate) fn format_node_count(nodes: usize) -> String {
     format!("{nodes} {}", if nodes == 1 { "node" } else { "nodes" })
 }
 
-/// One window of each; who begins alternates, so that a drift of the machine meets both alike.
+/// Measures the node and the echo server for one window each. Alternates which goes first, so that drift in machine
+/// speed affects both equally.
 async fn run(
     cluster: &Cluster,
-    peer: &mut Child,
+    echo_server: &mut Child,
     channels: &[Channel; 2],
     call: &Call,
-    depth: usize,
+    concurrency: usize,
     n: usize,
-    effort: Effort,
-) -> Result<Run, Fault> {
-    let [ours, theirs] = channels;
+    bench_config: BenchConfig,
+) -> Result<Run, BoxError> {
+    let [ours, baseline] = channels;
     let mut run = Run { cpu_us: [0.0; 2], rate: [0.0; 2] };
-    let ([our_cpu, peer_cpu], [our_rate, peer_rate]) = (&mut run.cpu_us, &mut run.rate);
-    for turn in [n, n + 1] {
-        if turn % 2 == 0 {
+    let ([our_cpu, baseline_cpu], [our_rate, baseline_rate]) = (&mut run.cpu_us, &mut run.rate);
+    for step in [n, n + 1] {
+        if step % 2 == 0 {
             let before = cluster.usage().await?;
-            let load = load::closed(depth, effort.window, || call.send(ours)).await?;
+            let load = load::closed_loop(concurrency, bench_config.window, || call.send(ours)).await?;
             *our_cpu = micros_per_call(cluster.usage().await?.cpu_since(&before), load.calls);
             *our_rate = load.rate();
         } else {
-            let before = peer.usage().await?;
-            let load = load::closed(depth, effort.window, || call.send(theirs)).await?;
-            *peer_cpu = micros_per_call(peer.usage().await?.cpu_since(&before), load.calls);
-            *peer_rate = load.rate();
+            let before = echo_server.usage().await?;
+            let load = load::closed_loop(concurrency, bench_config.window, || call.send(baseline)).await?;
+            *baseline_cpu = micros_per_call(echo_server.usage().await?.cpu_since(&before), load.calls);
+            *baseline_rate = load.rate();
         }
     }
     Ok(run)
 }
 
 impl Call {
-    pub(crate) async fn send(&self, channel: &Channel) -> Result<(), Fault> {
+    pub(crate) async fn send(&self, channel: &Channel) -> Result<(), BoxError> {
         let mut client = CryptoServiceClient::new(channel.clone());
         match self {
             Self::Encrypt(request) => drop(client.encrypt(request.clone()).await?),
@@ -127,25 +131,25 @@ pub(crate) fn micros_per_call(cpu: std::time::Duration, calls: u64) -> f64 {
     cpu.as_secs_f64() * 1e6 / as_f64(calls.max(1))
 }
 
-fn summary(what: &str, runs: &[Run]) -> [Row; 2] {
-    let of = |figure: &dyn Fn(&Run) -> f64| median(runs.iter().map(figure));
-    let echo = "bare tonic mTLS echo";
+fn summarize(label: &str, runs: &[Run]) -> [Row; 2] {
+    let median_of = |metric: &dyn Fn(&Run) -> f64| median(runs.iter().map(metric));
+    let echo = "tonic mTLS echo";
     [
         Row {
-            name: what.to_owned(),
-            value: of(&|run| run.cpu_us[0]),
+            name: label.to_owned(),
+            value: median_of(&|run| run.cpu_us[0]),
             unit: "µs CPU/call",
-            against: echo.to_owned(),
-            against_value: of(&|run| run.cpu_us[1]),
-            ratio: of(&|run| run.cpu_us[1] / run.cpu_us[0]),
+            baseline: echo.to_owned(),
+            baseline_value: median_of(&|run| run.cpu_us[1]),
+            ratio: median_of(&|run| run.cpu_us[1] / run.cpu_us[0]),
         },
         Row {
-            name: format!("{what}, wall"),
-            value: of(&|run| run.rate[0]),
+            name: format!("{label}, wall"),
+            value: median_of(&|run| run.rate[0]),
             unit: "calls/s",
-            against: echo.to_owned(),
-            against_value: of(&|run| run.rate[1]),
-            ratio: of(&|run| run.rate[0] / run.rate[1]),
+            baseline: echo.to_owned(),
+            baseline_value: median_of(&|run| run.rate[1]),
+            ratio: median_of(&|run| run.rate[0] / run.rate[1]),
         },
     ]
 }

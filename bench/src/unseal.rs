@@ -1,8 +1,8 @@
-//! How long a sealed node takes until it serves, with many keys: from the call that opens it to the first ciphertext
-//! decrypted and the first key created, each beside the limit that is promised.
+//! Measures how long a node with many keys takes from the unseal call to its first successful `Decrypt` and
+//! `CreateKey`, and compares both with the target.
 //!
-//! One real node, so that an election is in it. Its seal is a file: a passphrase would add the second that argon2id is
-//! meant to take.
+//! The benchmark uses one real node, so the time includes a leader election. The node uses a file seal, because a
+//! passphrase would add the second that Argon2id is tuned to take.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,64 +17,64 @@ use proto::kms::v1::key_service_client::KeyServiceClient;
 use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, NAMESPACE};
-use crate::load::Turns;
+use crate::load::RoundRobin;
 use crate::report::{Row, median};
-use crate::{Effort, Fault};
+use crate::{BenchConfig, BoxError};
 
-/// What is promised with a hundred thousand keys.
+/// Performance target for 100,000 keys.
 const SERVING_S_MAX: f64 = 2.0;
-/// Keys created at once, over so many connections.
+/// Concurrent `CreateKey` calls, spread over `CONNECTIONS` connections.
 const IN_FLIGHT: usize = 256;
 const CONNECTIONS: usize = 8;
-/// Between two attempts on a node that does not serve yet.
-const PAUSE: Duration = Duration::from_millis(1);
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Delay between attempts while the node is not serving yet.
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Measures with so many keys under `folder`.
-pub(crate) async fn compare(folder: &Path, keys: usize, effort: Effort) -> Result<Vec<Row>, Fault> {
-    let folder = folder.join("unseal");
-    let node = Cluster::form(&folder, 1).await?;
-    let ciphertext = fill(&node, keys).await?;
-    let mut seal = SealServiceClient::new(unix_channel(&folder.join("node-1/admin.sock")).await?);
+/// Runs the benchmark with `keys` keys in a subdirectory of `dir`.
+pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) -> Result<Vec<Row>, BoxError> {
+    let dir = dir.join("unseal");
+    let node = Cluster::bootstrap(&dir, 1).await?;
+    let ciphertext = create_keys(&node, keys).await?;
+    let mut seal = SealServiceClient::new(unix_channel(&dir.join("node-1/admin.sock")).await?);
     let (mut decrypts, mut creates) = (Vec::new(), Vec::new());
-    for round in 0..effort.runs {
+    for round in 0..bench_config.runs {
         node.client.seal().seal(cluster::SealRequest::default()).await?;
-        until_sealed(&mut seal).await?;
+        wait_until_sealed(&mut seal).await?;
         let (channel, request_id) = (node.channel()?, chancery_client::api::request_id());
-        let opened = Instant::now();
-        let (open, decrypt, create) = tokio::join!(
+        let start = Instant::now();
+        let (unseal_result, decrypt, create) = tokio::join!(
             seal.unseal(cluster::UnsealRequest::default()),
-            first(opened, || decrypt(channel.clone(), &ciphertext)),
-            first(opened, || create(channel.clone(), format!("after-{round}"), &request_id)),
+            time_to_first_success(start, || decrypt(channel.clone(), &ciphertext)),
+            time_to_first_success(start, || create(channel.clone(), format!("after-{round}"), &request_id)),
         );
-        open?;
+        unseal_result?;
         decrypts.push(decrypt?);
         creates.push(create?);
     }
     node.stop().await?;
-    let row = |what: &str, seconds: Vec<f64>| {
+    let row = |operation: &str, seconds: Vec<f64>| {
         let value = median(seconds.into_iter());
         Row {
-            name: format!("sealed to the first {what}, {keys} keys"),
+            name: format!("unseal to first {operation}, {keys} keys"),
             value,
             unit: "s",
-            against: "limit".to_owned(),
-            against_value: SERVING_S_MAX,
+            baseline: "limit".to_owned(),
+            baseline_value: SERVING_S_MAX,
             ratio: SERVING_S_MAX / value,
         }
     };
     Ok(vec![row("Decrypt", decrypts), row("CreateKey", creates)])
 }
 
-/// Creates the keys; what the first of them encrypted is returned.
-async fn fill(node: &Cluster, keys: usize) -> Result<Vec<u8>, Fault> {
-    let channels = Turns::new(CONNECTIONS, || node.channel())?;
+/// Creates the keys and returns a ciphertext encrypted with the first one.
+async fn create_keys(node: &Cluster, keys: usize) -> Result<Vec<u8>, BoxError> {
+    let channels = RoundRobin::new(CONNECTIONS, || node.channel())?;
     let next = AtomicUsize::new(0);
     let caller = || async {
         loop {
             let n = next.fetch_add(1, Ordering::Relaxed);
             if n >= keys {
-                return Ok::<(), Fault>(());
+                return Ok::<(), BoxError>(());
             }
             create(channels.next()?.clone(), format!("key-{n}"), &chancery_client::api::request_id()).await?;
         }
@@ -85,41 +85,41 @@ async fn fill(node: &Cluster, keys: usize) -> Result<Vec<u8>, Fault> {
     Ok(CryptoServiceClient::new(node.channel()?).encrypt(request).await?.into_inner().ciphertext)
 }
 
-async fn create(channel: Channel, key_id: String, request_id: &str) -> Result<(), Fault> {
+async fn create(channel: Channel, key_id: String, request_id: &str) -> Result<(), BoxError> {
     let request_id = request_id.to_owned();
     let request = wire::CreateKeyRequest { parent: NAMESPACE.into(), key_id, request_id, ..Default::default() };
     KeyServiceClient::new(channel).create_key(request).await?;
     Ok(())
 }
 
-async fn decrypt(channel: Channel, ciphertext: &[u8]) -> Result<(), Fault> {
+async fn decrypt(channel: Channel, ciphertext: &[u8]) -> Result<(), BoxError> {
     let ciphertext = ciphertext.to_vec();
     let request = wire::DecryptRequest { parent: NAMESPACE.into(), ciphertext, ..Default::default() };
     CryptoServiceClient::new(channel).decrypt(request).await?;
     Ok(())
 }
 
-/// Seconds until a call is answered, asked again and again; the last refusal is the reason when none ever is.
-async fn first<U>(since: Instant, call: impl Fn() -> U) -> Result<f64, Fault>
+/// Retries `call` until it succeeds and returns the seconds elapsed since `since`. On timeout, returns the last error.
+async fn time_to_first_success<U>(since: Instant, call: impl Fn() -> U) -> Result<f64, BoxError>
 where
-    U: Future<Output = Result<(), Fault>>,
+    U: Future<Output = Result<(), BoxError>>,
 {
     loop {
         match call().await {
             Ok(()) => return Ok(since.elapsed().as_secs_f64()),
-            Err(refused) if since.elapsed() > PATIENCE => return Err(refused),
-            Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(error) if since.elapsed() > TIMEOUT => return Err(error),
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
 }
 
-async fn until_sealed(seal: &mut SealServiceClient<Channel>) -> Result<(), Fault> {
-    let asked = Instant::now();
-    while !seal.get_status(cluster::GetSealStatusRequest {}).await?.into_inner().sealed {
-        if asked.elapsed() > PATIENCE {
-            return Err("the node was not sealed in time".into());
+async fn wait_until_sealed(seal: &mut SealServiceClient<Channel>) -> Result<(), BoxError> {
+    let start = Instant::now();
+    while !seal.get_status(cluster::SealServiceGetStatusRequest {}).await?.into_inner().sealed {
+        if start.elapsed() > TIMEOUT {
+            return Err("timed out waiting for the node to seal".into());
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(())
 }

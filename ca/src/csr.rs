@@ -1,9 +1,11 @@
-//! Certificate signing requests. From one that arrives only the public key is taken, after its own signature has proven
-//! that the sender holds the private half; whatever else it asks for is not even read. Names come from the entry.
+//! Certificate signing requests (CSRs).
+//!
+//! Only the public key is taken from an incoming CSR, after its signature has proven possession of the private key.
+//! Everything else in the CSR is ignored, because names come from the registration entry.
 
 use std::ops::RangeInclusive;
 
-use crypto::asymmetric::{SignatureScheme, Signed, rsa_numbers};
+use crypto::asymmetric::{SignatureInput, SignatureScheme, rsa_components};
 use crypto::hash::HashFunction;
 use crypto::sign::P256Signer;
 use rcgen::{CertificateParams, DistinguishedName, KeyUsagePurpose, PublicKeyData, SignatureAlgorithm, SigningKey};
@@ -17,14 +19,16 @@ use x509_parser::prelude::FromDer;
 use x509_parser::signature_algorithm::RsaSsaPssParams;
 use x509_parser::x509::AlgorithmIdentifier;
 
-use crate::Fault;
-use crate::keys::Signing;
-use crate::parsed::{ECDSA_SHA256, Facts, KeyKind, is_wrapped, key_kind, tagged, wrap};
+use crate::CaError;
+use crate::keys::RcgenKey;
+use crate::parsed::{
+    ECDSA_SHA256, KeyKind, ParsedCertificate, encode_signed, encode_tlv, is_canonical_signed, key_kind,
+};
 
-/// Accepted sizes of an RSA modulus.
+/// Accepted RSA modulus sizes in bits.
 const RSA_BITS: RangeInclusive<usize> = 2_048..=8_192;
 
-/// A public key whose owner has proven possession: RSA, ECDSA on P-256, P-384 or P-521, or Ed25519.
+/// A public key from a CSR whose signature proved possession: RSA, ECDSA on P-256, P-384 or P-521, or Ed25519.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestedKey {
     kind: KeyKind,
@@ -34,18 +38,19 @@ pub struct RequestedKey {
 }
 
 impl RequestedKey {
-    /// Takes the key out of a request (PKCS#10, DER), whose signature must be by that same key.
+    /// Extracts the public key from a CSR (PKCS#10, DER) and verifies that the CSR is signed with that key.
     ///
     /// # Errors
-    /// `InvalidArgument` when it is not exactly one request, the key is of another kind, or the signature does not hold.
+    /// Returns `InvalidArgument` if the input is not exactly one CSR, the key type is unsupported, or the signature is
+    /// invalid.
     pub fn from_csr(der: &[u8]) -> Result<Self, Refusal> {
         if der.len() > CSR_BYTES_MAX {
-            return Err(refused(&format!("it is longer than {CSR_BYTES_MAX} bytes")));
+            return Err(invalid_csr(&format!("it is longer than {CSR_BYTES_MAX} bytes")));
         }
         let (rest, request) =
-            X509CertificationRequest::from_der(der).map_err(|_| refused("it is not PKCS#10 in DER encoding"))?;
+            X509CertificationRequest::from_der(der).map_err(|_| invalid_csr("it is not PKCS#10 in DER encoding"))?;
         if !rest.is_empty() {
-            return Err(refused("bytes follow the request"));
+            return Err(invalid_csr("it has trailing bytes"));
         }
         let info = &request.certification_request_info;
         let key = Self {
@@ -54,28 +59,31 @@ impl RequestedKey {
             spki: info.subject_pki.raw.to_vec(),
         };
         if !key.is_supported() {
-            return Err(refused(
+            return Err(invalid_csr(
                 "its key must be RSA with 2048 to 8192 bits, ECDSA on the named curve P-256, P-384 or P-521, or Ed25519",
             ));
         }
         let signature: &[u8] = &request.signature_value.data;
         let is_signed = if let Some(hash) = pss_hash(&request.signature_algorithm) {
-            SignatureScheme::RsaPss(hash).verify_interoperable(&key.spki, Signed::Message(info.raw), signature).is_ok()
+            SignatureScheme::RsaPss(hash)
+                .verify_interoperable(&key.spki, SignatureInput::Message(info.raw), signature)
+                .is_ok()
         } else {
             let algorithm = webpki::ALL_VERIFICATION_ALGS.iter().find(|algorithm| {
                 Some(algorithm.public_key_alg_id()) == key.kind.algorithm_id()
-                    && is_wrapped(der, info.raw, &tagged(0x30, &algorithm.signature_alg_id()), signature)
+                    && is_canonical_signed(der, info.raw, &encode_tlv(0x30, &algorithm.signature_alg_id()), signature)
             });
-            let unsupported = || refused("its signature algorithm is not supported; use SHA-256, SHA-384 or SHA-512");
+            let unsupported =
+                || invalid_csr("its signature algorithm is not supported; use SHA-256, SHA-384 or SHA-512");
             algorithm.ok_or_else(unsupported)?.verify_signature(&key.point, info.raw, signature).is_ok()
         };
         if !is_signed {
-            return Err(refused("its signature is not by its own key"));
+            return Err(invalid_csr("its signature does not match its public key"));
         }
         Ok(key)
     }
 
-    /// The key as DER SubjectPublicKeyInfo.
+    /// Returns the key as a DER SubjectPublicKeyInfo.
     #[must_use]
     pub fn spki_der(&self) -> &[u8] {
         &self.spki
@@ -90,9 +98,9 @@ impl RequestedKey {
         &self,
         mut params: CertificateParams,
         issuer: &rcgen::Issuer<'_, impl SigningKey>,
-    ) -> Result<Vec<u8>, Fault> {
+    ) -> Result<Vec<u8>, CaError> {
         if self.kind == KeyKind::Rsa {
-            // TLS 1.2 servers that use RSA key exchange need it (RFC 5246 section 7.4.2).
+            // TLS 1.2 servers that use RSA key exchange need this usage (RFC 5246 section 7.4.2).
             params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
         }
         let der = params.signed_by(self, issuer)?.der().to_vec();
@@ -101,19 +109,19 @@ impl RequestedKey {
         }
         // Without a crypto backend rcgen cannot name P-521, so it wrote P-384, whose identifier has the same length.
         // Replace the key and sign again. The lint checks the result.
-        let (mut signed_part, written) =
-            (Facts::read(&der).map_err(Fault::Parse)?.signed_part, self.subject_public_key_info());
-        let start = signed_part.windows(written.len()).position(|window| window == written);
-        let start = start.ok_or_else(|| Fault::Encode("the public key is missing".to_owned()))?;
-        signed_part.splice(start..start + written.len(), self.spki.iter().copied());
-        Ok(wrap(&signed_part, ECDSA_SHA256, &issuer.key().sign(&signed_part)?))
+        let (mut signed_part, placeholder_spki) =
+            (ParsedCertificate::parse(&der).map_err(CaError::Parse)?.signed_part, self.subject_public_key_info());
+        let start = signed_part.windows(placeholder_spki.len()).position(|window| window == placeholder_spki);
+        let start = start.ok_or_else(|| CaError::Encode("the public key is missing".to_owned()))?;
+        signed_part.splice(start..start + placeholder_spki.len(), self.spki.iter().copied());
+        Ok(encode_signed(&signed_part, ECDSA_SHA256, &issuer.key().sign(&signed_part)?))
     }
 
     fn is_supported(&self) -> bool {
         match self.kind {
-            KeyKind::Rsa => rsa_numbers(&self.spki).is_some_and(|(modulus, _)| {
-                let unused = modulus.first().map_or(0, |first| first.leading_zeros() as usize);
-                RSA_BITS.contains(&(8 * modulus.len() - unused))
+            KeyKind::Rsa => rsa_components(&self.spki).is_some_and(|(modulus, _)| {
+                let leading_zero_bits = modulus.first().map_or(0, |first| first.leading_zeros() as usize);
+                RSA_BITS.contains(&(8 * modulus.len() - leading_zero_bits))
             }),
             KeyKind::P256 | KeyKind::P384 | KeyKind::P521 | KeyKind::Ed25519 => true,
             KeyKind::Other => false,
@@ -137,17 +145,18 @@ impl PublicKeyData for RequestedKey {
     }
 }
 
-/// A request (PKCS#10, DER) for that key, with an empty subject and no attributes: the server takes nothing else anyway.
+/// Creates a CSR (PKCS#10, DER) for the key. The subject and attributes are empty, because the server ignores them.
 ///
 /// # Errors
-/// [`Fault::Encode`] when the encoder fails.
-pub fn certificate_request(signer: &P256Signer) -> Result<Vec<u8>, Fault> {
+/// Returns [`CaError::Encode`] if encoding fails.
+pub fn certificate_request(signer: &P256Signer) -> Result<Vec<u8>, CaError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    Ok(params.serialize_request(&Signing::new(signer))?.der().to_vec())
+    Ok(params.serialize_request(&RcgenKey::new(signer))?.der().to_vec())
 }
 
-/// The hash of an RSASSA-PSS algorithm identifier (RFC 4055 section 3.1), if it is one of SHA-2.
+/// Returns the hash function of an RSASSA-PSS algorithm identifier (RFC 4055 section 3.1), if it is SHA-256, SHA-384 or
+/// SHA-512.
 fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
     let parameters = algorithm.parameters.as_ref().filter(|_| algorithm.algorithm == OID_PKCS1_RSASSAPSS)?;
     let parameters = RsaSsaPssParams::try_from(parameters).ok()?;
@@ -156,12 +165,12 @@ fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
         (OID_NIST_HASH_SHA384, HashFunction::Sha384),
         (OID_NIST_HASH_SHA512, HashFunction::Sha512),
     ];
-    let named = &parameters.hash_algorithm()?.algorithm;
-    hashes.into_iter().find(|(oid, _)| oid.as_bytes() == named.as_bytes()).map(|(_, hash)| hash)
+    let hash_oid = &parameters.hash_algorithm()?.algorithm;
+    hashes.into_iter().find(|(oid, _)| oid.as_bytes() == hash_oid.as_bytes()).map(|(_, hash)| hash)
 }
 
-fn refused(why: &str) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, format!("the certificate request was refused: {why}"))
+fn invalid_csr(reason: &str) -> Refusal {
+    Refusal::new(Reason::InvalidArgument, format!("invalid certificate request: {reason}"))
 }
 
 #[cfg(test)]
@@ -169,36 +178,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_of_our_own_request_is_taken() {
+    fn own_csr_yields_its_public_key() {
         let signer = P256Signer::generate();
-        let key = RequestedKey::from_csr(&certificate_request(&signer).expect("encodes")).expect("a good request");
+        let key = RequestedKey::from_csr(&certificate_request(&signer).expect("encodes")).expect("valid CSR");
         assert_eq!(key.spki_der(), signer.spki_der());
     }
 
     #[test]
-    fn only_the_key_is_taken() {
+    fn requested_names_and_extensions_are_ignored() {
         let signer = P256Signer::generate();
         let mut params = CertificateParams::new(["evil.example".to_owned()]).expect("parameters");
         params.distinguished_name.push(rcgen::DnType::CommonName, "root");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let greedy = params.serialize_request(&Signing::new(&signer)).expect("encodes");
-        let modest = certificate_request(&signer).expect("encodes");
-        assert_eq!(RequestedKey::from_csr(greedy.der()), RequestedKey::from_csr(&modest));
+        let with_extensions = params.serialize_request(&RcgenKey::new(&signer)).expect("encodes");
+        let plain = certificate_request(&signer).expect("encodes");
+        assert_eq!(RequestedKey::from_csr(with_extensions.der()), RequestedKey::from_csr(&plain));
     }
 
     #[test]
-    fn every_flipped_byte_is_noticed() {
+    fn any_flipped_byte_is_rejected() {
         let signer = P256Signer::generate();
         let good = certificate_request(&signer).expect("encodes");
-        for at in 0..good.len() {
+        for index in 0..good.len() {
             let mut bad = good.clone();
-            bad[at] ^= 1;
-            assert!(RequestedKey::from_csr(&bad).is_err(), "byte {at}");
+            bad[index] ^= 1;
+            assert!(RequestedKey::from_csr(&bad).is_err(), "byte {index}");
         }
     }
 
     #[test]
-    fn anything_but_exactly_one_request_is_refused() {
+    fn input_must_be_exactly_one_csr() {
         let mut der = certificate_request(&P256Signer::generate()).expect("encodes");
         assert!(RequestedKey::from_csr(b"").is_err());
         assert!(RequestedKey::from_csr(&der[..der.len() - 1]).is_err());
@@ -214,21 +223,25 @@ mod tests {
 
     #[test]
     fn p90_common_key_types_and_hashes_are_certified() {
-        use crate::testkit::{NOW, Office, only, serial};
-        let office = Office::new("example.org");
-        let identity = &only(&office.entry(&["db.pay.example"], types::limits::SVID_TTL_DEFAULT));
+        use crate::testkit::{NOW, TestCa, serial, sole_identity};
+        let test_ca = TestCa::new("example.org");
+        let identity = &sole_identity(&test_ca.entry(&["db.pay.example"], types::limits::SVID_TTL_DEFAULT));
         let rsa = ["rsa2048", "rsa4096-sha512", "rsa2048-pss", "rsa2048-pss-max-salt"];
         for name in rsa.into_iter().chain(["p256-sha512", "p384", "p521", "ed25519"]) {
             let mut der = fixture(name);
             let key = &RequestedKey::from_csr(&der).expect(name);
-            let order = crate::SvidOrder { identity, grant: office.grant(), key, serial: serial(), now: NOW };
-            let issued = office.issuer(NOW).svid(&order).expect(name);
-            assert_eq!(Facts::read(issued.certificate.der()).expect(name).spki, key.spki_der(), "{name}");
+            let request =
+                crate::SvidSigningRequest { identity, grant: test_ca.grant(), key, serial: serial(), now: NOW };
+            let issued = test_ca.issuer(NOW).issue_svid(&request).expect(name);
+            assert_eq!(ParsedCertificate::parse(issued.certificate.der()).expect(name).spki, key.spki_der(), "{name}");
             let chain = [rustls::pki_types::CertificateDer::from(issued.certificate.der())];
-            assert_eq!(crate::verify_peer(&chain, &office.bundle().into(), NOW).expect(name), office.id());
+            assert_eq!(crate::verify_peer(&chain, &test_ca.bundle().into(), NOW).expect(name), test_ca.id());
 
-            *der.last_mut().expect("a signature") ^= 1;
-            assert!(RequestedKey::from_csr(&der).expect_err(name).message.contains("not by its own key"), "{name}");
+            *der.last_mut().expect("CSR is not empty") ^= 1;
+            assert!(
+                RequestedKey::from_csr(&der).expect_err(name).message.contains("does not match its public key"),
+                "{name}"
+            );
         }
     }
 

@@ -1,4 +1,5 @@
-//! DNS names a certificate may carry: lowercase host names, no wildcard, nothing that could be read as an address.
+//! DNS names allowed in certificates: lowercase host names that have no wildcard and cannot be mistaken for an IP
+//! address.
 
 use serde::{Deserialize, Serialize};
 use types::limits::DNS_NAME_BYTES_MAX;
@@ -7,7 +8,7 @@ use types::{Reason, Refusal};
 /// The TLS server name (SNI) that makes a node present its X.509-SVID instead of its certificate under the API root.
 pub const SPIFFE_SERVER_NAME: &str = "spiffe.chancery.internal";
 
-/// A host name in its canonical spelling: lowercase letters, digits and hyphens in labels of at most 63 (RFC 1035 §2.3.1).
+/// A host name in canonical form: labels of at most 63 lowercase letters, digits and hyphens (RFC 1035 §2.3.1).
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct DnsName(String);
@@ -16,7 +17,7 @@ impl DnsName {
     /// Parses a name and converts it to lowercase, since DNS names are case-insensitive (RFC 4343).
     ///
     /// # Errors
-    /// `InvalidArgument` when it is not a host name.
+    /// Returns `InvalidArgument` if the text is not a host name.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         Self::parse_canonical(&text.to_ascii_lowercase())
     }
@@ -24,26 +25,28 @@ impl DnsName {
     /// Parses a name that must already be lowercase.
     ///
     /// # Errors
-    /// `InvalidArgument` when it is not a host name in lowercase.
+    /// Returns `InvalidArgument` if the text is not a lowercase host name.
     pub fn parse_canonical(text: &str) -> Result<Self, Refusal> {
         if is_host_name(text) {
             return Ok(Self(text.to_owned()));
         }
-        let shown: String = text.chars().take(80).collect();
+        let excerpt: String = text.chars().take(80).collect();
         Err(Refusal::new(
             Reason::InvalidArgument,
-            format!("`{shown}` is not a DNS name: use lowercase labels of letters, digits and hyphens, no wildcard"),
+            format!(
+                "invalid DNS name `{excerpt}`: use labels of lowercase letters, digits and hyphens, without wildcards"
+            ),
         ))
     }
 
-    /// The name as it is written.
+    /// Returns the name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether this name is `suffix` itself or lies below it: `api.pay.example` is under `pay.example`, `repay.example`
-    /// is not.
+    /// Returns true if this name equals `suffix` or is a subdomain of it. For example, `api.pay.example` is under
+    /// `pay.example`, but `repay.example` is not.
     #[must_use]
     pub fn is_under(&self, suffix: &Self) -> bool {
         self.0.strip_suffix(suffix.as_str()).is_some_and(|head| head.is_empty() || head.ends_with('.'))
@@ -57,9 +60,9 @@ fn is_host_name(text: &str) -> bool {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    // A last label of digits alone would make the whole readable as an IPv4 address.
-    let numeric = |label: &str| label.bytes().all(|b| b.is_ascii_digit());
-    text.len() <= DNS_NAME_BYTES_MAX && text.split('.').all(label) && !text.rsplit('.').next().is_some_and(numeric)
+    // A name whose last label is numeric could be mistaken for an IPv4 address.
+    let is_numeric = |label: &str| label.bytes().all(|b| b.is_ascii_digit());
+    text.len() <= DNS_NAME_BYTES_MAX && text.split('.').all(label) && !text.rsplit('.').next().is_some_and(is_numeric)
 }
 
 impl std::fmt::Display for DnsName {
@@ -99,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lowercase_host_names() {
+    fn canonical_names_are_lowercase_host_names() {
         for good in ["a", "localhost", "db.internal", "x-1.y", "1a.b", &format!("{}.a", "b".repeat(63))] {
             assert!(DnsName::parse(good).is_ok(), "{good}");
         }
@@ -126,12 +129,12 @@ mod tests {
         ] {
             assert!(DnsName::parse_canonical(bad).is_err(), "{bad}");
         }
-        assert_eq!(DnsName::parse("DB.Example.org").expect("a name").as_str(), "db.example.org");
+        assert_eq!(DnsName::parse("DB.Example.org").expect("valid DNS name").as_str(), "db.example.org");
     }
 
     #[test]
-    fn a_suffix_ends_at_a_label() {
-        let name = |text: &str| DnsName::parse(text).expect("a name");
+    fn suffix_matches_at_label_boundary() {
+        let name = |text: &str| DnsName::parse(text).expect("valid DNS name");
         assert!(name("pay.example").is_under(&name("pay.example")));
         assert!(name("a.b.pay.example").is_under(&name("pay.example")));
         assert!(!name("repay.example").is_under(&name("pay.example")));

@@ -1,6 +1,7 @@
-//! Registration entries: which processes, behind which agents, get which SPIFFE IDs. An [`Entry`] can only be made by
-//! [`Entry::new`], which holds it inside what its namespace owns (invariant 13); the lint checks that again on the
-//! finished certificate.
+//! Registration entries, which map processes on given agents to SPIFFE IDs.
+//!
+//! An [`Entry`] can be created only through [`Entry::new`], which confines it to the names that its namespace owns
+//! (invariant 13). The lint checks this again on each issued certificate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,68 +12,69 @@ use types::limits::{
 };
 use types::{AgentName, Labels, Millis, NamespaceName, Reason, Refusal, Revision, SpiffeId, Time, TrustDomain};
 
-use crate::{DnsName, Pattern, Template, Values};
+use crate::{DnsName, Pattern, Template, TemplateValues};
 
-/// What a namespace may have issued: ids strictly under `/ns/{namespace}/` of one trust domain, and DNS names under the
-/// suffixes that a cluster admin granted it.
+/// The names that a namespace may be issued: SPIFFE IDs strictly under `/ns/{namespace}/` in one trust domain, and DNS
+/// names under the suffixes that a cluster admin has granted.
 #[derive(Clone, Copy, Debug)]
-pub struct Grant<'a> {
+pub struct NamespaceGrant<'a> {
     /// The cluster's own trust domain.
     pub trust_domain: &'a TrustDomain,
     /// The namespace.
     pub namespace: &'a NamespaceName,
-    /// Its granted DNS suffixes; none by default.
+    /// The DNS suffixes granted to the namespace. Empty by default.
     pub dns_suffixes: &'a [DnsName],
 }
 
-/// Who hands out the identities of an entry.
+/// The agents that may serve an entry's identities.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Parent {
-    /// This agent alone.
+    /// Only this agent.
     Agent(AgentName),
-    /// Every agent that delivers the identities of the namespace; written `-`, as AIP-159 writes any.
-    Every,
+    /// Any agent that is allowed to serve the namespace. Written as `-`, the wildcard of AIP-159.
+    AnyAgent,
 }
 
-/// What a caller asks an entry to be: parsed, not yet judged.
+/// The requested content of an entry, parsed but not yet validated.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EntrySpec {
-    /// The id its workloads get. With variables there are many, one for each of what they stand for.
+    /// The SPIFFE ID of the workloads. If it has variables, each combination of values gives a different ID.
     pub spiffe_id: Template,
-    /// Who may ask for it.
+    /// The agents that may request SVIDs for the entry.
     pub parent: Parent,
-    /// What a process must have, all of it.
+    /// The selectors that a process must all match.
     pub selectors: BTreeSet<Pattern>,
-    /// Life of its SVIDs.
+    /// The lifetime of the entry's SVIDs.
     pub svid_ttl: Millis,
-    /// DNS names its SVIDs also carry, in this order.
+    /// DNS names to include in the SVIDs, in this order.
     pub dns_names: Vec<Template>,
-    /// A word that helps a workload with several identities tell them apart (Workload API §5.2.1); may be empty.
+    /// A hint that helps a workload distinguish between several identities (Workload API §5.2.1). May be empty.
     pub hint: String,
-    /// From then on it is as if there were no such entry, and no SVID under it lasts longer; none: until it is deleted.
+    /// When the entry expires, if ever. An expired entry is treated as deleted, and none of its SVIDs is valid past
+    /// this time.
     pub expires: Option<Time>,
-    /// For people and filters.
+    /// Labels for documentation and filtering.
     pub labels: Labels,
-    /// Other trust domains whose workloads its own may know.
+    /// The foreign trust domains whose bundles the workloads receive.
     pub federates_with: BTreeSet<TrustDomain>,
 }
 
-/// Who one workload of an entry is, and how long that may be said of it at a time.
+/// The identity of one workload: an entry with its variables filled in.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// Its id.
+    /// The workload's SPIFFE ID.
     pub spiffe_id: SpiffeId,
-    /// The DNS names that stand beside it.
+    /// The DNS names to include in its SVIDs.
     pub dns_names: Vec<DnsName>,
-    /// Life of an SVID.
+    /// The lifetime of each SVID.
     pub svid_ttl: Millis,
-    /// No SVID lasts longer, whatever its life.
+    /// The entry's expiry time, which caps that of every SVID.
     pub expires: Option<Time>,
 }
 
 impl EntrySpec {
-    /// Whoever has those selectors is `spiffe_id`, without anything else that an entry can say.
+    /// Creates a spec that maps the selectors to `spiffe_id`, with defaults for all other fields.
     #[must_use]
     pub fn new(spiffe_id: &SpiffeId, parent: Parent, selectors: impl IntoIterator<Item = Pattern>) -> Self {
         Self {
@@ -88,10 +90,12 @@ impl EntrySpec {
         }
     }
 
-    /// Reads the texts of a request: `path` is the part of the id after the trust domain, such as `/ns/pay/{service}`.
+    /// Parses the fields of a request. `path` is the part of the ID after the trust domain, such as
+    /// `/ns/pay/{service}`. Namespace ownership is checked later, by [`Entry::new`].
     ///
     /// # Errors
-    /// `InvalidArgument` for the first text that does not parse, `LimitExceeded` for too many. What the namespace owns is judged by [`Entry::new`].
+    /// Returns `InvalidArgument` for the first field that does not parse, or `LimitExceeded` for too many selectors or
+    /// DNS names.
     pub fn parse(
         trust_domain: &TrustDomain,
         path: &str,
@@ -100,12 +104,12 @@ impl EntrySpec {
         dns_names: &[String],
     ) -> Result<Self, Refusal> {
         if selectors.len() > SELECTORS_MAX || dns_names.len() > DNS_NAMES_MAX {
-            let message = format!("an entry has at most {SELECTORS_MAX} selectors and {DNS_NAMES_MAX} DNS names");
+            let message = format!("an entry can have at most {SELECTORS_MAX} selectors and {DNS_NAMES_MAX} DNS names");
             return Err(Refusal::new(Reason::LimitExceeded, message));
         }
         if !path.starts_with('/') {
-            let shown: String = path.chars().take(80).collect();
-            let message = format!("`{shown}` is not the path of a SPIFFE ID: one begins with `/`, as in /ns/pay/api");
+            let excerpt: String = path.chars().take(80).collect();
+            let message = format!("invalid SPIFFE ID path `{excerpt}`: it must start with `/`, as in /ns/pay/api");
             return Err(Refusal::new(Reason::InvalidArgument, message));
         }
         Ok(Self {
@@ -124,22 +128,22 @@ impl EntrySpec {
         })
     }
 
-    /// The part of the id after the trust domain.
+    /// Returns the part of the SPIFFE ID after the trust domain.
     #[must_use]
     pub fn path(&self) -> &str {
         let after_scheme = self.spiffe_id.as_str().strip_prefix("spiffe://").unwrap_or_default();
         after_scheme.find('/').and_then(|start| after_scheme.get(start..)).unwrap_or_default()
     }
 
-    /// Who the workload is in which the variables stand for that.
+    /// Returns the identity that results from filling in the variables with `values`.
     ///
     /// # Errors
-    /// `InvalidArgument` when a variable stands for nothing, or for what makes no id or no DNS name.
-    pub fn identity(&self, values: &Values) -> Result<Identity, Refusal> {
+    /// Returns `InvalidArgument` if a variable has no value, or if the result is not a valid SPIFFE ID or DNS name.
+    pub fn identity(&self, values: &TemplateValues) -> Result<Identity, Refusal> {
         let id = self.spiffe_id.fill(values)?;
-        let spiffe_id = SpiffeId::parse(&id).map_err(|why| {
-            let shown: String = id.chars().take(120).collect();
-            Refusal::new(Reason::InvalidArgument, format!("`{shown}` is not the id of a workload: {why}"))
+        let spiffe_id = SpiffeId::parse(&id).map_err(|error| {
+            let excerpt: String = id.chars().take(120).collect();
+            Refusal::new(Reason::InvalidArgument, format!("invalid workload SPIFFE ID `{excerpt}`: {error}"))
         })?;
         // Values are not converted to lowercase: the distinct workloads `API` and `api` must not share a DNS name.
         let dns_names = self.dns_names.iter().map(|name| DnsName::parse_canonical(&name.fill(values)?));
@@ -148,7 +152,7 @@ impl EntrySpec {
     }
 }
 
-/// A registration entry: an [`EntrySpec`] that its namespace may have.
+/// A registration entry: an [`EntrySpec`] that has been validated against its namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entry {
     spec: EntrySpec,
@@ -157,15 +161,15 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Judges a specification against what the namespace owns.
+    /// Validates a spec against the names that the namespace owns.
     ///
     /// # Errors
-    /// `OutsideNamespace` for an id or DNS name the namespace does not own; `InvalidArgument` or `LimitExceeded` for a
-    /// field out of its bounds.
-    pub fn new(spec: EntrySpec, grant: Grant<'_>, created: Time, revision: Revision) -> Result<Self, Refusal> {
+    /// Returns `OutsideNamespace` for a SPIFFE ID or DNS name that the namespace does not own, and `InvalidArgument` or
+    /// `LimitExceeded` for an invalid field.
+    pub fn new(spec: EntrySpec, grant: NamespaceGrant<'_>, created: Time, revision: Revision) -> Result<Self, Refusal> {
         check_selectors(&spec.selectors)?;
         check_variables(&spec)?;
-        for sample in samples(&spec) {
+        for sample in sample_values(&spec) {
             let identity = spec.identity(&sample)?;
             grant.check_id(&identity.spiffe_id)?;
             grant.check_dns_names(&identity.dns_names)?;
@@ -177,51 +181,52 @@ impl Entry {
         Ok(Self { spec, created, revision })
     }
 
-    /// The same entry with a new specification: it keeps its age, which decides its place among others.
+    /// Returns the entry with a new spec. The creation time is kept, because it determines the order of entries.
     ///
     /// # Errors
-    /// As [`Entry::new`].
-    pub fn update(&self, spec: EntrySpec, grant: Grant<'_>, revision: Revision) -> Result<Self, Refusal> {
+    /// Returns the same errors as [`Entry::new`].
+    pub fn update(&self, spec: EntrySpec, grant: NamespaceGrant<'_>, revision: Revision) -> Result<Self, Refusal> {
         Self::new(spec, grant, self.created, revision)
     }
 
-    /// What it says.
+    /// Returns the entry's spec.
     #[must_use]
     pub const fn spec(&self) -> &EntrySpec {
         &self.spec
     }
 
-    /// Who one of its workloads is.
+    /// Returns the identity of the workload with the given variable values.
     ///
     /// # Errors
-    /// `InvalidArgument` unless `values` says what each of its variables stands for, and nothing else; as [`EntrySpec::identity`].
-    pub fn identity(&self, values: &Values) -> Result<Identity, Refusal> {
+    /// Returns `InvalidArgument` unless `values` contains exactly the entry's variables, and otherwise the same errors
+    /// as [`EntrySpec::identity`].
+    pub fn identity(&self, values: &TemplateValues) -> Result<Identity, Refusal> {
         if !values.as_map().keys().map(String::as_str).eq(self.spec.spiffe_id.variables()) {
-            let message = format!("what was said of the variables is not what `{}` asks for", self.spec.spiffe_id);
+            let message = format!("the given values do not match the variables of `{}`", self.spec.spiffe_id);
             return Err(Refusal::new(Reason::InvalidArgument, message));
         }
         self.spec.identity(values)
     }
 
-    /// Who may ask for it.
+    /// Returns the agents that may request SVIDs for the entry.
     #[must_use]
     pub const fn parent(&self) -> &Parent {
         &self.spec.parent
     }
 
-    /// When it was first made; the oldest matching entry is a workload's default identity.
+    /// Returns the creation time. The oldest matching entry is a workload's default identity.
     #[must_use]
     pub const fn created(&self) -> Time {
         self.created
     }
 
-    /// The log index that last changed it.
+    /// Returns the log index of the last change.
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Whether it counts for nothing any more.
+    /// Returns true if the entry has expired at `now`.
     #[must_use]
     pub fn has_expired(&self, now: Time) -> bool {
         self.spec.expires.is_some_and(|expires| expires <= now)
@@ -229,13 +234,13 @@ impl Entry {
 }
 
 impl Parent {
-    /// Parses an agent's name, or `-`.
+    /// Parses an agent name, or `-` for any agent.
     ///
     /// # Errors
-    /// `InvalidArgument` for anything else.
+    /// Returns `InvalidArgument` for any other input.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         match text {
-            "-" => Ok(Self::Every),
+            "-" => Ok(Self::AnyAgent),
             name => AgentName::parse(name)
                 .map(Self::Agent)
                 .map_err(|error| Refusal::new(Reason::InvalidArgument, error.to_string())),
@@ -247,7 +252,7 @@ impl std::fmt::Display for Parent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Agent(name) => std::fmt::Display::fmt(name, f),
-            Self::Every => f.write_str("-"),
+            Self::AnyAgent => f.write_str("-"),
         }
     }
 }
@@ -265,11 +270,11 @@ impl From<Parent> for String {
     }
 }
 
-impl Grant<'_> {
-    /// Whether the namespace owns that id.
+impl NamespaceGrant<'_> {
+    /// Checks that the namespace owns the SPIFFE ID.
     ///
     /// # Errors
-    /// `OutsideNamespace`, naming the path that it does own.
+    /// Returns `OutsideNamespace` with the path prefix that the namespace does own.
     pub fn check_id(&self, id: &SpiffeId) -> Result<(), Refusal> {
         let Self { trust_domain, namespace, .. } = self;
         if id.trust_domain() == *trust_domain && id.is_owned_by(namespace) {
@@ -278,21 +283,25 @@ impl Grant<'_> {
         Err(Refusal::new(
             Reason::OutsideNamespace,
             format!(
-                "`{id}` is outside namespace `{namespace}`: use an id under `spiffe://{trust_domain}/ns/{namespace}/`"
+                "`{id}` is outside namespace `{namespace}`: use an ID under `spiffe://{trust_domain}/ns/{namespace}/`"
             ),
         ))
     }
 
-    /// Whether the namespace owns those DNS names, each named once.
+    /// Checks that the namespace owns the DNS names and that none is repeated.
     ///
     /// # Errors
-    /// `OutsideNamespace`, `LimitExceeded` or `InvalidArgument`.
+    /// Returns `OutsideNamespace` for a name that is not granted, `LimitExceeded` for too many names, and
+    /// `InvalidArgument` for a duplicate.
     pub fn check_dns_names(&self, names: &[DnsName]) -> Result<(), Refusal> {
         if names.len() > DNS_NAMES_MAX {
-            return Err(Refusal::new(Reason::LimitExceeded, format!("an entry has at most {DNS_NAMES_MAX} DNS names")));
+            return Err(Refusal::new(
+                Reason::LimitExceeded,
+                format!("an entry can have at most {DNS_NAMES_MAX} DNS names"),
+            ));
         }
         if names.iter().collect::<BTreeSet<_>>().len() != names.len() {
-            return Err(Refusal::new(Reason::InvalidArgument, "a DNS name is given twice, remove one"));
+            return Err(Refusal::new(Reason::InvalidArgument, "a DNS name is listed twice; remove the duplicate"));
         }
         match names.iter().find(|name| !self.dns_suffixes.iter().any(|suffix| name.is_under(suffix))) {
             None => Ok(()),
@@ -304,33 +313,35 @@ impl Grant<'_> {
     }
 }
 
-/// What a variable stands for is found in a process, and tells its id apart.
+/// Checks that every variable is both bound by a selector and used in the SPIFFE ID.
 fn check_variables(spec: &EntrySpec) -> Result<(), Refusal> {
-    // Two in one segment could be told apart in more than one way: `eu-1` and `api`, or `eu` and `1-api`.
+    // Two variables in one segment are ambiguous: `eu-1-api` could be `eu-1` and `api`, or `eu` and `1-api`.
     if spec.path().split('/').any(|segment| segment.matches('{').count() > 1) {
-        let message = "two variables in one part of the path would give different workloads one id: put a `/` between";
+        let message =
+            "two variables in one path segment could give different workloads the same ID; separate them with `/`";
         return Err(Refusal::new(Reason::InvalidArgument, message));
     }
-    let found: BTreeSet<&str> = spec.selectors.iter().filter_map(Pattern::variable).collect();
-    let named = spec.spiffe_id.variables();
-    let in_dns_names = spec.dns_names.iter().flat_map(Template::variables).filter(|name| !named.contains(name));
-    match found.symmetric_difference(&named).copied().chain(in_dns_names).next() {
+    let in_selectors: BTreeSet<&str> = spec.selectors.iter().filter_map(Pattern::variable).collect();
+    let in_path = spec.spiffe_id.variables();
+    let in_dns_names = spec.dns_names.iter().flat_map(Template::variables).filter(|name| !in_path.contains(name));
+    match in_selectors.symmetric_difference(&in_path).copied().chain(in_dns_names).next() {
         None => Ok(()),
-        Some(odd) => {
-            let message = format!("the variable `{odd}` must stand both in a selector and in the path");
+        Some(variable) => {
+            let message = format!("variable `{variable}` must appear in both a selector and the path");
             Err(Refusal::new(Reason::InvalidArgument, message))
         }
     }
 }
 
-/// Two workloads that differ in every variable. A value stays within its segment, so what is inside the namespace for both is so for all.
-fn samples(spec: &EntrySpec) -> Vec<Values> {
-    let named = spec.spiffe_id.variables();
-    let sample = |first: char| -> BTreeMap<String, String> {
-        named.iter().enumerate().map(|(n, name)| ((*name).to_owned(), format!("{first}{n}"))).collect()
+/// Returns two sets of values that differ in every variable. A value cannot escape its segment, so if both results are
+/// inside the namespace, all results are.
+fn sample_values(spec: &EntrySpec) -> Vec<TemplateValues> {
+    let variables = spec.spiffe_id.variables();
+    let sample = |prefix: char| -> BTreeMap<String, String> {
+        variables.iter().enumerate().map(|(n, name)| ((*name).to_owned(), format!("{prefix}{n}"))).collect()
     };
-    let firsts: &[char] = if named.is_empty() { &['a'] } else { &['a', 'b'] };
-    firsts.iter().filter_map(|first| Values::new(sample(*first)).ok()).collect()
+    let prefixes: &[char] = if variables.is_empty() { &['a'] } else { &['a', 'b'] };
+    prefixes.iter().filter_map(|prefix| TemplateValues::new(sample(*prefix)).ok()).collect()
 }
 
 fn check_selectors(selectors: &BTreeSet<Pattern>) -> Result<(), Refusal> {
@@ -345,10 +356,10 @@ fn check_selectors(selectors: &BTreeSet<Pattern>) -> Result<(), Refusal> {
                 return Ok(());
             }
             let message =
-                format!("the selectors of an entry have at most {SELECTORS_BYTES_MAX} bytes, these have {bytes}");
+                format!("the selectors of an entry can total at most {SELECTORS_BYTES_MAX} bytes, got {bytes}");
             Err(Refusal::new(Reason::LimitExceeded, message))
         }
-        _ => Err(Refusal::new(Reason::LimitExceeded, format!("an entry has at most {SELECTORS_MAX} selectors"))),
+        _ => Err(Refusal::new(Reason::LimitExceeded, format!("an entry can have at most {SELECTORS_MAX} selectors"))),
     }
 }
 
@@ -356,17 +367,18 @@ pub(crate) fn check_ttl(ttl: Millis) -> Result<(), Refusal> {
     if (SVID_TTL_MIN..=SVID_TTL_MAX).contains(&ttl) {
         return Ok(());
     }
-    let message = format!("a certificate lives from {SVID_TTL_MIN} to {SVID_TTL_MAX}, not `{ttl}`");
+    let message = format!("the certificate TTL must be between {SVID_TTL_MIN} and {SVID_TTL_MAX}, got `{ttl}`");
     Err(Refusal::new(Reason::InvalidArgument, message))
 }
 
-fn check_federation(others: &BTreeSet<TrustDomain>, own: &TrustDomain) -> Result<(), Refusal> {
-    if others.contains(own) {
-        let message = format!("every workload knows its own trust domain `{own}`: name others only");
+fn check_federation(foreign: &BTreeSet<TrustDomain>, own: &TrustDomain) -> Result<(), Refusal> {
+    if foreign.contains(own) {
+        let message =
+            format!("an entry cannot federate with its own trust domain `{own}`; list only foreign trust domains");
         return Err(Refusal::new(Reason::InvalidArgument, message));
     }
-    if others.len() > FEDERATES_WITH_MAX {
-        let message = format!("an entry federates with at most {FEDERATES_WITH_MAX} trust domains");
+    if foreign.len() > FEDERATES_WITH_MAX {
+        let message = format!("an entry can federate with at most {FEDERATES_WITH_MAX} trust domains");
         return Err(Refusal::new(Reason::LimitExceeded, message));
     }
     Ok(())
@@ -374,10 +386,10 @@ fn check_federation(others: &BTreeSet<TrustDomain>, own: &TrustDomain) -> Result
 
 fn check_hint(hint: &str) -> Result<(), Refusal> {
     if hint.len() > HINT_BYTES_MAX {
-        return Err(Refusal::new(Reason::LimitExceeded, format!("a hint has at most {HINT_BYTES_MAX} bytes")));
+        return Err(Refusal::new(Reason::LimitExceeded, format!("a hint can be at most {HINT_BYTES_MAX} bytes")));
     }
     if hint.chars().any(char::is_control) {
-        return Err(Refusal::new(Reason::InvalidArgument, "a hint holds printable characters only"));
+        return Err(Refusal::new(Reason::InvalidArgument, "a hint must not contain control characters"));
     }
     Ok(())
 }
@@ -390,20 +402,20 @@ mod tests {
     use crate::Selector;
 
     fn spec(id: &str) -> EntrySpec {
-        let parent = Parent::parse("node-1").expect("a name");
-        EntrySpec::new(&SpiffeId::parse(id).expect("an id"), parent, [Selector::UnixUid(1000).into()])
+        let parent = Parent::parse("node-1").expect("valid agent name");
+        EntrySpec::new(&SpiffeId::parse(id).expect("valid SPIFFE ID"), parent, [Selector::UnixUid(1000).into()])
     }
 
     fn check(spec: EntrySpec) -> Result<Entry, Reason> {
-        let trust_domain = TrustDomain::parse("example.org").expect("a name");
-        let namespace = NamespaceName::parse("pay").expect("a name");
-        let suffixes = [DnsName::parse("pay.example").expect("a name")];
-        let grant = Grant { trust_domain: &trust_domain, namespace: &namespace, dns_suffixes: &suffixes };
+        let trust_domain = TrustDomain::parse("example.org").expect("valid trust domain");
+        let namespace = NamespaceName::parse("pay").expect("valid namespace");
+        let suffixes = [DnsName::parse("pay.example").expect("valid DNS name")];
+        let grant = NamespaceGrant { trust_domain: &trust_domain, namespace: &namespace, dns_suffixes: &suffixes };
         Entry::new(spec, grant, Time(5), Revision(7)).map_err(|refusal| refusal.reason)
     }
 
     #[test]
-    fn an_entry_stays_inside_its_namespace() {
+    fn entry_id_must_be_inside_namespace() {
         assert!(check(spec("spiffe://example.org/ns/pay/api")).is_ok());
         for outside in [
             "spiffe://example.org",
@@ -419,9 +431,9 @@ mod tests {
     }
 
     #[test]
-    fn dns_names_need_a_grant() {
+    fn dns_names_require_grant() {
         let with = |names: &[&str]| {
-            let dns_names = names.iter().map(|name| Template::parse(name).expect("a name")).collect();
+            let dns_names = names.iter().map(|name| Template::parse(name).expect("valid template")).collect();
             check(EntrySpec { dns_names, ..spec("spiffe://example.org/ns/pay/api") }).map(|_| ())
         };
         assert_eq!(with(&["api.pay.example", "pay.example"]), Ok(()));
@@ -433,65 +445,69 @@ mod tests {
 
     fn template(path: &str, selectors: &[&str], dns_names: &[&str]) -> Result<Entry, Reason> {
         let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
-        let trust_domain = TrustDomain::parse("example.org").expect("a name");
-        let spec = EntrySpec::parse(&trust_domain, path, Parent::Every, &owned(selectors), &owned(dns_names));
+        let trust_domain = TrustDomain::parse("example.org").expect("valid trust domain");
+        let spec = EntrySpec::parse(&trust_domain, path, Parent::AnyAgent, &owned(selectors), &owned(dns_names));
         check(spec.map_err(|refusal| refusal.reason)?)
     }
 
     #[test]
-    fn one_entry_gives_each_workload_an_id_of_its_own() {
+    fn template_entry_gives_each_workload_distinct_id() {
         let selectors = ["unix:path:/srv/{service}/run", "unix:uid:{uid}"];
-        let entry = template("/ns/pay/{service}/{uid}", &selectors, &["{service}.pay.example"]).expect("an entry");
+        let entry = template("/ns/pay/{service}/{uid}", &selectors, &["{service}.pay.example"]).expect("valid entry");
         let values = |pairs: &[(&str, &str)]| {
             let pairs = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-            Values::new(pairs.collect()).expect("values")
+            TemplateValues::new(pairs.collect()).expect("values")
         };
-        let identity = entry.identity(&values(&[("service", "api"), ("uid", "7")])).expect("an identity");
+        let identity = entry.identity(&values(&[("service", "api"), ("uid", "7")])).expect("valid identity");
         assert_eq!(identity.spiffe_id.to_string(), "spiffe://example.org/ns/pay/api/7");
-        assert_eq!(identity.dns_names, [DnsName::parse("api.pay.example").expect("a name")]);
-        for wrong in [
+        assert_eq!(identity.dns_names, [DnsName::parse("api.pay.example").expect("valid DNS name")]);
+        for invalid in [
             &[("service", "api")][..],
             &[("service", "api"), ("uid", "7"), ("more", "1")],
             &[("service", ".."), ("uid", "7")],
-            &[("service", "Api"), ("uid", "7")], // no DNS name
+            &[("service", "Api"), ("uid", "7")], // not a valid DNS name
         ] {
-            assert_eq!(entry.identity(&values(wrong)).expect_err("wrong").reason, Reason::InvalidArgument, "{wrong:?}");
+            assert_eq!(
+                entry.identity(&values(invalid)).expect_err("wrong").reason,
+                Reason::InvalidArgument,
+                "{invalid:?}"
+            );
         }
     }
 
     #[test]
-    fn no_variable_leads_out_of_the_namespace() {
-        let of_service =
+    fn variables_cannot_escape_namespace() {
+        let check_template =
             |path: &str, dns_names: &[&str]| template(path, &["unix:path:/srv/{a}"], dns_names).map(|_| ());
-        assert_eq!(of_service("/ns/pay/{a}", &["x.{a}.pay.example"]), Ok(()));
+        assert_eq!(check_template("/ns/pay/{a}", &["x.{a}.pay.example"]), Ok(()));
         for outside in ["/ns/{a}/x", "/ns/p{a}/x", "/{a}/pay/x", "/ns/{a}", "/{a}"] {
-            assert_eq!(of_service(outside, &[]), Err(Reason::OutsideNamespace), "{outside}");
+            assert_eq!(check_template(outside, &[]), Err(Reason::OutsideNamespace), "{outside}");
         }
-        assert_eq!(of_service("/ns/pay/{a}", &["x.{a}"]), Err(Reason::OutsideNamespace));
-        // One that nothing is found for, one that changes nothing, one that only a DNS name has.
+        assert_eq!(check_template("/ns/pay/{a}", &["x.{a}"]), Err(Reason::OutsideNamespace));
+        // A variable without a selector, one that is not in the path, and one that is only in a DNS name.
         for (path, dns_names) in
             [("/ns/pay/{a}/{b}", &[][..]), ("/ns/pay/x", &[]), ("/ns/pay/{a}", &["{b}.pay.example"])]
         {
-            assert_eq!(of_service(path, dns_names), Err(Reason::InvalidArgument), "{path}");
+            assert_eq!(check_template(path, dns_names), Err(Reason::InvalidArgument), "{path}");
         }
     }
 
     #[test]
-    fn fields_have_bounds() {
+    fn field_limits_are_enforced() {
         let good = || spec("spiffe://example.org/ns/pay/api");
         let none = EntrySpec { selectors: BTreeSet::new(), ..good() };
         assert_eq!(check(none), Err(Reason::InvalidArgument));
         let many = (0..).take(SELECTORS_MAX + 1).map(|uid| Selector::UnixUid(uid).into()).collect();
         assert_eq!(check(EntrySpec { selectors: many, ..good() }), Err(Reason::LimitExceeded));
-        // Two selectors that have as many bytes as all may have together, and one byte more.
-        let of_bytes = |bytes: usize| {
+        // Builds two selectors with the given total size, to test at the limit and one byte above it.
+        let spec_with_selector_bytes = |bytes: usize| {
             let path = |first: &str, bytes: usize| format!("/{first}{}", "a".repeat(bytes - "unix:path:/x".len()));
             let half = SELECTORS_BYTES_MAX / 2;
             let paths = [path("x", half), path("y", bytes - half)];
             EntrySpec { selectors: paths.map(|path| Selector::UnixPath(path).into()).into(), ..good() }
         };
-        assert!(check(of_bytes(SELECTORS_BYTES_MAX)).is_ok());
-        assert_eq!(check(of_bytes(SELECTORS_BYTES_MAX + 1)), Err(Reason::LimitExceeded));
+        assert!(check(spec_with_selector_bytes(SELECTORS_BYTES_MAX)).is_ok());
+        assert_eq!(check(spec_with_selector_bytes(SELECTORS_BYTES_MAX + 1)), Err(Reason::LimitExceeded));
         for svid_ttl in [Millis(0), Millis(SVID_TTL_MIN.0 - 1), Millis(SVID_TTL_MAX.0 + 1)] {
             assert_eq!(check(EntrySpec { svid_ttl, ..good() }), Err(Reason::InvalidArgument), "{svid_ttl}");
         }
@@ -501,23 +517,23 @@ mod tests {
     }
 
     #[test]
-    fn an_update_keeps_the_age() {
-        let entry = check(spec("spiffe://example.org/ns/pay/api")).expect("an entry");
-        let trust_domain = TrustDomain::parse("example.org").expect("a name");
-        let namespace = NamespaceName::parse("pay").expect("a name");
-        let grant = Grant { trust_domain: &trust_domain, namespace: &namespace, dns_suffixes: &[] };
-        let updated = entry.update(spec("spiffe://example.org/ns/pay/b"), grant, Revision(9)).expect("an entry");
+    fn update_keeps_creation_time() {
+        let entry = check(spec("spiffe://example.org/ns/pay/api")).expect("valid entry");
+        let trust_domain = TrustDomain::parse("example.org").expect("valid trust domain");
+        let namespace = NamespaceName::parse("pay").expect("valid namespace");
+        let grant = NamespaceGrant { trust_domain: &trust_domain, namespace: &namespace, dns_suffixes: &[] };
+        let updated = entry.update(spec("spiffe://example.org/ns/pay/b"), grant, Revision(9)).expect("valid entry");
         assert_eq!((updated.created(), updated.revision()), (Time(5), Revision(9)));
     }
 
     #[test]
-    fn the_stored_form_of_an_entry_is_fixed() {
+    fn entry_encoding_is_stable() {
         let filled = EntrySpec {
-            dns_names: vec![Template::parse("a.pay.example").expect("a name")],
+            dns_names: vec![Template::parse("a.pay.example").expect("valid template")],
             hint: "api".to_owned(),
             ..spec("spiffe://example.org/ns/pay/api")
         };
-        let entry = check(filled).expect("an entry");
+        let entry = check(filled).expect("valid entry");
         let bytes = postcard::to_stdvec(&entry).expect("encodes");
         let printed: String = bytes.escape_ascii().map(char::from).collect();
         expect_test::expect![[r#"\x1fspiffe://example.org/ns/pay/api\x06node-1\x01\runix:uid:1000\x80\xdd\xdb\x01\x01\ra.pay.example\x03api\x00\x00\x00\x05\x07"#]].assert_eq(&printed);
@@ -526,11 +542,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_path_outside_the_namespace_gets_in(path in "(/[a-z.]{1,5}){1,5}") {
+        fn only_paths_inside_namespace_are_accepted(path in "(/[a-z.]{1,5}){1,5}") {
             if let Ok(id) = SpiffeId::parse(&format!("spiffe://example.org{path}")) {
-                let made = check(spec(&id.to_string())).is_ok();
+                let accepted = check(spec(&id.to_string())).is_ok();
                 let segments: Vec<_> = path.split('/').collect();
-                prop_assert_eq!(made, segments.len() > 3 && segments[1] == "ns" && segments[2] == "pay");
+                prop_assert_eq!(accepted, segments.len() > 3 && segments[1] == "ns" && segments[2] == "pay");
             }
         }
     }

@@ -1,20 +1,17 @@
-//! Who a workload is, and the paper that says so: registration entries and selectors, authorities and their life, issuance,
-//! our own SPIFFE lint, trust bundles, and `verify_peer`, the only check of a peer that presents an SVID.
+//! SPIFFE identity logic: registration entries and selectors, authorities and their rotation, issuance, certificate
+//! linting, trust bundles, and `verify_peer`, the single place where a peer's X.509-SVID is verified.
 //!
-//! What is written here is specified in `docs/spec/identities.md`. This crate opens no socket and no file, reads no clock
-//! and draws no randomness: time, serial numbers and keys are arguments. It decides nothing about who may ask; `policy`
-//! and `state` do.
+//! The behavior is specified in `docs/spec/identities.md`. This crate does no I/O, reads no clock and generates no
+//! randomness: time, serial numbers and keys are passed as arguments. Authorization is left to `policy` and `state`.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod attest;
 pub mod authority;
 pub mod bundle;
 pub mod csr;
-pub mod cycle;
-pub mod distrust;
 pub mod dns;
 pub mod entry;
-pub mod fault;
+pub mod error;
 pub mod federation;
 pub mod issue;
 mod jwks;
@@ -24,6 +21,8 @@ pub mod lint;
 mod parsed;
 pub mod pattern;
 mod profile;
+pub mod revocation;
+pub mod rotation;
 pub mod selector;
 pub mod selfsigned;
 pub mod serial;
@@ -33,27 +32,27 @@ mod testkit;
 pub mod tls;
 pub mod verify;
 
-pub use attest::{Applicant, Attested, Attestor, Evidence, Trusted};
+pub use attest::{AgentCandidate, AttestedAgent, Attestor, Evidence, TrustSource};
 pub use authority::{Authority, AuthorityState, Step};
 pub use bundle::{Bundle, Bundles, JwtKey, certificate_pem};
 pub use csr::{RequestedKey, certificate_request};
-pub use cycle::{Due, Holder, Knowledge, check_activation, check_holder, what_is_due};
-pub use distrust::{Distrust, Distrusted, Whose};
 pub use dns::{DnsName, SPIFFE_SERVER_NAME};
-pub use entry::{Entry, EntrySpec, Grant, Identity, Parent};
-pub use fault::Fault;
+pub use entry::{Entry, EntrySpec, Identity, NamespaceGrant, Parent};
+pub use error::CaError;
 pub use federation::{Endpoint, EndpointProfile};
 pub use issue::{
-    ApiRootIssuer, IssueError, Issued, Issuer, NamedOrder, NodeOrder, Purpose, SvidOrder, endpoint_id,
-    generate_api_root, generate_authority, server_id,
+    ApiRootIssuer, HostSigningRequest, IssueError, IssuedCertificate, Issuer, NodeSigningRequest, Purpose,
+    SvidSigningRequest, endpoint_id, generate_api_root, generate_authority, server_id,
 };
-pub use jwt::{IssuedJwt, JwtOrder, JwtRefusal, JwtSvid};
-pub use keys::{Signing, spki_hash, spki_hash_of_cert};
-pub use lint::{LintFailure, Linted};
+pub use jwt::{IssuedJwt, JwtRefusal, JwtSigningRequest, JwtSvid};
+pub use keys::{RcgenKey, spki_hash, spki_hash_of_cert};
+pub use lint::{LintFailure, LintedCertificate};
 pub use pattern::Pattern;
+pub use revocation::{Revocation, RevocationSet, RevocationTarget};
+pub use rotation::{DueAction, RotationContext, SvidHolder, check_activation, check_holder, due_actions};
 pub use selector::Selector;
 pub use selfsigned::self_signed;
 pub use serial::Serial;
-pub use template::{Template, Values};
-pub use tls::{Accept, BundleSource, SpiffeVerifier};
+pub use template::{Template, TemplateValues};
+pub use tls::{AcceptedPeers, BundleSource, SpiffeVerifier};
 pub use verify::{PeerRefusal, verify_peer};

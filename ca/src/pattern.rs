@@ -1,105 +1,113 @@
-//! What a registration asks of a process: attested properties, of which a part may differ between its workloads.
+//! Selector patterns: the selectors of a registration entry, which may contain a variable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::{Reason, Refusal};
 
-use crate::selector::LABEL;
-use crate::{Selector, Template, Values};
+use crate::selector::LABEL_PREFIX;
+use crate::{Selector, Template, TemplateValues};
 
-/// One thing that a process must have.
+/// A selector that a process must have, either literal or with one variable.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Pattern {
-    /// This very property.
-    Exactly(Selector),
-    /// `unix:path:/srv/{service}/run`: one whose text begins and ends like that, with one part of an id between.
-    Varying(Template),
+    /// Matches exactly this selector.
+    Literal(Selector),
+    /// Matches selectors with the same prefix and suffix, as in `unix:path:/srv/{service}/run`. The variable binds to
+    /// part of one SPIFFE ID segment.
+    Templated(Template),
 }
 
 impl Pattern {
     /// Parses the text form.
     ///
     /// # Errors
-    /// `InvalidArgument` for what no selector can be, and for a variable where a process may have several such properties: it would not be clear
-    /// which one is meant.
+    /// Returns `InvalidArgument` if the text is not a valid selector, has more than one variable, or has a variable
+    /// where a process can have several matching selectors, which would be ambiguous.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         let template = Template::parse(text)?;
-        let (variables, example) = (template.variables().len(), template.example("1"));
+        let (variables, example) = (template.variables().len(), template.fill_all_with("1"));
         match (variables, Selector::parse(&example)?) {
-            (0, selector) => Ok(Self::Exactly(selector)),
-            (1, Selector::UnixUid(_) | Selector::UnixPath(_) | Selector::Node { .. }) => Ok(Self::Varying(template)),
-            (1, Selector::Managed(_)) if !varies_in_label_key(&template) => Ok(Self::Varying(template)),
+            (0, selector) => Ok(Self::Literal(selector)),
+            (1, Selector::UnixUid(_) | Selector::UnixPath(_) | Selector::Node { .. }) => Ok(Self::Templated(template)),
+            (1, Selector::Managed(_)) if !has_variable_in_label_key(&template) => Ok(Self::Templated(template)),
             (1, _) => {
                 let message =
-                    format!("`{template}`: no variable can stand in unix:gid, unix:sha256 or the key of a label");
+                    format!("`{template}`: variables are not allowed in unix:gid, unix:sha256 or a label key");
                 Err(Refusal::new(Reason::InvalidArgument, message))
             }
             _ => {
-                let message = format!("the selector `{template}` has more than one variable, use a selector for each");
+                let message =
+                    format!("selector `{template}` has more than one variable; use one selector per variable");
                 Err(Refusal::new(Reason::InvalidArgument, message))
             }
         }
     }
 
-    /// The variable that stands in it.
+    /// Returns the pattern's variable, if any.
     #[must_use]
     pub fn variable(&self) -> Option<&str> {
         match self {
-            Self::Exactly(_) => None,
-            Self::Varying(template) => template.variables().first().copied(),
+            Self::Literal(_) => None,
+            Self::Templated(template) => template.variables().first().copied(),
         }
     }
 
-    /// Whether it holds on a machine of which that is known, when it asks for a machine: a process there may claim anything else, and the cluster
-    /// cannot tell. `values` are what the agent says that the variables stand for.
+    /// Checks a `node:` pattern against the attested attributes of the agent's machine. `values` are the variable
+    /// values that the agent reports.
+    ///
+    /// Any other well-formed pattern passes, because the cluster cannot verify what an agent reports about a process.
     #[must_use]
-    pub fn holds_on(&self, values: &Values, node: &BTreeMap<String, String>) -> bool {
-        let asked = match self {
-            Self::Exactly(selector) => Ok(selector.clone()),
-            Self::Varying(template) => template.fill(values).and_then(|text| Selector::parse(&text)),
+    pub fn matches_node(&self, values: &TemplateValues, node: &BTreeMap<String, String>) -> bool {
+        let filled = match self {
+            Self::Literal(selector) => Ok(selector.clone()),
+            Self::Templated(template) => template.fill(values).and_then(|text| Selector::parse(&text)),
         };
-        match asked {
+        match filled {
             Ok(Selector::Node { variable, value }) => node.get(&variable) == Some(&value),
             Ok(_) => true,
             Err(_) => false,
         }
     }
 
-    /// What the variables stand for in a process that has all that is asked for; none when it lacks something. Who asks for nothing gets nobody.
+    /// Matches all patterns against a process's attested selectors and returns the variable values. Returns `None` if a
+    /// pattern does not match or if there are no patterns.
     #[must_use]
-    pub fn match_all(wanted: &BTreeSet<Self>, attested: &BTreeSet<Selector>) -> Option<Values> {
-        let mut values = Values::default();
-        let has_all = wanted.iter().all(|pattern| pattern.matches(attested, &mut values));
-        (has_all && !wanted.is_empty()).then_some(values)
+    pub fn match_all(patterns: &BTreeSet<Self>, attested: &BTreeSet<Selector>) -> Option<TemplateValues> {
+        let mut values = TemplateValues::default();
+        let has_all = patterns.iter().all(|pattern| pattern.matches(attested, &mut values));
+        (has_all && !patterns.is_empty()).then_some(values)
     }
 
-    fn matches(&self, attested: &BTreeSet<Selector>, values: &mut Values) -> bool {
+    fn matches(&self, attested: &BTreeSet<Selector>, values: &mut TemplateValues) -> bool {
         match self {
-            Self::Exactly(selector) => attested.contains(selector),
-            Self::Varying(template) => attested.iter().any(|selector| template.matches(&selector.to_string(), values)),
+            Self::Literal(selector) => attested.contains(selector),
+            Self::Templated(template) => {
+                attested.iter().any(|selector| template.matches(&selector.to_string(), values))
+            }
         }
     }
 }
 
-/// A pod has many labels, but each key once.
-fn varies_in_label_key(template: &Template) -> bool {
+/// Returns true if the variable is in a label's key. That would be ambiguous: a pod has many labels, but only one value
+/// per key.
+fn has_variable_in_label_key(template: &Template) -> bool {
     let before = template.as_str().split('{').next().unwrap_or_default();
-    before.strip_prefix(LABEL).is_some_and(|key| !key.contains(':'))
+    before.strip_prefix(LABEL_PREFIX).is_some_and(|key| !key.contains(':'))
 }
 
 impl From<Selector> for Pattern {
     fn from(selector: Selector) -> Self {
-        Self::Exactly(selector)
+        Self::Literal(selector)
     }
 }
 
 impl std::fmt::Display for Pattern {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Exactly(selector) => std::fmt::Display::fmt(selector, f),
-            Self::Varying(template) => std::fmt::Display::fmt(template, f),
+            Self::Literal(selector) => std::fmt::Display::fmt(selector, f),
+            Self::Templated(template) => std::fmt::Display::fmt(template, f),
         }
     }
 }
@@ -127,61 +135,75 @@ impl From<Pattern> for String {
 mod tests {
     use super::*;
 
-    fn wanted(texts: &[&str]) -> BTreeSet<Pattern> {
-        texts.iter().map(|text| Pattern::parse(text).expect("a pattern")).collect()
+    fn patterns(texts: &[&str]) -> BTreeSet<Pattern> {
+        texts.iter().map(|text| Pattern::parse(text).expect("valid pattern")).collect()
     }
 
-    fn process(texts: &[&str]) -> BTreeSet<Selector> {
-        texts.iter().map(|text| Selector::parse(text).expect("a selector")).collect()
+    fn selectors(texts: &[&str]) -> BTreeSet<Selector> {
+        texts.iter().map(|text| Selector::parse(text).expect("valid selector")).collect()
     }
 
-    fn values(wanted_texts: &[&str], attested: &[&str]) -> Option<String> {
-        let values = Pattern::match_all(&wanted(wanted_texts), &process(attested))?;
-        let shown: Vec<_> = values.as_map().iter().map(|(name, value)| format!("{name}={value}")).collect();
-        Some(shown.join(" "))
+    fn values(pattern_texts: &[&str], attested: &[&str]) -> Option<String> {
+        let values = Pattern::match_all(&patterns(pattern_texts), &selectors(attested))?;
+        let pairs: Vec<_> = values.as_map().iter().map(|(name, value)| format!("{name}={value}")).collect();
+        Some(pairs.join(" "))
     }
 
     #[test]
-    fn what_is_asked_of_a_machine_is_held_against_it() {
+    fn node_patterns_are_checked_against_node_attributes() {
         let node = BTreeMap::from([("zone".to_owned(), "eu-1".to_owned())]);
-        let holds = |text: &str, zone: &str| {
-            let values = Values::new(BTreeMap::from([("zone".to_owned(), zone.to_owned())])).expect("values");
-            Pattern::parse(text).expect("a pattern").holds_on(&values, &node)
+        let is_match = |text: &str, zone: &str| {
+            let values = TemplateValues::new(BTreeMap::from([("zone".to_owned(), zone.to_owned())])).expect("values");
+            Pattern::parse(text).expect("valid pattern").matches_node(&values, &node)
         };
-        assert!(holds("node:zone:eu-1", "eu-2") && holds("node:zone:{zone}", "eu-1") && holds("unix:uid:7", "eu-1"));
         assert!(
-            !holds("node:zone:eu-2", "eu-1") && !holds("node:zone:{zone}", "eu-2") && !holds("node:rack:r1", "eu-1")
+            is_match("node:zone:eu-1", "eu-2")
+                && is_match("node:zone:{zone}", "eu-1")
+                && is_match("unix:uid:7", "eu-1")
+        );
+        assert!(
+            !is_match("node:zone:eu-2", "eu-1")
+                && !is_match("node:zone:{zone}", "eu-2")
+                && !is_match("node:rack:r1", "eu-1")
         );
     }
 
     #[test]
-    fn every_wanted_property_must_be_attested() {
-        let one = ["unix:uid:1000", "unix:gid:1000", "unix:path:/usr/bin/x"];
-        assert_eq!(values(&["unix:uid:1000"], &one).as_deref(), Some(""));
-        assert_eq!(values(&one, &one).as_deref(), Some(""));
-        assert_eq!(values(&["unix:uid:1000", "unix:path:/usr/bin/y"], &one), None);
-        assert_eq!(values(&["unix:uid:1001"], &one), None);
-        assert_eq!(values(&one, &["unix:uid:1000"]), None);
-        assert_eq!(values(&[], &one), None, "who asks for nothing gets nobody");
+    fn every_pattern_must_match() {
+        let attested = ["unix:uid:1000", "unix:gid:1000", "unix:path:/usr/bin/x"];
+        assert_eq!(values(&["unix:uid:1000"], &attested).as_deref(), Some(""));
+        assert_eq!(values(&attested, &attested).as_deref(), Some(""));
+        assert_eq!(values(&["unix:uid:1000", "unix:path:/usr/bin/y"], &attested), None);
+        assert_eq!(values(&["unix:uid:1001"], &attested), None);
+        assert_eq!(values(&attested, &["unix:uid:1000"]), None);
+        assert_eq!(values(&[], &attested), None, "an empty pattern set matches nothing");
     }
 
     #[test]
-    fn a_variable_stands_for_the_part_that_differs() {
-        let one = ["unix:uid:1000", "unix:path:/srv/billing/run"];
-        assert_eq!(values(&["unix:path:/srv/{service}/run"], &one).as_deref(), Some("service=billing"));
+    fn variable_binds_to_differing_part() {
+        let attested = ["unix:uid:1000", "unix:path:/srv/billing/run"];
+        assert_eq!(values(&["unix:path:/srv/{service}/run"], &attested).as_deref(), Some("service=billing"));
         assert_eq!(
-            values(&["unix:path:/srv/b{rest}/run", "unix:uid:{u}"], &one).as_deref(),
+            values(&["unix:path:/srv/b{rest}/run", "unix:uid:{u}"], &attested).as_deref(),
             Some("rest=illing u=1000")
         );
-        assert_eq!(values(&["unix:path:/srv/{service}"], &one), None, "never across a slash");
-        assert_eq!(values(&["unix:path:/srv/billing{more}/run"], &one), None, "never nothing");
-        assert_eq!(values(&["unix:path:/srv/{one}/run", "unix:uid:{one}"], &one), None, "one thing at a time");
-        let odd = ["unix:path:/srv/a b/run"];
-        assert_eq!(values(&["unix:path:/srv/{service}/run"], &odd), None, "never what no id can hold");
+        assert_eq!(values(&["unix:path:/srv/{service}"], &attested), None, "a value cannot contain a slash");
+        assert_eq!(values(&["unix:path:/srv/billing{more}/run"], &attested), None, "a value cannot be empty");
+        assert_eq!(
+            values(&["unix:path:/srv/{attested}/run", "unix:uid:{attested}"], &attested),
+            None,
+            "a variable has only one value"
+        );
+        let with_space = ["unix:path:/srv/a b/run"];
+        assert_eq!(
+            values(&["unix:path:/srv/{service}/run"], &with_space),
+            None,
+            "a value must be valid in a SPIFFE ID"
+        );
     }
 
     #[test]
-    fn patterns_have_one_spelling() {
+    fn patterns_have_canonical_form() {
         for good in [
             "unix:uid:7",
             "unix:uid:{uid}",

@@ -1,4 +1,4 @@
-//! The pieces every certificate profile shares: times as X.509 writes them, and parameters with nothing left to a default.
+//! Helpers shared by all certificate profiles: X.509 time conversion and explicit leaf parameters.
 
 use rcgen::{
     CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyUsagePurpose, SerialNumber,
@@ -7,20 +7,25 @@ use time::OffsetDateTime;
 use time::macros::datetime;
 use types::Time;
 
-/// RFC 5280 §4.1.2.5: the date of a certificate that has no well-defined end.
-const NO_END: OffsetDateTime = datetime!(9999-12-31 23:59:59 UTC);
+/// The NotAfter value of a certificate with no well-defined expiration date (RFC 5280 §4.1.2.5).
+const NO_EXPIRY: OffsetDateTime = datetime!(9999-12-31 23:59:59 UTC);
 
-/// A point in time in whole seconds; everything past the year 9999 is "no well-defined end".
+/// Converts a time to whole seconds. Times after the year 9999 become `NO_EXPIRY`.
 pub(crate) fn x509_time(time: Time) -> OffsetDateTime {
     i64::try_from(time.as_unix_seconds())
         .ok()
         .and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok())
-        .map_or(NO_END, |time| time.min(NO_END))
+        .map_or(NO_EXPIRY, |time| time.min(NO_EXPIRY))
 }
 
-/// Parameters of a leaf: never a CA, signs handshakes only. `rcgen` would otherwise fill in a subject, a serial number
-/// and dates of its own.
-pub(crate) fn leaf(serial: &[u8], not_before: Time, not_after: Time, key_identifier: Vec<u8>) -> CertificateParams {
+/// Returns the parameters of a leaf: not a CA, and usable only for TLS handshake signatures. The subject, serial number
+/// and dates are set explicitly, because `rcgen` would otherwise supply defaults.
+pub(crate) fn leaf_params(
+    serial: &[u8],
+    not_before: Time,
+    not_after: Time,
+    key_identifier: Vec<u8>,
+) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.serial_number = Some(SerialNumber::from_slice(serial));
     params.distinguished_name = DistinguishedName::new();
@@ -38,8 +43,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_that_never_comes_is_the_last_one_x509_can_write() {
-        assert_eq!(x509_time(Time::NEVER), NO_END);
+    fn never_maps_to_latest_x509_time() {
+        assert_eq!(x509_time(Time::NEVER), NO_EXPIRY);
         assert_eq!(x509_time(Time(1_999)), datetime!(1970-01-01 00:00:01 UTC));
     }
 }

@@ -1,129 +1,140 @@
-//! Selectors: what the kernel says about a process, whoever manages it there, and the cluster about the agent on its host. Attesting is the agent's
-//! work; this is only the vocabulary.
+//! Selectors: attested properties of a process. They come from the kernel, from the service or container manager, or
+//! from the attestation of the host's agent.
+//!
+//! This module only defines and parses selectors. The agent performs the attestation.
 
 use serde::{Deserialize, Serialize};
 use types::limits::SELECTOR_BYTES_MAX;
 use types::{Reason, Refusal};
 
-use crate::template::{is_value, is_variable};
+use crate::template::{is_valid_value, is_variable_name};
 
-/// One attested property of a process. The text form is canonical: one property has one spelling.
+/// One attested property of a process. Each selector has exactly one canonical text form.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Selector {
-    /// `unix:uid:1000`: the effective user id.
+    /// `unix:uid:1000`: the effective user ID.
     UnixUid(u32),
-    /// `unix:gid:1000`: the effective group id.
+    /// `unix:gid:1000`: the effective group ID.
     UnixGid(u32),
     /// `unix:path:/usr/bin/app`: the absolute path of the executable.
     UnixPath(String),
-    /// `unix:sha256:{64 hex digits}`: the hash of the executable's bytes.
+    /// `unix:sha256:{64 hex digits}`: the SHA-256 of the executable.
     UnixSha256([u8; 32]),
-    /// `systemd:unit:nginx.service`, `container:id:…`, `k8s:ns:pay` and the like: what manages the process says it. The whole text.
+    /// A property reported by the process's manager, such as `systemd:unit:nginx.service`, `container:id:…` or
+    /// `k8s:ns:pay`. Holds the full selector text.
     Managed(String),
-    /// `node:zone:eu-1`: what an attestor found out when the agent on this host joined.
+    /// `node:zone:eu-1`: a value that an attestor verified when the host's agent enrolled.
     Node {
-        /// The variable of the attestor.
+        /// The name of the attestor's variable.
         variable: String,
-        /// What it stood for.
+        /// The value bound to the variable.
         value: String,
     },
 }
 
-/// What a value is, with its name for whoever wrote another.
-type Shape = (fn(&str) -> bool, &'static str);
+/// A validator for a selector value, and a description of the expected format for error messages.
+type ValueFormat = (fn(&str) -> bool, &'static str);
 
-/// Each that a manager of processes can say, and what follows it. Of one process each is said once, labels once for each key.
-const MANAGED: [(&str, Shape); 7] = [
-    ("systemd:unit:", (is_unit, "a service of systemd, such as `nginx.service`")),
-    ("container:id:", (is_container, "a container's id: 64 hexadecimal digits")),
-    ("k8s:ns:", (is_value, "a namespace of Kubernetes")),
-    ("k8s:sa:", (is_value, "a service account")),
-    ("k8s:pod:", (is_value, "the name of a pod")),
-    ("k8s:container:", (is_value, "the name of a container in its pod")),
-    (LABEL, (is_label, "a label of the pod: `KEY:VALUE`")),
+/// The prefix and value format of each managed selector. A process has at most one of each, except for labels, of which
+/// it has one per key.
+const MANAGED_SELECTORS: [(&str, ValueFormat); 7] = [
+    ("systemd:unit:", (is_service_name, "a systemd service, such as `nginx.service`")),
+    ("container:id:", (is_container_id, "a container ID of 64 hexadecimal digits")),
+    ("k8s:ns:", (is_valid_value, "a Kubernetes namespace")),
+    ("k8s:sa:", (is_valid_value, "a service account")),
+    ("k8s:pod:", (is_valid_value, "a pod name")),
+    ("k8s:container:", (is_valid_value, "a container name")),
+    (LABEL_PREFIX, (is_label, "a pod label in the form `KEY:VALUE`")),
 ];
 
-/// Before a label of a pod.
-pub(crate) const LABEL: &str = "k8s:label:";
+/// Prefix of pod label selectors.
+pub(crate) const LABEL_PREFIX: &str = "k8s:label:";
 
 impl Selector {
     /// Parses the text form.
     ///
     /// # Errors
-    /// `InvalidArgument`, saying what would be accepted.
+    /// Returns `InvalidArgument` with a description of the accepted format.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         if text.len() > SELECTOR_BYTES_MAX {
-            return Err(refused(text, "it is too long"));
+            return Err(invalid_selector(text, "it is too long"));
         }
         // Hexadecimal is case-insensitive, and some tools print it in uppercase.
         let is_hexadecimal = text.starts_with("unix:sha256:") || text.starts_with("container:id:");
         let lowercase = is_hexadecimal.then(|| text.to_ascii_lowercase());
         let text = lowercase.as_deref().unwrap_or(text);
-        if let Some(of_node) = text.strip_prefix("node:") {
-            let found = of_node.split_once(':').filter(|(variable, value)| is_variable(variable) && is_value(value));
+        if let Some(node_selector) = text.strip_prefix("node:") {
+            let parts = node_selector
+                .split_once(':')
+                .filter(|(variable, value)| is_variable_name(variable) && is_valid_value(value));
             let node =
                 |(variable, value): (&str, &str)| Self::Node { variable: variable.to_owned(), value: value.to_owned() };
-            return found
-                .map(node)
-                .ok_or_else(|| refused(text, "use `node:VARIABLE:VALUE`, of the attestor of its agent"));
+            return parts.map(node).ok_or_else(|| {
+                invalid_selector(text, "use `node:VARIABLE:VALUE`, with a variable of the agent's attestor")
+            });
         }
-        if let Some((kind, (is_one, hint))) = MANAGED.iter().find(|(kind, _)| text.starts_with(kind)) {
-            let value = text.strip_prefix(kind).filter(|value| is_one(value));
+        if let Some((kind, (is_valid, hint))) = MANAGED_SELECTORS.iter().find(|(kind, _)| text.starts_with(kind)) {
+            let value = text.strip_prefix(kind).filter(|value| is_valid(value));
             return value
                 .map(|_| Self::Managed(text.to_owned()))
-                .ok_or_else(|| refused(text, &format!("after `{kind}` comes {hint}")));
+                .ok_or_else(|| invalid_selector(text, &format!("`{kind}` must be followed by {hint}")));
         }
         let (kind, value) = text.strip_prefix("unix:").and_then(|rest| rest.split_once(':')).ok_or_else(|| {
-            refused(
+            invalid_selector(
                 text,
                 "use `unix:uid:N`, `unix:gid:N`, `unix:path:/…`, `unix:sha256:…`, `systemd:unit:…`, `container:id:…`, `k8s:…` \
                  or `node:VARIABLE:VALUE`",
             )
         })?;
         match kind {
-            "uid" => number(value).map(Self::UnixUid).ok_or_else(|| refused(text, "a uid is a number")),
-            "gid" => number(value).map(Self::UnixGid).ok_or_else(|| refused(text, "a gid is a number")),
-            "path" if is_absolute(value) => Ok(Self::UnixPath(value.to_owned())),
-            "path" => Err(refused(text, "a path is absolute and has no empty, `.` or `..` part")),
+            "uid" => parse_number(value)
+                .map(Self::UnixUid)
+                .ok_or_else(|| invalid_selector(text, "the UID must be a decimal number")),
+            "gid" => parse_number(value)
+                .map(Self::UnixGid)
+                .ok_or_else(|| invalid_selector(text, "the GID must be a decimal number")),
+            "path" if is_canonical_path(value) => Ok(Self::UnixPath(value.to_owned())),
+            "path" => Err(invalid_selector(text, "the path must be absolute and have no empty, `.` or `..` segments")),
             "sha256" => types::SpkiHash::from_hex(value)
                 .map(|hash| Self::UnixSha256(hash.0))
-                .ok_or_else(|| refused(text, "a sha256 is 64 hexadecimal digits")),
-            _ => Err(refused(text, "the kinds are `uid`, `gid`, `path` and `sha256`")),
+                .ok_or_else(|| invalid_selector(text, "the SHA-256 hash must be 64 hexadecimal digits")),
+            _ => Err(invalid_selector(text, "`unix:` must be followed by `uid`, `gid`, `path` or `sha256`")),
         }
     }
 }
 
-/// As systemd names services; a brace would be a variable.
-fn is_unit(text: &str) -> bool {
+/// Returns true for a valid systemd service name. Braces are excluded because they mark variables.
+fn is_service_name(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b":-_.\\@".contains(&byte);
     text.strip_suffix(".service").is_some_and(|name| !name.is_empty() && name.bytes().all(is_plain))
 }
 
-fn is_container(text: &str) -> bool {
+fn is_container_id(text: &str) -> bool {
     types::SpkiHash::from_hex(text).is_some()
 }
 
-/// Kubernetes allows a prefix before the name of a label: `app.kubernetes.io/name:api`.
+/// Returns true for a valid `KEY:VALUE` label. Kubernetes allows a prefix in the key, as in
+/// `app.kubernetes.io/name:api`.
 fn is_label(text: &str) -> bool {
-    let is_key = |key: &str| key.split('/').all(is_value) && key.split('/').count() <= 2;
-    text.split_once(':').is_some_and(|(key, value)| is_key(key) && is_value(value))
+    let is_key = |key: &str| key.split('/').all(is_valid_value) && key.split('/').count() <= 2;
+    text.split_once(':').is_some_and(|(key, value)| is_key(key) && is_valid_value(value))
 }
 
-fn refused(text: &str, hint: &str) -> Refusal {
-    let shown: String = text.chars().take(120).collect();
-    Refusal::new(Reason::InvalidArgument, format!("`{shown}` is not a selector: {hint}"))
+fn invalid_selector(text: &str, hint: &str) -> Refusal {
+    let excerpt: String = text.chars().take(120).collect();
+    Refusal::new(Reason::InvalidArgument, format!("invalid selector `{excerpt}`: {hint}"))
 }
 
-/// A decimal number in its one canonical spelling.
-fn number(text: &str) -> Option<u32> {
-    let number: u32 = text.parse().ok()?;
-    (number.to_string() == text).then_some(number)
+/// Parses a decimal number in canonical form, without a sign or leading zeros.
+fn parse_number(text: &str) -> Option<u32> {
+    let value: u32 = text.parse().ok()?;
+    (value.to_string() == text).then_some(value)
 }
 
-/// A path as the kernel reports it for an executable: it never holds an empty or dotted part, so an entry that does
-/// would silently match nothing.
-fn is_absolute(path: &str) -> bool {
+/// Returns true if the kernel could report this path for an executable. Such a path has no empty, `.` or `..` segments,
+/// so an entry that had them would silently match nothing.
+fn is_canonical_path(path: &str) -> bool {
     path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(|part| !matches!(part, "" | "." | "..")))
         && !path.chars().any(char::is_control)
 }
@@ -176,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_property_has_one_spelling() {
+    fn selectors_have_canonical_form() {
         let hash = format!("unix:sha256:{}", "0f".repeat(32));
         let container = format!("container:id:{}", "0f".repeat(32));
         for good in [
@@ -233,14 +244,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_parses_prints_the_same(text in "((unix:(uid|gid|path|sha256)|k8s:(ns|label)|systemd:unit):)?[ -~]{0,70}") {
+        fn selector_round_trips_through_text(text in "((unix:(uid|gid|path|sha256)|k8s:(ns|label)|systemd:unit):)?[ -~]{0,70}") {
             if let Ok(selector) = Selector::parse(&text) {
                 prop_assert_eq!(selector.to_string(), text);
             }
         }
 
         #[test]
-        fn stored_selectors_come_back(uid: u32, hash: [u8; 32], path in "(/[a-z]{1,8}){1,4}") {
+        fn selectors_round_trip_through_postcard(uid: u32, hash: [u8; 32], path in "(/[a-z]{1,8}){1,4}") {
             let set: BTreeSet<_> =
                 [Selector::UnixUid(uid), Selector::UnixSha256(hash), Selector::UnixPath(path)].into();
             let bytes = postcard::to_stdvec(&set).expect("encodes");

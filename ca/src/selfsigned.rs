@@ -1,31 +1,32 @@
-//! Self-signed certificates for nodes, operators and agents. They are recognised by the hash of their key alone; the
-//! certificate is only the shape TLS wants a public key in, so its name and dates bind nobody.
+//! Self-signed certificates for nodes, operators and agents, which are identified only by the hash of their key. The
+//! certificate merely carries the public key in TLS, so its name and dates have no authority.
 
 use crypto::sign::P256Signer;
 use rcgen::DnType;
 use types::Time;
 
-use crate::keys::Signing;
-use crate::{Fault, profile};
+use crate::keys::RcgenKey;
+use crate::{CaError, profile};
 
-/// A self-signed certificate (DER) over that key: subject `CN={common_name}`, both TLS usages, no subject alternative name.
+/// Creates a self-signed DER certificate with subject `CN={common_name}`, both TLS usages and no subject alternative
+/// name.
 ///
-/// The serial number is derived from key and dates, so no randomness is needed; nothing is ever looked up by it.
+/// The serial number is derived from the key and dates, so no randomness is needed. It is never used for lookups.
 ///
 /// # Errors
-/// [`Fault::Encode`] when the encoder refuses the name.
+/// Returns [`CaError::Encode`] if the encoder rejects the name.
 pub fn self_signed(
     signer: &P256Signer,
     common_name: &str,
     not_before: Time,
     not_after: Time,
-) -> Result<Vec<u8>, Fault> {
-    let key = Signing::new(signer);
-    let mut named = signer.spki_der();
-    named.extend_from_slice(&not_before.0.to_be_bytes());
-    named.extend_from_slice(&not_after.0.to_be_bytes());
-    let serial = crate::Serial::from_random(crypto::hash::sha256(&named));
-    let mut params = profile::leaf(serial.as_bytes(), not_before, not_after, key.key_identifier());
+) -> Result<Vec<u8>, CaError> {
+    let key = RcgenKey::new(signer);
+    let mut serial_input = signer.spki_der();
+    serial_input.extend_from_slice(&not_before.0.to_be_bytes());
+    serial_input.extend_from_slice(&not_after.0.to_be_bytes());
+    let serial = crate::Serial::from_random(crypto::hash::sha256(&serial_input));
+    let mut params = profile::leaf_params(serial.as_bytes(), not_before, not_after, key.key_identifier());
     params.distinguished_name.push(DnType::CommonName, common_name);
     Ok(params.self_signed(&key)?.der().to_vec())
 }
@@ -37,9 +38,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_leaf_signed_by_its_own_key() {
+    fn certificate_is_self_signed_leaf() {
         let signer = P256Signer::generate();
-        let der = self_signed(&signer, "operators/alice", Time(60_000), Time(120_000)).expect("a certificate");
+        let der = self_signed(&signer, "operators/alice", Time(60_000), Time(120_000)).expect("certificate is created");
         let (rest, cert) = X509Certificate::from_der(&der).expect("parses");
         assert!(rest.is_empty());
         assert_eq!(cert.subject().to_string(), "CN=operators/alice");
@@ -53,9 +54,9 @@ mod tests {
     }
 
     #[test]
-    fn rustls_takes_it() {
+    fn webpki_accepts_certificate() {
         let signer = P256Signer::generate();
-        let der = self_signed(&signer, "node", Time(0), Time::NEVER).expect("a certificate").into();
-        webpki::EndEntityCert::try_from(&der).expect("webpki parses it");
+        let der = self_signed(&signer, "node", Time(0), Time::NEVER).expect("certificate is created").into();
+        webpki::EndEntityCert::try_from(&der).expect("webpki parses the certificate");
     }
 }

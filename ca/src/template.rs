@@ -1,71 +1,73 @@
-//! Variables: one registration for many workloads. `unix:path:/srv/{service}/run` holds for the program of every service, and `/ns/pay/{service}`
-//! gives each of them an id of its own.
+//! Templates with variables, which let one entry cover many workloads. For example, `unix:path:/srv/{service}/run`
+//! matches the executable of every service, and `/ns/pay/{service}` gives each its own SPIFFE ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::{Reason, Refusal, SpiffeId};
 
-/// What the variables of a registration stand for in one of its workloads; nothing where it has none.
+/// The values of an entry's variables for one workload. Empty if the entry has no variables.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Values(BTreeMap<String, String>);
+pub struct TemplateValues(BTreeMap<String, String>);
 
-impl Values {
-    /// Takes what an agent says of a process.
+impl TemplateValues {
+    /// Validates the variable values that an agent reports for a process.
     ///
     /// # Errors
-    /// `InvalidArgument` for a value that cannot stand in an id.
+    /// Returns `InvalidArgument` if a value is not allowed in a SPIFFE ID.
     pub fn new(values: BTreeMap<String, String>) -> Result<Self, Refusal> {
-        match values.iter().find(|(_, value)| !is_value(value)) {
+        match values.iter().find(|(_, value)| !is_valid_value(value)) {
             None => Ok(Self(values)),
             Some((variable, _)) => {
-                let message =
-                    format!("`{variable}` stands for what no SPIFFE ID can hold: letters, digits, `.`, `-`, `_`");
+                let message = format!(
+                    "the value of `{variable}` is not allowed in a SPIFFE ID: use only letters, digits, `.`, `-` and `_`"
+                );
                 Err(Refusal::new(Reason::InvalidArgument, message))
             }
         }
     }
 
-    /// By variable.
+    /// Returns the values by variable name.
     #[must_use]
     pub const fn as_map(&self) -> &BTreeMap<String, String> {
         &self.0
     }
 
-    /// Whether a variable can stand for that, beside what it stands for already.
+    /// Binds a variable. Returns false if the value is invalid or the variable already has a different value.
     pub(crate) fn bind(&mut self, variable: &str, value: &str) -> bool {
-        is_value(value) && self.0.entry(variable.to_owned()).or_insert_with(|| value.to_owned()) == value
+        is_valid_value(value) && self.0.entry(variable.to_owned()).or_insert_with(|| value.to_owned()) == value
     }
 }
 
-/// Part of one segment of a path (SPIFFE-ID §2.2): no value leads out of the segment that it stands in.
-pub(crate) fn is_value(text: &str) -> bool {
+/// Returns true if the text is valid within one path segment (SPIFFE-ID §2.2), so that it cannot escape that segment.
+pub(crate) fn is_valid_value(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
 }
 
-/// A text in which `{variables}` may stand. Without one it stands for itself.
+/// A string that may contain `{variables}`. Without variables it is a literal.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Template(String);
 
 impl Template {
-    /// Takes a text whose braces all belong to variables.
+    /// Parses a template.
     ///
     /// # Errors
-    /// `InvalidArgument` when one does not.
+    /// Returns `InvalidArgument` if a brace is not part of a variable.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         let mut parts = text.split('{');
         let is_plain = |text: &str| !text.contains('}');
-        let is_part = |part: &str| part.split_once('}').is_some_and(|(name, text)| is_variable(name) && is_plain(text));
+        let is_part =
+            |part: &str| part.split_once('}').is_some_and(|(name, text)| is_variable_name(name) && is_plain(text));
         if parts.next().is_none_or(is_plain) && parts.all(is_part) {
             return Ok(Self(text.to_owned()));
         }
-        let shown: String = text.chars().take(80).collect();
-        let message = format!("`{shown}` has a brace that is not part of a variable such as `{{service}}`");
+        let excerpt: String = text.chars().take(80).collect();
+        let message = format!("`{excerpt}` has a brace that is not part of a variable such as `{{service}}`");
         Err(Refusal::new(Reason::InvalidArgument, message))
     }
 
-    /// The text as it was written.
+    /// Returns the template's text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -76,55 +78,56 @@ impl Template {
         Self(self.0.to_ascii_lowercase())
     }
 
-    /// The variables that stand in it.
+    /// Returns the names of the template's variables.
     #[must_use]
     pub fn variables(&self) -> BTreeSet<&str> {
         self.0.split('{').skip(1).filter_map(|part| part.split_once('}').map(|(name, _)| name)).collect()
     }
 
-    /// The text with the same for each variable.
-    pub(crate) fn example(&self, each: &str) -> String {
+    /// Returns the text with every variable replaced by `value`.
+    pub(crate) fn fill_all_with(&self, value: &str) -> String {
         let parts = self.0.split('{').enumerate();
-        let plain = |(place, part): (usize, &str)| match part.split_once('}').filter(|_| place > 0) {
-            Some((_, text)) => format!("{each}{text}"),
+        let fill_part = |(index, part): (usize, &str)| match part.split_once('}').filter(|_| index > 0) {
+            Some((_, text)) => format!("{value}{text}"),
             None => part.to_owned(),
         };
-        parts.map(plain).collect()
+        parts.map(fill_part).collect()
     }
 
-    /// Whether a text is one that this stands for; `values` then has what its variable stands for. It has one variable at most.
-    pub(crate) fn matches(&self, text: &str, values: &mut Values) -> bool {
+    /// Matches `text` against the template and binds its variable in `values`. The template must have at most one
+    /// variable.
+    pub(crate) fn matches(&self, text: &str, values: &mut TemplateValues) -> bool {
         let Some((head, rest)) = self.0.split_once('{') else { return self.0 == text };
         let (variable, tail) = rest.split_once('}').unwrap_or_default();
         let between = text.strip_prefix(head).and_then(|rest| rest.strip_suffix(tail));
         between.is_some_and(|value| values.bind(variable, value))
     }
 
-    /// Whether that is one of the ids that this can be filled to. Each part of the path has one variable at most.
+    /// Returns true if filling in the template can produce `id`. Each path segment must have at most one variable.
     #[must_use]
-    pub fn stands_for(&self, id: &str) -> bool {
+    pub fn matches_id(&self, id: &str) -> bool {
         if !self.0.contains('{') {
             return self.0 == id;
         }
-        let mut values = Values::default();
-        let (parts, of_id) = (self.0.split('/'), id.split('/'));
-        parts.clone().count() == of_id.clone().count()
-            && parts.zip(of_id).all(|(part, text)| Self(part.to_owned()).matches(text, &mut values))
+        let mut values = TemplateValues::default();
+        let (parts, id_parts) = (self.0.split('/'), id.split('/'));
+        parts.clone().count() == id_parts.clone().count()
+            && parts.zip(id_parts).all(|(part, text)| Self(part.to_owned()).matches(text, &mut values))
     }
 
-    /// The text with each variable replaced.
+    /// Returns the text with each variable replaced by its value.
     ///
     /// # Errors
-    /// `InvalidArgument` when a variable stands for nothing.
-    pub fn fill(&self, values: &Values) -> Result<String, Refusal> {
+    /// Returns `InvalidArgument` if a variable has no value.
+    pub fn fill(&self, values: &TemplateValues) -> Result<String, Refusal> {
         let mut filled = String::with_capacity(self.0.len());
-        for (place, part) in self.0.split('{').enumerate() {
-            let Some((variable, text)) = part.split_once('}').filter(|_| place > 0) else {
+        for (index, part) in self.0.split('{').enumerate() {
+            let Some((variable, text)) = part.split_once('}').filter(|_| index > 0) else {
                 filled.push_str(part);
                 continue;
             };
             let value = values.0.get(variable).ok_or_else(|| {
-                let message = format!("the variable `{variable}` of `{self}` stands for nothing here");
+                let message = format!("variable `{variable}` in `{self}` has no value");
                 Refusal::new(Reason::InvalidArgument, message)
             })?;
             filled.push_str(value);
@@ -134,7 +137,7 @@ impl Template {
     }
 }
 
-pub(crate) fn is_variable(name: &str) -> bool {
+pub(crate) fn is_variable_name(name: &str) -> bool {
     (1..=32).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'))
 }
 
@@ -182,23 +185,26 @@ mod tests {
 
     use super::*;
 
-    fn values(pairs: &[(&str, &str)]) -> Values {
+    fn values(pairs: &[(&str, &str)]) -> TemplateValues {
         let owned = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        Values::new(owned.collect()).expect("values")
+        TemplateValues::new(owned.collect()).expect("values")
     }
 
     #[test]
-    fn each_variable_is_replaced_by_what_it_stands_for() {
-        let template = Template::parse("/ns/pay/{team}-{service}/{team}").expect("a template");
+    fn fill_replaces_each_variable() {
+        let template = Template::parse("/ns/pay/{team}-{service}/{team}").expect("valid template");
         assert_eq!(template.variables(), ["service", "team"].into());
         let filled = template.fill(&values(&[("team", "a"), ("service", "b.c")])).expect("fills");
         assert_eq!(filled, "/ns/pay/a-b.c/a");
-        assert_eq!(template.fill(&values(&[("team", "a")])).expect_err("lacks one").reason, Reason::InvalidArgument);
-        assert_eq!(Template::parse("/a").expect("plain").fill(&Values::default()), Ok("/a".to_owned()));
+        assert_eq!(
+            template.fill(&values(&[("team", "a")])).expect_err("a value is missing").reason,
+            Reason::InvalidArgument
+        );
+        assert_eq!(Template::parse("/a").expect("plain").fill(&TemplateValues::default()), Ok("/a".to_owned()));
     }
 
     #[test]
-    fn every_brace_belongs_to_a_variable() {
+    fn stray_braces_are_rejected() {
         for bad in [
             "{",
             "}",
@@ -217,21 +223,24 @@ mod tests {
     }
 
     #[test]
-    fn no_value_leads_out_of_its_segment() {
+    fn values_cannot_escape_their_segment() {
         for bad in ["", "a/b", "a%2fb", "ä", "a b", "{a}"] {
-            assert!(Values::new([("x".to_owned(), bad.to_owned())].into()).is_err(), "{bad}");
-            assert!(!Values::default().bind("x", bad), "{bad}");
+            assert!(TemplateValues::new([("x".to_owned(), bad.to_owned())].into()).is_err(), "{bad}");
+            assert!(!TemplateValues::default().bind("x", bad), "{bad}");
         }
-        let mut bound = Values::default();
-        assert!(bound.bind("x", "1") && bound.bind("x", "1") && !bound.bind("x", "2"), "it stands for one thing");
+        let mut bindings = TemplateValues::default();
+        assert!(
+            bindings.bind("x", "1") && bindings.bind("x", "1") && !bindings.bind("x", "2"),
+            "a variable has only one value"
+        );
     }
 
     proptest! {
         #[test]
-        fn what_is_filled_has_no_braces_left(text in "[a{}/]{0,12}", value in "[a-z.]{1,4}") {
+        fn filled_template_has_no_braces(text in "[a{}/]{0,12}", value in "[a-z.]{1,4}") {
             if let Ok(template) = Template::parse(&text) {
                 let all = template.variables().into_iter().map(|name| (name.to_owned(), value.clone())).collect();
-                let filled = template.fill(&Values::new(all).expect("values")).expect("fills");
+                let filled = template.fill(&TemplateValues::new(all).expect("values")).expect("fills");
                 let has_braces = filled.contains(['{', '}']);
                 prop_assert!(!has_braces);
                 prop_assert_eq!(filled.matches('/').count(), text.matches('/').count());

@@ -1,46 +1,49 @@
-//! Exit codes: stable, documented in docs/operate/cli.md, one a class of answers that a script treats alike.
+//! Exit codes. They are stable and documented in docs/operate/cli.md. Each covers a class of errors that a script
+//! handles alike.
 
 use types::Reason;
 
-/// How the program ends.
+/// The program's exit code.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub(crate) enum Exit {
-    /// It was done.
-    Done = 0,
-    /// Something failed that is none of the below: a file, a fault of the service.
+    /// The command succeeded.
+    Success = 0,
+    /// Any failure not listed below, such as a file error or an internal server error.
     Failed = 1,
-    /// The command line cannot be understood (clap uses the same code).
+    /// The command line is invalid (clap uses the same code).
     Usage = 2,
-    /// The thing is not there, or you may not see it.
+    /// The resource does not exist, or the caller may not see it.
     NotFound = 3,
-    /// You may not do this, or you are not known.
+    /// The caller is not authenticated or not authorized.
     Denied = 4,
-    /// The state of things does not allow it: it exists already, it has changed, it is disabled.
+    /// The current state does not allow the operation: for example, the resource already exists, has changed or is
+    /// disabled.
     Conflict = 5,
-    /// A value is malformed or out of bounds.
+    /// A value is malformed or out of range.
     Invalid = 6,
-    /// Data does not verify: a ciphertext, a signature, an audit log.
+    /// A ciphertext, signature or audit log failed verification.
     Unverified = 7,
-    /// No node could answer: unreachable, sealed, without quorum or lease. The only code worth a retry.
+    /// No node could serve the request: for example, nodes are unreachable, sealed, or lack a quorum or lease. This is
+    /// the only retryable code.
     Unavailable = 8,
-    /// The cluster is not the one that this identity belongs to.
+    /// The cluster is not the one that the credentials belong to.
     Untrusted = 9,
-    /// Nobody reads the output any more: what a shell reports for a program that a closed pipe ended.
-    Unread = 141,
+    /// The reader closed the output pipe. Shells report this code for a program killed by SIGPIPE.
+    BrokenPipe = 141,
 }
 
 impl Exit {
-    /// The code of a refusal.
+    /// Returns the exit code for a refusal reason.
     #[must_use]
-    pub(crate) const fn of_reason(reason: Reason) -> Self {
+    pub(crate) const fn from_reason(reason: Reason) -> Self {
         match reason {
             Reason::NotFound => Self::NotFound,
             Reason::PermissionDenied | Reason::TokenRejected | Reason::CredentialRejected | Reason::UnsealFailed => {
                 Self::Denied
             }
             Reason::AlreadyExists
-            | Reason::Stale
+            | Reason::Conflict
             | Reason::PreconditionFailed
             | Reason::RequestIdReused
             | Reason::RequestIdExpired
@@ -59,16 +62,16 @@ impl Exit {
             Reason::InvalidArgument | Reason::LimitExceeded | Reason::OutsideNamespace => Self::Invalid,
             Reason::InvalidCiphertext | Reason::InvalidSignature => Self::Unverified,
             Reason::Sealed
-            | Reason::LeaseExpired
+            | Reason::NodeNotReady
             | Reason::NoQuorum
             | Reason::NoAuthority
             | Reason::Draining
             | Reason::Removed
             | Reason::AuditUnavailable
-            | Reason::FencePending
-            | Reason::LedgerPending
+            | Reason::PropagationPending
+            | Reason::JournalPending
             | Reason::DiskFull
-            | Reason::DataDamaged => Self::Unavailable,
+            | Reason::ChecksumMismatch => Self::Unavailable,
             Reason::Unimplemented | Reason::Internal => Self::Failed,
         }
     }
@@ -87,10 +90,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_of_reasons_and_codes_is_as_documented() {
+    fn exit_codes_match_documentation() {
         let (mut table, page) = (String::new(), include_str!("../../docs/spec/errors.md"));
         for reason in Reason::ALL {
-            let exit = Exit::of_reason(*reason) as u8;
+            let exit = Exit::from_reason(*reason) as u8;
             writeln!(table, "{exit} {}", reason.as_str()).expect("writes");
             let listed = page.lines().find(|line| line.starts_with(&format!("| `{}` |", reason.as_str())));
             assert!(
@@ -115,7 +118,7 @@ mod tests {
             4 TOKEN_REJECTED
             4 CREDENTIAL_REJECTED
             8 SEALED
-            8 LEASE_EXPIRED
+            8 NODE_NOT_READY
             8 NO_QUORUM
             5 ALREADY_INITIALIZED
             5 NOT_INITIALIZED
@@ -125,19 +128,19 @@ mod tests {
             1 UNIMPLEMENTED
             1 INTERNAL
             8 DRAINING
-            8 FENCE_PENDING
+            8 PROPAGATION_PENDING
             8 REMOVED
             5 RESTORE_QUARANTINE
             8 DISK_FULL
             5 KEY_DESTROYED
-            8 LEDGER_PENDING
+            8 JOURNAL_PENDING
             5 WRONG_PURPOSE
             7 INVALID_SIGNATURE
             5 VERSION_TOO_OLD
             5 NAMESPACE_CLOSED
             5 USAGE_EXHAUSTED
             5 VERSION_IN_USE
-            8 DATA_DAMAGED
+            8 CHECKSUM_MISMATCH
             5 APPROVAL_REQUIRED
         "#]]
         .assert_eq(&table);

@@ -1,7 +1,7 @@
-//! Why a command failed, as it is printed: `error: what happened`, then `  try: the next thing`.
+//! The error type of commands. It prints as `error: <message>`, optionally followed by `  try: <hint>`.
 
+use chancery_client::credentials::{CredentialsError, KeyFileError};
 use chancery_client::envelope::EnvelopeError;
-use chancery_client::identity::{IdentityError, KeyFileError};
 use chancery_client::pki_file::LoadError;
 use chancery_client::private_file::FileError;
 use chancery_client::trust::TrustError;
@@ -11,106 +11,106 @@ use types::Reason;
 
 use crate::exit::Exit;
 
-const NO_QUORUM_HINT: &str = "`chancery cluster status`, then start and unseal the missing nodes; if a majority is lost \
-                              for good, `chancery cluster recover --help`";
+const NO_QUORUM_HINT: &str = "`chancery cluster status`, then start and unseal the missing nodes; if a majority is \
+                              permanently lost, `chancery cluster recover --help`";
 
-/// A failure with its exit code and, where there is one, the next thing to try.
+/// A command failure, with its exit code and an optional hint about what to try next.
 #[derive(Debug)]
 pub(crate) struct Failure {
     message: String,
     hint: Option<String>,
     reason: Option<Reason>,
     exit: Exit,
-    /// Of a program that was run for somebody: it has said by itself what was wrong.
-    of_command: Option<u8>,
+    /// Exit code of a child program run for the user. Nothing is printed, because the child reports its own errors.
+    child_exit: Option<u8>,
 }
 
 impl Failure {
-    /// A failure in those words.
+    /// Creates a failure with the given exit code and message.
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { message: message.into(), hint: None, reason: None, exit, of_command: None }
+        Self { message: message.into(), hint: None, reason: None, exit, child_exit: None }
     }
 
-    /// A program that was run for somebody ended with that code, and so does this one.
-    pub(crate) fn of_command(code: u8) -> Self {
-        Self { of_command: Some(code), ..Self::new(Exit::Failed, "the program failed") }
+    /// Creates a failure that passes on a child program's exit code.
+    pub(crate) fn child_exit(code: u8) -> Self {
+        Self { child_exit: Some(code), ..Self::new(Exit::Failed, "the program failed") }
     }
 
-    /// The code of that program, if it is about one.
-    pub(crate) fn code_of_command(&self) -> Option<u8> {
-        self.of_command
+    /// Returns the child program's exit code, if this failure passes one on.
+    pub(crate) fn child_exit_code(&self) -> Option<u8> {
+        self.child_exit
     }
 
-    /// The output could not be written. That nobody reads it any more is no mistake of anybody's (`| head -1`).
-    pub(crate) fn output(error: &std::io::Error) -> Self {
-        let exit = if error.kind() == std::io::ErrorKind::BrokenPipe { Exit::Unread } else { Exit::Failed };
-        Self::new(exit, format!("the output could not be written: {error}"))
+    /// Converts an error from writing the output. A broken pipe, as with `| head -1`, exits silently.
+    pub(crate) fn from_output_error(error: &std::io::Error) -> Self {
+        let exit = if error.kind() == std::io::ErrorKind::BrokenPipe { Exit::BrokenPipe } else { Exit::Failed };
+        Self::new(exit, format!("cannot write the output: {error}"))
     }
 
-    /// What an update names as changed.
+    /// Builds an update mask from the paths of the changed fields.
     ///
     /// # Errors
-    /// When that is nothing: no option was given.
-    pub(crate) fn unless_changed(paths: Vec<String>, command: &str) -> Result<FieldMask, Self> {
+    /// Returns a usage error if `paths` is empty, which means that no option was given.
+    pub(crate) fn require_update_mask(paths: Vec<String>, command: &str) -> Result<FieldMask, Self> {
         if paths.is_empty() {
-            let text = "nothing is to be changed: no option says what";
+            let text = "nothing to update: pass at least one option";
             return Err(Self::new(Exit::Usage, text).hint(format!("chancery {command} --help")));
         }
         Ok(FieldMask { paths })
     }
 
-    /// The same, with the next thing to try in the place of what was there.
+    /// Sets the hint, replacing any existing one.
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The same, with the next thing to try if it is a refusal for that reason.
+    /// Sets the hint if this failure is a refusal with the given reason.
     #[must_use]
     pub(crate) fn hint_for(self, reason: Reason, hint: impl Into<String>) -> Self {
         if self.reason == Some(reason) { self.hint(hint) } else { self }
     }
 
-    /// The same as [`Failure::hint_for`], unless there is something to try already.
+    /// Like [`Failure::hint_for`], but keeps an existing hint.
     #[must_use]
     pub(crate) fn or_hint_for(self, reason: Reason, hint: impl Into<String>) -> Self {
         if self.hint.is_some() { self } else { self.hint_for(reason, hint) }
     }
 
-    /// The same as [`Failure::hint_for`], if its message speaks of that too: one reason may have several causes.
+    /// Like [`Failure::hint_for`], but only if the message contains `subject`. One reason can have several causes.
     #[must_use]
-    pub(crate) fn hint_about(self, reason: Reason, subject: &str, hint: impl Into<String>) -> Self {
+    pub(crate) fn hint_if_mentions(self, reason: Reason, subject: &str, hint: impl Into<String>) -> Self {
         if self.message.contains(subject) { self.hint_for(reason, hint) } else { self }
     }
 
-    /// The same, with more after the message, if it is a refusal for that reason.
+    /// Appends text to the message if this failure is a refusal with the given reason.
     #[must_use]
-    pub(crate) fn add_for(self, reason: Reason, more: &str) -> Self {
-        if self.reason == Some(reason) { self.add(more) } else { self }
+    pub(crate) fn append_for(self, reason: Reason, text: &str) -> Self {
+        if self.reason == Some(reason) { self.append(text) } else { self }
     }
 
-    /// The same, with more after the message.
+    /// Appends text to the message.
     #[must_use]
-    pub(crate) fn add(mut self, more: &str) -> Self {
+    pub(crate) fn append(mut self, text: &str) -> Self {
         self.message.push_str("; ");
-        self.message.push_str(more);
+        self.message.push_str(text);
         self
     }
 
-    /// The same, of one among several.
+    /// Prefixes the message with the name of the item that failed.
     #[must_use]
-    pub(crate) fn about(mut self, name: &str) -> Self {
+    pub(crate) fn with_prefix(mut self, name: &str) -> Self {
         self.message = format!("{name}: {}", self.message);
         self
     }
 
-    /// What failed, without the prefix and the hint.
+    /// Returns the message without the `error:` prefix and the hint.
     pub(crate) fn message(&self) -> &str {
         &self.message
     }
 
-    /// The exit code.
+    /// Returns the exit code.
     #[must_use]
     pub(crate) fn exit(&self) -> Exit {
         self.exit
@@ -128,15 +128,15 @@ impl std::fmt::Display for Failure {
 }
 
 /// Returns true if every node would give this error, because the request is invalid or the caller is not allowed.
-pub(crate) fn concerns_the_request(error: &chancery_client::Error) -> bool {
-    matches!(error.reason().map(Exit::of_reason), Some(Exit::Denied | Exit::Invalid))
+pub(crate) fn is_request_error(error: &chancery_client::Error) -> bool {
+    matches!(error.reason().map(Exit::from_reason), Some(Exit::Denied | Exit::Invalid))
 }
 
-/// Why one node did not answer, for a row that names it already.
-pub(crate) fn of_one_node(error: &chancery_client::Error) -> String {
+/// Formats the error of a single node without its address, for a table row that already names the node.
+pub(crate) fn node_error_message(error: &chancery_client::Error) -> String {
     match error {
-        chancery_client::Error::Unreachable { tried } => match tried.as_slice() {
-            [one] => one.why.clone(),
+        chancery_client::Error::Unreachable { failures: tried } => match tried.as_slice() {
+            [attempt] => attempt.message.clone(),
             _ => error.to_string(),
         },
         _ => error.to_string(),
@@ -148,7 +148,7 @@ impl From<chancery_client::Error> for Failure {
         use chancery_client::Error;
         let reason = error.reason();
         let exit = match (&error, reason) {
-            (_, Some(reason)) => Exit::of_reason(reason),
+            (_, Some(reason)) => Exit::from_reason(reason),
             (Error::Trust(_), None) => Exit::Untrusted,
             (Error::Setup(_), None) => Exit::Usage,
             (Error::Unreachable { .. } | Error::Refused { .. } | Error::AllSealed { .. }, None) => Exit::Unavailable,
@@ -156,42 +156,44 @@ impl From<chancery_client::Error> for Failure {
         let hint = match (&error, reason) {
             (_, Some(Reason::Sealed)) => Some("chancery seal unseal"),
             (_, Some(Reason::CredentialRejected)) => {
-                Some("check `--identity`; an admin sees who is enrolled with `chancery operator list`")
+                Some("check `--identity`; an admin can list enrolled operators with `chancery operator list`")
             }
             (_, Some(Reason::NotInitialized)) => Some("chancery init"),
-            (_, Some(Reason::NoQuorum | Reason::LeaseExpired)) => Some(NO_QUORUM_HINT),
-            (_, Some(Reason::Stale)) => Some("the same command again"),
-            (_, Some(Reason::LedgerPending)) => {
-                Some("make the ledger writable on the leader; `chancery cluster status` shows why it is not")
+            (_, Some(Reason::NoQuorum | Reason::NodeNotReady)) => Some(NO_QUORUM_HINT),
+            (_, Some(Reason::Conflict)) => Some("run the command again"),
+            (_, Some(Reason::JournalPending)) => {
+                Some("make the revocation journal writable on the leader; `chancery cluster status` shows the error")
             }
-            (_, Some(Reason::FencePending)) => {
-                Some("wait that long: what you asked for is done; `chancery cluster status` shows who is away")
+            (_, Some(Reason::PropagationPending)) => {
+                Some("wait for propagation: the change is committed; `chancery cluster status` shows unreachable nodes")
             }
-            (Error::Unreachable { tried }, _) if tried.iter().any(|node| node.why == "sealed") => {
+            (Error::Unreachable { failures: tried }, _) if tried.iter().any(|node| node.message == "sealed") => {
                 Some("`chancery seal unseal`, and start the other nodes")
             }
             // A leader that has lost its followers accepts the call and then waits for a quorum.
-            (Error::Unreachable { tried }, _) if tried.len() > 1 && tried.iter().any(|node| timed_out(&node.why)) => {
+            (Error::Unreachable { failures: tried }, _)
+                if tried.len() > 1 && tried.iter().any(|node| is_timeout(&node.message)) =>
+            {
                 Some(NO_QUORUM_HINT)
             }
-            (Error::Trust(TrustError::Older { .. }), _) => Some(
-                "if the cluster was restored, restore it again with `--seen-generation` set to the generation seen before",
+            (Error::Trust(TrustError::Outdated { .. }), _) => Some(
+                "if the cluster was restored, restore it again with `--seen-generation` set to the previously seen generation",
             ),
-            (Error::Unreachable { .. }, _) => Some("check `--addr` and that the nodes run"),
+            (Error::Unreachable { .. }, _) => Some("check `--addr` and that the nodes are running"),
             (Error::Trust(_), _) => Some("check that `--addr` and `--identity` belong to the same cluster"),
             _ => None,
         };
         let message = match reason {
-            // The cluster names the field of the request, and here it is an option.
+            // The server's message names the request field. Show the matching flag instead.
             Some(Reason::VersionInUse) => error.to_string().replace("`force`", "`--force`"),
             _ => error.to_string(),
         };
-        Self { message, hint: hint.map(str::to_owned), reason, exit, of_command: None }
+        Self { message, hint: hint.map(str::to_owned), reason, exit, child_exit: None }
     }
 }
 
-fn timed_out(why: &str) -> bool {
-    why.contains("Timeout expired") || why.contains("no answer in time")
+fn is_timeout(message: &str) -> bool {
+    message.contains("Timeout expired") || message.contains("no response in time")
 }
 
 impl From<EnvelopeError> for Failure {
@@ -200,10 +202,10 @@ impl From<EnvelopeError> for Failure {
             EnvelopeError::Service(error) => error.into(),
             EnvelopeError::Refused(refusal) => {
                 let reason = Some(refusal.reason);
-                Self { reason, ..Self::new(Exit::of_reason(refusal.reason), refusal.to_string()) }
+                Self { reason, ..Self::new(Exit::from_reason(refusal.reason), refusal.to_string()) }
             }
             EnvelopeError::Io { source, .. } if source.kind() == std::io::ErrorKind::BrokenPipe => {
-                Self::output(&source)
+                Self::from_output_error(&source)
             }
             error @ EnvelopeError::Io { .. } => Self::new(Exit::Failed, error.to_string()),
         }
@@ -219,19 +221,19 @@ impl From<LoadError> for Failure {
 impl From<FileError> for Failure {
     fn from(error: FileError) -> Self {
         match error {
-            FileError::NotRegular { .. } => {
-                Self::new(Exit::Invalid, error.to_string()).hint("leave `--out` out for stdout")
+            FileError::NotRegularFile { .. } => {
+                Self::new(Exit::Invalid, error.to_string()).hint("omit `--out` to write to stdout")
             }
             error => Self::new(Exit::Failed, error.to_string()),
         }
     }
 }
 
-impl From<IdentityError> for Failure {
-    fn from(error: IdentityError) -> Self {
+impl From<CredentialsError> for Failure {
+    fn from(error: CredentialsError) -> Self {
         match error {
-            IdentityError::File(error) => error.into(),
-            IdentityError::Key(error) => error.into(),
+            CredentialsError::File(error) => error.into(),
+            CredentialsError::Key(error) => error.into(),
         }
     }
 }
@@ -250,13 +252,13 @@ impl From<WorkloadError> for Failure {
     fn from(error: WorkloadError) -> Self {
         match error {
             WorkloadError::Refused(error) => {
-                let hint = "chancery entry list, and compare its selectors with this process; chancery identity list for a quarantine";
+                let hint = "compare the selectors in `chancery entry list` with this process; check `chancery identity list` for a quarantine";
                 Self::from(error).hint_for(Reason::PermissionDenied, hint)
             }
-            error @ WorkloadError::NoAgent { .. } => Self::new(Exit::Unavailable, error.to_string())
-                .hint("check SPIFFE_ENDPOINT_SOCKET and that `chancery agent` runs"),
+            error @ WorkloadError::AgentUnreachable { .. } => Self::new(Exit::Unavailable, error.to_string())
+                .hint("check SPIFFE_ENDPOINT_SOCKET and that `chancery agent` is running"),
             error @ WorkloadError::Address(_) => Self::new(Exit::Usage, error.to_string()),
-            error @ WorkloadError::NotGiven(_) => Self::new(Exit::NotFound, error.to_string()),
+            error @ WorkloadError::SvidNotFound(_) => Self::new(Exit::NotFound, error.to_string()),
             error @ WorkloadError::Malformed(_) => Self::new(Exit::Unverified, error.to_string()),
         }
     }
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn what_users_read() {
+    fn failures_print_message_and_hint() {
         let not_found = refused(Reason::NotFound, "key `invoice` was not found, or you may not see it")
             .hint_for(Reason::NotFound, "chancery key list");
         assert_eq!(
@@ -283,17 +285,17 @@ mod tests {
         );
         assert_eq!(not_found.exit(), Exit::NotFound);
 
-        let wrong = refused(Reason::InvalidCiphertext, "ciphertext or context does not verify")
-            .add_for(Reason::InvalidCiphertext, "nothing was written");
+        let invalid = refused(Reason::InvalidCiphertext, "ciphertext or context does not verify")
+            .append_for(Reason::InvalidCiphertext, "nothing was written");
         assert_eq!(
-            wrong.to_string(),
+            invalid.to_string(),
             "error: ciphertext or context does not verify (INVALID_CIPHERTEXT); nothing was written"
         );
-        let used = refused(Reason::VersionInUse, "it was opened today; `force` does it all the same");
+        let in_use = refused(Reason::VersionInUse, "it was opened today; `force` does it all the same");
         assert_eq!(
-            used.to_string(),
+            in_use.to_string(),
             "error: it was opened today; `--force` does it all the same (VERSION_IN_USE)",
-            "as it is typed"
+            "the field name is shown as a flag"
         );
         let sealed = Failure::from(Error::AllSealed { nodes: 3 });
         assert_eq!(
@@ -304,28 +306,28 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_has_gone_is_not_a_failure_of_ours() {
-        let kind = |kind: std::io::ErrorKind| Failure::output(&kind.into()).exit();
-        assert_eq!(kind(std::io::ErrorKind::BrokenPipe), Exit::Unread);
+    fn broken_pipe_has_separate_exit_code() {
+        let kind = |kind: std::io::ErrorKind| Failure::from_output_error(&kind.into()).exit();
+        assert_eq!(kind(std::io::ErrorKind::BrokenPipe), Exit::BrokenPipe);
         assert_eq!(kind(std::io::ErrorKind::StorageFull), Exit::Failed);
         let source = std::io::ErrorKind::BrokenPipe.into();
-        let envelope = Failure::from(EnvelopeError::Io { what: "output".to_owned(), source });
-        assert_eq!(envelope.exit(), Exit::Unread);
+        let envelope = Failure::from(EnvelopeError::Io { context: "output".to_owned(), source });
+        assert_eq!(envelope.exit(), Exit::BrokenPipe);
     }
 
     #[test]
-    fn hints_are_for_their_reason_only() {
-        let names = |message| {
+    fn hints_apply_only_to_matching_reason() {
+        let render = |message| {
             refused(Reason::OutsideNamespace, message)
                 .hint_for(Reason::OutsideNamespace, "a path")
-                .hint_about(Reason::OutsideNamespace, "DNS name", "a suffix")
+                .hint_if_mentions(Reason::OutsideNamespace, "DNS name", "a suffix")
                 .to_string()
         };
-        assert!(names("path `/x` is not").ends_with("try: a path"));
-        assert!(names("DNS name `x` is not").ends_with("try: a suffix"));
+        assert!(render("path `/x` is not").ends_with("try: a path"));
+        assert!(render("DNS name `x` is not").ends_with("try: a suffix"));
         let other = refused(Reason::KeyDisabled, "key `a` is disabled").hint_for(Reason::NotFound, "chancery key list");
         assert_eq!(other.to_string(), "error: key `a` is disabled (KEY_DISABLED)");
-        assert_eq!(Failure::from(Error::Unreachable { tried: Vec::new() }).exit(), Exit::Unavailable);
+        assert_eq!(Failure::from(Error::Unreachable { failures: Vec::new() }).exit(), Exit::Unavailable);
         assert_eq!(Failure::from(Error::Setup("x".to_owned())).exit(), Exit::Usage);
     }
 }

@@ -1,29 +1,18 @@
-//! The `chancery` command: what was typed, and what is printed. `server` and `agent` start the crates of that name; all
-//! other commands are ordinary clients of the API, with no private door around policy and audit.
+//! The `chancery` command line: argument parsing and output. `server` and `agent` start the crates of the same name.
+//! All other commands are ordinary API clients, subject to the same policy and audit as any other client.
 //!
-//! Answers go to stdout, everything else to stderr; secrets come from files, prompts and stdin, never from arguments.
+//! Results go to stdout and everything else to stderr. Secrets are read from files, prompts or stdin, never from
+//! arguments.
 
-mod algorithms;
 mod args;
 mod commands;
 mod context;
-mod declared;
 mod dev;
 mod exit;
 mod failure;
-mod jwks_file;
-mod key_views;
-mod namespace_views;
-mod nodes;
+mod input;
 mod output;
-mod passphrase;
-mod private_memory;
-mod progress;
-mod receipts;
-mod reload;
-mod usage_args;
-mod values;
-mod views;
+mod process;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -36,42 +25,46 @@ use crate::failure::Failure;
 #[doc(hidden)]
 pub use crate::commands::fuzzing;
 
-/// What a shell reports for a command that Ctrl-C ended.
-const INTERRUPTED: u8 = 130;
+/// Exit code that shells report for a command interrupted by Ctrl-C.
+const EXIT_INTERRUPTED: u8 = 130;
 
-/// Runs the command of those arguments, the program's name first, to its exit code (docs/operate/cli.md).
+/// Runs a command and returns its exit code (docs/operate/cli.md). The first argument is the program name.
 #[must_use]
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    run_all(arguments.into_iter().collect())
+    run_with_args(arguments.into_iter().collect())
 }
 
-/// Not generic, so that the whole program is compiled once, here, and not in each binary that runs it.
-fn run_all(arguments: Vec<OsString>) -> ExitCode {
+/// Non-generic body of [`run`], so that the program is compiled once in this crate and not in each binary that calls
+/// it.
+fn run_with_args(arguments: Vec<OsString>) -> ExitCode {
     crypto::tls::install_provider();
     let cli = match args::global_flags::parse(arguments) {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version come this way too; if the terminal is gone there is nobody to tell.
-            let _gone = error.print();
+            // clap also returns `--help` and `--version` as errors. A failure to print has nowhere to be reported.
+            let _ignored = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Usage as u8));
         }
     };
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return report(&Failure::new(Exit::Failed, format!("no threads to run on: {error}"))),
+        Err(error) => {
+            return report_failure(&Failure::new(Exit::Failed, format!("cannot start the async runtime: {error}")));
+        }
     };
-    let outcome = runtime.block_on(interruptible(cli));
-    // Not waited for: a read from a terminal may still be blocking a thread.
+    let outcome = runtime.block_on(run_interruptible(cli));
+    // Do not wait for the runtime: a terminal read may still be blocking a thread.
     runtime.shutdown_background();
     match outcome {
-        Some(Ok(())) => Exit::Done.into(),
-        Some(Err(failure)) => report(&failure),
-        None => ExitCode::from(INTERRUPTED),
+        Some(Ok(())) => Exit::Success.into(),
+        Some(Err(failure)) => report_failure(&failure),
+        None => ExitCode::from(EXIT_INTERRUPTED),
     }
 }
 
-/// Runs the command. Ctrl-C drops it, so that its temporary files are removed; long-running commands end by themselves.
-async fn interruptible(cli: Cli) -> Option<Result<(), Failure>> {
+/// Runs the command, and returns `None` on Ctrl-C. Dropping the command removes its temporary files. Long-running
+/// commands handle signals themselves.
+async fn run_interruptible(cli: Cli) -> Option<Result<(), Failure>> {
     if cli.command.handles_signals() {
         return Some(commands::dispatch(cli).await);
     }
@@ -81,11 +74,11 @@ async fn interruptible(cli: Cli) -> Option<Result<(), Failure>> {
     }
 }
 
-fn report(failure: &Failure) -> ExitCode {
-    if let Some(code) = failure.code_of_command() {
+fn report_failure(failure: &Failure) -> ExitCode {
+    if let Some(code) = failure.child_exit_code() {
         return ExitCode::from(code);
     }
-    if failure.exit() != Exit::Unread {
+    if failure.exit() != Exit::BrokenPipe {
         output::note(&failure.to_string());
     }
     failure.exit().into()

@@ -1,6 +1,7 @@
-//! The `chancery` binary: everything it does is in the library beside it, so that tests can run the same program.
+//! The `chancery` binary. All logic is in the library, so that tests can run the same program.
 
-/// Under load a member makes a tenth more changes a second with it: each message takes and gives back memory some hundred times.
+/// mimalloc raises a node's write throughput under load by about 10%, because each message causes hundreds of
+/// allocations.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,44 +1,47 @@
-//! Encrypts and decrypts ten thousand rows with one call to the service for each direction.
+//! Encrypts and decrypts 10,000 rows using data key caching, with one request for each direction.
 //!
 //! ```text
 //! CHANCERY_IDENTITY=~/app cargo run -p chancery-client --example many_values -- namespaces/default/keys/orders
 //! ```
-#![allow(clippy::print_stdout, reason = "an example shows what it did")]
+#![allow(clippy::print_stdout, reason = "examples print their results")]
 
 use std::time::{Duration, Instant};
 
-use chancery_client::envelope::{Bound, CacheLimits, CachedKeys, ServiceKeys, open_value, seal_value};
-use chancery_client::identity::Folder;
+use chancery_client::credentials::CredentialsDir;
+use chancery_client::envelope::{
+    AssociatedData, CacheLimits, CachingKeyProvider, KmsKeyProvider, decrypt_value, encrypt_value,
+};
 use chancery_client::{Client, Config};
 
-type Fault = Box<dyn std::error::Error + Send + Sync>;
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[tokio::main]
-async fn main() -> Result<(), Fault> {
-    let folder = Folder::open(std::env::var("CHANCERY_IDENTITY")?)?;
-    let config = Config::from_folder(&folder, &|| Err("this program asks nobody".to_owned()))?;
+async fn main() -> Result<(), BoxError> {
+    let dir = CredentialsDir::open(std::env::var("CHANCERY_IDENTITY")?)?;
+    let config = Config::from_credentials_dir(&dir, &|| Err("this example cannot prompt for a passphrase".to_owned()))?;
     let client = Client::connect(config).await?;
-    run(client, &std::env::args().nth(1).ok_or("name a key: namespaces/default/keys/orders")?).await
+    run(client, &std::env::args().nth(1).ok_or("missing key name, for example namespaces/default/keys/orders")?).await
 }
 
-/// The key is named `namespaces/default/keys/…`, or `namespaces/default/aliases/…`.
-pub async fn run(client: Client, key: &str) -> Result<(), Fault> {
-    // Made once and cloned to wherever it is needed. After `max_age` a disabled key is out of use here as well: how long may that take?
+/// Runs the example. `key` is `namespaces/default/keys/…` or `namespaces/default/aliases/…`.
+pub async fn run(client: Client, key: &str) -> Result<(), BoxError> {
+    // Create the provider once and clone it. Cached data keys keep working for up to `max_age` after the key is
+    // disabled, so choose a delay that you can accept.
     let limits = CacheLimits { max_age: Duration::from_secs(60), ..CacheLimits::default() };
-    let keys = CachedKeys::new(ServiceKeys::of_key(client, key.to_owned()), limits)?;
-    // What all rows have in common: a context with the number of the row would take a data key for each.
-    let bound = Bound::new("default", [("table", "customers")])?;
+    let keys = CachingKeyProvider::new(KmsKeyProvider::new(client, key.to_owned()), limits)?;
+    // Use a context that all rows share. Including the row number would need one data key per row.
+    let associated_data = AssociatedData::new("default", [("table", "customers")])?;
 
     let started = Instant::now();
     let mut rows = Vec::new();
     for row in 0..10_000 {
-        rows.push(seal_value(&keys, &bound, format!("row {row}").as_bytes()).await?);
+        rows.push(encrypt_value(&keys, &associated_data, format!("row {row}").as_bytes()).await?);
     }
     for (row, ciphertext) in rows.iter().enumerate() {
-        if open_value(&keys, &bound, ciphertext).await?.expose() != format!("row {row}").as_bytes() {
-            return Err(format!("row {row} came back as another").into());
+        if decrypt_value(&keys, &associated_data, ciphertext).await?.expose() != format!("row {row}").as_bytes() {
+            return Err(format!("row {row} decrypted to a different value").into());
         }
     }
-    println!("{} rows there and back in {:?}: {keys:?}", rows.len(), started.elapsed());
+    println!("encrypted and decrypted {} rows in {:?}: {keys:?}", rows.len(), started.elapsed());
     Ok(())
 }

@@ -1,32 +1,32 @@
-//! Where a node is reached: `host:port`, checked once.
+//! A validated `host:port` address of a node.
 
 use rustls::pki_types::ServerName;
 
-/// The port of the API when an address names none.
+/// Default API port, used when an address has no port.
 pub const API_PORT: u16 = 7443;
 
-/// Longest text of an address: a DNS name, brackets and a port.
+/// Maximum length of an address: a DNS name, brackets and a port.
 const ADDRESS_BYTES_MAX: usize = types::limits::DNS_NAME_BYTES_MAX + 8;
 
-/// A host and a port; the host is a DNS name, an IPv4 address, or an IPv6 address in brackets.
+/// A host and a port. The host is a DNS name, an IPv4 address, or an IPv6 address in brackets.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Address {
-    /// `host:port`, as it is dialled.
+    /// Normalized `host:port`.
     text: String,
-    name: ServerName<'static>,
+    server_name: ServerName<'static>,
 }
 
-/// The text is no address; says what is.
+/// Error returned when a string is not a valid [`Address`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("`{0}` is not an address: use host:port, for example 127.0.0.1:7443 or [::1]:7443")]
+#[error("`{0}` is not a valid address: use host:port, for example 127.0.0.1:7443 or [::1]:7443")]
 pub struct AddressError(String);
 
 impl Address {
-    /// Parses `host:port`, or `host` for the port [`API_PORT`].
+    /// Parses `host:port` or `host`. The port defaults to [`API_PORT`].
     ///
     /// # Errors
-    /// When the host is neither a DNS name nor an IP address, or the port no port.
+    /// Fails if the host is not a DNS name or IP address, or the port is invalid.
     pub fn parse(text: &str) -> Result<Self, AddressError> {
         let error = || AddressError(text.chars().take(80).collect());
         if text.len() > ADDRESS_BYTES_MAX {
@@ -41,37 +41,37 @@ impl Address {
             }
             _ => (text, API_PORT),
         };
-        let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
-        let name = ServerName::try_from(bare.to_owned()).map_err(|_| error())?;
+        let bare_host = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+        let name = ServerName::try_from(bare_host.to_owned()).map_err(|_| error())?;
         let is_v6 = matches!(&name, ServerName::IpAddress(ip) if std::net::IpAddr::from(*ip).is_ipv6());
-        if port == 0 || (is_v6 != (bare.len() != host.len())) {
+        if port == 0 || (is_v6 != (bare_host.len() != host.len())) {
             return Err(error());
         }
-        Ok(Self { text: format!("{host}:{port}"), name })
+        Ok(Self { text: format!("{host}:{port}"), server_name: name })
     }
 
-    /// Parses a list separated by commas, as `CHANCERY_ADDR` holds it.
+    /// Parses a comma-separated list, the format of `CHANCERY_ADDR`.
     ///
     /// # Errors
-    /// When one is no address.
+    /// Fails if any element is not a valid address.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, AddressError> {
         text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(Self::parse).collect()
     }
 
-    /// `host:port`.
+    /// Returns the address as `host:port`.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// The host part, without port and without the brackets of IPv6.
+    /// Returns the host, without the port or IPv6 brackets.
     #[must_use]
     pub fn host(&self) -> std::borrow::Cow<'_, str> {
-        self.name.to_str()
+        self.server_name.to_str()
     }
 
     pub(crate) fn server_name(&self) -> ServerName<'static> {
-        self.name.clone()
+        self.server_name.clone()
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_and_ports() {
+    fn parses_hosts_and_ports() {
         let table = [
             ("127.0.0.1:7453", "127.0.0.1:7453"),
             ("node-1.example.org", "node-1.example.org:7443"),
@@ -114,19 +114,20 @@ mod tests {
             ("[::1]:7443", "[::1]:7443"),
             ("[::1]", "[::1]:7443"),
         ];
-        for (given, dialled) in table {
-            assert_eq!(Address::parse(given).expect(given).as_str(), dialled);
-            assert_eq!(Address::parse(&given.to_uppercase()), Address::parse(given));
+        for (input, expected) in table {
+            assert_eq!(Address::parse(input).expect(input).as_str(), expected);
+            assert_eq!(Address::parse(&input.to_uppercase()), Address::parse(input));
         }
-        for wrong in ["", ":7443", "a:b", "a:0", "a:65536", "::1", "::1:7443", "[::1", "[localhost]:1", "a b:1", "a/b"]
+        for invalid in
+            ["", ":7443", "a:b", "a:0", "a:65536", "::1", "::1:7443", "[::1", "[localhost]:1", "a b:1", "a/b"]
         {
-            assert!(Address::parse(wrong).is_err(), "{wrong}");
+            assert!(Address::parse(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn lists_are_separated_by_commas() {
-        let list = Address::parse_list("127.0.0.1:1, 127.0.0.1:2,").expect("a list");
+    fn parses_comma_separated_lists() {
+        let list = Address::parse_list("127.0.0.1:1, 127.0.0.1:2,").expect("valid address list");
         assert_eq!(list.iter().map(Address::as_str).collect::<Vec<_>>(), ["127.0.0.1:1", "127.0.0.1:2"]);
         assert!(Address::parse_list("127.0.0.1:1;127.0.0.1:2").is_err());
     }

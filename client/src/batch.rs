@@ -1,70 +1,72 @@
-//! The results of a batch: each item's answer, or why it was refused.
+//! Per-item results of batch operations.
 
 use proto::kms::v1 as wire;
 use tonic::Code;
 use types::{Reason, Refusal};
 
 use crate::checksums::Checksummed;
-use crate::error::nearest;
+use crate::error::reason_from_code;
 
-/// What became of one item of a batch.
+/// Converts between a batch item's wire result and a Rust `Result`.
 pub trait ItemResult: Sized {
-    /// What a call of its own would have been answered with.
-    type Answer;
+    /// The response type of the equivalent single-item call.
+    type Response;
 
-    /// The result on the wire.
-    fn of(result: Result<Self::Answer, wire::ItemError>) -> Self;
+    /// Converts a `Result` to its wire form.
+    fn from_result(result: Result<Self::Response, wire::ItemError>) -> Self;
 
-    /// The answer to the item.
+    /// Returns the item's response.
     ///
     /// # Errors
-    /// What a call of its own would have been refused with. Nothing was tried again: that is for the caller, with this item alone.
-    fn into_result(self) -> Result<Self::Answer, Refusal>;
+    /// Returns the refusal that the equivalent single-item call would have returned. Failed items are not retried
+    /// automatically.
+    fn into_result(self) -> Result<Self::Response, Refusal>;
 }
 
-/// The messages of each batch: request, response, result of an item with its module, and that item's answer.
+/// Implements [`ItemResult`] and [`Checksummed`] for each batch RPC. A row lists the request, the response, the item
+/// result with its module, and the item's response type.
 macro_rules! batches {
-    ($($request:ident $response:ident: $result:ident in $module:ident, of $answer:ident;)*) => {$(
+    ($($request:ident $response:ident: $result:ident in $module:ident, of $item:ident;)*) => {$(
         impl ItemResult for wire::$result {
-            type Answer = wire::$answer;
+            type Response = wire::$item;
 
-            fn of(result: Result<wire::$answer, wire::ItemError>) -> Self {
+            fn from_result(result: Result<wire::$item, wire::ItemError>) -> Self {
                 use wire::$module::Result as Either;
                 Self { result: Some(result.map_or_else(Either::Error, Either::Response)) }
             }
 
-            fn into_result(self) -> Result<wire::$answer, Refusal> {
+            fn into_result(self) -> Result<wire::$item, Refusal> {
                 use wire::$module::Result as Either;
                 match self.result {
-                    Some(Either::Response(answer)) => Ok(answer),
+                    Some(Either::Response(item_response)) => Ok(item_response),
                     Some(Either::Error(error)) => Err(refusal(error)),
-                    None => Err(Refusal::new(Reason::Internal, "the node gave this item no result")),
+                    None => Err(Refusal::new(Reason::Internal, "the node returned no result for this item")),
                 }
             }
         }
 
         impl Checksummed for wire::$request {
-            fn sum(&mut self) {
-                self.items.iter_mut().for_each(Checksummed::sum);
+            fn add_checksums(&mut self) {
+                self.items.iter_mut().for_each(Checksummed::add_checksums);
             }
 
-            fn check_sums(&self) -> Result<(), Refusal> {
-                self.items.iter().try_for_each(Checksummed::check_sums)
+            fn verify_checksums(&self) -> Result<(), Refusal> {
+                self.items.iter().try_for_each(Checksummed::verify_checksums)
             }
         }
 
         impl Checksummed for wire::$response {
-            fn sum(&mut self) {
+            fn add_checksums(&mut self) {
                 for result in &mut self.results {
-                    if let Some(wire::$module::Result::Response(answer)) = &mut result.result {
-                        answer.sum();
+                    if let Some(wire::$module::Result::Response(item_response)) = &mut result.result {
+                        item_response.add_checksums();
                     }
                 }
             }
 
-            fn check_sums(&self) -> Result<(), Refusal> {
+            fn verify_checksums(&self) -> Result<(), Refusal> {
                 self.results.iter().try_for_each(|result| match &result.result {
-                    Some(wire::$module::Result::Response(answer)) => answer.check_sums(),
+                    Some(wire::$module::Result::Response(item_response)) => item_response.verify_checksums(),
                     _ => Ok(()),
                 })
             }
@@ -86,7 +88,7 @@ batches! {
 }
 
 fn refusal(error: wire::ItemError) -> Refusal {
-    let reason = Reason::parse(&error.reason).unwrap_or_else(|| nearest(Code::from_i32(error.code)));
+    let reason = Reason::parse(&error.reason).unwrap_or_else(|| reason_from_code(Code::from_i32(error.code)));
     Refusal::new(reason, error.message)
 }
 
@@ -95,33 +97,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_result_is_an_answer_or_a_refusal_that_can_be_matched_on() {
-        let answer = wire::EncryptResponse { version: 3, ..Default::default() };
-        assert_eq!(wire::EncryptResult::of(Ok(answer.clone())).into_result(), Ok(answer));
-        let of = |reason: &str| {
+    fn item_result_converts_to_response_or_refusal() {
+        let response = wire::EncryptResponse { version: 3, ..Default::default() };
+        assert_eq!(wire::EncryptResult::from_result(Ok(response.clone())).into_result(), Ok(response));
+        let parse_reason = |reason: &str| {
             let error = wire::ItemError { code: Code::NotFound.into(), reason: reason.into(), message: "no".into() };
-            wire::VerifyResult::of(Err(error)).into_result().map_err(|refusal| refusal.reason)
+            wire::VerifyResult::from_result(Err(error)).into_result().map_err(|refusal| refusal.reason)
         };
-        assert_eq!(of("INVALID_SIGNATURE"), Err(Reason::InvalidSignature));
-        assert_eq!(of("OF_A_LATER_VERSION"), Err(Reason::NotFound));
+        assert_eq!(parse_reason("INVALID_SIGNATURE"), Err(Reason::InvalidSignature));
+        assert_eq!(parse_reason("OF_A_LATER_VERSION"), Err(Reason::NotFound));
         assert!(wire::SignResult::default().into_result().is_err());
     }
 
     #[test]
-    fn each_item_and_each_answer_has_its_own_sum() {
+    fn each_item_has_its_own_checksum() {
         let item = |text: &str| wire::EncryptItem { plaintext: text.into(), ..Default::default() };
         let mut request = wire::BatchEncryptRequest { items: vec![item("a"), item("b")], ..Default::default() };
-        request.sum();
-        assert_eq!(request.check_sums(), Ok(()));
+        request.add_checksums();
+        assert_eq!(request.verify_checksums(), Ok(()));
         request.items.swap(0, 1);
-        assert_eq!(request.check_sums(), Ok(()), "a sum goes with its item");
+        assert_eq!(request.verify_checksums(), Ok(()), "each checksum moves with its item");
         request.items[1].plaintext = b"c".to_vec();
-        assert!(request.check_sums().is_err());
-        let answer = wire::EncryptResponse { ciphertext: b"x".to_vec(), ..Default::default() };
-        let mut response = wire::BatchEncryptResponse { results: vec![wire::EncryptResult::of(Ok(answer))] };
-        response.sum();
-        let Some(wire::encrypt_result::Result::Response(answer)) = &mut response.results[0].result else { panic!() };
-        answer.ciphertext.clear();
-        assert!(response.check_sums().is_err());
+        assert!(request.verify_checksums().is_err());
+        let item_response = wire::EncryptResponse { ciphertext: b"x".to_vec(), ..Default::default() };
+        let mut response =
+            wire::BatchEncryptResponse { results: vec![wire::EncryptResult::from_result(Ok(item_response))] };
+        response.add_checksums();
+        let Some(wire::encrypt_result::Result::Response(item_response)) = &mut response.results[0].result else {
+            panic!()
+        };
+        item_response.ciphertext.clear();
+        assert!(response.verify_checksums().is_err());
     }
 }

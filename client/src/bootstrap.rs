@@ -1,8 +1,8 @@
-//! Getting the trust document from servers that are not trusted yet.
+//! Fetches the trust document from servers that are not yet trusted.
 //!
-//! Each fetch has a connection of its own whose server may hold any key. All that is sent on it is the question; all that
-//! is believed of the answer is what the pinned cluster key signed; and the server's own key must be in it. Calls go over
-//! other connections, pinned to what was learnt.
+//! Each fetch uses its own connection, which accepts any server key and carries only this request. The response is
+//! accepted only if the pinned cluster key signed it and it lists the server's key. All other calls use separate
+//! connections, pinned to the keys in the document.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,73 +14,76 @@ use types::SpkiHash;
 
 use crate::Address;
 use crate::client::Config;
-use crate::error::{Error, Tried};
-use crate::retry::{Verdict, judge, no_answer};
-use crate::tls::{self, Connector, DangerousRecordAnyServer, Identity};
+use crate::error::{Error, NodeFailure};
+use crate::retry::{RetryDecision, classify, timed_out};
+use crate::tls::{self, Connector, DangerousRecordingVerifier, Identity};
 use crate::trust::{TrustDocument, TrustError};
 
-/// What came of asking every endpoint once.
-pub(crate) enum Fetched {
-    /// A genuine document, no older than what was seen before.
+/// Result of trying every endpoint once.
+pub(crate) enum FetchOutcome {
+    /// A verified document that is not older than the last known one.
     Document(Box<TrustDocument>),
-    /// Nobody had one.
-    Nobody {
-        /// What each said.
-        tried: Vec<Tried>,
-        /// Whether anything listens at any of them.
-        somebody_home: bool,
+    /// No endpoint returned a document.
+    Unavailable {
+        /// The failure at each endpoint.
+        failures: Vec<NodeFailure>,
+        /// Whether any endpoint accepted a connection.
+        any_reachable: bool,
     },
 }
 
-/// Why one server gave no usable document.
-enum Failure {
-    /// It could not be asked, or could not answer.
-    NoAnswer(Verdict),
-    /// Its answer is not to be believed.
-    NotGenuine(TrustError),
-    /// Ours.
+/// The reason that one server returned no usable document.
+enum FetchError {
+    /// The request failed or was refused.
+    Request(RetryDecision),
+    /// The document failed verification.
+    Untrusted(TrustError),
+    /// Local setup failed.
     Setup(Error),
 }
 
-/// Asks each endpoint until one hands out a genuine document that is no older than `seen`.
+/// Tries each endpoint until one returns a verified document that is not older than `last_known`.
 ///
 /// # Errors
-/// When every endpoint is sealed or refuses for good, or when all that answered gave documents that are not genuine: that
-/// is an attack or the wrong cluster, not an outage.
+/// Fails if every endpoint is sealed or one refuses permanently. Also fails if the only documents received were
+/// invalid, which indicates an attack or the wrong cluster rather than an outage.
 pub(crate) async fn fetch_from_any(
     config: &Config,
-    seen: Option<&TrustDocument>,
-    limit: Duration,
-) -> Result<Fetched, Error> {
-    let (mut tried, mut sealed, mut somebody_home, mut suspect) = (Vec::new(), 0, false, None);
+    last_known: Option<&TrustDocument>,
+    attempt_timeout: Duration,
+) -> Result<FetchOutcome, Error> {
+    let (mut failures, mut sealed_count, mut any_reachable, mut trust_error) = (Vec::new(), 0, false, None);
     for address in &config.endpoints {
-        let why = match fetch(address, &config.identity, config.cluster_key_hash, seen, limit).await {
-            Ok(document) => return Ok(Fetched::Document(Box::new(document))),
-            Err(Failure::Setup(error)) => return Err(error),
-            Err(Failure::NotGenuine(error)) => {
-                somebody_home = true;
-                let why = error.to_string();
-                suspect = Some(error);
-                why
+        let message = match fetch(address, &config.identity, config.cluster_key_hash, last_known, attempt_timeout).await
+        {
+            Ok(document) => return Ok(FetchOutcome::Document(Box::new(document))),
+            Err(FetchError::Setup(error)) => return Err(error),
+            Err(FetchError::Untrusted(error)) => {
+                any_reachable = true;
+                let message = error.to_string();
+                trust_error = Some(error);
+                message
             }
-            Err(Failure::NoAnswer(Verdict::Elsewhere { why, nobody_home, .. })) => {
-                somebody_home |= !nobody_home;
-                why
+            Err(FetchError::Request(RetryDecision::Retry { message, unreachable, .. })) => {
+                any_reachable |= !unreachable;
+                message
             }
-            Err(Failure::NoAnswer(Verdict::Sealed)) => {
-                sealed += 1;
-                somebody_home = true;
+            Err(FetchError::Request(RetryDecision::Sealed)) => {
+                sealed_count += 1;
+                any_reachable = true;
                 "sealed".to_owned()
             }
-            Err(Failure::NoAnswer(Verdict::UntrustedKey)) => "its key is not pinned".to_owned(),
-            Err(Failure::NoAnswer(Verdict::Final(error) | Verdict::NotInitialized(error))) => return Err(error),
+            Err(FetchError::Request(RetryDecision::UntrustedKey)) => "the node's key is not pinned".to_owned(),
+            Err(FetchError::Request(RetryDecision::Fail(error) | RetryDecision::NotInitialized(error))) => {
+                return Err(error);
+            }
         };
-        tried.push(Tried { address: address.clone(), why });
+        failures.push(NodeFailure { address: address.clone(), message });
     }
-    match suspect {
+    match trust_error {
         Some(error) => Err(error.into()),
-        None if sealed == config.endpoints.len() => Err(Error::AllSealed { nodes: sealed }),
-        None => Ok(Fetched::Nobody { tried, somebody_home }),
+        None if sealed_count == config.endpoints.len() => Err(Error::AllSealed { nodes: sealed_count }),
+        None => Ok(FetchOutcome::Unavailable { failures, any_reachable }),
     }
 }
 
@@ -88,34 +91,35 @@ async fn fetch(
     address: &Address,
     identity: &Identity,
     pinned: SpkiHash,
-    seen: Option<&TrustDocument>,
-    limit: Duration,
-) -> Result<TrustDocument, Failure> {
-    let setup = |error: String| Failure::Setup(Error::Setup(error));
-    let recorder = DangerousRecordAnyServer::new();
-    let tls = tls::client_config(identity, Arc::clone(&recorder) as _).map_err(|error| setup(error.to_string()))?;
+    last_known: Option<&TrustDocument>,
+    attempt_timeout: Duration,
+) -> Result<TrustDocument, FetchError> {
+    let setup_error = |error: String| FetchError::Setup(Error::Setup(error));
+    let recorder = DangerousRecordingVerifier::new();
+    let tls =
+        tls::client_config(identity, Arc::clone(&recorder) as _).map_err(|error| setup_error(error.to_string()))?;
     let connector = Connector::new(address.clone(), Arc::new(tls));
-    let channel = tls::channel(connector.clone()).map_err(|error| setup(error.to_string()))?;
-    let mut server = ClusterServiceClient::new(channel);
-    let answer = match timeout(limit, server.get_trust_document(GetTrustDocumentRequest {})).await {
-        Ok(Ok(answer)) => answer.into_inner(),
-        Ok(Err(status)) => return Err(Failure::NoAnswer(judge(&status, connector.last_failure()))),
-        Err(_) => return Err(Failure::NoAnswer(no_answer())),
+    let channel = tls::channel(connector.clone()).map_err(|error| setup_error(error.to_string()))?;
+    let mut client = ClusterServiceClient::new(channel);
+    let response = match timeout(attempt_timeout, client.get_trust_document(GetTrustDocumentRequest {})).await {
+        Ok(Ok(response)) => response.into_inner(),
+        Ok(Err(status)) => return Err(FetchError::Request(classify(&status, connector.last_failure()))),
+        Err(_) => return Err(FetchError::Request(timed_out())),
     };
-    genuine(answer, pinned, seen, recorder.seen()).map_err(Failure::NotGenuine)
+    verify_document(response, pinned, last_known, recorder.server_key()).map_err(FetchError::Untrusted)
 }
 
-fn genuine(
-    answer: proto::cluster::v1::TrustDocument,
+fn verify_document(
+    response: proto::cluster::v1::TrustDocument,
     pinned: SpkiHash,
-    seen: Option<&TrustDocument>,
-    server: Option<SpkiHash>,
+    last_known: Option<&TrustDocument>,
+    server_key: Option<SpkiHash>,
 ) -> Result<TrustDocument, TrustError> {
-    let document = TrustDocument::verify(answer, pinned)?;
-    // The connection that carried the answer has a recorded key; without one it would not stand.
-    document.check_lists(server.unwrap_or(SpkiHash([0; 32])))?;
-    if let Some(seen) = seen {
-        document.check_not_older_than(seen)?;
+    let document = TrustDocument::verify(response, pinned)?;
+    // A completed handshake always records a key. If it is missing, the all-zero hash fails this check.
+    document.check_server_listed(server_key.unwrap_or(SpkiHash([0; 32])))?;
+    if let Some(last_known) = last_known {
+        document.check_not_older_than(last_known)?;
     }
     Ok(document)
 }

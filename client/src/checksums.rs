@@ -1,5 +1,7 @@
-//! CRC32C beside the data of messages. A client puts them into what it sends and compares those that it gets; nodes do the same. TLS keeps data as it
-//! is between two programs: this is for what happens to it within them, and in proxies on the way.
+//! CRC32C checksums on the data fields of messages.
+//!
+//! Clients and nodes add checksums to what they send and verify those they receive. TLS protects data in transit;
+//! checksums detect corruption inside a process or a proxy.
 
 use proto::kms::v1 as wire;
 use tonic::{Code, Response, Status};
@@ -8,44 +10,45 @@ use types::{Reason, Refusal};
 
 use crate::error::ERROR_DOMAIN;
 
-/// A message that has checksums beside its data.
+/// A message whose data fields have checksums.
 pub trait Checksummed {
-    /// Puts a checksum beside all data that has none yet: one that was made where the data comes from tells more.
-    fn sum(&mut self);
+    /// Sets the checksum of each data field that has none. Existing checksums are kept, because one computed closer to
+    /// the data's source detects more corruption.
+    fn add_checksums(&mut self);
 
-    /// Compares the checksums that are there.
+    /// Verifies the checksums that are present.
     ///
     /// # Errors
-    /// [`Reason::DataDamaged`], with the name of the field.
-    fn check_sums(&self) -> Result<(), Refusal>;
+    /// Returns [`Reason::ChecksumMismatch`], naming the field that does not match.
+    fn verify_checksums(&self) -> Result<(), Refusal>;
 }
 
-/// The bytes of a field, if it is there.
-trait Data {
+/// Gives uniform access to required and optional `bytes` fields.
+trait BytesField {
     fn data(&self) -> Option<&[u8]>;
 }
 
-impl Data for Vec<u8> {
+impl BytesField for Vec<u8> {
     fn data(&self) -> Option<&[u8]> {
         Some(self)
     }
 }
 
-impl Data for Option<Vec<u8>> {
+impl BytesField for Option<Vec<u8>> {
     fn data(&self) -> Option<&[u8]> {
         self.as_deref()
     }
 }
 
-/// Each message with its fields, and the checksum of each.
+/// Implements [`Checksummed`] for each message from its `data: checksum` field pairs.
 macro_rules! checksummed {
     ($($message:ident { $($data:ident: $sum:ident),* })*) => {$(
         impl Checksummed for wire::$message {
-            fn sum(&mut self) {
+            fn add_checksums(&mut self) {
                 $(self.$sum = self.$sum.or_else(|| self.$data.data().map(crc32c::crc32c));)*
             }
 
-            fn check_sums(&self) -> Result<(), Refusal> {
+            fn verify_checksums(&self) -> Result<(), Refusal> {
                 $(compare(stringify!($data), self.$data.data(), self.$sum)?;)*
                 Ok(())
             }
@@ -66,7 +69,7 @@ checksummed! {
     DecryptResponse { plaintext: plaintext_crc32c }
     GenerateDataKeyRequest { additional_authenticated_data: additional_authenticated_data_crc32c }
     DataKeyItem { additional_authenticated_data: additional_authenticated_data_crc32c }
-    GenerateDataKeyResponse { plaintext: plaintext_crc32c, wrapped: wrapped_crc32c }
+    GenerateDataKeyResponse { plaintext: plaintext_crc32c, ciphertext: ciphertext_crc32c }
     ReEncryptRequest {
         ciphertext: ciphertext_crc32c,
         source_additional_authenticated_data: source_additional_authenticated_data_crc32c,
@@ -103,10 +106,10 @@ checksummed! {
     DecryptStreamResponse { plaintext: plaintext_crc32c }
 }
 
-/// An answer as it was sent, or else a failure of the node that it came from: another one may be luckier.
-pub(crate) fn intact<A: Checksummed>(answer: Response<A>) -> Result<Response<A>, Status> {
-    match answer.get_ref().check_sums() {
-        Ok(()) => Ok(answer),
+/// Verifies a response's checksums. A mismatch becomes a retryable status, so that the client tries another node.
+pub(crate) fn verify_response<A: Checksummed>(response: Response<A>) -> Result<Response<A>, Status> {
+    match response.get_ref().verify_checksums() {
+        Ok(()) => Ok(response),
         Err(Refusal { reason, message }) => {
             let details = ErrorDetails::with_error_info(reason.as_str(), ERROR_DOMAIN, []);
             Err(Status::with_error_details(Code::Aborted, message, details))
@@ -114,13 +117,15 @@ pub(crate) fn intact<A: Checksummed>(answer: Response<A>) -> Result<Response<A>,
     }
 }
 
-fn compare(field: &str, data: Option<&[u8]>, sum: Option<u32>) -> Result<(), Refusal> {
-    match (sum, data) {
+fn compare(field: &str, data: Option<&[u8]>, checksum: Option<u32>) -> Result<(), Refusal> {
+    match (checksum, data) {
         (None, _) => Ok(()),
-        (Some(sum), Some(data)) if crc32c::crc32c(data) == sum => Ok(()),
+        (Some(checksum), Some(data)) if crc32c::crc32c(data) == checksum => Ok(()),
         (Some(_), _) => {
-            let text = format!("`{field}` does not match its CRC32C, so it was damaged on its way: send it again");
-            Err(Refusal::new(Reason::DataDamaged, text))
+            let text = format!(
+                "`{field}` does not match its CRC32C checksum: the data was corrupted in transit; retry the request"
+            );
+            Err(Refusal::new(Reason::ChecksumMismatch, text))
         }
     }
 }
@@ -129,49 +134,52 @@ fn compare(field: &str, data: Option<&[u8]>, sum: Option<u32>) -> Result<(), Ref
 mod tests {
     use super::*;
 
-    /// RFC 3720 §B.4.
+    /// Test vectors from RFC 3720 §B.4.
     #[test]
-    fn the_sum_is_that_of_iscsi() {
+    fn checksum_matches_iscsi_test_vectors() {
         let mut request = wire::EncryptRequest { plaintext: vec![0; 32], ..Default::default() };
-        request.sum();
+        request.add_checksums();
         assert_eq!(request.plaintext_crc32c, Some(0x8a91_36aa));
-        assert_eq!(request.additional_authenticated_data_crc32c, Some(0), "of nothing");
+        assert_eq!(request.additional_authenticated_data_crc32c, Some(0), "checksum of empty data");
         request = wire::EncryptRequest { plaintext: (0..32).collect(), ..Default::default() };
-        request.sum();
+        request.add_checksums();
         assert_eq!(request.plaintext_crc32c, Some(0x46dd_794e));
     }
 
     #[test]
-    fn what_was_changed_is_named_and_what_has_no_sum_is_taken() {
+    fn mismatch_names_field_and_checksums_are_optional() {
         let mut request = wire::SignRequest { digest: Some(b"digest".to_vec()), ..Default::default() };
-        assert_eq!(request.check_sums(), Ok(()), "nobody has summed it");
-        request.sum();
-        assert_eq!(request.check_sums(), Ok(()));
-        for damaged in [Some(b"digesT".to_vec()), None] {
-            let request = wire::SignRequest { digest: damaged, ..request.clone() };
-            let refusal = request.check_sums().expect_err("it was changed");
-            assert_eq!(refusal.reason, Reason::DataDamaged);
+        assert_eq!(request.verify_checksums(), Ok(()), "missing checksums are accepted");
+        request.add_checksums();
+        assert_eq!(request.verify_checksums(), Ok(()));
+        for corrupted in [Some(b"digesT".to_vec()), None] {
+            let request = wire::SignRequest { digest: corrupted, ..request.clone() };
+            let refusal = request.verify_checksums().expect_err("the digest was modified");
+            assert_eq!(refusal.reason, Reason::ChecksumMismatch);
             assert!(refusal.message.starts_with("`digest` does not match"), "{refusal}");
         }
     }
 
     #[test]
-    fn a_damaged_answer_is_no_answer_of_that_node() {
-        let mut answer = wire::DecryptResponse { plaintext: b"as it was".to_vec(), ..Default::default() };
-        answer.sum();
-        assert!(intact(Response::new(answer.clone())).is_ok());
-        answer.plaintext.clear();
-        let status = intact(Response::new(answer)).expect_err("it was damaged");
-        assert!(matches!(crate::retry::judge(&status, None), crate::retry::Verdict::Elsewhere { .. }), "{status:?}");
+    fn corrupted_response_is_retried_on_another_node() {
+        let mut response = wire::DecryptResponse { plaintext: b"as it was".to_vec(), ..Default::default() };
+        response.add_checksums();
+        assert!(verify_response(Response::new(response.clone())).is_ok());
+        response.plaintext.clear();
+        let status = verify_response(Response::new(response)).expect_err("the response was corrupted");
+        assert!(
+            matches!(crate::retry::classify(&status, None), crate::retry::RetryDecision::Retry { .. }),
+            "{status:?}"
+        );
     }
 
-    /// Whoever sums its data where it comes from finds what was changed before it came here.
+    /// Keeping the caller's checksum detects corruption that happened before the data reached the SDK.
     #[test]
-    fn a_sum_that_is_there_stays() {
+    fn existing_checksum_is_not_overwritten() {
         let mut request =
             wire::GenerateMacRequest { message: b"changed".to_vec(), message_crc32c: Some(7), ..Default::default() };
-        request.sum();
+        request.add_checksums();
         assert_eq!(request.message_crc32c, Some(7));
-        assert!(request.check_sums().is_err());
+        assert!(request.verify_checksums().is_err());
     }
 }

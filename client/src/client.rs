@@ -1,4 +1,4 @@
-//! The client: which nodes there are, whom it trusts, and how a call is carried to an answer.
+//! The cluster client: node connections, key pinning, failover and retries.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,43 +13,44 @@ use tonic::{Request, Response, Status};
 use types::SpkiHash;
 
 use crate::Address;
-use crate::bootstrap::{self, Fetched};
-use crate::error::{Error, Tried};
-use crate::freshness::{IndexToken, Observed, Wanted};
-use crate::hedge::{Pace, Race};
-use crate::retry::{Verdict, backoff, judge, more_telling, no_answer};
-use crate::tls::{self, Connector, Identity, PinSet, PinnedServers};
+use crate::bootstrap::{self, FetchOutcome};
+use crate::error::{Error, NodeFailure};
+use crate::freshness::{IndexToken, ObservedHeaders, ReadOptions};
+use crate::hedge::{HedgePolicy, HedgedAttempts};
+use crate::retry::{RetryDecision, backoff, classify, most_informative, timed_out};
+use crate::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier};
 use crate::trust::{TrustCache, TrustDocument};
 
-/// When nothing listens at any address, it is not a fail-over that is being waited for.
-const NOBODY_HOME: Duration = Duration::from_secs(2);
-/// One attempt is given at least this long, however many nodes share the deadline.
-const ATTEMPT_MIN: Duration = Duration::from_secs(2);
+/// How long to keep retrying when no endpoint accepts connections. No failover is in progress in that case, so waiting
+/// for the full timeout is pointless.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Minimum timeout of one attempt, regardless of how many nodes share the call's timeout.
+const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a client is made from.
+/// Configuration for a [`Client`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// API addresses, in the order in which they are tried first; at least one.
+    /// API addresses, in the order in which they are first tried. Must not be empty.
     pub endpoints: Vec<Address>,
-    /// Who calls.
+    /// The TLS identity that the client authenticates with.
     pub identity: Identity,
-    /// SHA-256 of the cluster key's SubjectPublicKeyInfo: the only thing that is pinned.
+    /// SHA-256 hash of the cluster key's SubjectPublicKeyInfo. This is the client's only trust anchor.
     pub cluster_key_hash: SpkiHash,
-    /// Where the trust document is kept between runs; without it each client fetches one first.
+    /// Stores the trust document between runs. If `None`, the client fetches the document when it connects.
     pub trust_cache: Option<TrustCache>,
-    /// A call ends within this time, all retries included; [`Client::within`] gives some calls another.
-    pub deadline: Duration,
+    /// Timeout for a call, including all retries. [`Client::with_timeout`] overrides it.
+    pub timeout: Duration,
 }
 
-/// A connection to a cluster. Cheap to clone; clones share connections. See [`Client::connect`].
+/// A client for a Chancery cluster, created with [`Client::connect`]. Clones are cheap and share connections.
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
-    nodes: Arc<[Arc<Node>]>,
+    nodes: Arc<[Arc<NodeConnection>]>,
     preferred: Arc<AtomicUsize>,
-    wanted: Wanted,
-    observed: Arc<Observed>,
-    deadline: Duration,
+    read_options: ReadOptions,
+    observed: Arc<ObservedHeaders>,
+    timeout: Duration,
 }
 
 struct Shared {
@@ -57,54 +58,55 @@ struct Shared {
     pins: PinSet,
     tls: Arc<rustls::ClientConfig>,
     trust: Mutex<TrustDocument>,
-    /// One refresh at a time: many calls fail together when a node has been replaced.
-    refreshing: tokio::sync::Mutex<()>,
-    reads: Pace,
-    changes: Pace,
-    batches: Pace,
+    /// Serializes trust refreshes, because many calls fail at once when a node is replaced.
+    refresh_lock: tokio::sync::Mutex<()>,
+    read_policy: HedgePolicy,
+    mutation_policy: HedgePolicy,
+    batch_policy: HedgePolicy,
 }
 
-/// Whether another node may be asked as well when the first is slow.
+/// Determines whether and when a call is also sent to another node if the first is slow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Hedging {
-    /// The call changes nothing, and any node's answer is as good.
+    /// A read that any node can serve.
     Read,
-    /// The same, and how long it takes says more about the call than about the node.
+    /// A read whose latency depends more on its size than on the node.
     Batch,
-    /// It changes something under a request id, so that a second copy is answered as the first is.
-    Change,
-    /// It concerns the answering node.
+    /// A mutation. Its request ID ensures that a duplicate gets the same response.
+    Mutation,
+    /// A call that applies to the node that responds.
     Never,
 }
 
-struct Node {
+struct NodeConnection {
     address: Address,
     connector: Connector,
-    /// With the certificate that was current when the channel was made.
+    /// The channel, and the client certificate that was current when it was created.
     channel: Mutex<(Channel, Arc<CertifiedKey>)>,
 }
 
-/// Where a call stands over its rounds.
-struct Progress {
+/// State of one call across its retry rounds.
+struct RetryState {
     started: Instant,
     deadline: Instant,
     round: u32,
-    tried: Vec<Tried>,
+    failures: Vec<NodeFailure>,
     refusal: Option<Error>,
-    not_before: Duration,
-    somebody_home: bool,
-    refreshed: bool,
+    retry_after: Duration,
+    any_reachable: bool,
+    trust_refreshed: bool,
 }
 
 impl Client {
-    /// Makes a client. Pins the nodes of the cached trust document, or fetches one first; nothing else is sent to a
-    /// server before its key has been found in a document that the cluster key signed.
+    /// Creates a client and pins the node keys in the trust document, fetching the document if it is not cached.
+    ///
+    /// No other request is sent to a server until its key appears in a document signed by the cluster key.
     ///
     /// # Errors
-    /// When no endpoint is given, or no trust document is cached and none can be had.
+    /// Fails if there are no endpoints, or if no trust document can be loaded or fetched.
     pub async fn connect(config: Config) -> Result<Self, Error> {
         if config.endpoints.is_empty() {
-            return Err(Error::Setup("no address of a node is known: set CHANCERY_ADDR or give --addr".to_owned()));
+            return Err(Error::Setup("no node address is configured: set CHANCERY_ADDR or pass --addr".to_owned()));
         }
         let cached = match &config.trust_cache {
             Some(cache) => cache.load(config.cluster_key_hash)?,
@@ -112,135 +114,156 @@ impl Client {
         };
         let document = match cached {
             Some(document) => document,
-            None => fetch_until(&config, None).await?,
+            None => fetch_trust_document(&config, None).await?,
         };
         let pins: PinSet = document.pins().collect();
-        let tls = tls::client_config(&config.identity, PinnedServers::new(pins.clone()))
+        let tls = tls::client_config(&config.identity, PinnedServerVerifier::new(pins.clone()))
             .map(Arc::new)
             .map_err(|error| Error::Setup(error.to_string()))?;
         let nodes = config
             .endpoints
             .iter()
-            .map(|address| Node::new(address, &tls, &config.identity))
+            .map(|address| NodeConnection::new(address, &tls, &config.identity))
             .collect::<Result<Vec<_>, Error>>()?;
-        let refreshing = tokio::sync::Mutex::new(());
-        let (reads, changes, batches) = (Pace::of_reads(), Pace::of_changes(), Pace::of_batches());
-        let deadline = config.deadline;
-        let shared = Shared { config, pins, tls, trust: Mutex::new(document), refreshing, reads, changes, batches };
+        let refresh_lock = tokio::sync::Mutex::new(());
+        let (read_policy, mutation_policy, batch_policy) =
+            (HedgePolicy::for_reads(), HedgePolicy::for_mutations(), HedgePolicy::for_batches());
+        let timeout = config.timeout;
+        let shared = Shared {
+            config,
+            pins,
+            tls,
+            trust: Mutex::new(document),
+            refresh_lock,
+            read_policy,
+            mutation_policy,
+            batch_policy,
+        };
         Ok(Self {
-            deadline,
+            timeout,
             shared: Arc::new(shared),
             nodes: nodes.into(),
             preferred: Arc::default(),
-            wanted: Wanted::default(),
+            read_options: ReadOptions::default(),
             observed: Arc::default(),
         })
     }
 
-    /// The addresses that calls go to.
+    /// Returns the addresses that this client sends calls to.
     pub fn addresses(&self) -> impl Iterator<Item = &Address> {
         self.nodes.iter().map(|node| &node.address)
     }
 
-    /// The same client for one of its addresses only: for what concerns the answering node, such as its seal.
+    /// Returns a client that calls only `address`, or `None` if that is not one of this client's endpoints. Use it for
+    /// node-specific operations such as unsealing.
     #[must_use]
-    pub fn only(&self, address: &Address) -> Option<Self> {
+    pub fn for_endpoint(&self, address: &Address) -> Option<Self> {
         let node = self.nodes.iter().find(|node| node.address == *address)?;
-        Some(self.of([Arc::clone(node)].into()))
+        Some(self.with_nodes([Arc::clone(node)].into()))
     }
 
-    /// The same client for the node at that address only, be it one of its addresses or not: for members that were
-    /// added since. Its key has to be pinned as any other's.
+    /// Returns a client that calls only `address`, which need not be a configured endpoint. Use it for nodes that
+    /// joined later. The node's key must still be in the trust document.
     ///
     /// # Errors
-    /// When no connection can be set up for the address.
-    pub fn at(&self, address: &Address) -> Result<Self, Error> {
-        if let Some(known) = self.only(address) {
-            return Ok(known);
+    /// Fails if a channel cannot be created for the address.
+    pub fn for_address(&self, address: &Address) -> Result<Self, Error> {
+        if let Some(client) = self.for_endpoint(address) {
+            return Ok(client);
         }
-        let node = Node::new(address, &self.shared.tls, &self.shared.config.identity)?;
-        Ok(self.of([node].into()))
+        let node = NodeConnection::new(address, &self.shared.tls, &self.shared.config.identity)?;
+        Ok(self.with_nodes([node].into()))
     }
 
-    /// The same client, whose reads a node may answer from what it has applied, without asking who leads: they go on without
-    /// a quorum for as long as the node holds its lease, and [`Client::age`] says how old the answer may be.
+    /// Returns a client that allows stale reads, which a node serves from its applied state without contacting the
+    /// leader.
+    ///
+    /// Stale reads work without a quorum for as long as the node holds its lease. [`Client::staleness`] reports how old
+    /// the result may be.
     #[must_use]
-    pub fn stale(&self) -> Self {
-        Self { wanted: Wanted { stale: true, ..self.wanted }, ..self.clone() }
+    pub fn with_stale_reads(&self) -> Self {
+        Self { read_options: ReadOptions { stale: true, ..self.read_options }, ..self.clone() }
     }
 
-    /// The same client, whose reads and uses see that change, whichever node answers: a node that has not applied it waits.
+    /// Returns a client whose reads and key operations observe the change identified by `token`. A node that has not
+    /// applied that change waits until it has.
     #[must_use]
-    pub fn after(&self, token: IndexToken) -> Self {
-        Self { wanted: Wanted { after: Some(token), ..self.wanted }, ..self.clone() }
+    pub fn with_min_index(&self, token: IndexToken) -> Self {
+        Self { read_options: ReadOptions { min_index: Some(token), ..self.read_options }, ..self.clone() }
     }
 
-    /// The same client, whose calls end within this time, all retries included: making an RSA key may take longer than anything else.
+    /// Returns a client with a different call timeout, including retries. Use it for slow calls such as RSA key
+    /// generation.
     #[must_use]
-    pub fn within(&self, deadline: Duration) -> Self {
-        Self { deadline, ..self.clone() }
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
     }
 
-    /// The newest place in history that this client, or a clone, was told of: by its own changes and by what it read.
+    /// Returns the highest index that this client or a clone has seen in a response to a read or a mutation.
     #[must_use]
-    pub fn seen(&self) -> Option<IndexToken> {
+    pub fn last_index(&self) -> Option<IndexToken> {
         self.observed.index()
     }
 
-    /// Whether something was taken away that no ledger knows of: a restore of an older backup brings it back, in quarantine.
+    /// Returns whether this client made a revocation that no revocation journal recorded. Restoring an older backup
+    /// would bring the revoked object back, in quarantine.
     #[must_use]
-    pub fn unledgered(&self) -> bool {
-        self.observed.unledgered()
+    pub fn has_unjournaled_revocation(&self) -> bool {
+        self.observed.has_unjournaled_revocation()
     }
 
-    /// When this client's operator credential expires, if the last answer warned that it will within 30 days.
+    /// Returns when this client's operator credential expires, if the last response warned that it expires within 30
+    /// days.
     #[must_use]
     pub fn credential_expiry(&self) -> Option<types::Time> {
         self.observed.credential_expiry()
     }
 
-    /// How old the last stale read may have been: it saw everything that was acknowledged so long before.
+    /// Returns the maximum age of the last stale read. That read saw every change acknowledged at least this long
+    /// before it.
     #[must_use]
-    pub fn age(&self) -> Option<Duration> {
+    pub fn staleness(&self) -> Option<Duration> {
         self.observed.age()
     }
 
-    fn of(&self, nodes: Arc<[Arc<Node>]>) -> Self {
+    fn with_nodes(&self, nodes: Arc<[Arc<NodeConnection>]>) -> Self {
         Self { nodes, preferred: Arc::default(), ..self.clone() }
     }
 
-    /// The trust document in force.
+    /// Returns the current trust document.
     #[must_use]
-    pub fn trust(&self) -> TrustDocument {
+    pub fn trust_document(&self) -> TrustDocument {
         self.shared.trust.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether an answer came from a cluster whose members or keys have changed since the trust document in force:
-    /// [`Client::refresh_trust`] then knows members that came since.
+    /// Returns whether a response showed that the cluster's nodes or keys have changed since the current trust
+    /// document. If so, call [`Client::refresh_trust`] to learn about new nodes.
     #[must_use]
-    pub fn is_trust_behind(&self) -> bool {
-        self.observed.trust() > self.trust().statement().sequence
+    pub fn is_trust_outdated(&self) -> bool {
+        self.observed.trust_sequence() > self.trust_document().statement().sequence
     }
 
-    /// Fetches the trust document again, pins the nodes in it and caches it. Called by itself when a node's key is not
-    /// pinned; long-running clients call it now and then to forget removed nodes.
+    /// Fetches the trust document, pins its node keys and caches it.
+    ///
+    /// The client does this automatically when a node presents an unpinned key. Long-running clients should also call
+    /// it periodically to stop trusting removed nodes.
     ///
     /// # Errors
-    /// When no node hands out a document that is genuine and no older than the one in force.
+    /// Fails if no node returns a valid document that is at least as new as the current one.
     pub async fn refresh_trust(&self) -> Result<(), Error> {
-        let seen = self.trust();
-        let _one = self.shared.refreshing.lock().await;
-        if self.trust().statement().order() > seen.statement().order() {
-            return Ok(()); // somebody else has just done it
+        let last_known = self.trust_document();
+        let _guard = self.shared.refresh_lock.lock().await;
+        if self.trust_document().statement().version() > last_known.statement().version() {
+            return Ok(()); // Another task has just refreshed it.
         }
-        let document = fetch_until(&self.shared.config, Some(&seen)).await?;
+        let document = fetch_trust_document(&self.shared.config, Some(&last_known)).await?;
         self.shared.pins.replace(document.pins());
         *self.shared.trust.lock().unwrap_or_else(PoisonError::into_inner) = document;
         Ok(())
     }
 
-    /// Carries one call to an answer: each node in turn, from the one that answered last; then again after a pause,
-    /// until the deadline. The request is the same each time, request id included, so that a retry is harmless.
+    /// Sends a unary call with failover. Tries each node in turn, starting with the last one that responded, and
+    /// repeats with backoff until the timeout. Every attempt has the same request ID, so retries are idempotent.
     pub(crate) async fn call<Q, A, F, U>(&self, hedging: Hedging, request: Q, send: F) -> Result<A, Error>
     where
         Q: Clone + Send + Sync,
@@ -248,148 +271,156 @@ impl Client {
         F: Fn(Channel, Request<Q>) -> U + Send + Sync,
         U: Future<Output = Result<Response<A>, Status>> + Send,
     {
-        let answers = Slot::default();
-        let attempt = |node: Arc<Node>, limit: Duration| {
+        let slot = ResponseSlot::default();
+        let attempt = |node: Arc<NodeConnection>, time_limit: Duration| {
             let mut request = Request::new(request.clone());
-            request.set_timeout(limit);
-            self.wanted.put_into(request.metadata_mut());
-            let sent = send(node.channel(&self.shared.config.identity), request);
-            let answers = &answers;
-            Box::pin(async move { timed(limit, sent, &node).await.map(|answer| answers.put(answer)) }) as Attempt<'_>
+            request.set_timeout(time_limit);
+            self.read_options.write_headers(request.metadata_mut());
+            let pending = send(node.channel(&self.shared.config.identity), request);
+            let slot = &slot;
+            Box::pin(async move { run_attempt(time_limit, pending, &node).await.map(|response| slot.put(response)) })
+                as Attempt<'_>
         };
-        self.rounds(hedging, &attempt).await?;
-        let answer = answers.take()?;
-        self.observed.note(answer.metadata());
-        Ok(answer.into_inner())
+        self.run_with_retries(hedging, &attempt).await?;
+        let response = slot.take()?;
+        self.observed.record(response.metadata());
+        Ok(response.into_inner())
     }
 
-    /// Opens a stream of answers as [`Client::call`] makes a call. The deadline is for the opening only; once open, a
-    /// broken stream is the caller's to open again.
-    pub(crate) async fn open<Q, A, F, U>(&self, request: Q, send: F) -> Result<Stream<A>, Error>
+    /// Opens a response stream, with the same failover as [`Client::call`]. The timeout covers only opening the stream.
+    /// The caller must reopen a stream that breaks later.
+    pub(crate) async fn open_stream<Q, A, F, U>(&self, request: Q, send: F) -> Result<ResponseStream<A>, Error>
     where
         Q: Clone + Send + Sync,
         A: Send,
         F: Fn(Channel, Request<Q>) -> U + Send + Sync,
         U: Future<Output = Result<Response<tonic::Streaming<A>>, Status>> + Send,
     {
-        let answers = Slot::default();
-        let attempt = |node: Arc<Node>, limit: Duration| {
-            let sent = send(node.channel(&self.shared.config.identity), Request::new(request.clone()));
-            let answers = &answers;
-            Box::pin(async move { timed(limit, sent, &node).await.map(|answer| answers.put(answer)) }) as Attempt<'_>
+        let slot = ResponseSlot::default();
+        let attempt = |node: Arc<NodeConnection>, time_limit: Duration| {
+            let pending = send(node.channel(&self.shared.config.identity), Request::new(request.clone()));
+            let slot = &slot;
+            Box::pin(async move { run_attempt(time_limit, pending, &node).await.map(|response| slot.put(response)) })
+                as Attempt<'_>
         };
-        self.rounds(Hedging::Never, &attempt).await?;
-        Ok(Stream(answers.take()?.into_inner()))
+        self.run_with_retries(Hedging::Never, &attempt).await?;
+        Ok(ResponseStream(slot.take()?.into_inner()))
     }
 
-    async fn rounds<'a>(&self, hedging: Hedging, attempt: &Ask<'a>) -> Result<(), Error> {
-        let mut progress = Progress::new(self.deadline);
+    async fn run_with_retries<'a>(&self, hedging: Hedging, attempt: &AttemptFn<'a>) -> Result<(), Error> {
+        let mut retry = RetryState::new(self.timeout);
         loop {
-            if self.round(hedging, attempt, &mut progress).await? {
+            if self.try_each_node(hedging, attempt, &mut retry).await? {
                 return Ok(());
             }
-            progress.pause().await?;
+            retry.wait_for_retry().await?;
         }
     }
 
-    /// Asks each node once. `Ok(false)`: none could answer, another round may help.
-    async fn round<'a>(&self, hedging: Hedging, attempt: &Ask<'a>, progress: &mut Progress) -> Result<bool, Error> {
+    /// Tries each node once. Returns `Ok(false)` if all failed and another round may succeed.
+    async fn try_each_node<'a>(
+        &self,
+        hedging: Hedging,
+        attempt: &AttemptFn<'a>,
+        retry: &mut RetryState,
+    ) -> Result<bool, Error> {
         let (count, first) = (self.nodes.len(), self.preferred.load(Ordering::Relaxed));
-        let (mut sealed, mut unformed, mut refused) = (0, Vec::new(), None);
-        progress.tried.clear();
-        let deadline = progress.deadline;
-        let questions = (0..count).filter_map(|n| {
-            let at = first.wrapping_add(n) % count;
-            let node = self.nodes.get(at)?;
+        let (mut sealed_count, mut uninitialized, mut final_error) = (0, Vec::new(), None);
+        retry.failures.clear();
+        let deadline = retry.deadline;
+        let attempts = (0..count).filter_map(|n| {
+            let index = first.wrapping_add(n) % count;
+            let node = self.nodes.get(index)?;
             Some(async move {
                 let started = Instant::now();
-                let answer = attempt(Arc::clone(node), attempt_limit(deadline, count)).await;
-                ((at, node), started.elapsed(), answer)
+                let result = attempt(Arc::clone(node), attempt_timeout(deadline, count)).await;
+                ((index, node), started.elapsed(), result)
             })
         });
-        let pace = match hedging {
-            Hedging::Read => Some(&self.shared.reads),
-            Hedging::Batch => Some(&self.shared.batches),
-            Hedging::Change => Some(&self.shared.changes),
+        let policy = match hedging {
+            Hedging::Read => Some(&self.shared.read_policy),
+            Hedging::Batch => Some(&self.shared.batch_policy),
+            Hedging::Mutation => Some(&self.shared.mutation_policy),
             Hedging::Never => None,
         };
-        let mut race = Race::new(questions, pace);
-        while let Some(((at, node), answer)) = race.next().await {
-            let verdict = match answer {
+        let mut hedged = HedgedAttempts::new(attempts, policy);
+        while let Some(((index, node), result)) = hedged.next().await {
+            let decision = match result {
                 Ok(()) => {
-                    self.preferred.store(at, Ordering::Relaxed);
+                    self.preferred.store(index, Ordering::Relaxed);
                     return Ok(true);
                 }
-                Err(verdict) => verdict,
+                Err(decision) => decision,
             };
-            tracing::debug!(node = %node.address, ?verdict, "no answer from this node");
-            progress.somebody_home |= !matches!(verdict, Verdict::Elsewhere { nobody_home: true, .. });
-            match verdict {
-                // One copy of a change may be refused for what the other has done: its answer is waited for.
-                Verdict::Final(error) if hedging == Hedging::Change && race.is_waiting() => {
-                    refused = refused.or(Some(error));
+            tracing::debug!(node = %node.address, ?decision, "attempt failed");
+            retry.any_reachable |= !matches!(decision, RetryDecision::Retry { unreachable: true, .. });
+            match decision {
+                // A hedged mutation may be refused because its duplicate already took effect, so wait for the other
+                // response.
+                RetryDecision::Fail(error) if hedging == Hedging::Mutation && hedged.has_in_flight() => {
+                    final_error = final_error.or(Some(error));
                 }
-                Verdict::Final(error) => return Err(refused.unwrap_or(error)),
-                Verdict::Sealed => {
-                    sealed += 1;
-                    progress.note(node, "sealed".to_owned());
+                RetryDecision::Fail(error) => return Err(final_error.unwrap_or(error)),
+                RetryDecision::Sealed => {
+                    sealed_count += 1;
+                    retry.record_failure(node, "sealed".to_owned());
                 }
-                Verdict::NotInitialized(error) => {
-                    progress.note(node, error.to_string());
-                    unformed.push(error);
+                RetryDecision::NotInitialized(error) => {
+                    retry.record_failure(node, error.to_string());
+                    uninitialized.push(error);
                 }
-                Verdict::UntrustedKey => {
-                    progress.note(node, "its key is not one that the cluster vouches for".to_owned());
-                    progress.refresh_once(self).await?;
+                RetryDecision::UntrustedKey => {
+                    retry.record_failure(node, "the node's key is not in the cluster's trust document".to_owned());
+                    retry.refresh_trust_once(self).await?;
                 }
-                Verdict::Elsewhere { why, refusal, not_before, .. } => {
-                    progress.note(node, why);
-                    progress.refusal = more_telling(progress.refusal.take(), refusal);
-                    progress.not_before = progress.not_before.max(not_before.unwrap_or_default());
+                RetryDecision::Retry { message, refusal, retry_after, .. } => {
+                    retry.record_failure(node, message);
+                    retry.refusal = most_informative(retry.refusal.take(), refusal);
+                    retry.retry_after = retry.retry_after.max(retry_after.unwrap_or_default());
                 }
             }
-            if refused.is_some() && !race.is_waiting() {
+            if final_error.is_some() && !hedged.has_in_flight() {
                 break;
             }
         }
-        if let Some(error) = refused {
+        if let Some(error) = final_error {
             return Err(error);
         }
-        if sealed == count {
+        if sealed_count == count {
             return Err(Error::AllSealed { nodes: count });
         }
-        match unformed.pop() {
-            Some(error) if unformed.len() + 1 == count => Err(error),
+        match uninitialized.pop() {
+            Some(error) if uninitialized.len() + 1 == count => Err(error),
             _ => Ok(false),
         }
     }
 }
 
-/// The answer of a call under way: see [`Client`]'s methods.
-pub type Answer<'a, A> = BoxFuture<'a, Result<A, Error>>;
+/// The future returned by the methods in [`crate::connect`].
+pub type ResponseFuture<'a, A> = BoxFuture<'a, Result<A, Error>>;
 
-/// One question to one node. Behind a pointer, so that fail-over and hedging are compiled once and not for every method;
-/// the answer goes into the call's [`Slot`].
-type Attempt<'a> = BoxFuture<'a, Result<(), Verdict>>;
-type Ask<'a> = dyn Fn(Arc<Node>, Duration) -> Attempt<'a> + Send + Sync + 'a;
+/// One attempt on one node. Boxed so that failover and hedging are compiled once instead of for every RPC. The response
+/// is stored in the call's [`ResponseSlot`].
+type Attempt<'a> = BoxFuture<'a, Result<(), RetryDecision>>;
+type AttemptFn<'a> = dyn Fn(Arc<NodeConnection>, Duration) -> Attempt<'a> + Send + Sync + 'a;
 
-/// Where the attempt that was answered leaves what it got. A race ends at its first answer, so there is one.
-struct Slot<A>(Mutex<Option<A>>);
+/// Holds the response of the successful attempt. There is only one, because hedging stops at the first response.
+struct ResponseSlot<A>(Mutex<Option<A>>);
 
-impl<A> Default for Slot<A> {
+impl<A> Default for ResponseSlot<A> {
     fn default() -> Self {
         Self(Mutex::new(None))
     }
 }
 
-impl<A> Slot<A> {
-    fn put(&self, answer: A) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(answer);
+impl<A> ResponseSlot<A> {
+    fn put(&self, response: A) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(response);
     }
 
     fn take(&self) -> Result<A, Error> {
-        let answer = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        answer.ok_or_else(|| Error::Setup("a call ended without its answer".to_owned()))
+        let response = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        response.ok_or_else(|| Error::Setup("the call finished without a response".to_owned()))
     }
 }
 
@@ -399,117 +430,130 @@ impl std::fmt::Debug for Client {
     }
 }
 
-impl Node {
+impl NodeConnection {
     fn new(address: &Address, tls: &Arc<rustls::ClientConfig>, identity: &Identity) -> Result<Arc<Self>, Error> {
         let connector = Connector::new(address.clone(), Arc::clone(tls));
         let channel = tls::channel(connector.clone()).map_err(|error| Error::Setup(error.to_string()))?;
-        let channel = Mutex::new((channel, identity.certified()));
+        let channel = Mutex::new((channel, identity.certified_key()));
         Ok(Arc::new(Self { address: address.clone(), connector, channel }))
     }
 
-    /// A connection counts for as long as the certificate of its handshake does, so a renewed one gets a new connection. Calls under way keep theirs.
+    /// Returns the channel, replacing it if the client certificate was renewed. A connection is valid only as long as
+    /// the certificate from its handshake. Calls in flight keep the old connection.
     fn channel(&self, identity: &Identity) -> Channel {
-        let (channel, made_with) = &mut *self.channel.lock().unwrap_or_else(PoisonError::into_inner);
-        let presented = identity.certified();
-        // Only a bad address fails, and `new` has taken this one.
-        if !Arc::ptr_eq(made_with, &presented)
+        let (channel, channel_cert) = &mut *self.channel.lock().unwrap_or_else(PoisonError::into_inner);
+        let current_cert = identity.certified_key();
+        // This fails only for an invalid address, and `new` has already accepted this one.
+        if !Arc::ptr_eq(channel_cert, &current_cert)
             && let Ok(renewed) = tls::channel(self.connector.clone())
         {
-            (*channel, *made_with) = (renewed, presented);
+            (*channel, *channel_cert) = (renewed, current_cert);
         }
         channel.clone()
     }
 }
 
-impl Progress {
-    fn new(limit: Duration) -> Self {
+impl RetryState {
+    fn new(time_limit: Duration) -> Self {
         let started = Instant::now();
         Self {
             started,
-            deadline: started + limit,
+            deadline: started + time_limit,
             round: 0,
-            tried: Vec::new(),
+            failures: Vec::new(),
             refusal: None,
-            not_before: Duration::ZERO,
-            somebody_home: false,
-            refreshed: false,
+            retry_after: Duration::ZERO,
+            any_reachable: false,
+            trust_refreshed: false,
         }
     }
 
-    fn note(&mut self, node: &Node, why: String) {
-        self.tried.push(Tried { address: node.address.clone(), why });
+    fn record_failure(&mut self, node: &NodeConnection, message: String) {
+        self.failures.push(NodeFailure { address: node.address.clone(), message });
     }
 
-    async fn refresh_once(&mut self, client: &Client) -> Result<(), Error> {
-        if std::mem::replace(&mut self.refreshed, true) {
+    async fn refresh_trust_once(&mut self, client: &Client) -> Result<(), Error> {
+        if std::mem::replace(&mut self.trust_refreshed, true) {
             return Ok(());
         }
         client.refresh_trust().await
     }
 
-    /// Waits before the next round, or gives up.
-    async fn pause(&mut self) -> Result<(), Error> {
+    /// Sleeps before the next round, or returns the final error if no time is left.
+    async fn wait_for_retry(&mut self) -> Result<(), Error> {
         let [jitter] = crypto::entropy::array::<1>();
-        let pause = backoff(self.round, jitter).max(std::mem::take(&mut self.not_before));
-        let next = Instant::now() + pause;
-        let hopeless = !self.somebody_home && next.duration_since(self.started) > NOBODY_HOME;
-        if next >= self.deadline || hopeless {
-            return Err(self.refusal.take().unwrap_or(Error::Unreachable { tried: std::mem::take(&mut self.tried) }));
+        let delay = backoff(self.round, jitter).max(std::mem::take(&mut self.retry_after));
+        let next_attempt = Instant::now() + delay;
+        let all_unreachable = !self.any_reachable && next_attempt.duration_since(self.started) > UNREACHABLE_TIMEOUT;
+        if next_attempt >= self.deadline || all_unreachable {
+            return Err(self
+                .refusal
+                .take()
+                .unwrap_or(Error::Unreachable { failures: std::mem::take(&mut self.failures) }));
         }
         self.round += 1;
-        sleep(pause).await;
+        sleep(delay).await;
         Ok(())
     }
 }
 
-/// The time for one attempt: a share of what is left, so that one silent node does not use up the deadline.
-fn attempt_limit(deadline: Instant, nodes: usize) -> Duration {
-    let left = deadline.saturating_duration_since(Instant::now());
-    let share = left / u32::try_from(nodes).unwrap_or(u32::MAX).max(1);
-    share.max(ATTEMPT_MIN).min(left)
+/// Returns the timeout for one attempt: a share of the remaining time, so that one unresponsive node cannot use all of
+/// it.
+fn attempt_timeout(deadline: Instant, nodes: usize) -> Duration {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let share = remaining / u32::try_from(nodes).unwrap_or(u32::MAX).max(1);
+    share.max(MIN_ATTEMPT_TIMEOUT).min(remaining)
 }
 
-/// A stream of answers from one node.
+/// A stream of responses from one node.
 #[derive(Debug)]
-pub struct Stream<A>(tonic::Streaming<A>);
+pub struct ResponseStream<A>(tonic::Streaming<A>);
 
-impl<A> Stream<A> {
-    /// The next answer; `None` when the node has ended the stream in good order.
+impl<A> ResponseStream<A> {
+    /// Returns the next response, or `None` if the node closed the stream normally.
     ///
     /// # Errors
-    /// When the node ends it with a refusal, or the connection is lost.
+    /// Fails if the node closes the stream with an error or the connection is lost.
     pub async fn next(&mut self) -> Result<Option<A>, Error> {
-        self.0.message().await.map_err(|status| match judge(&status, None) {
-            Verdict::Elsewhere { refusal: None, why, .. } => Error::Setup(format!("the stream broke off: {why}")),
+        self.0.message().await.map_err(|status| match classify(&status, None) {
+            RetryDecision::Retry { refusal: None, message, .. } => {
+                Error::Setup(format!("the stream was interrupted: {message}"))
+            }
             _ => Error::from_status(&status),
         })
     }
 }
 
-async fn timed<A>(limit: Duration, sent: impl Future<Output = Result<A, Status>>, node: &Node) -> Result<A, Verdict> {
-    match timeout(limit, sent).await {
-        Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(status)) => Err(judge(&status, node.connector.last_failure())),
-        Err(_) => Err(no_answer()),
+async fn run_attempt<A>(
+    time_limit: Duration,
+    pending: impl Future<Output = Result<A, Status>>,
+    node: &NodeConnection,
+) -> Result<A, RetryDecision> {
+    match timeout(time_limit, pending).await {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(status)) => Err(classify(&status, node.connector.last_failure())),
+        Err(_) => Err(timed_out()),
     }
 }
 
-/// Fetches a trust document from whichever endpoint has one, until the deadline, and caches it.
-async fn fetch_until(config: &Config, seen: Option<&TrustDocument>) -> Result<TrustDocument, Error> {
-    let mut progress = Progress::new(config.deadline);
+/// Fetches the trust document from any endpoint, retrying until the timeout, and caches it.
+async fn fetch_trust_document(config: &Config, last_known: Option<&TrustDocument>) -> Result<TrustDocument, Error> {
+    let mut retry = RetryState::new(config.timeout);
     loop {
-        match bootstrap::fetch_from_any(config, seen, attempt_limit(progress.deadline, config.endpoints.len())).await? {
-            Fetched::Document(document) => {
+        match bootstrap::fetch_from_any(config, last_known, attempt_timeout(retry.deadline, config.endpoints.len()))
+            .await?
+        {
+            FetchOutcome::Document(document) => {
                 if let Some(cache) = &config.trust_cache {
                     cache.store(&document, config.cluster_key_hash)?;
                 }
                 return Ok(*document);
             }
-            Fetched::Nobody { tried, somebody_home } => {
-                progress.tried = tried;
-                progress.somebody_home |= somebody_home;
+            FetchOutcome::Unavailable { failures, any_reachable } => {
+                retry.failures = failures;
+                retry.any_reachable |= any_reachable;
             }
         }
-        progress.pause().await?;
+        retry.wait_for_retry().await?;
     }
 }

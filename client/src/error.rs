@@ -1,4 +1,4 @@
-//! What a call can end in when it does not end well: a refusal by the service, or no answer at all.
+//! Errors returned by client calls.
 
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
@@ -7,46 +7,47 @@ use types::{Reason, Refusal};
 use crate::Address;
 use crate::trust::TrustError;
 
-/// The `domain` of every `google.rpc.ErrorInfo` of ours.
+/// The `domain` of every `google.rpc.ErrorInfo` that Chancery returns.
 pub const ERROR_DOMAIN: &str = "chancery";
 
-/// Why there is no answer. [`Error::Refused`] is the service's word; the others are about reaching it.
+/// An error from a client call. [`Error::Refused`] is the service's decision; the other variants mean that no node
+/// could serve the call.
 #[derive(Debug)]
 pub enum Error {
-    /// A node answered no. Retrying the same call does not help; the retries that can help have been made.
+    /// A node refused the request. The client has already made any retries that could help.
     Refused {
-        /// What to match on, and the node's words.
+        /// The machine-readable reason and the node's message.
         refusal: Refusal,
-        /// The gRPC status code it came with.
+        /// The gRPC status code.
         code: Code,
     },
-    /// Every node answered that it is sealed.
+    /// Every node is sealed.
     AllSealed {
-        /// How many were asked.
+        /// The number of nodes tried.
         nodes: usize,
     },
-    /// No node gave an answer in time.
+    /// No node responded before the timeout.
     Unreachable {
-        /// What happened at each node last.
-        tried: Vec<Tried>,
+        /// The last failure at each node.
+        failures: Vec<NodeFailure>,
     },
-    /// The cluster could not be recognised.
+    /// The cluster's trust document could not be verified or cached.
     Trust(TrustError),
-    /// The client could not be set up; the message says what to change.
+    /// The client could not be set up. The message says what to change.
     Setup(String),
 }
 
-/// What happened at one node.
+/// A failed attempt on one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Tried {
-    /// Which.
+pub struct NodeFailure {
+    /// The node's address.
     pub address: Address,
-    /// In words.
-    pub why: String,
+    /// A description of the failure.
+    pub message: String,
 }
 
 impl Error {
-    /// The reason, when a node gave one.
+    /// Returns the machine-readable reason, if a node gave one.
     #[must_use]
     pub fn reason(&self) -> Option<Reason> {
         match self {
@@ -56,38 +57,40 @@ impl Error {
         }
     }
 
-    /// The same once more, for somebody else who waited for the same call. A cluster that could not be recognised is told in words.
-    pub(crate) fn retold(&self) -> Self {
+    /// Copies the error for other callers that waited on the same request. A trust error cannot be cloned, so it
+    /// becomes [`Error::Setup`] with the same message.
+    pub(crate) fn duplicate(&self) -> Self {
         match self {
             Self::Refused { refusal, code } => Self::Refused { refusal: refusal.clone(), code: *code },
             Self::AllSealed { nodes } => Self::AllSealed { nodes: *nodes },
-            Self::Unreachable { tried } => Self::Unreachable { tried: tried.clone() },
+            Self::Unreachable { failures } => Self::Unreachable { failures: failures.clone() },
             Self::Trust(error) => Self::Setup(error.to_string()),
             Self::Setup(message) => Self::Setup(message.clone()),
         }
     }
 
-    /// The refusal in a status, whoever sent it; a status without one of our reasons is given the nearest.
+    /// Converts a gRPC status to [`Error::Refused`]. If the status has no Chancery reason, the closest one is derived
+    /// from its code.
     #[must_use]
     pub fn from_status(status: &Status) -> Self {
-        let reason = reason_of(status).unwrap_or_else(|| nearest(status.code()));
+        let reason = reason_from_details(status).unwrap_or_else(|| reason_from_code(status.code()));
         Self::Refused { refusal: Refusal::new(reason, status.message()), code: status.code() }
     }
 }
 
-/// The reason that a node of ours put into the status; `None` for what transports and proxies make up.
-pub(crate) fn reason_of(status: &Status) -> Option<Reason> {
+/// Returns the Chancery reason in a status, or `None` if the status came from the transport or a proxy.
+pub(crate) fn reason_from_details(status: &Status) -> Option<Reason> {
     let info = status.get_details_error_info()?;
     if info.domain == ERROR_DOMAIN { Reason::parse(&info.reason) } else { None }
 }
 
-pub(crate) fn nearest(code: Code) -> Reason {
+pub(crate) fn reason_from_code(code: Code) -> Reason {
     match code {
         Code::NotFound => Reason::NotFound,
         Code::PermissionDenied => Reason::PermissionDenied,
         Code::AlreadyExists => Reason::AlreadyExists,
         Code::InvalidArgument | Code::OutOfRange => Reason::InvalidArgument,
-        Code::Aborted => Reason::Stale,
+        Code::Aborted => Reason::Conflict,
         Code::FailedPrecondition => Reason::PreconditionFailed,
         Code::ResourceExhausted => Reason::LimitExceeded,
         Code::Unauthenticated => Reason::CredentialRejected,
@@ -107,10 +110,10 @@ impl std::fmt::Display for Error {
             Self::AllSealed { nodes } => {
                 write!(f, "all {nodes} nodes are sealed (SEALED); retrying will not help")
             }
-            Self::Unreachable { tried } => {
-                f.write_str("no node answered")?;
-                for (n, Tried { address, why }) in tried.iter().enumerate() {
-                    write!(f, "{} {address}: {why}", if n == 0 { ":" } else { ";" })?;
+            Self::Unreachable { failures } => {
+                f.write_str("no node responded")?;
+                for (n, NodeFailure { address, message: detail }) in failures.iter().enumerate() {
+                    write!(f, "{} {address}: {detail}", if n == 0 { ":" } else { ";" })?;
                 }
                 Ok(())
             }
@@ -147,17 +150,17 @@ mod tests {
     }
 
     #[test]
-    fn the_reason_comes_from_the_details_before_the_code() {
-        let error = Error::from_status(&status(Code::Unavailable, "LEASE_EXPIRED", ERROR_DOMAIN));
-        assert_eq!(error.reason(), Some(Reason::LeaseExpired));
-        assert_eq!(error.to_string(), "key `x` was not found (LEASE_EXPIRED)");
-        assert_eq!(reason_of(&status(Code::Unavailable, "SEALED", "elsewhere")), None);
+    fn error_details_take_precedence_over_code() {
+        let error = Error::from_status(&status(Code::Unavailable, "NODE_NOT_READY", ERROR_DOMAIN));
+        assert_eq!(error.reason(), Some(Reason::NodeNotReady));
+        assert_eq!(error.to_string(), "key `x` was not found (NODE_NOT_READY)");
+        assert_eq!(reason_from_details(&status(Code::Unavailable, "SEALED", "elsewhere")), None);
         let foreign = Error::from_status(&Status::permission_denied("no"));
         assert_eq!(foreign.reason(), Some(Reason::PermissionDenied));
     }
 
     #[test]
-    fn sealed_clusters_are_counted() {
+    fn all_sealed_message_includes_node_count() {
         assert_eq!(
             Error::AllSealed { nodes: 3 }.to_string(),
             "all 3 nodes are sealed (SEALED); retrying will not help"
@@ -166,12 +169,12 @@ mod tests {
     }
 
     #[test]
-    fn each_node_that_was_tried_is_named() {
-        let tried = |port, why: &str| Tried {
-            address: Address::parse(&format!("127.0.0.1:{port}")).expect("an address"),
-            why: why.to_owned(),
+    fn unreachable_message_lists_every_node() {
+        let failure = |port, message: &str| NodeFailure {
+            address: Address::parse(&format!("127.0.0.1:{port}")).expect("valid address"),
+            message: message.to_owned(),
         };
-        let error = Error::Unreachable { tried: vec![tried(1, "a"), tried(2, "b")] };
-        assert_eq!(error.to_string(), "no node answered: 127.0.0.1:1: a; 127.0.0.1:2: b");
+        let error = Error::Unreachable { failures: vec![failure(1, "a"), failure(2, "b")] };
+        assert_eq!(error.to_string(), "no node responded: 127.0.0.1:1: a; 127.0.0.1:2: b");
     }
 }

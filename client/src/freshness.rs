@@ -1,4 +1,4 @@
-//! How new the state must be that a read is answered from: what a client asks for, and what an answer says of it
+//! Read consistency: the request headers that control staleness, and the response headers that report it
 //! (docs/spec/reads.md).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,23 +6,26 @@ use std::time::Duration;
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use crate::ledger::{LEDGER, LEDGER_NONE};
+use crate::journal::{JOURNAL_HEADER, JOURNAL_NONE};
 
-/// Request: [`STALE`] lets a node answer a read from what it has applied, without asking who leads.
-pub const CONSISTENCY: &str = "x-chancery-consistency";
-/// The one value of [`CONSISTENCY`] beside the default.
-pub const STALE: &str = "stale";
-/// Request: not before the node has applied that. Answer: what the change was, or what the read saw.
-pub const INDEX: &str = "x-chancery-index";
-/// Answer to a stale read: it has seen everything that was acknowledged so many milliseconds ago.
-pub const AGE_MS: &str = "x-chancery-age-ms";
-/// Answer: the sequence of the trust document as of that state.
-pub const TRUST: &str = "x-chancery-trust";
-/// Answer: when the calling operator's credential expires, in Unix milliseconds. Sent only in its last 30 days.
-pub const CREDENTIAL_EXPIRY: &str = "x-chancery-credential-expiry";
+/// Request header. The value [`CONSISTENCY_STALE`] lets a node serve a read from its applied state without contacting
+/// the leader.
+pub const CONSISTENCY_HEADER: &str = "x-chancery-consistency";
+/// The only non-default value of [`CONSISTENCY_HEADER`].
+pub const CONSISTENCY_STALE: &str = "stale";
+/// In a request, the minimum index that the node must have applied. In a response, the index of the change, or of the
+/// state that was read.
+pub const INDEX_HEADER: &str = "x-chancery-index";
+/// Response header of a stale read. The read saw every change acknowledged at least this many milliseconds ago.
+pub const AGE_MS_HEADER: &str = "x-chancery-age-ms";
+/// Response header with the trust document's sequence number in the state that served the request.
+pub const TRUST_SEQUENCE_HEADER: &str = "x-chancery-trust";
+/// Response header with the expiry of the calling operator's credential, in Unix milliseconds. Sent only in its last 30
+/// days.
+pub const CREDENTIAL_EXPIRY_HEADER: &str = "x-chancery-credential-expiry";
 
-/// A place in the history of a cluster: generation · 2^40 + log index. Whoever has one can ask any node for a state that is at
-/// least as new.
+/// A position in the cluster's history: generation · 2^40 + log index. Pass it to [`crate::Client::with_min_index`] to
+/// read state that is at least this new from any node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct IndexToken(pub u64);
 
@@ -40,53 +43,53 @@ impl std::str::FromStr for IndexToken {
     }
 }
 
-/// What a client asks of each of its reads.
+/// Consistency options that a client sends with each request.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Wanted {
+pub(crate) struct ReadOptions {
     pub(crate) stale: bool,
-    pub(crate) after: Option<IndexToken>,
+    pub(crate) min_index: Option<IndexToken>,
 }
 
-impl Wanted {
-    pub(crate) fn put_into(self, metadata: &mut MetadataMap) {
+impl ReadOptions {
+    pub(crate) fn write_headers(self, metadata: &mut MetadataMap) {
         if self.stale {
-            metadata.insert(CONSISTENCY, MetadataValue::from_static(STALE));
+            metadata.insert(CONSISTENCY_HEADER, MetadataValue::from_static(CONSISTENCY_STALE));
         }
-        if let Some(IndexToken(index)) = self.after {
-            metadata.insert(INDEX, MetadataValue::from(index));
+        if let Some(IndexToken(index)) = self.min_index {
+            metadata.insert(INDEX_HEADER, MetadataValue::from(index));
         }
     }
 }
 
-/// What the answers said so far. Shared by the clones of a client.
+/// Values collected from response headers. Shared by the clones of a client.
 #[derive(Debug, Default)]
-pub(crate) struct Observed {
-    /// The highest; zero before the first.
+pub(crate) struct ObservedHeaders {
+    /// Highest index seen, or zero if none.
     index: AtomicU64,
-    /// The last one, plus one; zero before the first.
+    /// Age of the last stale read plus one, or zero if none.
     age_ms: AtomicU64,
-    unledgered: AtomicBool,
-    /// The highest sequence of a trust document; zero before the first.
-    trust: AtomicU64,
-    /// [`CREDENTIAL_EXPIRY`] of the last answer; zero if it had none.
+    has_unjournaled_revocation: AtomicBool,
+    /// Highest trust document sequence seen, or zero if none.
+    trust_sequence: AtomicU64,
+    /// [`CREDENTIAL_EXPIRY_HEADER`] of the last response, or zero if it had none.
     credential_expiry: AtomicU64,
 }
 
-impl Observed {
-    pub(crate) fn note(&self, metadata: &MetadataMap) {
-        let number = |name| metadata.get(name)?.to_str().ok()?.parse::<u64>().ok();
-        if let Some(index) = number(INDEX) {
+impl ObservedHeaders {
+    pub(crate) fn record(&self, metadata: &MetadataMap) {
+        let parse_header = |name| metadata.get(name)?.to_str().ok()?.parse::<u64>().ok();
+        if let Some(index) = parse_header(INDEX_HEADER) {
             self.index.fetch_max(index, Ordering::Relaxed);
         }
-        if let Some(sequence) = number(TRUST) {
-            self.trust.fetch_max(sequence, Ordering::Relaxed);
+        if let Some(sequence) = parse_header(TRUST_SEQUENCE_HEADER) {
+            self.trust_sequence.fetch_max(sequence, Ordering::Relaxed);
         }
-        self.credential_expiry.store(number(CREDENTIAL_EXPIRY).unwrap_or(0), Ordering::Relaxed);
-        if let Some(age) = number(AGE_MS) {
+        self.credential_expiry.store(parse_header(CREDENTIAL_EXPIRY_HEADER).unwrap_or(0), Ordering::Relaxed);
+        if let Some(age) = parse_header(AGE_MS_HEADER) {
             self.age_ms.store(age.saturating_add(1), Ordering::Relaxed);
         }
-        if metadata.get(LEDGER).is_some_and(|value| value == LEDGER_NONE) {
-            self.unledgered.store(true, Ordering::Relaxed);
+        if metadata.get(JOURNAL_HEADER).is_some_and(|value| value == JOURNAL_NONE) {
+            self.has_unjournaled_revocation.store(true, Ordering::Relaxed);
         }
     }
 
@@ -94,16 +97,16 @@ impl Observed {
         Some(self.index.load(Ordering::Relaxed)).filter(|index| *index > 0).map(IndexToken)
     }
 
-    pub(crate) fn trust(&self) -> u64 {
-        self.trust.load(Ordering::Relaxed)
+    pub(crate) fn trust_sequence(&self) -> u64 {
+        self.trust_sequence.load(Ordering::Relaxed)
     }
 
     pub(crate) fn credential_expiry(&self) -> Option<types::Time> {
         Some(self.credential_expiry.load(Ordering::Relaxed)).filter(|expiry| *expiry > 0).map(types::Time)
     }
 
-    pub(crate) fn unledgered(&self) -> bool {
-        self.unledgered.load(Ordering::Relaxed)
+    pub(crate) fn has_unjournaled_revocation(&self) -> bool {
+        self.has_unjournaled_revocation.load(Ordering::Relaxed)
     }
 
     pub(crate) fn age(&self) -> Option<Duration> {
@@ -116,24 +119,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wanted_and_what_is_said_goes_through_the_metadata() {
+    fn read_options_and_headers_round_trip() {
         let mut metadata = MetadataMap::new();
-        Wanted { stale: true, after: Some(IndexToken(1_099_511_627_783)) }.put_into(&mut metadata);
-        assert_eq!(metadata.get(CONSISTENCY).and_then(|value| value.to_str().ok()), Some("stale"));
-        assert_eq!(metadata.get(INDEX).and_then(|value| value.to_str().ok()), Some("1099511627783"));
-        let observed = Observed::default();
+        ReadOptions { stale: true, min_index: Some(IndexToken(1_099_511_627_783)) }.write_headers(&mut metadata);
+        assert_eq!(metadata.get(CONSISTENCY_HEADER).and_then(|value| value.to_str().ok()), Some("stale"));
+        assert_eq!(metadata.get(INDEX_HEADER).and_then(|value| value.to_str().ok()), Some("1099511627783"));
+        let observed = ObservedHeaders::default();
         assert_eq!((observed.index(), observed.age()), (None, None));
-        observed.note(&metadata);
-        metadata.insert(INDEX, MetadataValue::from(5_u64));
-        metadata.insert(AGE_MS, MetadataValue::from(0_u64));
-        assert!(!observed.unledgered());
-        metadata.insert(TRUST, MetadataValue::from(9_u64));
-        metadata.insert(LEDGER, MetadataValue::from_static(LEDGER_NONE));
-        observed.note(&metadata);
-        assert!(observed.unledgered());
-        // The highest: a token that stands for everything that was seen.
+        observed.record(&metadata);
+        metadata.insert(INDEX_HEADER, MetadataValue::from(5_u64));
+        metadata.insert(AGE_MS_HEADER, MetadataValue::from(0_u64));
+        assert!(!observed.has_unjournaled_revocation());
+        metadata.insert(TRUST_SEQUENCE_HEADER, MetadataValue::from(9_u64));
+        metadata.insert(JOURNAL_HEADER, MetadataValue::from_static(JOURNAL_NONE));
+        observed.record(&metadata);
+        assert!(observed.has_unjournaled_revocation());
+        // The highest index is kept, so the token covers everything seen so far.
         assert_eq!(observed.index(), Some(IndexToken(1_099_511_627_783)));
         assert_eq!(observed.age(), Some(Duration::ZERO));
-        assert_eq!(observed.trust(), 9);
+        assert_eq!(observed.trust_sequence(), 9);
     }
 }

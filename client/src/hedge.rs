@@ -1,9 +1,9 @@
-//! Asking several nodes for one answer: one after another as they fail, and the next one early when the ones that were
-//! asked are slow (a hedge), so that a node that hangs costs its callers a moment and not a deadline.
+//! Request hedging. Nodes are tried in order as they fail, and the next node is tried early if the pending attempts are
+//! slow. A hung node then causes a short delay instead of a timeout.
 //!
-//! What any node may answer equally well is hedged as soon as it is slow, which follows from how fast answers have been. A
-//! change is hedged late, when its node has been silent for a second: it carries its request id, so the second copy is
-//! answered as the first is and changes nothing more. What concerns the answering node is never hedged. Hedges are rationed: a cluster that is slow because it is loaded must not be asked everything twice.
+//! Reads are hedged after a delay based on recent latency. Mutations are hedged after one second, which is safe because
+//! their request ID makes them idempotent. Node-specific calls are never hedged. Hedges have a budget, so that an
+//! overloaded cluster does not receive every request twice.
 
 use std::future::Future;
 use std::iter::Peekable;
@@ -13,128 +13,128 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::sleep;
 
-/// A hedge waits this many times as long as answers have taken on average.
-const SLOW: u32 = 8;
-/// Never sooner: below this the network's own jitter would hedge.
-const DELAY_MIN: Duration = Duration::from_millis(30);
-/// Never later, and as long as nothing has been measured.
-const DELAY_MAX: Duration = Duration::from_millis(500);
-/// A change waits this long, however fast answers are: its second copy costs the leader another decision.
-const SILENCE: Duration = Duration::from_secs(1);
-/// Answers it takes to earn a hedge.
-const ANSWERS_PER_HEDGE: u64 = 20;
-/// Hedges that can be saved up, and that a new client starts with.
-const HEDGES_MAX: u64 = 10;
+/// The hedge delay is this multiple of the average latency.
+const LATENCY_MULTIPLIER: u32 = 8;
+/// Minimum hedge delay for reads. Below this, network jitter would trigger hedges.
+const MIN_READ_DELAY: Duration = Duration::from_millis(30);
+/// Maximum hedge delay for reads, also used until a latency has been measured.
+const MAX_READ_DELAY: Duration = Duration::from_millis(500);
+/// Hedge delay for mutations and batches, regardless of latency. A duplicate mutation adds work for the leader.
+const FIXED_DELAY: Duration = Duration::from_secs(1);
+/// Number of successful responses that earn one hedge.
+const RESPONSES_PER_HEDGE: u64 = 20;
+/// Maximum and initial hedge budget.
+const MAX_HEDGES: u64 = 10;
 
-/// How fast answers come, and how many hedges are left. Shared by all calls of a client.
+/// Tracks average latency and the remaining hedge budget. Shared by all calls of one kind on a client.
 #[derive(Debug)]
-pub(crate) struct Pace {
-    /// Moving average in microseconds; zero until there is one.
-    average: AtomicU64,
-    /// In answers: a hedge costs [`ANSWERS_PER_HEDGE`].
-    saved: AtomicU64,
-    /// The shortest delay and the longest.
-    bounds: (Duration, Duration),
+pub(crate) struct HedgePolicy {
+    /// Moving average of latency in microseconds, or zero before the first response.
+    average_micros: AtomicU64,
+    /// Measured in responses: a hedge costs [`RESPONSES_PER_HEDGE`].
+    budget: AtomicU64,
+    /// Minimum and maximum hedge delay.
+    delay_range: (Duration, Duration),
 }
 
-impl Pace {
-    /// Of calls that change nothing.
-    pub(crate) const fn of_reads() -> Self {
-        Self::within(DELAY_MIN, DELAY_MAX)
+impl HedgePolicy {
+    /// Returns the policy for reads.
+    pub(crate) const fn for_reads() -> Self {
+        Self::new(MIN_READ_DELAY, MAX_READ_DELAY)
     }
 
-    /// Of changes.
-    pub(crate) const fn of_changes() -> Self {
-        Self::within(SILENCE, SILENCE)
+    /// Returns the policy for mutations.
+    pub(crate) const fn for_mutations() -> Self {
+        Self::new(FIXED_DELAY, FIXED_DELAY)
     }
 
-    /// Of batches: a node that is busy with one is not slow yet.
-    pub(crate) const fn of_batches() -> Self {
-        Self::within(SILENCE, SILENCE)
+    /// Returns the policy for batches, which take long even on a healthy node.
+    pub(crate) const fn for_batches() -> Self {
+        Self::new(FIXED_DELAY, FIXED_DELAY)
     }
 
-    const fn within(min: Duration, max: Duration) -> Self {
-        let saved = AtomicU64::new(HEDGES_MAX * ANSWERS_PER_HEDGE);
-        Self { average: AtomicU64::new(0), saved, bounds: (min, max) }
+    const fn new(min: Duration, max: Duration) -> Self {
+        let budget = AtomicU64::new(MAX_HEDGES * RESPONSES_PER_HEDGE);
+        Self { average_micros: AtomicU64::new(0), budget, delay_range: (min, max) }
     }
 
-    /// How long the next answer may take before another node is asked as well.
+    /// Returns how long to wait for a response before also trying another node.
     fn delay(&self) -> Duration {
-        let (min, max) = self.bounds;
-        match self.average.load(Ordering::Relaxed) {
+        let (min, max) = self.delay_range;
+        match self.average_micros.load(Ordering::Relaxed) {
             0 => max,
-            average => Duration::from_micros(average).saturating_mul(SLOW).clamp(min, max),
+            average => Duration::from_micros(average).saturating_mul(LATENCY_MULTIPLIER).clamp(min, max),
         }
     }
 
-    /// An answer came; calls at the same time may overwrite one another's share of the average.
-    fn answered(&self, took: Duration) {
-        let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
-        let average = match self.average.load(Ordering::Relaxed) {
-            0 => took,
-            average => average - average / 8 + took / 8,
+    /// Records a successful response. Concurrent calls may overwrite each other's update of the average.
+    fn record_response(&self, elapsed: Duration) {
+        let elapsed = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX).max(1);
+        let average = match self.average_micros.load(Ordering::Relaxed) {
+            0 => elapsed,
+            average => average - average / 8 + elapsed / 8,
         };
-        self.average.store(average.max(1), Ordering::Relaxed);
-        let earned = |saved: u64| Some((saved + 1).min(HEDGES_MAX * ANSWERS_PER_HEDGE));
-        let _ = self.saved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earned);
+        self.average_micros.store(average.max(1), Ordering::Relaxed);
+        let earn = |budget: u64| Some((budget + 1).min(MAX_HEDGES * RESPONSES_PER_HEDGE));
+        let _ = self.budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earn);
     }
 
-    /// Takes a hedge from what was saved.
-    fn may_hedge(&self) -> bool {
-        let spend = |saved: u64| saved.checked_sub(ANSWERS_PER_HEDGE);
-        self.saved.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+    /// Spends one hedge from the budget. Returns false if there is none.
+    fn try_hedge(&self) -> bool {
+        let spend = |budget: u64| budget.checked_sub(RESPONSES_PER_HEDGE);
+        self.budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
     }
 }
 
-/// Candidates who are asked in order, each when the one before has failed; with a pace, also when it is slow. Whoever is
-/// still being asked when the race is dropped is asked no longer.
-pub(crate) struct Race<'a, I: Iterator, U> {
+/// Runs attempts in order, starting each when the previous one fails or, with a policy, is slow. Dropping this cancels
+/// the attempts in flight.
+pub(crate) struct HedgedAttempts<'a, I: Iterator, U> {
     candidates: Peekable<I>,
-    pace: Option<&'a Pace>,
-    asked: FuturesUnordered<U>,
+    policy: Option<&'a HedgePolicy>,
+    in_flight: FuturesUnordered<U>,
 }
 
-impl<'a, I, U, C, T, V> Race<'a, I, U>
+impl<'a, I, U, C, T, V> HedgedAttempts<'a, I, U>
 where
     I: Iterator<Item = U>,
     U: Future<Output = (C, Duration, Result<T, V>)>,
 {
-    /// A race of questions, each of which is put when its turn comes. They say who was asked and how long it took.
-    pub(crate) fn new(questions: I, pace: Option<&'a Pace>) -> Self {
-        Self { candidates: questions.peekable(), pace, asked: FuturesUnordered::new() }
+    /// Takes attempts that start when their turn comes. Each yields its target, its duration and its result.
+    pub(crate) fn new(attempts: I, policy: Option<&'a HedgePolicy>) -> Self {
+        Self { candidates: attempts.peekable(), policy, in_flight: FuturesUnordered::new() }
     }
 
-    /// Whether somebody who was asked has not answered yet.
-    pub(crate) fn is_waiting(&self) -> bool {
-        !self.asked.is_empty()
+    /// Returns whether any attempt is still in flight.
+    pub(crate) fn has_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
     }
 
-    /// The next result; `None` when all have been asked and have failed.
+    /// Returns the next attempt to finish, or `None` when all attempts have finished.
     pub(crate) async fn next(&mut self) -> Option<(C, Result<T, V>)> {
         loop {
-            if self.asked.is_empty() {
-                self.asked.push(self.candidates.next()?);
+            if self.in_flight.is_empty() {
+                self.in_flight.push(self.candidates.next()?);
             }
-            let patience = match (self.pace, self.candidates.peek()) {
-                (Some(pace), Some(_)) => Some(pace.delay()),
+            let hedge_delay = match (self.policy, self.candidates.peek()) {
+                (Some(policy), Some(_)) => Some(policy.delay()),
                 _ => None,
             };
-            let slow = async {
-                match patience {
-                    Some(patience) => sleep(patience).await,
+            let hedge_timer = async {
+                match hedge_delay {
+                    Some(hedge_delay) => sleep(hedge_delay).await,
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                Some((candidate, took, result)) = self.asked.next() => {
-                    if let (Ok(_), Some(pace)) = (&result, self.pace) {
-                        pace.answered(took);
+                Some((candidate, elapsed, result)) = self.in_flight.next() => {
+                    if let (Ok(_), Some(policy)) = (&result, self.policy) {
+                        policy.record_response(elapsed);
                     }
                     return Some((candidate, result));
                 }
-                () = slow => {
-                    if self.pace.is_some_and(Pace::may_hedge) {
-                        self.asked.extend(self.candidates.next());
+                () = hedge_timer => {
+                    if self.policy.is_some_and(HedgePolicy::try_hedge) {
+                        self.in_flight.extend(self.candidates.next());
                     }
                 }
             }
@@ -150,29 +150,32 @@ mod tests {
 
     use super::*;
 
-    const HANGS: Duration = Duration::from_secs(3_600);
+    const HUNG: Duration = Duration::from_secs(3_600);
 
-    /// Candidates by how long they take; `true` answers. Who won, who was asked, and how long it all took.
-    async fn asked(pace: Option<&Pace>, of: &[(Duration, bool)]) -> (Option<usize>, Vec<usize>, Duration) {
+    /// Runs attempts given as `(latency, succeeds)`. Returns the winner, the attempts started and the total time.
+    async fn run_attempts(
+        policy: Option<&HedgePolicy>,
+        nodes: &[(Duration, bool)],
+    ) -> (Option<usize>, Vec<usize>, Duration) {
         let (order, started) = (Mutex::new(Vec::new()), Instant::now());
-        let questions = of.iter().enumerate().map(|(at, (takes, answers))| {
+        let attempts = nodes.iter().enumerate().map(|(index, (latency, succeeds))| {
             let order = &order;
             async move {
-                order.lock().expect("no panic").push(at);
-                let _ = timeout(*takes, std::future::pending::<()>()).await;
-                (at, *takes, if *answers { Ok(()) } else { Err(()) })
+                order.lock().expect("lock is not poisoned").push(index);
+                let _ = timeout(*latency, std::future::pending::<()>()).await;
+                (index, *latency, if *succeeds { Ok(()) } else { Err(()) })
             }
         });
-        let mut race = Race::new(questions, pace);
-        let mut won = None;
-        while let Some((at, result)) = race.next().await {
+        let mut hedged_attempts = HedgedAttempts::new(attempts, policy);
+        let mut winner = None;
+        while let Some((index, result)) = hedged_attempts.next().await {
             if result.is_ok() {
-                won = Some(at);
+                winner = Some(index);
                 break;
             }
         }
-        drop(race);
-        (won, order.into_inner().expect("no panic"), started.elapsed())
+        drop(hedged_attempts);
+        (winner, order.into_inner().expect("lock is not poisoned"), started.elapsed())
     }
 
     fn ms(ms: u64) -> Duration {
@@ -180,68 +183,70 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_fails_is_followed_by_the_next_at_once() {
-        let pace = Pace::of_reads();
-        let (won, order, took) = asked(Some(&pace), &[(ms(1), false), (ms(1), false), (ms(1), true)]).await;
-        assert_eq!((won, order), (Some(2), vec![0, 1, 2]));
-        assert!(took < ms(10), "{took:?}");
-        let (won, order, _) = asked(Some(&pace), &[(ms(1), false), (ms(1), false)]).await;
-        assert_eq!((won, order), (None, vec![0, 1]));
+    async fn failure_starts_next_attempt_immediately() {
+        let policy = HedgePolicy::for_reads();
+        let (winner, order, elapsed) =
+            run_attempts(Some(&policy), &[(ms(1), false), (ms(1), false), (ms(1), true)]).await;
+        assert_eq!((winner, order), (Some(2), vec![0, 1, 2]));
+        assert!(elapsed < ms(10), "{elapsed:?}");
+        let (winner, order, _) = run_attempts(Some(&policy), &[(ms(1), false), (ms(1), false)]).await;
+        assert_eq!((winner, order), (None, vec![0, 1]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_hangs_costs_a_moment() {
-        let pace = Pace::of_reads();
-        let (won, _, took) = asked(Some(&pace), &[(HANGS, true), (ms(1), true)]).await;
-        assert_eq!(won, Some(1));
-        assert!(took < DELAY_MAX + ms(10), "{took:?}");
-        // Once answers are known to be fast, the moment is short.
+    async fn hung_node_costs_only_hedge_delay() {
+        let policy = HedgePolicy::for_reads();
+        let (winner, _, elapsed) = run_attempts(Some(&policy), &[(HUNG, true), (ms(1), true)]).await;
+        assert_eq!(winner, Some(1));
+        assert!(elapsed < MAX_READ_DELAY + ms(10), "{elapsed:?}");
+        // After fast responses, the hedge delay drops to its minimum.
         for _ in 0..50 {
-            asked(Some(&pace), &[(ms(1), true)]).await;
+            run_attempts(Some(&policy), &[(ms(1), true)]).await;
         }
-        let (won, _, took) = asked(Some(&pace), &[(HANGS, true), (ms(1), true)]).await;
-        assert_eq!(won, Some(1));
-        assert!(took < DELAY_MIN + ms(10), "{took:?}");
+        let (winner, _, elapsed) = run_attempts(Some(&policy), &[(HUNG, true), (ms(1), true)]).await;
+        assert_eq!(winner, Some(1));
+        assert!(elapsed < MIN_READ_DELAY + ms(10), "{elapsed:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_change_waits_a_second_for_a_silent_node_and_no_sooner() {
-        let pace = Pace::of_changes();
+    async fn mutations_are_hedged_after_one_second() {
+        let policy = HedgePolicy::for_mutations();
         for _ in 0..50 {
-            // However fast the others were: a decision and a sync may take their time.
-            let (won, order, _) = asked(Some(&pace), &[(SILENCE - ms(1), true), (ms(1), true)]).await;
-            assert_eq!((won, order), (Some(0), vec![0]));
+            // Earlier latency does not matter: a commit and its fsync may be slow.
+            let (winner, order, _) = run_attempts(Some(&policy), &[(FIXED_DELAY - ms(1), true), (ms(1), true)]).await;
+            assert_eq!((winner, order), (Some(0), vec![0]));
         }
-        let (won, order, took) = asked(Some(&pace), &[(HANGS, true), (HANGS, true), (ms(1), true)]).await;
-        assert_eq!((won, order), (Some(2), vec![0, 1, 2]));
-        assert!(took < 2 * SILENCE + ms(10), "{took:?}");
+        let (winner, order, elapsed) = run_attempts(Some(&policy), &[(HUNG, true), (HUNG, true), (ms(1), true)]).await;
+        assert_eq!((winner, order), (Some(2), vec![0, 1, 2]));
+        assert!(elapsed < 2 * FIXED_DELAY + ms(10), "{elapsed:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_answer_counts_whoever_was_asked_first() {
-        let (won, order, _) = asked(Some(&Pace::of_reads()), &[(DELAY_MAX + ms(5), true), (HANGS, true)]).await;
-        assert_eq!((won, order), (Some(0), vec![0, 1]));
+    async fn first_successful_response_wins() {
+        let (winner, order, _) =
+            run_attempts(Some(&HedgePolicy::for_reads()), &[(MAX_READ_DELAY + ms(5), true), (HUNG, true)]).await;
+        assert_eq!((winner, order), (Some(0), vec![0, 1]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn without_a_pace_nobody_is_asked_early() {
-        let (won, order, took) = asked(None, &[(HANGS, true), (ms(1), true)]).await;
-        assert_eq!((won, order, took >= HANGS), (Some(0), vec![0], true));
+    async fn no_hedging_without_policy() {
+        let (winner, order, elapsed) = run_attempts(None, &[(HUNG, true), (ms(1), true)]).await;
+        assert_eq!((winner, order, elapsed >= HUNG), (Some(0), vec![0], true));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn hedges_run_out_and_are_earned_again() {
-        let pace = Pace::of_reads();
-        let slow = [(ms(5_000), true), (HANGS, true)];
+    async fn hedge_budget_runs_out_and_refills() {
+        let policy = HedgePolicy::for_reads();
+        let slow = [(ms(5_000), true), (HUNG, true)];
         let mut hedged = 0;
         for _ in 0..40 {
-            hedged += asked(Some(&pace), &slow).await.1.len() - 1;
+            hedged += run_attempts(Some(&policy), &slow).await.1.len() - 1;
         }
-        // What it began with, and one for each twenty answers since.
+        // The initial budget, plus one hedge for every 20 responses.
         assert_eq!(hedged, 11);
-        for _ in 0..ANSWERS_PER_HEDGE {
-            asked(Some(&pace), &[(ms(1), true)]).await;
+        for _ in 0..RESPONSES_PER_HEDGE {
+            run_attempts(Some(&policy), &[(ms(1), true)]).await;
         }
-        assert_eq!(asked(Some(&pace), &slow).await.1, vec![0, 1]);
+        assert_eq!(run_attempts(Some(&policy), &slow).await.1, vec![0, 1]);
     }
 }

@@ -1,5 +1,5 @@
-//! One GET over HTTPS, for documents that others publish: the bundles of other trust domains, the pods of a Kubernetes node. It follows no redirect and
-//! reads no more than it is told to; who the server must be is said by the TLS configuration.
+//! A minimal HTTPS GET client for external documents, such as federated bundles and the kubelet's pod list. It does not
+//! follow redirects, and it limits the response size. The caller's TLS configuration authenticates the server.
 //!
 //! The other side is third-party software, so this module allows TLS 1.2 as well as TLS 1.3.
 
@@ -13,52 +13,52 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::{NoServerSessionStorage, ResolvesServerCert};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
-/// The whole exchange ends within this time.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Some servers and proxies reject requests without one.
+/// Timeout for the whole request, including the response body.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Some servers and proxies reject requests without a user agent.
 const USER_AGENT: &str = concat!("chancery/", env!("CARGO_PKG_VERSION"));
 
-/// What is asked for.
+/// An HTTPS GET request.
 #[derive(Debug)]
-pub struct Get<'a> {
-    /// `https://host[:port]/path`.
+pub struct GetRequest<'a> {
+    /// The URL, `https://host[:port]/path`.
     pub url: &'a str,
-    /// Whom to believe.
+    /// The TLS configuration that authenticates the server.
     pub tls: Arc<ClientConfig>,
-    /// A token to show.
-    pub bearer: Option<&'a str>,
-    /// Longer answers are refused.
-    pub bytes_max: usize,
+    /// An optional bearer token.
+    pub bearer_token: Option<&'a str>,
+    /// Maximum size of the response body, in bytes.
+    pub max_bytes: usize,
 }
 
-/// What came back, whatever its status.
+/// An HTTP response, with any status.
 #[derive(Debug)]
-pub struct Answer {
-    /// For example 200.
+pub struct HttpResponse {
+    /// The HTTP status code.
     pub status: u16,
-    /// Where a redirect leads.
+    /// The `Location` header of a redirect.
     pub location: Option<String>,
-    /// The body.
+    /// The response body.
     pub body: Vec<u8>,
 }
 
-/// Why there is no answer.
+/// An error from an HTTPS request.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpsError {
-    /// Not an address that this can fetch from.
-    #[error("`{0}` is not the address of an HTTPS server")]
+    /// The URL is malformed or does not use `https`.
+    #[error("`{0}` is not a valid HTTPS URL")]
     Url(String),
-    /// DNS, TCP, the proxy or TLS.
-    #[error("no connection: {0}")]
+    /// DNS resolution, the TCP connection, the proxy or the TLS handshake failed.
+    #[error("connection failed: {0}")]
     Connect(String),
-    /// HTTP.
-    #[error("no answer: {0}")]
+    /// The HTTP exchange failed.
+    #[error("request failed: {0}")]
     Http(String),
-    /// The body broke off or is too long.
-    #[error("the answer cannot be read: {0}")]
+    /// The body was truncated or is too large.
+    #[error("cannot read the response: {0}")]
     Body(String),
-    /// Nothing in time.
-    #[error("no answer within {} s", PATIENCE.as_secs())]
+    /// The request timed out.
+    #[error("no response within {} s", REQUEST_TIMEOUT.as_secs())]
     TimedOut,
 }
 
@@ -67,7 +67,7 @@ pub enum HttpsError {
 ///
 /// # Errors
 /// If the provider has no usable cipher suite.
-pub fn tls_of_roots(
+pub fn tls_from_roots(
     roots: impl IntoIterator<Item = CertificateDer<'static>>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
     let mut store = RootCertStore::empty();
@@ -77,31 +77,31 @@ pub fn tls_of_roots(
     Ok(Arc::new(config.with_root_certificates(store).with_no_client_auth()))
 }
 
-/// Believes whomever that verifier does.
+/// Returns a client configuration that authenticates servers with `verifier` and sends no client certificate.
 ///
 /// # Errors
-/// If the provider has no usable cipher suite.
-pub fn tls_of_verifier(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, rustls::Error> {
+/// Fails if the provider has no usable cipher suite.
+pub fn tls_from_verifier(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, rustls::Error> {
     let config =
         ClientConfig::builder_with_provider(crypto::tls::web_provider()).with_safe_default_protocol_versions()?;
-    // rustls' word for every verifier but its own.
+    // rustls requires `dangerous()` for any custom verifier.
     let config = config.dangerous().with_custom_certificate_verifier(verifier);
     Ok(Arc::new(config.with_no_client_auth()))
 }
 
-/// Like [`tls_of_roots`], with the CAs in a PEM or DER file.
+/// Like [`tls_from_roots`], with the CAs in a PEM or DER file.
 ///
 /// # Errors
-/// When it cannot be read or holds none.
-pub fn tls_of_file(path: &std::path::Path) -> Result<Arc<ClientConfig>, String> {
+/// Fails if the file cannot be read or contains no certificate.
+pub fn tls_from_file(path: &std::path::Path) -> Result<Arc<ClientConfig>, String> {
     let roots = crate::pki_file::certificates(path).map_err(|error| error.to_string())?;
-    tls_of_roots(roots).map_err(|error| error.to_string())
+    tls_from_roots(roots).map_err(|error| error.to_string())
 }
 
-/// The TLS configuration of a listener for public documents: no client certificates and no session resumption.
+/// Returns the TLS configuration for serving public documents: no client certificates and no session resumption.
 ///
 /// # Errors
-/// If the provider has no usable cipher suite.
+/// Fails if the provider has no usable cipher suite.
 pub fn server_config(certificate: Arc<dyn ResolvesServerCert>) -> Result<ServerConfig, rustls::Error> {
     let config =
         ServerConfig::builder_with_provider(crypto::tls::web_provider()).with_safe_default_protocol_versions()?;
@@ -114,58 +114,62 @@ pub fn server_config(certificate: Arc<dyn ResolvesServerCert>) -> Result<ServerC
 /// Fetches a document, through the proxy in `HTTPS_PROXY` unless `NO_PROXY` lists the host.
 ///
 /// # Errors
-/// When there is no answer, or it is too long. A status that is no success is an answer.
-pub async fn get(request: Get<'_>) -> Result<Answer, HttpsError> {
-    exchange(ClientBuilder::new(), request).await
+/// Fails if there is no response or the body is too large. An HTTP error status is returned as `Ok`.
+pub async fn get(request: GetRequest<'_>) -> Result<HttpResponse, HttpsError> {
+    send(ClientBuilder::new(), request).await
 }
 
-/// Like [`get`], but never uses a proxy. For services on the same host, such as the kubelet.
+/// Like [`get`], but never uses a proxy. Use it for services on the same host, such as the kubelet.
 ///
 /// # Errors
-/// As [`get`].
-pub async fn get_direct(request: Get<'_>) -> Result<Answer, HttpsError> {
-    exchange(ClientBuilder::new().no_proxy(), request).await
+/// Fails in the same cases as [`get`].
+pub async fn get_direct(request: GetRequest<'_>) -> Result<HttpResponse, HttpsError> {
+    send(ClientBuilder::new().no_proxy(), request).await
 }
 
-async fn exchange(client: ClientBuilder, Get { url, tls, bearer, bytes_max }: Get<'_>) -> Result<Answer, HttpsError> {
+async fn send(
+    client: ClientBuilder,
+    GetRequest { url, tls, bearer_token, max_bytes }: GetRequest<'_>,
+) -> Result<HttpResponse, HttpsError> {
     let parsed = Url::parse(url).ok().filter(|url| url.scheme() == "https");
     let url = parsed.ok_or_else(|| HttpsError::Url(url.chars().take(120).collect()))?;
     let client = client
         .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
         .redirect(redirect::Policy::none())
-        .timeout(PATIENCE)
+        .timeout(REQUEST_TIMEOUT)
         .user_agent(USER_AGENT)
         .build()
         .map_err(classify)?;
     let mut request = client.get(url).header(header::ACCEPT, "application/json");
-    if let Some(token) = bearer {
+    if let Some(token) = bearer_token {
         request = request.bearer_auth(token);
     }
     let mut response = request.send().await.map_err(classify)?;
     let status = response.status().as_u16();
-    let location = response.headers().get(header::LOCATION).and_then(|to| to.to_str().ok()).map(str::to_owned);
+    let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(classify)? {
-        if chunk.len() > bytes_max - body.len() {
-            return Err(HttpsError::Body(format!("it is larger than {bytes_max} bytes")));
+        if chunk.len() > max_bytes - body.len() {
+            return Err(HttpsError::Body(format!("the body is larger than {max_bytes} bytes")));
         }
         body.extend_from_slice(&chunk);
     }
-    Ok(Answer { status, location, body })
+    Ok(HttpResponse { status, location, body })
 }
 
 fn classify(error: reqwest::Error) -> HttpsError {
     // The outer message only names the stage that failed; its sources have the reason.
     let sources = std::iter::successors(error.source(), |&source| source.source());
-    let why = sources.map(ToString::to_string).filter(|why| !why.starts_with("client error")).collect::<Vec<_>>();
-    let why = if why.is_empty() { error.to_string() } else { why.join(": ") };
+    let reason =
+        sources.map(ToString::to_string).filter(|reason| !reason.starts_with("client error")).collect::<Vec<_>>();
+    let reason = if reason.is_empty() { error.to_string() } else { reason.join(": ") };
     if error.is_timeout() {
         HttpsError::TimedOut
     } else if error.is_connect() {
-        HttpsError::Connect(why)
+        HttpsError::Connect(reason)
     } else if error.is_body() || error.is_decode() {
-        HttpsError::Body(why)
+        HttpsError::Body(reason)
     } else {
-        HttpsError::Http(why)
+        HttpsError::Http(reason)
     }
 }

@@ -1,17 +1,17 @@
-//! The Rust SDK: connect to a cluster, fail over between its nodes, retry with the same request id, and encrypt files of
-//! any size under data keys. `docs/sdk.md` is where to begin, and `examples/` what to copy.
+//! The Rust SDK for Chancery. It connects to a cluster, fails over between nodes, retries requests idempotently, and
+//! encrypts data of any size with envelope encryption. Start with `docs/sdk.md` and the programs in `examples/`.
 //!
-//! Also here, because every end of a connection needs them: TLS identities and verifiers that pin keys, join tokens, the
-//! trust document, and the folders that hold an identity. It decides nothing about who may do what: nodes do.
+//! The crate also contains code that clients, agents and nodes share: TLS identities, key-pinning verifiers, join
+//! tokens, the trust document and credentials directories. It makes no authorization decisions; the server does.
 
 pub mod api;
 pub mod batch;
 pub mod checksums;
+pub mod credentials;
 pub mod envelope;
 pub mod freshness;
 pub mod https;
-pub mod identity;
-pub mod ledger;
+pub mod journal;
 pub mod mtls;
 pub mod pki_file;
 pub mod private_file;
@@ -30,16 +30,16 @@ mod hedge;
 mod renewal;
 mod retry;
 
-/// The messages that the methods of [`api`] take and give.
+/// Request and response messages for the methods in [`connect`].
 pub use proto;
 
 pub use address::{API_PORT, Address, AddressError};
 pub use ca::certificate_request;
-pub use client::{Answer, Client, Config, Stream};
-/// Secrets as they are taken and given.
+pub use client::{Client, Config, ResponseFuture, ResponseStream};
+/// A byte buffer for secrets that is zeroized on drop.
 pub use crypto::SecretBytes;
-/// Wraps keys that are imported, and opens those that were exported.
+/// Wraps keys for import and unwraps exported keys.
 pub use crypto::key_wrap;
-pub use error::{ERROR_DOMAIN, Error, Tried};
-/// What names and refusals are made of.
+pub use error::{ERROR_DOMAIN, Error, NodeFailure};
+/// Name, identifier and error types used in the public API.
 pub use types::{NamespaceName, Reason, Refusal, SpiffeId, SpkiHash};

@@ -1,12 +1,12 @@
-//! Mutual TLS between workloads: each side presents its X.509-SVID and accepts exactly the SPIFFE ID it names.
+//! Mutual TLS between workloads. Each side presents its X.509-SVID and accepts exactly one peer SPIFFE ID.
 //!
-//! For one connection with the identity at hand. A listener that lives longer than its SVID keeps watching
-//! ([`crate::workload::watch_x509`]) and uses the newest for each connection.
+//! Each function handles one connection with the given SVID. A server that outlives its SVID should watch for renewals
+//! ([`crate::workload::watch_x509`]) and use the newest SVID for each connection.
 
 use std::io;
 use std::sync::Arc;
 
-use ca::{Accept, Bundle, Bundles, SpiffeVerifier};
+use ca::{AcceptedPeers, Bundle, Bundles, SpiffeVerifier};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -19,76 +19,76 @@ use types::{Millis, SpiffeId, SpiffeIdError};
 use crate::clock;
 use crate::workload::X509Svid;
 
-/// A connection whose two ends know each other.
+/// A mutually authenticated TLS connection.
 #[derive(Debug)]
-pub struct Mutual<S> {
-    /// What to read and write.
+pub struct MtlsConnection<S> {
+    /// The TLS stream.
     pub stream: S,
-    /// The other side, as its certificate says.
+    /// The SPIFFE ID in the peer's certificate.
     pub peer: SpiffeId,
 }
 
-/// Why there is no connection.
+/// An error from establishing a mutual TLS connection.
 #[derive(Debug, thiserror::Error)]
 pub enum MtlsError {
-    /// Our own identity cannot be used.
-    #[error("our own identity cannot be used: {0}")]
-    OwnIdentity(String),
-    /// The other side is not who it should be, or refused us.
+    /// The local SVID is invalid.
+    #[error("invalid local SVID: {0}")]
+    InvalidSvid(String),
+    /// The handshake failed, for example because either side rejected the other's certificate.
     #[error("TLS handshake failed: {0}")]
     Handshake(#[from] io::Error),
 }
 
-/// Completes the caller's side. A server that refuses our identity says so only when it is first read from: TLS 1.3
-/// lets a client finish first.
+/// Performs the client side of the handshake. In TLS 1.3 the client finishes first, so a server's rejection of the
+/// client certificate shows only on the first read.
 ///
 /// # Errors
-/// When the server does not prove to be `peer`, or our own identity cannot be used.
+/// Fails if the server does not authenticate as `peer`, or `svid` is invalid.
 pub async fn connect(
     svid: &X509Svid,
     peer: &SpiffeId,
     tcp: TcpStream,
-) -> Result<Mutual<client::TlsStream<TcpStream>>, MtlsError> {
+) -> Result<MtlsConnection<client::TlsStream<TcpStream>>, MtlsError> {
     let verifier = verifier(svid, peer)?;
     let mut config = ClientConfig::builder_with_provider(crypto::tls::provider())
         .with_protocol_versions(&[&TLS13])
-        .map_err(own)?
-        .dangerous() // rustls' word for every verifier but its own; ours knows SPIFFE IDs, which rustls does not
+        .map_err(invalid_svid)?
+        .dangerous() // Required for any custom verifier. Ours checks SPIFFE IDs, which rustls cannot.
         .with_custom_certificate_verifier(Arc::clone(&verifier) as _)
-        .with_client_cert_resolver(Arc::new(certified(svid)?));
+        .with_client_cert_resolver(Arc::new(cert_resolver(svid)?));
     config.resumption = rustls::client::Resumption::disabled();
-    // The name plays no part: SPIFFE looks at the URI in the certificate alone (X509-SVID §5).
+    // The server name is ignored: SPIFFE checks only the certificate's URI SAN (X509-SVID §5).
     let name = ServerName::IpAddress(tcp.peer_addr()?.ip().into());
     let stream = TlsConnector::from(Arc::new(config)).connect(name, tcp).await?;
-    let peer = peer_of(stream.get_ref().1, &verifier)?;
-    Ok(Mutual { stream, peer })
+    let peer = peer_id(stream.get_ref().1, &verifier)?;
+    Ok(MtlsConnection { stream, peer })
 }
 
-/// Completes the listener's side.
+/// Performs the server side of the handshake.
 ///
 /// # Errors
-/// When the caller does not prove to be `peer`, or our own identity cannot be used.
+/// Fails if the client does not authenticate as `peer`, or `svid` is invalid.
 pub async fn accept(
     svid: &X509Svid,
     peer: &SpiffeId,
     tcp: TcpStream,
-) -> Result<Mutual<server::TlsStream<TcpStream>>, MtlsError> {
+) -> Result<MtlsConnection<server::TlsStream<TcpStream>>, MtlsError> {
     let verifier = verifier(svid, peer)?;
     let mut config = ServerConfig::builder_with_provider(crypto::tls::provider())
         .with_protocol_versions(&[&TLS13])
-        .map_err(own)?
+        .map_err(invalid_svid)?
         .with_client_cert_verifier(Arc::clone(&verifier) as _)
-        .with_cert_resolver(Arc::new(certified(svid)?));
-    // A resumed session would not ask the verifier again.
+        .with_cert_resolver(Arc::new(cert_resolver(svid)?));
+    // Disable resumption, because a resumed session would skip the verifier.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     let stream = TlsAcceptor::from(Arc::new(config)).accept(tcp).await?;
-    let peer = peer_of(stream.get_ref().1, &verifier)?;
-    Ok(Mutual { stream, peer })
+    let peer = peer_id(stream.get_ref().1, &verifier)?;
+    Ok(MtlsConnection { stream, peer })
 }
 
 fn verifier(svid: &X509Svid, peer: &SpiffeId) -> Result<Arc<SpiffeVerifier>, MtlsError> {
-    let id = SpiffeId::parse(&svid.spiffe_id).map_err(|error: SpiffeIdError| own(error))?;
+    let id = SpiffeId::parse(&svid.spiffe_id).map_err(|error: SpiffeIdError| invalid_svid(error))?;
     let bundle = Bundle {
         trust_domain: id.trust_domain().clone(),
         sequence: 0,
@@ -96,33 +96,34 @@ fn verifier(svid: &X509Svid, peer: &SpiffeId) -> Result<Arc<SpiffeVerifier>, Mtl
         roots: svid.bundle.clone(),
         jwt_keys: Vec::new(),
     };
-    let accept = Accept::Ids([peer.clone()].into());
-    Ok(SpiffeVerifier::new(Arc::new(Bundles::from(bundle)), accept))
+    let accepted_ids = AcceptedPeers::Ids([peer.clone()].into());
+    Ok(SpiffeVerifier::new(Arc::new(Bundles::from(bundle)), accepted_ids))
 }
 
-fn certified(svid: &X509Svid) -> Result<SingleCertAndKey, MtlsError> {
+fn cert_resolver(svid: &X509Svid) -> Result<SingleCertAndKey, MtlsError> {
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(svid.key.expose().to_vec()));
-    let key = crypto::tls::provider().key_provider.load_private_key(key).map_err(own)?;
+    let key = crypto::tls::provider().key_provider.load_private_key(key).map_err(invalid_svid)?;
     let chain = svid.chain.iter().cloned().map(CertificateDer::from).collect();
-    let certified = CertifiedKey::new(chain, key);
-    certified.keys_match().map_err(own)?;
-    Ok(SingleCertAndKey::from(certified))
+    let certified_key = CertifiedKey::new(chain, key);
+    certified_key.keys_match().map_err(invalid_svid)?;
+    Ok(SingleCertAndKey::from(certified_key))
 }
 
-/// The handshake has verified the chain; this reads whose it is out of it, by the same rules.
-fn peer_of(connection: &CommonState, verifier: &SpiffeVerifier) -> Result<SpiffeId, MtlsError> {
+/// Extracts the peer's SPIFFE ID by verifying its chain again, with the same rules as the handshake.
+fn peer_id(connection: &CommonState, verifier: &SpiffeVerifier) -> Result<SpiffeId, MtlsError> {
     let chain = connection.peer_certificates().unwrap_or_default();
     Ok(verifier.verify(chain, clock::now()).map_err(io::Error::other)?)
 }
 
-fn own(error: impl std::fmt::Display) -> MtlsError {
-    MtlsError::OwnIdentity(error.to_string())
+fn invalid_svid(error: impl std::fmt::Display) -> MtlsError {
+    MtlsError::InvalidSvid(error.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use ca::{
-        Authority, Entry, EntrySpec, Grant, Issuer, Parent, RequestedKey, Selector, Serial, Step, SvidOrder, Values,
+        Authority, Entry, EntrySpec, Issuer, NamespaceGrant, Parent, RequestedKey, Selector, Serial, Step,
+        SvidSigningRequest, TemplateValues,
     };
     use crypto::SecretBytes;
     use crypto::sign::P256Signer;
@@ -132,16 +133,17 @@ mod tests {
 
     use super::*;
 
-    /// An authority that signs now.
-    struct Signing(TrustDomain, Authority, P256Signer);
+    /// An active test CA.
+    struct TestCa(TrustDomain, Authority, P256Signer);
 
     fn serial() -> Serial {
         Serial::from_random(crypto::entropy::array())
     }
 
-    impl Signing {
+    impl TestCa {
         fn new() -> Self {
-            let (domain, signer) = (TrustDomain::parse("test.chancery").expect("a name"), P256Signer::generate());
+            let (domain, signer) =
+                (TrustDomain::parse("test.chancery").expect("valid trust domain"), P256Signer::generate());
             let linted =
                 ca::generate_authority(NodeId(1), &domain, &signer, serial(), clock::now()).expect("generates");
             let jwt_key = P256Signer::generate().public_point();
@@ -155,15 +157,19 @@ mod tests {
         fn svid(&self, name: &str) -> X509Svid {
             let Self(domain, authority, signer) = self;
             let namespace = NamespaceName::default_namespace();
-            let grant = Grant { trust_domain: domain, namespace: &namespace, dns_suffixes: &[] };
-            let spec = EntrySpec::new(&id(name), Parent::Every, [Selector::UnixUid(1).into()]);
-            let entry = Entry::new(spec, grant, clock::now(), Revision(1)).expect("an entry");
+            let grant = NamespaceGrant { trust_domain: domain, namespace: &namespace, dns_suffixes: &[] };
+            let spec = EntrySpec::new(&id(name), Parent::AnyAgent, [Selector::UnixUid(1).into()]);
+            let entry = Entry::new(spec, grant, clock::now(), Revision(1)).expect("valid entry");
             let key = P256Signer::generate();
-            let request = ca::certificate_request(&key).expect("a request");
-            let requested = RequestedKey::from_csr(&request).expect("a key");
-            let identity = entry.identity(&Values::default()).expect("one");
-            let order = SvidOrder { identity: &identity, grant, key: &requested, serial: serial(), now: clock::now() };
-            let issued = Issuer::new(authority, signer, clock::now()).expect("signs").svid(&order).expect("issued");
+            let request = ca::certificate_request(&key).expect("create CSR");
+            let requested = RequestedKey::from_csr(&request).expect("valid CSR");
+            let identity = entry.identity(&TemplateValues::default()).expect("one");
+            let request_to_sign =
+                SvidSigningRequest { identity: &identity, grant, key: &requested, serial: serial(), now: clock::now() };
+            let issued = Issuer::new(authority, signer, clock::now())
+                .expect("signs")
+                .issue_svid(&request_to_sign)
+                .expect("issued");
             X509Svid {
                 spiffe_id: id(name).to_string(),
                 expires: issued.not_after,
@@ -176,62 +182,64 @@ mod tests {
     }
 
     fn id(name: &str) -> SpiffeId {
-        SpiffeId::parse(&format!("spiffe://test.chancery/ns/default/{name}")).expect("an id")
+        SpiffeId::parse(&format!("spiffe://test.chancery/ns/default/{name}")).expect("valid SPIFFE ID")
     }
 
-    /// Connects the two, each expecting somebody; each one's peer, or why not. A byte goes each way, so that a
-    /// refusal reaches both.
-    async fn meet(
-        (caller, expects): (X509Svid, &str),
-        (listener, awaits): (X509Svid, &str),
+    /// Connects a client and a server, each with its expected peer, and returns the peer or error that each sees. One
+    /// byte is sent each way, so that both sides notice a rejection.
+    async fn handshake(
+        (client_svid, expected_server): (X509Svid, &str),
+        (server_svid, expected_client): (X509Svid, &str),
     ) -> (Result<SpiffeId, String>, Result<SpiffeId, String>) {
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let address = socket.local_addr().expect("bound");
-        let listening = async {
+        let server_side = async {
             let (tcp, _) = socket.accept().await.map_err(|error| error.to_string())?;
-            let mut met = accept(&listener, &id(awaits), tcp).await.map_err(|error| error.to_string())?;
-            met.stream.write_u8(1).await.map_err(|error| error.to_string())?;
-            met.stream.read_u8().await.map_err(|error| error.to_string())?;
-            Ok(met.peer)
+            let mut connection =
+                accept(&server_svid, &id(expected_client), tcp).await.map_err(|error| error.to_string())?;
+            connection.stream.write_u8(1).await.map_err(|error| error.to_string())?;
+            connection.stream.read_u8().await.map_err(|error| error.to_string())?;
+            Ok(connection.peer)
         };
-        let calling = async {
+        let client_side = async {
             let tcp = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-            let mut met = connect(&caller, &id(expects), tcp).await.map_err(|error| error.to_string())?;
-            met.stream.write_u8(1).await.map_err(|error| error.to_string())?;
-            met.stream.read_u8().await.map_err(|error| error.to_string())?;
-            Ok(met.peer)
+            let mut connection =
+                connect(&client_svid, &id(expected_server), tcp).await.map_err(|error| error.to_string())?;
+            connection.stream.write_u8(1).await.map_err(|error| error.to_string())?;
+            connection.stream.read_u8().await.map_err(|error| error.to_string())?;
+            Ok(connection.peer)
         };
-        tokio::join!(calling, listening)
+        tokio::join!(client_side, server_side)
     }
 
     #[tokio::test]
-    async fn each_side_learns_who_the_other_is() {
-        let ca = Signing::new();
-        let (calling, listening) = meet((ca.svid("front"), "back"), (ca.svid("back"), "front")).await;
-        assert_eq!((calling, listening), (Ok(id("back")), Ok(id("front"))));
+    async fn both_sides_learn_peer_id() {
+        let ca = TestCa::new();
+        let (client_side, server_side) = handshake((ca.svid("front"), "back"), (ca.svid("back"), "front")).await;
+        assert_eq!((client_side, server_side), (Ok(id("back")), Ok(id("front"))));
     }
 
     #[tokio::test]
-    async fn somebody_else_is_refused_by_either_side() {
-        let ca = Signing::new();
-        let (calling, listening) = meet((ca.svid("front"), "other"), (ca.svid("back"), "front")).await;
-        assert!(calling.is_err() && listening.is_err());
-        let (calling, listening) = meet((ca.svid("stranger"), "back"), (ca.svid("back"), "front")).await;
-        assert!(calling.is_err() && listening.is_err());
+    async fn unexpected_peer_id_is_rejected() {
+        let ca = TestCa::new();
+        let (client_side, server_side) = handshake((ca.svid("front"), "other"), (ca.svid("back"), "front")).await;
+        assert!(client_side.is_err() && server_side.is_err());
+        let (client_side, server_side) = handshake((ca.svid("intruder"), "back"), (ca.svid("back"), "front")).await;
+        assert!(client_side.is_err() && server_side.is_err());
     }
 
     #[tokio::test]
-    async fn the_right_name_under_another_authority_is_refused() {
-        let (ours, theirs) = (Signing::new(), Signing::new());
-        let (calling, listening) = meet((theirs.svid("front"), "back"), (ours.svid("back"), "front")).await;
-        assert!(calling.is_err() && listening.is_err());
+    async fn expected_id_from_untrusted_ca_is_rejected() {
+        let (ours, theirs) = (TestCa::new(), TestCa::new());
+        let (client_side, server_side) = handshake((theirs.svid("front"), "back"), (ours.svid("back"), "front")).await;
+        assert!(client_side.is_err() && server_side.is_err());
     }
 
     #[tokio::test]
-    async fn a_key_that_is_not_the_certificates_is_noticed_at_home() {
-        let ca = Signing::new();
-        let mixed = X509Svid { key: ca.svid("front").key, ..ca.svid("front") };
-        let (calling, _) = meet((mixed, "back"), (ca.svid("back"), "front")).await;
-        assert!(calling.expect_err("refused").starts_with("our own identity"));
+    async fn mismatched_private_key_fails_locally() {
+        let ca = TestCa::new();
+        let mismatched = X509Svid { key: ca.svid("front").key, ..ca.svid("front") };
+        let (client_side, _) = handshake((mismatched, "back"), (ca.svid("back"), "front")).await;
+        assert!(client_side.expect_err("refused").starts_with("invalid local SVID"));
     }
 }

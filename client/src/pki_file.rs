@@ -17,18 +17,18 @@ use zeroize::Zeroizing;
 
 use crate::private_file::{self, FileError};
 
-/// Why a file cannot be used.
+/// An error from loading a key, certificate or certificate request.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot use {name}: {why}")]
+#[error("cannot use {name}: {reason}")]
 pub struct LoadError {
     name: String,
     /// The reason, without the file's name.
-    pub why: String,
+    pub reason: String,
     /// Whether reading failed, as opposed to the content being invalid.
     pub is_io: bool,
 }
 
-/// The content of a file, in memory that is wiped.
+/// The contents of a file, zeroized on drop.
 #[derive(Debug)]
 pub struct PkiFile {
     name: String,
@@ -39,19 +39,19 @@ impl PkiFile {
     /// Reads a file of at most [`PKI_FILE_BYTES_MAX`] bytes.
     ///
     /// # Errors
-    /// If it cannot be read or is too large.
+    /// Fails if the file cannot be read or is too large.
     pub fn open(path: &Path) -> Result<Self, LoadError> {
         let name = format!("`{}`", path.display());
         match File::open(path) {
             Ok(file) => Self::read(name, file),
-            Err(error) => Err(LoadError { name, why: error.to_string(), is_io: true }),
+            Err(error) => Err(LoadError { name, reason: error.to_string(), is_io: true }),
         }
     }
 
     /// Like [`open`](Self::open), but reads standard input if there is no path.
     ///
     /// # Errors
-    /// If it cannot be read or is too large.
+    /// Fails if the input cannot be read or is too large.
     pub fn open_or_stdin(path: Option<&Path>) -> Result<Self, LoadError> {
         path.map_or_else(|| Self::read("stdin".to_owned(), std::io::stdin().lock()), Self::open)
     }
@@ -61,21 +61,21 @@ impl PkiFile {
         let name = format!("`{}`", path.display());
         match private_file::read_secret(path) {
             Ok(content) => Self::read(name, SecretBytes::from_vec(content).expose()),
-            Err(FileError::Io { source, .. }) => Err(LoadError { name, why: source.to_string(), is_io: true }),
-            Err(error) => Err(LoadError { why: error.to_string().replacen(&name, "it", 1), name, is_io: true }),
+            Err(FileError::Io { source, .. }) => Err(LoadError { name, reason: source.to_string(), is_io: true }),
+            Err(error) => Err(LoadError { reason: error.to_string().replacen(&name, "it", 1), name, is_io: true }),
         }
     }
 
-    /// The unmodified content.
+    /// Returns the unmodified content.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
         self.content.expose()
     }
 
-    /// The content as text, converted from UTF-16 if necessary and without a byte order mark.
+    /// Returns the content as text, converted from UTF-16 if necessary and without a byte order mark.
     ///
     /// # Errors
-    /// If it is not text.
+    /// Fails if the content is not UTF-8 or UTF-16.
     pub fn text(&self) -> Result<Zeroizing<String>, LoadError> {
         let text = pki_file::to_utf8(self.bytes());
         let text = str::from_utf8(text.expose()).map_err(|_| self.invalid("it is not UTF-8 or UTF-16 text"))?;
@@ -85,15 +85,15 @@ impl PkiFile {
     /// Extracts an object with one of the functions of [`crypto::pki_file`].
     ///
     /// # Errors
-    /// That function's error, with the file's name.
+    /// Returns that function's error, with the file's name added.
     pub fn parse<T>(&self, extract: fn(&[u8]) -> Result<T, PkiFileError>) -> Result<T, LoadError> {
         extract(self.bytes()).map_err(|error| self.invalid(error))
     }
 
     /// Returns an error about this file's content.
     #[must_use]
-    pub fn invalid(&self, why: impl Display) -> LoadError {
-        LoadError { name: self.name.clone(), why: why.to_string(), is_io: false }
+    pub fn invalid(&self, reason: impl Display) -> LoadError {
+        LoadError { name: self.name.clone(), reason: reason.to_string(), is_io: false }
     }
 
     fn read(name: String, mut input: impl Read) -> Result<Self, LoadError> {
@@ -114,7 +114,7 @@ impl PkiFile {
 /// Loads the certificates in a file, in file order.
 ///
 /// # Errors
-/// If the file cannot be read or has no certificate.
+/// Fails if the file cannot be read or has no certificate.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, LoadError> {
     Ok(PkiFile::open(path)?.parse(pki_file::certificates)?.into_iter().map(CertificateDer::from).collect())
 }
@@ -122,8 +122,8 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, LoadErr
 /// Loads the private key in a file, for use in TLS or as proof of possession.
 ///
 /// # Errors
-/// If the file cannot be read, other users can read it, or it does not have exactly one unencrypted key of a supported
-/// type.
+/// Fails if the file cannot be read, is readable by other users, or does not have exactly one unencrypted key of a
+/// supported type.
 pub fn signing_key(path: &Path) -> Result<Arc<dyn SigningKey>, LoadError> {
     let file = PkiFile::open_secret(path)?;
     // The provider wipes the bytes that it is given.
@@ -135,12 +135,12 @@ pub fn signing_key(path: &Path) -> Result<Arc<dyn SigningKey>, LoadError> {
 /// Loads a certificate chain, leaf first, and the leaf's private key. Both may be in the same file.
 ///
 /// # Errors
-/// As [`certificates`] and [`signing_key`], or if the key does not belong to the first certificate.
+/// Fails in the same cases as [`certificates`] and [`signing_key`], or if the key does not match the first certificate.
 pub fn certified_key(chain: &Path, key: &Path) -> Result<Arc<CertifiedKey>, LoadError> {
     let certified = CertifiedKey::new(certificates(chain)?, signing_key(key)?);
     certified.keys_match().map_err(|error| LoadError {
         name: format!("`{}`", chain.display()),
-        why: format!("its first certificate does not match the key in `{}`: {error}", key.display()),
+        reason: format!("its first certificate does not match the key in `{}`: {error}", key.display()),
         is_io: false,
     })?;
     Ok(Arc::new(certified))

@@ -1,70 +1,70 @@
-//! Files that hold secrets or decide whom we trust: written whole or not at all, and read only when nobody else can.
+//! Atomic writes and permission-checked reads for files that hold secrets or trust anchors.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// No file of ours is larger; a larger one is damage.
-const FILE_BYTES_MAX: u64 = 1_024 * 1_024;
+/// Default size limit. A larger file is treated as corrupt.
+const MAX_FILE_BYTES: u64 = 1_024 * 1_024;
 
-/// A file or folder could not be used.
+/// An error from accessing a private file or directory.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// The system refused.
+    /// An I/O operation failed.
     #[error("`{}`: {source}", path.display())]
     Io {
-        /// Which file.
+        /// The affected path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Others may read or write it.
+    /// The file or directory is accessible to other users.
     #[error(
-        "`{}` has mode {mode:04o}, so others could read or change it: run chmod {expected:04o} on it", path.display()
+        "`{}` has mode {mode:04o}, which gives other users access: run chmod {expected:04o} on it", path.display()
     )]
-    LooseMode {
-        /// Which file.
+    InsecurePermissions {
+        /// The affected path.
         path: PathBuf,
-        /// Its permission bits.
+        /// The actual permission bits.
         mode: u32,
-        /// What they should be.
+        /// The required permission bits.
         expected: u32,
     },
-    /// It belongs to somebody else.
-    #[error("`{}` belongs to user {owner}, not to you", path.display())]
-    OtherOwner {
-        /// Which file.
+    /// The file or directory is owned by another user.
+    #[error("`{}` is owned by user {owner}, not by the current user", path.display())]
+    WrongOwner {
+        /// The affected path.
         path: PathBuf,
-        /// Whose it is.
+        /// The owner's user ID.
         owner: u32,
     },
-    /// Something else than a regular file stands there, which must not be replaced by one.
+    /// The path exists but is not a regular file, so it must not be replaced.
     #[error("`{}` is not a regular file", path.display())]
-    NotRegular {
-        /// Which.
+    NotRegularFile {
+        /// The affected path.
         path: PathBuf,
     },
-    /// It is not what it should be.
-    #[error("`{}` is damaged: {why}", path.display())]
+    /// The file's content is invalid.
+    #[error("`{}` is damaged: {reason}", path.display())]
     Damaged {
-        /// Which file.
+        /// The affected path.
         path: PathBuf,
-        /// In what way.
-        why: String,
+        /// A description of the problem.
+        reason: String,
     },
 }
 
 impl FileError {
-    /// Whether the file or folder is simply not there.
+    /// Returns whether the file or directory does not exist.
     #[must_use]
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 
-    /// The file does not hold what it should.
-    pub fn damaged(path: &Path, why: impl std::fmt::Display) -> Self {
-        Self::Damaged { path: path.to_owned(), why: why.to_string() }
+    /// Creates an error for a file with invalid content.
+    pub fn damaged(path: &Path, reason: impl std::fmt::Display) -> Self {
+        Self::Damaged { path: path.to_owned(), reason: reason.to_string() }
     }
 
     fn io(path: &Path) -> impl FnOnce(io::Error) -> Self {
@@ -72,16 +72,16 @@ impl FileError {
     }
 }
 
-/// A lock that one process has at a time, let go when this is dropped.
+/// An exclusive lock on a file, released on drop.
 #[derive(Debug)]
-pub struct Lock(File);
+pub struct FileLock(File);
 
-impl Lock {
-    /// Takes it, making its file if it is not there; `None` when somebody else has it.
+impl FileLock {
+    /// Acquires the lock, creating the file if needed. Returns `None` if the lock is already held.
     ///
     /// # Errors
-    /// When the file cannot be opened or locked.
-    pub fn take(path: &Path) -> io::Result<Option<Self>> {
+    /// Fails if the file cannot be opened or locked.
+    pub fn try_acquire(path: &Path) -> io::Result<Option<Self>> {
         let file = OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Some(Self(file))),
@@ -91,72 +91,72 @@ impl Lock {
     }
 }
 
-impl Drop for Lock {
-    /// Closing the file is not enough: a process that this one is just starting has a copy of it until it becomes what it
-    /// is to be.
+impl Drop for FileLock {
+    /// Unlocks explicitly. Closing is not enough, because a child process holds a copy of the descriptor between fork
+    /// and exec.
     fn drop(&mut self) {
         if let Err(error) = self.0.unlock() {
-            tracing::debug!(%error, "a lock ends when its file is closed");
+            tracing::debug!(%error, "failed to unlock the file; closing it will release the lock");
         }
     }
 }
 
-/// Writes the file so that after a crash either the old or the new content is there: a temporary file of mode 0600 in
-/// the same folder, fsync, rename, fsync of the folder.
+/// Writes a file atomically, so that a crash leaves either the old or the new content. Writes a temporary file with
+/// mode 0600 in the same directory, syncs it, renames it, and syncs the directory.
 ///
 /// # Errors
-/// When the system refuses; nothing has changed then.
+/// Fails on an I/O error. The file is never left partially written.
 pub fn write(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let folder = folder_of(path);
-    // tempfile creates with O_EXCL and 0600 and removes the file unless it is persisted.
-    let mut temporary = tempfile::NamedTempFile::new_in(folder).map_err(FileError::io(path))?;
-    temporary.write_all(content).map_err(FileError::io(path))?;
-    temporary.as_file().sync_all().map_err(FileError::io(path))?;
-    temporary.persist(path).map_err(|error| FileError::io(path)(error.error))?;
-    sync_folder(folder)
+    let dir = parent_dir(path);
+    // tempfile uses O_EXCL and mode 0600, and removes the file unless it is persisted.
+    let mut temp_file = tempfile::NamedTempFile::new_in(dir).map_err(FileError::io(path))?;
+    temp_file.write_all(content).map_err(FileError::io(path))?;
+    temp_file.as_file().sync_all().map_err(FileError::io(path))?;
+    temp_file.persist(path).map_err(|error| FileError::io(path)(error.error))?;
+    sync_dir(dir)
 }
 
-/// Refuses the path of an output at which a fifo, a device, a folder or a link stands: it would be replaced by a file,
-/// and whoever uses it would never see what was written.
+/// Checks that an output path is not a FIFO, device, directory or symbolic link. An atomic write would replace such a
+/// path, and its readers would never see the data.
 ///
 /// # Errors
-/// When something other than a regular file is there.
+/// Fails if the path exists and is not a regular file.
 pub fn check_replaceable(path: &Path) -> Result<(), FileError> {
     match fs::symlink_metadata(path) {
-        Ok(metadata) if !metadata.is_file() => Err(FileError::NotRegular { path: path.to_owned() }),
-        // What cannot be looked at is for the writing to fail on.
+        Ok(metadata) if !metadata.is_file() => Err(FileError::NotRegularFile { path: path.to_owned() }),
+        // If the path cannot be inspected, let the write report the error.
         _ => Ok(()),
     }
 }
 
-/// As [`write()`], but refuses to replace a file that is there.
+/// Like [`write()`], but never replaces an existing file.
 ///
 /// # Errors
-/// When a file is there already or the system refuses.
+/// Fails if the file already exists, or on an I/O error.
 pub fn write_new(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let folder = folder_of(path);
-    let mut temporary = tempfile::NamedTempFile::new_in(folder).map_err(FileError::io(path))?;
-    temporary.write_all(content).map_err(FileError::io(path))?;
-    temporary.as_file().sync_all().map_err(FileError::io(path))?;
-    temporary.persist_noclobber(path).map_err(|error| FileError::io(path)(error.error))?;
-    sync_folder(folder)
+    let dir = parent_dir(path);
+    let mut temp_file = tempfile::NamedTempFile::new_in(dir).map_err(FileError::io(path))?;
+    temp_file.write_all(content).map_err(FileError::io(path))?;
+    temp_file.as_file().sync_all().map_err(FileError::io(path))?;
+    temp_file.persist_noclobber(path).map_err(|error| FileError::io(path)(error.error))?;
+    sync_dir(dir)
 }
 
-/// Reads a file that nobody but us may read or write (mode 0600 or stricter). The checks and the reading are on one
-/// open file, so it cannot be exchanged in between.
+/// Reads a file that only the current user can access (mode 0600 or stricter). The checks and the read use the same
+/// descriptor, so the file cannot be swapped in between.
 ///
 /// # Errors
-/// When it is missing, not a regular file, too large, somebody else's, or open to others.
+/// Fails if the file is missing, too large, not a regular file, owned by another user, or accessible to other users.
 pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
-    read_up_to(path, FILE_BYTES_MAX)
+    read_up_to(path, MAX_FILE_BYTES)
 }
 
-/// As [`read`], for a file that may have so many bytes.
+/// Like [`read`], with a size limit of `max_bytes`.
 ///
 /// # Errors
-/// As [`read`].
-pub fn read_up_to(path: &Path, bytes_max: u64) -> Result<Vec<u8>, FileError> {
-    read_checked(path, bytes_max, |metadata| check(path, metadata, 0o600))
+/// Fails in the same cases as [`read`].
+pub fn read_up_to(path: &Path, max_bytes: u64) -> Result<Vec<u8>, FileError> {
+    read_checked(path, max_bytes, |metadata| check_private(path, metadata, 0o600))
 }
 
 /// Reads a secret that an operator supplies, such as a passphrase, a PIN, a join token or a TLS key.
@@ -168,41 +168,41 @@ pub fn read_up_to(path: &Path, bytes_max: u64) -> Result<Vec<u8>, FileError> {
 /// If the file is missing, too large, not a regular file, owned by another user, or accessible to other users.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, FileError> {
     let user = rustix::process::geteuid().as_raw();
-    read_checked(path, FILE_BYTES_MAX, |metadata| check_secret(path, metadata.mode() & 0o7777, metadata.uid(), user))
+    read_checked(path, MAX_FILE_BYTES, |metadata| check_secret(path, metadata.mode() & 0o7777, metadata.uid(), user))
 }
 
 fn check_secret(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), FileError> {
     if owner != 0 && owner != user {
-        return Err(FileError::OtherOwner { path: path.to_owned(), owner });
+        return Err(FileError::WrongOwner { path: path.to_owned(), owner });
     }
     let forbidden = if owner == 0 { 0o037 } else { 0o077 };
     if mode & forbidden != 0 {
         let expected = if owner == user { 0o600 } else { 0o440 };
-        return Err(FileError::LooseMode { path: path.to_owned(), mode, expected });
+        return Err(FileError::InsecurePermissions { path: path.to_owned(), mode, expected });
     }
     Ok(())
 }
 
 fn read_checked(
     path: &Path,
-    bytes_max: u64,
-    check: impl FnOnce(&fs::Metadata) -> Result<(), FileError>,
+    max_bytes: u64,
+    check_metadata: impl FnOnce(&fs::Metadata) -> Result<(), FileError>,
 ) -> Result<Vec<u8>, FileError> {
-    let file = open_checked(path, check)?;
-    // The whole room first: a vector that grows would leave secrets behind in freed memory.
-    let bytes = file.metadata().map_err(FileError::io(path))?.len().min(bytes_max);
+    let file = open_checked(path, check_metadata)?;
+    // Allocate the full size up front: reallocation would leave secrets in freed memory.
+    let bytes = file.metadata().map_err(FileError::io(path))?.len().min(max_bytes);
     let mut content = Vec::with_capacity(usize::try_from(bytes).unwrap_or_default().saturating_add(1));
-    file.take(bytes_max + 1).read_to_end(&mut content).map_err(FileError::io(path))?;
-    if content.len() as u64 > bytes_max {
-        return Err(FileError::damaged(path, format_args!("it is larger than {bytes_max} bytes")));
+    file.take(max_bytes + 1).read_to_end(&mut content).map_err(FileError::io(path))?;
+    if content.len() as u64 > max_bytes {
+        return Err(FileError::damaged(path, format_args!("it is larger than {max_bytes} bytes")));
     }
     Ok(content)
 }
 
-/// Removes a file, if it is there.
+/// Removes a file if it exists.
 ///
 /// # Errors
-/// When the system refuses.
+/// Fails on any I/O error other than `NotFound`.
 pub fn remove(path: &Path) -> Result<(), FileError> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(FileError::io(path)(error)),
@@ -210,58 +210,61 @@ pub fn remove(path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// Makes a folder of mode 0700, and its parents; one that is there is checked as [`check_folder`] does.
+/// Creates a directory and its parents with mode 0700. An existing directory is checked with [`check_dir`].
 ///
 /// # Errors
-/// When the system refuses, or the folder is open to others.
-pub fn create_folder(path: &Path) -> Result<(), FileError> {
+/// Fails on an I/O error, or if the directory does not pass the check.
+pub fn create_dir(path: &Path) -> Result<(), FileError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(FileError::io(path))?;
-    check_folder(path)
+    check_dir(path)
 }
 
-/// Refuses a folder that is not ours or that others may read, enter or change.
+/// Checks that a directory is private to the current user.
 ///
 /// # Errors
-/// As described, or when it is missing or no folder.
-pub fn check_folder(path: &Path) -> Result<(), FileError> {
+/// Fails if the path is missing, not a directory, owned by another user, or accessible to other users.
+pub fn check_dir(path: &Path) -> Result<(), FileError> {
     let metadata = fs::metadata(path).map_err(FileError::io(path))?;
     if !metadata.is_dir() {
         return Err(FileError::Io { path: path.to_owned(), source: io::ErrorKind::NotADirectory.into() });
     }
-    check(path, &metadata, 0o700)
+    check_private(path, &metadata, 0o700)
 }
 
-fn open_checked(path: &Path, check: impl FnOnce(&fs::Metadata) -> Result<(), FileError>) -> Result<File, FileError> {
-    // O_NONBLOCK: a fifo in the place of the file must not hang us before the check that refuses it.
+fn open_checked(
+    path: &Path,
+    check_metadata: impl FnOnce(&fs::Metadata) -> Result<(), FileError>,
+) -> Result<File, FileError> {
+    // O_NONBLOCK keeps a FIFO at this path from blocking the open before the check below rejects it.
     let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(FileError::io(path))?;
     let metadata = file.metadata().map_err(FileError::io(path))?;
     if !metadata.is_file() {
         return Err(FileError::damaged(path, "it is not a regular file"));
     }
-    check(&metadata)?;
+    check_metadata(&metadata)?;
     Ok(file)
 }
 
-fn check(path: &Path, metadata: &fs::Metadata, expected: u32) -> Result<(), FileError> {
+fn check_private(path: &Path, metadata: &fs::Metadata, expected: u32) -> Result<(), FileError> {
     let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 != 0 {
-        return Err(FileError::LooseMode { path: path.to_owned(), mode, expected });
+        return Err(FileError::InsecurePermissions { path: path.to_owned(), mode, expected });
     }
     let owner = metadata.uid();
     if owner != rustix::process::geteuid().as_raw() {
-        return Err(FileError::OtherOwner { path: path.to_owned(), owner });
+        return Err(FileError::WrongOwner { path: path.to_owned(), owner });
     }
     Ok(())
 }
 
-fn sync_folder(folder: &Path) -> Result<(), FileError> {
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(FileError::io(folder))
+fn sync_dir(dir: &Path) -> Result<(), FileError> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(FileError::io(dir))
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn parent_dir(path: &Path) -> &Path {
     match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
     }
 }
@@ -271,20 +274,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_private_and_reads_back() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("secret");
+    fn written_file_is_private_and_round_trips() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let path = dir.path().join("secret");
         write(&path, b"one").expect("writes");
         write(&path, b"two").expect("replaces");
         assert_eq!(read(&path).expect("reads"), b"two");
         assert_eq!(fs::metadata(&path).expect("metadata").permissions().mode() & 0o777, 0o600);
         assert!(write_new(&path, b"three").is_err());
         assert_eq!(read(&path).expect("reads"), b"two");
-        assert_eq!(fs::read_dir(folder.path()).expect("lists").count(), 1, "no temporary file stays");
+        assert_eq!(fs::read_dir(dir.path()).expect("lists").count(), 1, "a temporary file was left behind");
     }
 
     #[test]
-    fn a_secret_may_be_group_readable_only_if_root_owns_it() {
+    fn group_readable_secret_requires_root_owner() {
         let accepts = |mode, owner| check_secret(Path::new("secret"), mode, owner, 1_000).is_ok();
         for (mode, owner) in [(0o440, 0), (0o640, 0), (0o400, 0), (0o600, 1_000), (0o400, 1_000)] {
             assert!(accepts(mode, owner), "{mode:o} {owner}");
@@ -296,34 +299,34 @@ mod tests {
 
     #[test]
     fn only_regular_files_may_be_replaced() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (file, link) = (folder.path().join("file"), folder.path().join("link"));
-        check_replaceable(&file).expect("nothing is there");
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let (file, link) = (dir.path().join("file"), dir.path().join("link"));
+        check_replaceable(&file).expect("a missing file is accepted");
         write(&file, b"x").expect("writes");
-        check_replaceable(&file).expect("a file is there");
+        check_replaceable(&file).expect("a regular file is accepted");
         std::os::unix::fs::symlink(&file, &link).expect("links");
-        for other in [link.as_path(), folder.path(), Path::new("/dev/null")] {
-            assert!(matches!(check_replaceable(other), Err(FileError::NotRegular { .. })), "{}", other.display());
+        for other in [link.as_path(), dir.path(), Path::new("/dev/null")] {
+            assert!(matches!(check_replaceable(other), Err(FileError::NotRegularFile { .. })), "{}", other.display());
         }
     }
 
     #[test]
-    fn looser_modes_and_other_kinds_of_file_are_refused() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("secret");
+    fn insecure_modes_and_non_files_are_rejected() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let path = dir.path().join("secret");
         write(&path, b"x").expect("writes");
         for mode in [0o640, 0o604, 0o620, 0o601, 0o666] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("chmod");
-            assert!(matches!(read(&path), Err(FileError::LooseMode { .. })), "{mode:o}");
+            assert!(matches!(read(&path), Err(FileError::InsecurePermissions { .. })), "{mode:o}");
         }
         fs::set_permissions(&path, fs::Permissions::from_mode(0o400)).expect("chmod");
-        assert_eq!(read(&path).expect("stricter is fine"), b"x");
+        assert_eq!(read(&path).expect("a stricter mode is accepted"), b"x");
 
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o750)).expect("chmod");
-        assert!(matches!(check_folder(folder.path()), Err(FileError::LooseMode { .. })));
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o700)).expect("chmod");
-        check_folder(folder.path()).expect("0700 is fine");
-        assert!(read(folder.path()).is_err());
-        assert!(read(&folder.path().join("missing")).expect_err("missing").is_missing());
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o750)).expect("chmod");
+        assert!(matches!(check_dir(dir.path()), Err(FileError::InsecurePermissions { .. })));
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).expect("chmod");
+        check_dir(dir.path()).expect("mode 0700 is accepted");
+        assert!(read(dir.path()).is_err());
+        assert!(read(&dir.path().join("missing")).expect_err("missing").is_missing());
     }
 }

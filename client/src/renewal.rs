@@ -1,4 +1,4 @@
-//! A workload as a caller of the cluster: its X.509-SVID is its credential, and is exchanged whenever its agent has a new one.
+//! Lets a workload authenticate to the cluster with its X.509-SVID, and picks up renewals from the agent.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -8,53 +8,55 @@ use types::SpiffeId;
 
 use crate::retry::backoff;
 use crate::tls::{Credential, Identity};
-use crate::workload::{WorkloadError, X509Svids, watch_x509};
+use crate::workload::{WorkloadError, X509SvidStream, watch_x509};
 
 impl Identity {
-    /// This process as the agent at `socket` knows it: by that SPIFFE ID, or by the one that is its default now. It stays the same SPIFFE ID.
+    /// Creates an identity from this process's X.509-SVID, fetched from the agent at `socket`. Uses the SVID for `id`,
+    /// or the current default SVID if `id` is `None`. The SPIFFE ID never changes afterward.
     ///
-    /// A task follows the agent until the last clone is dropped, and finds it again after a restart. Meanwhile the last SVID is presented; nodes
-    /// refuse it when it has ended or was revoked.
+    /// A background task picks up renewals until the last clone is dropped, and reconnects if the agent restarts. While
+    /// the agent is down, the last SVID is used; nodes reject it once it expires or is revoked.
     ///
     /// # Errors
-    /// When no agent listens, or it does not give this process that identity.
-    pub async fn of_workload(socket: &Path, id: Option<&SpiffeId>) -> Result<Self, WorkloadError> {
-        let mut source = Source { socket: socket.to_owned(), id: id.map(ToString::to_string), svids: None };
+    /// Fails if the agent is unreachable or has no matching SVID for this process.
+    pub async fn from_workload_api(socket: &Path, id: Option<&SpiffeId>) -> Result<Self, WorkloadError> {
+        let mut source = SvidSource { socket: socket.to_owned(), id: id.map(ToString::to_string), stream: None };
         let (identity, renewals) = Self::renewable(source.next().await?);
         tokio::spawn(async move {
             tokio::select! {
                 () = renewals.closed() => {}
-                () = source.follow(&renewals) => {}
+                () = source.watch_renewals(&renewals) => {}
             }
         });
         Ok(identity)
     }
 }
 
-/// Where the SVIDs of one SPIFFE ID come from.
-struct Source {
+/// Receives the SVIDs for one SPIFFE ID from the agent.
+struct SvidSource {
     socket: PathBuf,
-    /// None until the agent has said which is the default.
+    /// `None` until the agent reports the default SPIFFE ID.
     id: Option<String>,
-    /// None while the agent is not being listened to.
-    svids: Option<X509Svids>,
+    /// `None` while disconnected from the agent.
+    stream: Option<X509SvidStream>,
 }
 
-impl Source {
-    async fn follow(&mut self, renewals: &watch::Sender<Credential>) {
+impl SvidSource {
+    async fn watch_renewals(&mut self, renewals: &watch::Sender<Credential>) {
         let mut failures = 0_u32;
         loop {
             match self.next().await {
                 Ok(credential) => {
                     failures = 0;
-                    // The agent says all again when a bundle changes: that is no reason for new connections.
+                    // The agent resends the SVID when a bundle changes. Skip duplicates, which would force new
+                    // connections.
                     if *renewals.borrow() != credential {
                         renewals.send_replace(credential);
                     }
                 }
                 Err(error) => {
                     if failures == 0 {
-                        tracing::warn!(%error, "the SVID is not being renewed; asking the agent again");
+                        tracing::warn!(%error, "cannot renew the SVID; retrying");
                     }
                     let [jitter] = crypto::entropy::array();
                     tokio::time::sleep(backoff(failures, jitter)).await;
@@ -64,19 +66,20 @@ impl Source {
         }
     }
 
-    /// Waits for the agent's next word.
+    /// Waits for the next update from the agent, connecting first if necessary.
     async fn next(&mut self) -> Result<Credential, WorkloadError> {
-        let mut svids = match self.svids.take() {
-            Some(svids) => svids,
+        let mut stream = match self.stream.take() {
+            Some(stream) => stream,
             None => watch_x509(&self.socket).await?,
         };
-        let gone = || WorkloadError::NoAgent { path: self.socket.clone(), source: ErrorKind::UnexpectedEof.into() };
-        let given = svids.next().await?.ok_or_else(gone)?;
-        self.svids = Some(svids);
-        let Some(svid) = given.into_iter().find(|svid| self.id.as_ref().is_none_or(|id| *id == svid.spiffe_id)) else {
-            return Err(WorkloadError::NotGiven(self.id.as_deref().unwrap_or("any identity").to_owned()));
+        let stream_closed =
+            || WorkloadError::AgentUnreachable { path: self.socket.clone(), source: ErrorKind::UnexpectedEof.into() };
+        let update = stream.next().await?.ok_or_else(stream_closed)?;
+        self.stream = Some(stream);
+        let Some(svid) = update.into_iter().find(|svid| self.id.as_ref().is_none_or(|id| *id == svid.spiffe_id)) else {
+            return Err(WorkloadError::SvidNotFound(self.id.as_deref().unwrap_or("any identity").to_owned()));
         };
         self.id = Some(svid.spiffe_id);
-        Credential::new(svid.key.expose(), svid.chain).map_err(|fault| WorkloadError::Malformed(fault.to_string()))
+        Credential::new(svid.key.expose(), svid.chain).map_err(|error| WorkloadError::Malformed(error.to_string()))
     }
 }

@@ -1,5 +1,7 @@
-//! Signing messages of any length: what is longer than one call takes is hashed here, and its digest is signed there. Both give the
-//! same signature, so whoever verifies need not know.
+//! Signs and verifies messages of any length.
+//!
+//! A message too long for one request is hashed locally, and the service signs the digest. The signature is equivalent
+//! either way, so verifiers need not know which was used.
 
 use crypto::asymmetric::MessageHasher;
 use crypto::hash::HashFunction;
@@ -12,36 +14,37 @@ use types::{Reason, Refusal};
 
 use crate::{Client, Error};
 
-/// Bytes read at once.
+/// Read buffer size.
 const BUFFER_BYTES: usize = 256 * 1_024;
 
-/// Why nothing was signed or verified.
+/// An error from signing or verifying a message.
 #[derive(Debug, thiserror::Error)]
 pub enum SigningError {
-    /// The service refused, or could not be asked.
+    /// The service refused the request or was unreachable.
     #[error(transparent)]
     Service(#[from] Error),
-    /// The message cannot be read.
-    #[error("the message could not be read: {0}")]
+    /// The message could not be read.
+    #[error("cannot read the message: {0}")]
     Read(#[from] std::io::Error),
-    /// It is too long for an algorithm that takes no digest.
+    /// The key cannot sign, or the message is too long for an algorithm that cannot sign digests.
     #[error("{0}")]
     Refused(Refusal),
 }
 
-/// A message, or the digest of one in its place.
-struct Input {
-    /// The key whose hash made the digest: an alias may be moved meanwhile.
+/// A message or its digest.
+struct SigningInput {
+    /// The key name. For a digest this is the resolved key, because an alias could move to a key with another hash
+    /// function.
     name: String,
     message: Vec<u8>,
     digest: Option<Vec<u8>>,
 }
 
-/// Signs what the reader gives. `key` is `namespaces/{ns}/keys/{key}` or an alias, `namespaces/{ns}/aliases/{alias}`; version zero
-/// is the primary one. The answer names the key.
+/// Signs the content of `message`. `key` is `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`, and
+/// version 0 selects the primary version. The response names the key that was used.
 ///
 /// # Errors
-/// As [`SigningError`] lists.
+/// Returns a [`SigningError`] if the message cannot be read or signed.
 pub async fn sign(
     client: &Client,
     key: &str,
@@ -54,7 +57,7 @@ pub async fn sign(
 /// Like [`sign`], with a choice of encoding. JWS needs [`SignatureFormat::Raw`].
 ///
 /// # Errors
-/// As [`SigningError`] lists.
+/// Fails in the same cases as [`sign`].
 pub async fn sign_with_format(
     client: &Client,
     key: &str,
@@ -62,15 +65,16 @@ pub async fn sign_with_format(
     message: impl AsyncRead + Unpin,
     format: SignatureFormat,
 ) -> Result<SignResponse, SigningError> {
-    let Input { name, message, digest } = input(client, key, message).await?;
+    let SigningInput { name, message, digest } = prepare_input(client, key, message).await?;
     let request = SignRequest { name, version, message, digest, signature_format: format.into(), ..Default::default() };
     Ok(client.crypto().sign(request).await?)
 }
 
-/// Checks a signature of what the reader gives.
+/// Verifies a signature over the content of `message`.
 ///
 /// # Errors
-/// `INVALID_SIGNATURE` when it is not one by that version; else as [`SigningError`] lists.
+/// Fails with `INVALID_SIGNATURE` if the signature is not valid for that key version. See [`SigningError`] for other
+/// failures.
 pub async fn verify(
     client: &Client,
     key: &str,
@@ -84,7 +88,7 @@ pub async fn verify(
 /// Like [`verify`], for a signature in the given encoding.
 ///
 /// # Errors
-/// As [`verify`].
+/// Fails in the same cases as [`verify`].
 pub async fn verify_with_format(
     client: &Client,
     key: &str,
@@ -93,7 +97,7 @@ pub async fn verify_with_format(
     signature: Vec<u8>,
     format: SignatureFormat,
 ) -> Result<VerifyResponse, SigningError> {
-    let Input { name, message, digest } = input(client, key, message).await?;
+    let SigningInput { name, message, digest } = prepare_input(client, key, message).await?;
     let request = VerifyRequest {
         name,
         version,
@@ -106,45 +110,49 @@ pub async fn verify_with_format(
     Ok(client.crypto().verify(request).await?)
 }
 
-/// The hash that an algorithm signs; none for one that signs messages only, or nothing.
+/// Returns the hash function of a signature algorithm, or `None` if the algorithm cannot sign digests.
 #[must_use]
-pub fn hash_of(algorithm: Algorithm) -> Option<HashFunction> {
-    known(algorithm)?.signature_scheme().ok()?.hash()
+pub fn hash_function(algorithm: Algorithm) -> Option<HashFunction> {
+    to_kms_algorithm(algorithm)?.signature_scheme().ok()?.hash()
 }
 
-/// As `kms` has it; none when this build does not know it.
-fn known(algorithm: Algorithm) -> Option<kms::Algorithm> {
+/// Converts to the `kms` type. Returns `None` if this build does not know the algorithm.
+fn to_kms_algorithm(algorithm: Algorithm) -> Option<kms::Algorithm> {
     kms::Algorithm::parse(algorithm.as_str_name().strip_prefix("ALGORITHM_")?)
 }
 
-async fn input(client: &Client, key: &str, mut message: impl AsyncRead + Unpin) -> Result<Input, SigningError> {
-    let mut first = Vec::new();
-    let most = UNARY_PLAINTEXT_BYTES_MAX as u64;
-    (&mut message).take(most + 1).read_to_end(&mut first).await?;
-    if first.len() <= UNARY_PLAINTEXT_BYTES_MAX {
-        return Ok(Input { name: key.to_owned(), message: first, digest: None });
+async fn prepare_input(
+    client: &Client,
+    key: &str,
+    mut message: impl AsyncRead + Unpin,
+) -> Result<SigningInput, SigningError> {
+    let mut prefix = Vec::new();
+    let max_bytes = UNARY_PLAINTEXT_BYTES_MAX as u64;
+    (&mut message).take(max_bytes + 1).read_to_end(&mut prefix).await?;
+    if prefix.len() <= UNARY_PLAINTEXT_BYTES_MAX {
+        return Ok(SigningInput { name: key.to_owned(), message: prefix, digest: None });
     }
-    let found = client.keys().get(GetKeyRequest { name: key.to_owned() }).await?;
-    let algorithm = found.algorithm();
-    if let Some(algorithm) = known(algorithm) {
+    let metadata = client.keys().get(GetKeyRequest { name: key.to_owned() }).await?;
+    let algorithm = metadata.algorithm();
+    if let Some(algorithm) = to_kms_algorithm(algorithm) {
         algorithm.signature_scheme().map_err(SigningError::Refused)?;
     }
-    let hash = hash_of(algorithm).ok_or_else(|| {
+    let hash = hash_function(algorithm).ok_or_else(|| {
         let name = algorithm.as_str_name().trim_start_matches("ALGORITHM_");
         let text = format!(
-            "the message is longer than {UNARY_PLAINTEXT_BYTES_MAX} bytes, and {name} signs no digest: sign a digest of it as \
-             the message, and say so to whoever verifies"
+            "the message is longer than {UNARY_PLAINTEXT_BYTES_MAX} bytes and {name} cannot sign digests: hash the message \
+             yourself, sign the hash as the message, and have verifiers do the same"
         );
         SigningError::Refused(Refusal::new(Reason::LimitExceeded, text))
     })?;
     let mut hasher = MessageHasher::new(hash);
-    hasher.update(&first);
+    hasher.update(&prefix);
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let read = message.read(&mut buffer).await?;
         match buffer.get(..read) {
             Some(bytes) if !bytes.is_empty() => hasher.update(bytes),
-            _ => return Ok(Input { name: found.name, message: Vec::new(), digest: Some(hasher.finish()) }),
+            _ => return Ok(SigningInput { name: metadata.name, message: Vec::new(), digest: Some(hasher.finish()) }),
         }
     }
 }
@@ -154,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_those_in_the_names() {
+    fn hash_function_matches_algorithm_name() {
         for number in 1.. {
             let Ok(algorithm) = Algorithm::try_from(number) else { break };
             let name = algorithm.as_str_name();
@@ -164,7 +172,7 @@ mod tests {
                 _ if name.ends_with("SHA_384") => Some(HashFunction::Sha384),
                 _ => Some(HashFunction::Sha512),
             };
-            assert_eq!(hash_of(algorithm), expected, "{name}");
+            assert_eq!(hash_function(algorithm), expected, "{name}");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The text of a one-time join token: where the cluster is, how to recognise it, and the secret that opens the door.
+//! The text format of single-use join tokens. A token holds the cluster's addresses, its key hash and a secret.
 //!
-//! `chy1.` then base64url without padding of: postcard of the fields, then the first four bytes of their SHA-256. The
-//! four bytes catch a token that was cut or mistyped; they protect nothing else, for whoever holds a token may write
-//! another. Whether it is still good is the cluster's to say: only a hash of the secret is stored there.
+//! The format is `chy1.` followed by unpadded base64url of the postcard-encoded fields and the first four bytes of
+//! their SHA-256. The checksum detects truncation and typos, not forgery. The cluster decides whether a token is still
+//! valid, and stores only a hash of the secret.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -15,53 +15,53 @@ use crate::Address;
 
 const PREFIX: &str = "chy1.";
 const VERSION: u8 = 1;
-const CHECK_BYTES: usize = 4;
-/// Longest text of a token: sixteen endpoints of the longest kind fit.
-const TOKEN_BYTES_MAX: usize = 8 * 1_024;
-/// Most endpoints in a token: as many as there can be nodes.
-const ENDPOINTS_MAX: usize = types::limits::NODES_MAX;
+const CHECKSUM_BYTES: usize = 4;
+/// Maximum length of an encoded token. Fits 16 endpoints of maximum length.
+const MAX_TOKEN_BYTES: usize = 8 * 1_024;
+/// Maximum number of endpoints in a token: one per node.
+const MAX_ENDPOINTS: usize = types::limits::NODES_MAX;
 
-/// Whom a token admits.
+/// The kind of principal that may join with a token.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TokenKind {
-    /// A member of the cluster.
+    /// A cluster node.
     Node,
-    /// The agent of that name.
+    /// The agent with this name.
     Agent(AgentName),
 }
 
-/// A one-time join token.
+/// A single-use join token.
 #[derive(Debug)]
 pub struct JoinToken {
-    /// The cluster that made it.
+    /// The cluster that issued the token.
     pub cluster_id: ClusterId,
-    /// Whom it admits.
+    /// The kind of principal that may join.
     pub kind: TokenKind,
-    /// API addresses of the cluster's nodes; at least one.
+    /// API addresses of the cluster's nodes. Must not be empty.
     pub endpoints: Vec<Address>,
-    /// SHA-256 of the cluster key's SubjectPublicKeyInfo: what the joiner pins before it says anything.
+    /// SHA-256 hash of the cluster key's SubjectPublicKeyInfo. The joining party pins it before sending the secret.
     pub cluster_key_hash: SpkiHash,
-    /// What the cluster finds its record by.
+    /// The ID by which the cluster looks up the token.
     pub id: TokenId,
-    /// What the cluster stores only a hash of.
+    /// The secret. The cluster stores only its hash.
     pub secret: Secret<32>,
-    /// The token is refused from then on.
+    /// When the token expires.
     pub expires: Time,
 }
 
-/// The text is no join token of this format.
+/// An error from parsing or encoding a join token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenError {
-    /// It starts with something else.
-    #[error("this is not a join token: one starts with `chy1.`")]
+    /// The text does not start with the token prefix.
+    #[error("this is not a join token: join tokens start with `chy1.`")]
     NotAToken,
-    /// It is cut, mistyped, or not canonical.
-    #[error("the join token is damaged: copy the whole of it, or make a new one with `chancery cluster token`")]
+    /// The token is truncated, mistyped or not canonically encoded.
+    #[error("the join token is damaged: copy the complete token, or create a new one with `chancery cluster token`")]
     Damaged,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Fields {
+struct TokenPayload {
     version: u8,
     cluster_id: ClusterId,
     kind: TokenKind,
@@ -72,22 +72,22 @@ struct Fields {
     expires: Time,
 }
 
-impl Drop for Fields {
+impl Drop for TokenPayload {
     fn drop(&mut self) {
         self.secret.zeroize();
     }
 }
 
 impl JoinToken {
-    /// The text form, wiped when dropped.
+    /// Encodes the token as text, which is zeroized on drop.
     ///
     /// # Errors
-    /// [`TokenError::Damaged`] when it names no endpoint, or more than there can be nodes.
+    /// Returns [`TokenError::Damaged`] if there are no endpoints, or more than the maximum number of nodes.
     pub fn encode(&self) -> Result<Zeroizing<String>, TokenError> {
-        if self.endpoints.is_empty() || self.endpoints.len() > ENDPOINTS_MAX {
+        if self.endpoints.is_empty() || self.endpoints.len() > MAX_ENDPOINTS {
             return Err(TokenError::Damaged);
         }
-        let fields = Fields {
+        let fields = TokenPayload {
             version: VERSION,
             cluster_id: self.cluster_id,
             kind: self.kind.clone(),
@@ -98,29 +98,29 @@ impl JoinToken {
             expires: self.expires,
         };
         let mut bytes = Zeroizing::new(postcard::to_stdvec(&fields).map_err(|_| TokenError::Damaged)?);
-        let check = check_of(&bytes);
-        bytes.extend_from_slice(&check);
+        let checksum = compute_checksum(&bytes);
+        bytes.extend_from_slice(&checksum);
         Ok(Zeroizing::new(format!("{PREFIX}{}", Zeroizing::new(URL_SAFE_NO_PAD.encode(&*bytes)).as_str())))
     }
 
-    /// Reads the text form. White space around it is ignored.
+    /// Parses an encoded token, ignoring surrounding whitespace.
     ///
     /// # Errors
-    /// When it is not exactly what [`JoinToken::encode`] writes.
+    /// Fails unless the text is exactly what [`JoinToken::encode`] produces.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let text = text.trim();
         let encoded = text.strip_prefix(PREFIX).ok_or(TokenError::NotAToken)?;
-        if text.len() > TOKEN_BYTES_MAX {
+        if text.len() > MAX_TOKEN_BYTES {
             return Err(TokenError::Damaged);
         }
         let bytes = Zeroizing::new(URL_SAFE_NO_PAD.decode(encoded).map_err(|_| TokenError::Damaged)?);
-        let (bytes, check) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or(TokenError::Damaged)?;
-        if check_of(bytes) != *check {
+        let (bytes, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(TokenError::Damaged)?;
+        if compute_checksum(bytes) != *checksum {
             return Err(TokenError::Damaged);
         }
-        let (fields, rest) = postcard::take_from_bytes::<Fields>(bytes).map_err(|_| TokenError::Damaged)?;
-        let known = fields.version == VERSION && rest.is_empty();
-        if !known || fields.endpoints.is_empty() || fields.endpoints.len() > ENDPOINTS_MAX {
+        let (fields, rest) = postcard::take_from_bytes::<TokenPayload>(bytes).map_err(|_| TokenError::Damaged)?;
+        let supported = fields.version == VERSION && rest.is_empty();
+        if !supported || fields.endpoints.is_empty() || fields.endpoints.len() > MAX_ENDPOINTS {
             return Err(TokenError::Damaged);
         }
         let token = Self {
@@ -132,12 +132,12 @@ impl JoinToken {
             secret: Secret::from_bytes(fields.secret),
             expires: fields.expires,
         };
-        // Postcard takes a number in more than one form, and an address is read in more than one: a token has one text.
+        // Postcard integers and addresses have multiple valid encodings, so re-encode to accept only the canonical one.
         if token.encode()?.as_str() == text { Ok(token) } else { Err(TokenError::Damaged) }
     }
 }
 
-fn check_of(bytes: &[u8]) -> [u8; CHECK_BYTES] {
+fn compute_checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let [a, b, c, d, ..] = crypto::hash::sha256(bytes);
     [a, b, c, d]
 }
@@ -149,8 +149,8 @@ mod tests {
     fn token() -> JoinToken {
         JoinToken {
             cluster_id: ClusterId([1; 16]),
-            kind: TokenKind::Agent(AgentName::parse("dev").expect("a name")),
-            endpoints: vec![Address::parse("127.0.0.1:7443").expect("an address")],
+            kind: TokenKind::Agent(AgentName::parse("dev").expect("valid agent name")),
+            endpoints: vec![Address::parse("127.0.0.1:7443").expect("valid address")],
             cluster_key_hash: SpkiHash([2; 32]),
             id: TokenId([3; 16]),
             secret: Secret::from_bytes([4; 32]),
@@ -159,58 +159,58 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_its_text() {
+    fn token_round_trips_through_text() {
         let text = token().encode().expect("encodes");
-        let again = JoinToken::parse(&format!(" {}\n", text.as_str())).expect("parses");
-        assert_eq!(again.cluster_id, ClusterId([1; 16]));
-        assert_eq!(again.kind, token().kind);
-        assert_eq!(again.endpoints, token().endpoints);
-        assert_eq!(again.cluster_key_hash, SpkiHash([2; 32]));
-        assert_eq!(again.id, TokenId([3; 16]));
-        assert_eq!(again.secret.expose(), &[4; 32]);
-        assert_eq!(again.expires, token().expires);
-        assert_eq!(again.encode().expect("encodes"), text);
+        let parsed = JoinToken::parse(&format!(" {}\n", text.as_str())).expect("parses");
+        assert_eq!(parsed.cluster_id, ClusterId([1; 16]));
+        assert_eq!(parsed.kind, token().kind);
+        assert_eq!(parsed.endpoints, token().endpoints);
+        assert_eq!(parsed.cluster_key_hash, SpkiHash([2; 32]));
+        assert_eq!(parsed.id, TokenId([3; 16]));
+        assert_eq!(parsed.secret.expose(), &[4; 32]);
+        assert_eq!(parsed.expires, token().expires);
+        assert_eq!(parsed.encode().expect("encodes"), text);
     }
 
     #[test]
-    fn a_token_has_one_text() {
+    fn non_canonical_encodings_are_rejected() {
         let text = token().encode().expect("encodes");
-        let bytes = URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX).expect("a token")).expect("decodes");
-        let (fields, _) = bytes.split_last_chunk::<CHECK_BYTES>().expect("a checksum");
-        let with_check = |fields: &[u8]| {
-            let whole = [fields, check_of(fields).as_slice()].concat();
-            JoinToken::parse(&format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(whole))).err()
+        let bytes = URL_SAFE_NO_PAD.decode(text.strip_prefix(PREFIX).expect("token prefix")).expect("decodes");
+        let (fields, _) = bytes.split_last_chunk::<CHECKSUM_BYTES>().expect("checksum suffix");
+        let parse_with_checksum = |fields: &[u8]| {
+            let payload = [fields, compute_checksum(fields).as_slice()].concat();
+            JoinToken::parse(&format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(payload))).err()
         };
-        assert_eq!(with_check(fields), None);
-        // The number of endpoints in two bytes instead of one; a port with a zero before it.
-        let at = fields.windows(14).position(|part| part == b"127.0.0.1:7443").expect("an address");
-        let longer = [&fields[..at - 2], &[0x81, 0x00], &fields[at - 1..]].concat();
-        let other = [&fields[..at - 1], b"\x0f127.0.0.1:07443", &fields[at + 14..]].concat();
-        assert_eq!(with_check(&longer), Some(TokenError::Damaged));
-        assert_eq!(with_check(&other), Some(TokenError::Damaged));
+        assert_eq!(parse_with_checksum(fields), None);
+        // Non-canonical forms: a two-byte endpoint count, and a port with a leading zero.
+        let offset = fields.windows(14).position(|part| part == b"127.0.0.1:7443").expect("address in encoded fields");
+        let overlong_count = [&fields[..offset - 2], &[0x81, 0x00], &fields[offset - 1..]].concat();
+        let padded_port = [&fields[..offset - 1], b"\x0f127.0.0.1:07443", &fields[offset + 14..]].concat();
+        assert_eq!(parse_with_checksum(&overlong_count), Some(TokenError::Damaged));
+        assert_eq!(parse_with_checksum(&padded_port), Some(TokenError::Damaged));
     }
 
     #[test]
-    fn every_changed_character_and_every_cut_is_refused() {
+    fn modified_or_truncated_token_is_rejected() {
         let text = token().encode().expect("encodes");
-        for at in 0..text.len() {
-            let mut bad = text.as_bytes().to_vec();
-            bad[at] = if bad[at] == b'A' { b'B' } else { b'A' };
-            let bad = String::from_utf8(bad).expect("ASCII");
-            assert!(JoinToken::parse(&bad).is_err(), "character {at}");
-            assert!(JoinToken::parse(&text[..at]).is_err(), "cut at {at}");
+        for offset in 0..text.len() {
+            let mut modified = text.as_bytes().to_vec();
+            modified[offset] = if modified[offset] == b'A' { b'B' } else { b'A' };
+            let modified = String::from_utf8(modified).expect("ASCII");
+            assert!(JoinToken::parse(&modified).is_err(), "character {offset}");
+            assert!(JoinToken::parse(&text[..offset]).is_err(), "truncated at {offset}");
         }
         assert_eq!(JoinToken::parse(&format!("{}A", text.as_str())).err(), Some(TokenError::Damaged));
         assert_eq!(JoinToken::parse("hello").err(), Some(TokenError::NotAToken));
     }
 
     #[test]
-    fn no_debug_output_shows_the_secret() {
+    fn debug_output_hides_secret() {
         assert!(!format!("{:?}", token()).contains("4, 4, 4"));
     }
 
     #[test]
-    fn a_token_without_endpoints_is_not_made() {
+    fn encoding_requires_at_least_one_endpoint() {
         assert!(JoinToken { endpoints: Vec::new(), ..token() }.encode().is_err());
     }
 }

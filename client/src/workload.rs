@@ -1,7 +1,7 @@
-//! A client of the SPIFFE Workload API: what a workload does to get its identity from the agent of its host.
+//! A client for the SPIFFE Workload API, through which a workload gets its SVIDs from the local agent.
 //!
-//! The agent asks the kernel who is calling; a caller presents nothing. Nothing is verified here: what comes over the
-//! socket is as trustworthy as the agent behind it (SPIFFE Workload API §3).
+//! The workload presents no credentials, because the agent identifies it through the kernel. Responses are not verified
+//! here: they are as trustworthy as the agent behind the socket (SPIFFE Workload API §3).
 
 use std::path::{Path, PathBuf};
 
@@ -14,59 +14,61 @@ use types::Time;
 
 use crate::{Error, tls};
 
-/// The header without which an agent refuses (SPIFFE Workload API §3: against request forgery by browsers).
+/// Header that agents require, to prevent request forgery (SPIFFE Workload API §3).
 const SECURITY_HEADER: &str = "workload.spiffe.io";
 
-/// An X.509-SVID as it came from the agent.
+/// An X.509-SVID received from the agent.
 #[derive(Debug)]
 pub struct X509Svid {
-    /// Whose it is.
+    /// The workload's SPIFFE ID.
     pub spiffe_id: String,
     /// DER certificates, leaf first.
     pub chain: Vec<Vec<u8>>,
-    /// PKCS#8 DER.
+    /// The private key, as PKCS#8 DER.
     pub key: SecretBytes,
-    /// DER certificates of the authorities of the own trust domain.
+    /// DER certificates of the authorities in the workload's trust domain.
     pub bundle: Vec<Vec<u8>>,
-    /// Tells a workload's identities apart; may be empty.
+    /// Distinguishes a workload's identities. May be empty.
     pub hint: String,
-    /// When the leaf ends.
+    /// When the leaf certificate expires.
     pub expires: Time,
 }
 
-/// A stream of full states: every identity of this process, again whenever one changes.
+/// A stream of X.509-SVID updates. Each update contains all SVIDs of this process.
 #[derive(Debug)]
-pub struct X509Svids(tonic::Streaming<X509svidResponse>);
+pub struct X509SvidStream(tonic::Streaming<X509svidResponse>);
 
-/// Why there is no identity.
+/// An error from the Workload API.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkloadError {
-    /// The address is not one of a unix socket.
-    #[error("`{0}` is not the address of a unix socket: use unix:///run/chancery/agent.sock")]
+    /// The address is not a Unix socket address.
+    #[error("`{0}` is not a Unix socket address: use, for example, unix:///run/chancery/agent.sock")]
     Address(String),
-    /// No agent listens there.
-    #[error("no agent listens on `{}`: {source}", path.display())]
-    NoAgent {
-        /// Where.
+    /// The agent is unreachable.
+    #[error("cannot connect to the agent at `{}`: {source}", path.display())]
+    AgentUnreachable {
+        /// The socket path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The agent's answer.
+    /// The agent returned an error.
     #[error(transparent)]
     Refused(#[from] Error),
-    /// The agent has not handed out the identity that was asked for.
-    #[error("the agent gives this process no SVID of {0}: see `chancery svid fetch` and `chancery entry list`")]
-    NotGiven(String),
-    /// The agent sent something that is no identity.
-    #[error("the agent sent an identity that cannot be read: {0}")]
+    /// The agent returned no SVID for the requested SPIFFE ID.
+    #[error(
+        "the agent returned no SVID for {0} to this process: check `chancery svid fetch` and `chancery entry list`"
+    )]
+    SvidNotFound(String),
+    /// The agent returned a malformed SVID.
+    #[error("the agent returned a malformed SVID: {0}")]
     Malformed(String),
 }
 
-/// The path in the address of an agent's socket: `unix:///path`, `unix:/path`, or a bare absolute path.
+/// Extracts the socket path from an agent address: `unix:///path`, `unix:/path`, or an absolute path.
 ///
 /// # Errors
-/// When it is something else.
+/// Fails if the address has any other form.
 pub fn socket_path(address: &str) -> Result<PathBuf, WorkloadError> {
     let path = address.strip_prefix("unix:").unwrap_or(address);
     let path = path.strip_prefix("//").unwrap_or(path);
@@ -77,61 +79,62 @@ pub fn socket_path(address: &str) -> Result<PathBuf, WorkloadError> {
     }
 }
 
-/// Opens the stream of this process' X.509-SVIDs.
+/// Opens a stream of this process's X.509-SVIDs.
 ///
 /// # Errors
-/// When no agent listens, or it refuses.
-pub async fn watch_x509(socket: &Path) -> Result<X509Svids, WorkloadError> {
-    let answer = api(socket).await?.fetch_x509svid(with_header(X509svidRequest {})).await;
-    Ok(X509Svids(answer.map_err(|status| Error::from_status(&status))?.into_inner()))
+/// Fails if the agent is unreachable or refuses the request.
+pub async fn watch_x509(socket: &Path) -> Result<X509SvidStream, WorkloadError> {
+    let response = connect(socket).await?.fetch_x509svid(with_header(X509svidRequest {})).await;
+    Ok(X509SvidStream(response.map_err(|status| Error::from_status(&status))?.into_inner()))
 }
 
-/// A JWT-SVID as it came from the agent.
+/// A JWT-SVID received from the agent.
 #[derive(Clone)]
 pub struct JwtSvid {
-    /// Whose.
+    /// The workload's SPIFFE ID.
     pub spiffe_id: String,
-    /// To be sent as `Authorization: Bearer`. Whoever has it may use it until it ends.
+    /// The token, for use in `Authorization: Bearer`. Any holder can use it until it expires.
     pub token: String,
-    /// Tells identities apart; may be empty.
+    /// Distinguishes a workload's identities. May be empty.
     pub hint: String,
 }
 
 impl std::fmt::Debug for JwtSvid {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "JwtSvid(of {}, redacted)", self.spiffe_id)
+        write!(f, "JwtSvid({}, redacted)", self.spiffe_id)
     }
 }
 
-/// A JWT-SVID of this process for that audience, for each of its identities or for the one that is named.
+/// Fetches JWT-SVIDs for `audience`: one for `spiffe_id`, or one for each of this process's identities if that is
+/// `None`.
 ///
 /// # Errors
-/// When no agent listens, or it refuses.
+/// Fails if the agent is unreachable or refuses the request.
 pub async fn fetch_jwt(
     socket: &Path,
     audience: &[String],
     spiffe_id: Option<&str>,
 ) -> Result<Vec<JwtSvid>, WorkloadError> {
     let request = JwtsvidRequest { audience: audience.to_vec(), spiffe_id: spiffe_id.unwrap_or_default().to_owned() };
-    let answer = api(socket).await?.fetch_jwtsvid(with_header(request)).await;
-    let svids = answer.map_err(|status| Error::from_status(&status))?.into_inner().svids;
+    let response = connect(socket).await?.fetch_jwtsvid(with_header(request)).await;
+    let svids = response.map_err(|status| Error::from_status(&status))?.into_inner().svids;
     let svid = |wire: Jwtsvid| JwtSvid { spiffe_id: wire.spiffe_id, token: wire.svid, hint: wire.hint };
     Ok(svids.into_iter().map(svid).collect())
 }
 
-/// Has the agent check a JWT-SVID that somebody presented, and says whose it is.
+/// Validates a JWT-SVID through the agent and returns its SPIFFE ID.
 ///
 /// # Errors
-/// When it is not to be believed, no agent listens, or this process has no identity itself.
+/// Fails if the token is invalid, the agent is unreachable, or this process has no identity of its own.
 pub async fn validate_jwt(socket: &Path, audience: &str, token: &str) -> Result<String, WorkloadError> {
     let request = ValidateJwtsvidRequest { audience: audience.to_owned(), svid: token.to_owned() };
-    let answer = api(socket).await?.validate_jwtsvid(with_header(request)).await;
-    Ok(answer.map_err(|status| Error::from_status(&status))?.into_inner().spiffe_id)
+    let response = connect(socket).await?.validate_jwtsvid(with_header(request)).await;
+    Ok(response.map_err(|status| Error::from_status(&status))?.into_inner().spiffe_id)
 }
 
-async fn api(socket: &Path) -> Result<SpiffeWorkloadApiClient<Channel>, WorkloadError> {
+async fn connect(socket: &Path) -> Result<SpiffeWorkloadApiClient<Channel>, WorkloadError> {
     let channel = tls::unix_channel(socket).await;
-    let channel = channel.map_err(|source| WorkloadError::NoAgent { path: socket.to_owned(), source })?;
+    let channel = channel.map_err(|source| WorkloadError::AgentUnreachable { path: socket.to_owned(), source })?;
     Ok(SpiffeWorkloadApiClient::new(channel))
 }
 
@@ -141,25 +144,25 @@ fn with_header<T>(message: T) -> Request<T> {
     request
 }
 
-impl X509Svids {
-    /// The next full state, the default identity first; `None` when the agent has ended the stream.
+impl X509SvidStream {
+    /// Returns the next set of SVIDs, with the default first, or `None` if the agent closed the stream.
     ///
     /// # Errors
-    /// When the agent ends it with a refusal, for example because this process has no identity any more.
+    /// Fails if the agent closes the stream with an error, for example because this process no longer has an identity.
     pub async fn next(&mut self) -> Result<Option<Vec<X509Svid>>, WorkloadError> {
-        let Some(state) = self.0.message().await.map_err(|status| Error::from_status(&status))? else {
+        let Some(update) = self.0.message().await.map_err(|status| Error::from_status(&status))? else {
             return Ok(None);
         };
-        state.svids.into_iter().map(X509Svid::from_wire).collect::<Result<_, _>>().map(Some)
+        update.svids.into_iter().map(X509Svid::from_wire).collect::<Result<_, _>>().map(Some)
     }
 }
 
 impl X509Svid {
     fn from_wire(wire: X509svid) -> Result<Self, WorkloadError> {
         let key = SecretBytes::from_vec(wire.x509_svid_key);
-        let malformed = |fault: ca::Fault| WorkloadError::Malformed(fault.to_string());
+        let malformed = |error: ca::CaError| WorkloadError::Malformed(error.to_string());
         let chain = ca::keys::split_certificates(&wire.x509_svid).map_err(malformed)?;
-        let expires = chain.first().map(|(_, end)| *end);
+        let expires = chain.first().map(|(_, not_after)| *not_after);
         let expires = expires.ok_or_else(|| WorkloadError::Malformed("it has no certificate".to_owned()))?;
         let bundle = ca::keys::split_certificates(&wire.bundle).map_err(malformed)?;
         let der = |certificates: Vec<(Vec<u8>, Time)>| certificates.into_iter().map(|(der, _)| der).collect();
@@ -174,19 +177,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p65_socket_addresses() {
-        for good in ["unix:///run/a.sock", "unix:/run/a.sock", "/run/a.sock"] {
-            assert_eq!(socket_path(good).expect(good), PathBuf::from("/run/a.sock"));
+    fn parses_unix_socket_addresses() {
+        for valid in ["unix:///run/a.sock", "unix:/run/a.sock", "/run/a.sock"] {
+            assert_eq!(socket_path(valid).expect(valid), PathBuf::from("/run/a.sock"));
         }
-        for bad in ["", "tcp://127.0.0.1:1", "unix:a.sock", "unix://host/a.sock", "a.sock", "unix:////a"] {
-            let path = socket_path(bad);
-            assert!(path.is_err(), "{bad}: {path:?}");
+        for invalid in ["", "tcp://127.0.0.1:1", "unix:a.sock", "unix://host/a.sock", "a.sock", "unix:////a"] {
+            let path = socket_path(invalid);
+            assert!(path.is_err(), "{invalid}: {path:?}");
         }
     }
 
     #[test]
-    fn a_chain_is_split_and_its_leaf_says_when_it_ends() {
-        let cert = |end| ca::self_signed(&P256Signer::generate(), "x", Time(0), Time(end)).expect("a certificate");
+    fn chain_is_split_and_leaf_sets_expiry() {
+        let cert = |not_after| {
+            ca::self_signed(&P256Signer::generate(), "x", Time(0), Time(not_after)).expect("create certificate")
+        };
         let (leaf, authority) = (cert(60_000), cert(90_000));
         let wire = X509svid {
             spiffe_id: "spiffe://td/ns/a/b".to_owned(),

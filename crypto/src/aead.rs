@@ -1,82 +1,83 @@
-//! AES-256-GCM (NIST SP 800-38D) and ChaCha20-Poly1305 (RFC 8439) with a nonce that the caller answers for.
+//! AES-256-GCM (NIST SP 800-38D) and ChaCha20-Poly1305 (RFC 8439). The caller is responsible for nonce uniqueness.
 //!
-//! Both have keys of 32 bytes, nonces of 12 and tags of 16, and the same weakness: they lose everything when one key meets
-//! one nonce twice, and they do not commit to their key. So no caller here draws
-//! random nonces under a long-lived key: either the key is derived for one message and the nonce is zero, or the key is
-//! derived for one writer and the nonce is that writer's counter. Formats that face an attacker who may choose keys add
-//! a commitment of their own (`kms`).
+//! Both ciphers use 32-byte keys, 12-byte nonces and 16-byte tags. Both fail catastrophically if a nonce is reused
+//! under a key, and neither is key-committing. Callers therefore never use random nonces with a long-lived key: they
+//! derive either a key per message and use a zero nonce, or a key per writer and use that writer's counter. Formats in
+//! which an attacker may choose keys add their own commitment (see `kms`).
 //!
-//! AWS-LC's, because it wipes an expanded key, whose first bytes are the key itself, when it lets it go.
+//! The implementation is AWS-LC, because it zeroizes the expanded key, which starts with the key itself, on drop.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 
-use crate::{TooLong, Unverified};
+use crate::{LengthError, VerificationError};
 
-/// Bytes of a key.
+/// Key length in bytes.
 pub const KEY_BYTES: usize = 32;
-/// Bytes of a nonce.
+/// Nonce length in bytes.
 pub const NONCE_BYTES: usize = 12;
-/// Bytes that sealing adds. Never shortened: a short tag weakens GCM more than its length says (SP 800-38D appendix C).
+/// Tag length in bytes. Tags are never truncated, because that weakens GCM by more than the lost bits (SP 800-38D
+/// appendix C).
 pub const TAG_BYTES: usize = 16;
 
-/// The nonce of a key that seals exactly one message.
+/// The nonce to use with a key that encrypts exactly one message.
 pub const SINGLE_USE_NONCE: [u8; NONCE_BYTES] = [0; NONCE_BYTES];
 
-/// What a key is expanded for.
+/// An AEAD algorithm.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cipher {
     /// AES-256-GCM.
     Aes256Gcm,
-    /// ChaCha20-Poly1305: as fast where the processor has no AES instructions, and constant in time there.
+    /// ChaCha20-Poly1305, which stays fast and constant-time on processors without AES instructions.
     ChaCha20Poly1305,
 }
 
-/// An expanded key, for callers that seal many segments or records under different nonces.
+/// An expanded key, for encrypting many segments or records with different nonces.
 pub struct Key(LessSafeKey);
 
 impl Key {
-    /// Expands an AES-256-GCM key once, so that each segment costs no key schedule.
+    /// Expands an AES-256-GCM key, so that the key schedule runs only once for all segments.
     #[must_use]
     pub fn new(key: &[u8; KEY_BYTES]) -> Self {
-        Self::of(Cipher::Aes256Gcm, key)
+        Self::with_cipher(Cipher::Aes256Gcm, key)
     }
 
-    /// Expands a key of that cipher.
+    /// Expands a key for the given cipher.
     #[must_use]
-    #[expect(clippy::expect_used, reason = "32 bytes is the key length of both and the only check there is")]
-    pub fn of(cipher: Cipher, key: &[u8; KEY_BYTES]) -> Self {
+    #[expect(clippy::expect_used, reason = "only the key length is checked, and both ciphers use 32 bytes")]
+    pub fn with_cipher(cipher: Cipher, key: &[u8; KEY_BYTES]) -> Self {
         let algorithm = match cipher {
             Cipher::Aes256Gcm => &AES_256_GCM,
             Cipher::ChaCha20Poly1305 => &CHACHA20_POLY1305,
         };
-        Self(LessSafeKey::new(UnboundKey::new(algorithm, key).expect("32 bytes is a key")))
+        Self(LessSafeKey::new(UnboundKey::new(algorithm, key).expect("32 bytes is a valid key length")))
     }
 
-    /// Replaces the plaintext in `buffer` by ciphertext ‖ tag. The nonce must be new under this key.
+    /// Encrypts `buffer` in place and appends the tag. The nonce must not have been used with this key before.
     ///
     /// # Errors
-    /// When the plaintext is longer than the cipher allows.
-    pub fn seal(&self, nonce: [u8; NONCE_BYTES], aad: &[u8], buffer: &mut Vec<u8>) -> Result<(), TooLong> {
-        self.0.seal_in_place_append_tag(unique(nonce), Aad::from(aad), buffer).map_err(|_| TooLong)
+    /// Fails if the plaintext is longer than the cipher allows.
+    pub fn seal(&self, nonce: [u8; NONCE_BYTES], aad: &[u8], buffer: &mut Vec<u8>) -> Result<(), LengthError> {
+        self.0.seal_in_place_append_tag(assume_unique(nonce), Aad::from(aad), buffer).map_err(|_| LengthError)
     }
 
-    /// Appends ciphertext ‖ tag of `plaintext` to `out`. The nonce must be new under this key.
+    /// Encrypts `plaintext` and appends ciphertext ‖ tag to `out`. The nonce must not have been used with this key
+    /// before.
     ///
     /// # Errors
-    /// When the plaintext is longer than the cipher allows; `out` is then as it was.
+    /// Fails if the plaintext is longer than the cipher allows, and leaves `out` unchanged.
     pub fn seal_into(
         &self,
         nonce: [u8; NONCE_BYTES],
         aad: &[u8],
         plaintext: &[u8],
         out: &mut Vec<u8>,
-    ) -> Result<(), TooLong> {
+    ) -> Result<(), LengthError> {
         let start = out.len();
-        // The whole room first: a vector that grows under the plaintext would leave it behind in freed memory.
+        // Reserve first: reallocating after the copy would leave plaintext in freed memory.
         out.reserve(plaintext.len().saturating_add(TAG_BYTES));
         out.extend_from_slice(plaintext);
         let body = out.get_mut(start..).unwrap_or_default();
-        match self.0.seal_in_place_separate_tag(unique(nonce), Aad::from(aad), body) {
+        match self.0.seal_in_place_separate_tag(assume_unique(nonce), Aad::from(aad), body) {
             Ok(tag) => {
                 out.extend_from_slice(tag.as_ref());
                 Ok(())
@@ -84,17 +85,17 @@ impl Key {
             Err(_) => {
                 zeroize::Zeroize::zeroize(body);
                 out.truncate(start);
-                Err(TooLong)
+                Err(LengthError)
             }
         }
     }
 
-    /// Replaces ciphertext ‖ tag in `buffer` by the plaintext.
+    /// Decrypts ciphertext ‖ tag in place, leaving the plaintext in `buffer`.
     ///
     /// # Errors
-    /// When it does not verify; `buffer` is then empty, no unverified byte is handed out.
-    pub fn open(&self, nonce: [u8; NONCE_BYTES], aad: &[u8], buffer: &mut Vec<u8>) -> Result<(), Unverified> {
-        match self.0.open_in_place(unique(nonce), Aad::from(aad), buffer) {
+    /// Fails if authentication fails. `buffer` is then empty, so no unauthenticated data is exposed.
+    pub fn open(&self, nonce: [u8; NONCE_BYTES], aad: &[u8], buffer: &mut Vec<u8>) -> Result<(), VerificationError> {
+        match self.0.open_in_place(assume_unique(nonce), Aad::from(aad), buffer) {
             Ok(plaintext) => {
                 let len = plaintext.len();
                 buffer.truncate(len);
@@ -102,26 +103,26 @@ impl Key {
             }
             Err(_) => {
                 zeroize::Zeroize::zeroize(buffer);
-                Err(Unverified)
+                Err(VerificationError)
             }
         }
     }
 
-    /// Appends the plaintext of ciphertext ‖ tag to `out`.
+    /// Decrypts ciphertext ‖ tag and appends the plaintext to `out`.
     ///
     /// # Errors
-    /// When it does not verify; `out` is then as it was.
+    /// Fails if authentication fails, and leaves `out` unchanged.
     pub fn open_into(
         &self,
         nonce: [u8; NONCE_BYTES],
         aad: &[u8],
         sealed: &[u8],
         out: &mut Vec<u8>,
-    ) -> Result<(), Unverified> {
+    ) -> Result<(), VerificationError> {
         let start = out.len();
         out.extend_from_slice(sealed);
         let body = out.get_mut(start..).unwrap_or_default();
-        let opened = self.0.open_in_place(unique(nonce), Aad::from(aad), body).map(|plaintext| plaintext.len());
+        let opened = self.0.open_in_place(assume_unique(nonce), Aad::from(aad), body).map(|plaintext| plaintext.len());
         match opened {
             Ok(len) => {
                 out.truncate(start.saturating_add(len));
@@ -130,35 +131,35 @@ impl Key {
             Err(_) => {
                 zeroize::Zeroize::zeroize(body);
                 out.truncate(start);
-                Err(Unverified)
+                Err(VerificationError)
             }
         }
     }
 }
 
-/// [`Key::seal`] under a key that is used this once.
+/// Calls [`Key::seal`] with an AES-256-GCM key that is expanded for this call only.
 ///
 /// # Errors
-/// When the plaintext is longer than the cipher allows.
+/// Fails if the plaintext is longer than the cipher allows.
 pub fn seal_in_place(
     key: &[u8; KEY_BYTES],
     nonce: [u8; NONCE_BYTES],
     aad: &[u8],
     buffer: &mut Vec<u8>,
-) -> Result<(), TooLong> {
+) -> Result<(), LengthError> {
     Key::new(key).seal(nonce, aad, buffer)
 }
 
-/// [`Key::open`] under a key that is used this once.
+/// Calls [`Key::open`] with an AES-256-GCM key that is expanded for this call only.
 ///
 /// # Errors
-/// When it does not verify; `buffer` is then empty.
+/// Fails if authentication fails. `buffer` is then empty.
 pub fn open_in_place(
     key: &[u8; KEY_BYTES],
     nonce: [u8; NONCE_BYTES],
     aad: &[u8],
     buffer: &mut Vec<u8>,
-) -> Result<(), Unverified> {
+) -> Result<(), VerificationError> {
     Key::new(key).open(nonce, aad, buffer)
 }
 
@@ -168,7 +169,7 @@ impl std::fmt::Debug for Key {
     }
 }
 
-fn unique(nonce: [u8; NONCE_BYTES]) -> Nonce {
+fn assume_unique(nonce: [u8; NONCE_BYTES]) -> Nonce {
     Nonce::assume_unique_for_key(nonce)
 }
 
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_verify_hands_out_nothing() {
+    fn failed_authentication_exposes_no_plaintext() {
         let key = Key::new(&[3; 32]);
         let mut sealed = b"plaintext".to_vec();
         key.seal([1; 12], b"aad", &mut sealed).expect("seals");
@@ -201,20 +202,20 @@ mod tests {
             let mut bad = sealed.clone();
             bad[at] ^= 1;
             let mut out = b"head".to_vec();
-            assert_eq!(key.open_into([1; 12], b"aad", &bad, &mut out), Err(Unverified));
+            assert_eq!(key.open_into([1; 12], b"aad", &bad, &mut out), Err(VerificationError));
             assert_eq!(out, b"head");
-            assert_eq!(key.open([1; 12], b"aad", &mut bad), Err(Unverified));
+            assert_eq!(key.open([1; 12], b"aad", &mut bad), Err(VerificationError));
             assert!(bad.is_empty());
         }
         for (nonce, aad, len) in [([2; 12], &b"aad"[..], 25), ([1; 12], b"add", 25), ([1; 12], b"aad", 15)] {
-            assert_eq!(key.open(nonce, aad, &mut sealed[..len].to_vec()), Err(Unverified));
+            assert_eq!(key.open(nonce, aad, &mut sealed[..len].to_vec()), Err(VerificationError));
         }
     }
 
-    /// NIST CAVP: of `gcmEncryptExtIV256.rsp` each Count 0 where PTlen and AADlen are 0 and 0, 128 and 128, 104 and
-    /// 160; of `gcmDecrypt256.rsp` Count 2 where both are 128, which fails.
+    /// NIST CAVP vectors. From `gcmEncryptExtIV256.rsp`: Count 0 for (PTlen, AADlen) = (0, 0), (128, 128) and (104,
+    /// 160). From `gcmDecrypt256.rsp`: Count 2 for (128, 128), which must fail.
     #[test]
-    fn the_answers_of_nist() {
+    fn matches_nist_vectors() {
         let bytes = |text: &str| hex::decode(text).expect("hex");
         for (key, nonce, aad, ciphertext, tag, plaintext) in [
             (
@@ -253,15 +254,15 @@ mod tests {
             let key: [u8; KEY_BYTES] = bytes(key).try_into().expect("256 bits");
             let nonce: [u8; NONCE_BYTES] = bytes(nonce).try_into().expect("96 bits");
             let (key, aad, sealed) = (Key::new(&key), bytes(aad), [bytes(ciphertext), bytes(tag)].concat());
-            let (mut opened, mut again) = (Vec::new(), Vec::new());
+            let (mut opened, mut resealed) = (Vec::new(), Vec::new());
             let result = key.open_into(nonce, &aad, &sealed, &mut opened);
             let Some(plaintext) = plaintext else {
-                assert_eq!(result, Err(Unverified));
+                assert_eq!(result, Err(VerificationError));
                 continue;
             };
             assert_eq!((result, &opened), (Ok(()), &bytes(plaintext)));
-            key.seal_into(nonce, &aad, &opened, &mut again).expect("seals");
-            assert_eq!(again, sealed);
+            key.seal_into(nonce, &aad, &opened, &mut resealed).expect("seals");
+            assert_eq!(resealed, sealed);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Comparison whose duration does not depend on where two values differ.
+//! Constant-time comparison.
 
 use subtle::ConstantTimeEq as _;
 
-/// Whether the two are equal. Only the lengths, which are public in every use, may show in the time taken.
+/// Returns whether the slices are equal. The running time depends only on their lengths, which are public in every use.
 #[must_use]
 pub fn eq(a: &[u8], b: &[u8]) -> bool {
     a.ct_eq(b).into()
@@ -11,7 +11,7 @@ pub fn eq(a: &[u8], b: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn equal_only_when_equal() {
+    fn compares_content_and_length() {
         assert!(super::eq(b"", b""));
         assert!(super::eq(b"abc", b"abc"));
         for other in [&b"abd"[..], b"bbc", b"ab", b"abcd", b""] {

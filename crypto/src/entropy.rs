@@ -1,22 +1,23 @@
-//! The one source of random bytes: the kernel's, through `getrandom(2)`.
+//! Random bytes from the kernel's `getrandom(2)`. All other code gets its randomness here.
 //!
-//! Only verbs that run before a command is proposed may call it; nothing reachable from `apply` does.
+//! Call these functions before proposing a command, never from code reachable from `apply`, which must be
+//! deterministic.
 
 use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::{LockedSecret, Secret, SecretBytes, locked::LockError};
 
-/// Fills the buffer.
+/// Fills the buffer with random bytes.
 ///
 /// # Panics
-/// When the kernel has no random bytes to give. `getrandom(2)` cannot fail once the machine has booted, and to go on
-/// with predictable keys would be worse than to stop.
-#[expect(clippy::expect_used, reason = "a process without random bytes must stop, and getrandom(2) does not fail")]
+/// Panics if the kernel provides no random bytes. `getrandom(2)` cannot fail after boot, and stopping is safer than
+/// continuing with predictable keys.
+#[expect(clippy::expect_used, reason = "getrandom(2) does not fail, and the process must stop if it does")]
 pub fn fill(buffer: &mut [u8]) {
-    system().fill(buffer).expect("the kernel gives random bytes");
+    system_rng().fill(buffer).expect("the kernel provides random bytes");
 }
 
-/// `N` random bytes that are public: salts, ids, nonces.
+/// Returns `N` random bytes for non-secret values such as salts, IDs and nonces.
 #[must_use]
 pub fn array<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
@@ -24,7 +25,7 @@ pub fn array<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// `N` random bytes that are secret, written in place.
+/// Returns a random `N`-byte secret, generated in place.
 #[must_use]
 pub fn secret<const N: usize>() -> Secret<N> {
     let mut secret = Secret::zeroed();
@@ -32,7 +33,7 @@ pub fn secret<const N: usize>() -> Secret<N> {
     secret
 }
 
-/// So many random bytes that are secret, written in place.
+/// Returns a random secret of `len` bytes, generated in place.
 #[must_use]
 pub fn secret_bytes(len: usize) -> SecretBytes {
     let mut secret = SecretBytes::from_vec(vec![0; len]);
@@ -40,33 +41,33 @@ pub fn secret_bytes(len: usize) -> SecretBytes {
     secret
 }
 
-/// 32 random bytes in locked memory.
+/// Returns a random 32-byte secret in locked memory.
 ///
 /// # Errors
-/// When no more memory can be locked.
+/// Fails if no more memory can be locked.
 pub fn locked() -> Result<LockedSecret, LockError> {
     LockedSecret::new(secret::<32>().expose())
 }
 
-/// For the primitives that draw their own nonces.
-#[expect(clippy::disallowed_methods, reason = "this module is the one source that the ban leads to")]
-pub(crate) fn system() -> SystemRandom {
+/// Returns the system generator, for primitives that generate their own nonces.
+#[expect(clippy::disallowed_methods, reason = "the lint exists to direct all other code to this module")]
+pub(crate) fn system_rng() -> SystemRandom {
     SystemRandom::new()
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn draws_differ_and_fill_the_whole_buffer() {
-        let draws: Vec<[u8; 32]> = (0..64).map(|_| super::array()).collect();
-        for (i, one) in draws.iter().enumerate() {
-            assert!(draws[i + 1..].iter().all(|other| other != one));
+    fn outputs_differ_and_fill_buffer() {
+        let samples: Vec<[u8; 32]> = (0..64).map(|_| super::array()).collect();
+        for (i, one) in samples.iter().enumerate() {
+            assert!(samples[i + 1..].iter().all(|other| other != one));
         }
-        // 64 draws that all have a zero at one place would be a buffer that is not filled: 2^-512.
-        assert!((0..32).all(|at| draws.iter().any(|draw| draw[at] != 0)));
+        // A position that is zero in all 64 samples was not filled: the chance of that is otherwise 2^-512.
+        assert!((0..32).all(|at| samples.iter().any(|sample| sample[at] != 0)));
         assert_ne!(super::secret::<32>().expose(), super::secret::<32>().expose());
-        let drawn = super::secret_bytes(48);
-        assert!(drawn.len() == 48 && drawn.expose() != super::secret_bytes(48).expose());
+        let generated = super::secret_bytes(48);
+        assert!(generated.len() == 48 && generated.expose() != super::secret_bytes(48).expose());
         assert_ne!(super::locked().expect("locks").expose(), super::locked().expect("locks").expose());
     }
 }

@@ -1,11 +1,11 @@
-//! SHA-256 and SHA-512 (FIPS 180-4), whole and in parts.
+//! One-shot and incremental SHA-256 and SHA-512 (FIPS 180-4).
 //!
-//! Both are open to length extension; every keyed use goes through [`crate::mac`] or [`crate::kdf`], never through a hash
-//! of key ‖ message.
+//! Both are vulnerable to length extension. For keyed hashing use [`crate::mac`] or [`crate::kdf`], never a hash of key
+//! ‖ message.
 
 use ring::digest;
 
-/// A hash by its name, for MACs and signatures.
+/// Selects the hash function of a MAC or signature.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum HashFunction {
     /// SHA-256.
@@ -17,9 +17,10 @@ pub enum HashFunction {
 }
 
 impl HashFunction {
-    /// Bytes of its output: of a digest, of a tag, and of a MAC key that is as strong as the hash (NIST SP 800-107 §5.3.4).
+    /// Returns the output length in bytes. It is also the length of a tag and of a full-strength MAC key (NIST SP
+    /// 800-107 §5.3.4).
     #[must_use]
-    pub const fn bytes(self) -> usize {
+    pub const fn output_len(self) -> usize {
         match self {
             Self::Sha256 => 32,
             Self::Sha384 => 48,
@@ -28,7 +29,7 @@ impl HashFunction {
     }
 }
 
-/// SHA-256 of the bytes.
+/// Returns the SHA-256 digest of `bytes`.
 #[must_use]
 pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     let mut hasher = Sha256::new();
@@ -36,7 +37,7 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     hasher.finish()
 }
 
-/// SHA-512 of the bytes.
+/// Returns the SHA-512 digest of `bytes`.
 #[must_use]
 pub fn sha512(bytes: &[u8]) -> [u8; 64] {
     let mut hasher = Sha512::new();
@@ -51,18 +52,18 @@ macro_rules! hasher {
         pub struct $name(digest::Context);
 
         impl $name {
-            /// Nothing hashed yet.
+            /// Creates a hasher with no input.
             #[must_use]
             pub fn new() -> Self {
                 Self(digest::Context::new(&digest::$algorithm))
             }
 
-            /// Hashes the bytes after those before them.
+            /// Appends bytes to the input.
             pub fn update(&mut self, bytes: &[u8]) {
                 self.0.update(bytes);
             }
 
-            /// The digest of everything hashed.
+            /// Returns the digest of the input.
             #[must_use]
             pub fn finish(self) -> [u8; $len] {
                 let mut out = [0; $len];
@@ -86,11 +87,11 @@ macro_rules! hasher {
 }
 
 hasher! {
-    /// SHA-256 in parts.
+    /// An incremental SHA-256 hasher.
     Sha256, SHA256, 32
 }
 hasher! {
-    /// SHA-512 in parts.
+    /// An incremental SHA-512 hasher.
     Sha512, SHA512, 64
 }
 
@@ -100,7 +101,7 @@ mod tests {
 
     /// FIPS 180-4 examples.
     #[test]
-    fn published_digests() {
+    fn matches_fips_examples() {
         assert_eq!(hex::encode(sha256(b"abc")), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
         assert_eq!(
             hex::encode(sha512(b"abc")),
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_the_whole() {
+    fn incremental_hash_matches_one_shot() {
         let mut parts = Sha512::new();
         parts.update(b"a");
         parts.update(b"");

@@ -1,4 +1,5 @@
-//! Signatures as JSON Web Signatures have them (RFC 7518 §3): an ECDSA signature is `r ‖ s`, each as long as the curve's field.
+//! JSON Web Signature algorithms (RFC 7518 §3). ECDSA signatures are encoded as `r ‖ s`, each padded to the curve's
+//! field size.
 
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ECDSA_P521_SHA512_FIXED, ED25519, EcdsaVerificationAlgorithm,
@@ -6,10 +7,10 @@ use aws_lc_rs::signature::{
     RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
 
-use crate::Unverified;
+use crate::VerificationError;
 use crate::sign::P256Signer;
 
-/// An algorithm of RFC 7518 §3.1 with a public key.
+/// A public-key signature algorithm from RFC 7518 §3.1.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Algorithm {
     /// ECDSA with P-256 and SHA-256.
@@ -20,32 +21,32 @@ pub enum Algorithm {
     Es512,
     /// RSASSA-PKCS1-v1_5 with SHA-256.
     Rs256,
-    /// The same with SHA-384.
+    /// RSASSA-PKCS1-v1_5 with SHA-384.
     Rs384,
-    /// The same with SHA-512.
+    /// RSASSA-PKCS1-v1_5 with SHA-512.
     Rs512,
     /// RSASSA-PSS with SHA-256.
     Ps256,
-    /// The same with SHA-384.
+    /// RSASSA-PSS with SHA-384.
     Ps384,
-    /// The same with SHA-512.
+    /// RSASSA-PSS with SHA-512.
     Ps512,
     /// Ed25519 (RFC 8037). JWT-SVIDs may not use it, so [`Algorithm::parse`] does not return it.
     EdDsa,
 }
 
-/// A public key in the numbers that a JSON Web Key has.
+/// A public key, represented by its JSON Web Key components.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PublicKey {
-    /// On P-256: `04 ‖ x ‖ y`.
+    /// A P-256 point: `04 ‖ x ‖ y`.
     P256(Vec<u8>),
-    /// On P-384, likewise.
+    /// A P-384 point: `04 ‖ x ‖ y`.
     P384(Vec<u8>),
-    /// On P-521, likewise.
+    /// A P-521 point: `04 ‖ x ‖ y`.
     P521(Vec<u8>),
     /// The 32 bytes of an Ed25519 key.
     Ed25519(Vec<u8>),
-    /// Big-endian, without leading zeros.
+    /// An RSA key. Both numbers are big-endian, without leading zeros.
     Rsa {
         /// The modulus.
         modulus: Vec<u8>,
@@ -55,7 +56,7 @@ pub enum PublicKey {
 }
 
 impl Algorithm {
-    /// The algorithm of that name; none for every other, such as `none` and those with a shared secret.
+    /// Parses an `alg` value. Returns `None` for unsupported algorithms, including `none` and the HMAC ones.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
         Some(match name {
@@ -83,38 +84,39 @@ impl PublicKey {
         }
     }
 
-    /// Checks a signature. ECDSA signatures are malleable: never use one as an identifier.
+    /// Verifies a signature. ECDSA signatures are malleable, so never use one as an identifier.
     ///
     /// # Errors
-    /// When the key is of another kind than the algorithm, no key, or weaker than 2,048 bits, or the signature is not by it.
-    pub fn verify(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> Result<(), Unverified> {
+    /// Fails if the key is invalid, does not match the algorithm or is an RSA key under 2,048 bits, or if the signature
+    /// is invalid.
+    pub fn verify(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> Result<(), VerificationError> {
         match (self, algorithm) {
-            (Self::P256(point), Algorithm::Es256) => ecdsa(&ECDSA_P256_SHA256_FIXED, point, message, signature),
-            (Self::P384(point), Algorithm::Es384) => ecdsa(&ECDSA_P384_SHA384_FIXED, point, message, signature),
-            (Self::P521(point), Algorithm::Es512) => ecdsa(&ECDSA_P521_SHA512_FIXED, point, message, signature),
+            (Self::P256(point), Algorithm::Es256) => verify_ecdsa(&ECDSA_P256_SHA256_FIXED, point, message, signature),
+            (Self::P384(point), Algorithm::Es384) => verify_ecdsa(&ECDSA_P384_SHA384_FIXED, point, message, signature),
+            (Self::P521(point), Algorithm::Es512) => verify_ecdsa(&ECDSA_P521_SHA512_FIXED, point, message, signature),
             (Self::Ed25519(key), Algorithm::EdDsa) => {
-                UnparsedPublicKey::new(&ED25519, key).verify(message, signature).map_err(|_| Unverified)
+                UnparsedPublicKey::new(&ED25519, key).verify(message, signature).map_err(|_| VerificationError)
             }
             (Self::Rsa { modulus, exponent }, algorithm) => {
-                let parameters = rsa(algorithm).ok_or(Unverified)?;
+                let parameters = rsa_parameters(algorithm).ok_or(VerificationError)?;
                 let key = RsaPublicKeyComponents { n: modulus, e: exponent };
-                key.verify(parameters, message, signature).map_err(|_| Unverified)
+                key.verify(parameters, message, signature).map_err(|_| VerificationError)
             }
-            _ => Err(Unverified),
+            _ => Err(VerificationError),
         }
     }
 }
 
-fn ecdsa(
+fn verify_ecdsa(
     algorithm: &'static EcdsaVerificationAlgorithm,
     point: &[u8],
     message: &[u8],
     signature: &[u8],
-) -> Result<(), Unverified> {
-    UnparsedPublicKey::new(algorithm, point).verify(message, signature).map_err(|_| Unverified)
+) -> Result<(), VerificationError> {
+    UnparsedPublicKey::new(algorithm, point).verify(message, signature).map_err(|_| VerificationError)
 }
 
-fn rsa(algorithm: Algorithm) -> Option<&'static RsaParameters> {
+fn rsa_parameters(algorithm: Algorithm) -> Option<&'static RsaParameters> {
     Some(match algorithm {
         Algorithm::Rs256 => &RSA_PKCS1_2048_8192_SHA256,
         Algorithm::Rs384 => &RSA_PKCS1_2048_8192_SHA384,
@@ -126,14 +128,14 @@ fn rsa(algorithm: Algorithm) -> Option<&'static RsaParameters> {
     })
 }
 
-/// Signs as ES256.
+/// Signs a message with ES256.
 ///
 /// # Panics
-/// As [`P256Signer::sign`].
+/// Panics in the same cases as [`P256Signer::sign`].
 #[must_use]
-#[expect(clippy::expect_used, reason = "ring writes every signature in the form of RFC 3279 §2.2.3")]
+#[expect(clippy::expect_used, reason = "ring always encodes signatures as specified in RFC 3279 §2.2.3")]
 pub fn sign_es256(signer: &P256Signer, message: &[u8]) -> [u8; 64] {
-    fixed(&signer.sign(message)).expect("a signature that was just made")
+    p256_der_to_raw(&signer.sign(message)).expect("ring produces valid DER signatures")
 }
 
 /// Converts an ECDSA signature from ASN.1 DER to `r ‖ s`, each padded to `field_bytes` (at most 48).
@@ -170,21 +172,21 @@ pub fn ecdsa_raw_to_der(raw: &[u8], field_bytes: usize) -> Option<Vec<u8>> {
     value(0x30, &[integer(r)?, integer(s)?].concat())
 }
 
-fn fixed(der: &[u8]) -> Option<[u8; 64]> {
+fn p256_der_to_raw(der: &[u8]) -> Option<[u8; 64]> {
     ecdsa_der_to_raw(der, 32)?.try_into().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::asymmetric::{KeyType, SignatureScheme, Signed, rsa_numbers};
+    use crate::asymmetric::{KeyType, SignatureInput, SignatureScheme, rsa_components};
     use crate::hash::HashFunction;
 
     #[test]
-    fn what_es256_signs_its_point_verifies() {
+    fn es256_signatures_verify() {
         let signer = P256Signer::generate();
         let key = PublicKey::P256(signer.public_point());
-        // Often enough for numbers with leading zeros.
+        // Use enough iterations that some r or s has leading zeros.
         for number in 0..2_000_u32 {
             let message = number.to_be_bytes();
             assert_eq!(key.verify(Algorithm::Es256, &message, &sign_es256(&signer, &message)), Ok(()), "{number}");
@@ -194,33 +196,36 @@ mod tests {
         assert!(key.verify(Algorithm::Es256, b"massage", &signature).is_err());
         assert!(other.verify(Algorithm::Es256, b"message", &signature).is_err());
         assert!(key.verify(Algorithm::Es384, b"message", &signature).is_err());
-        assert!(key.verify(Algorithm::Es256, b"message", &signer.sign(b"message")).is_err(), "not ASN.1");
+        assert!(
+            key.verify(Algorithm::Es256, b"message", &signer.sign(b"message")).is_err(),
+            "a DER signature must be rejected"
+        );
     }
 
     #[test]
-    fn short_numbers_are_filled_up() {
+    fn short_integers_are_zero_padded() {
         let der = [0x30, 8, 2, 2, 0, 0x80, 2, 2, 1, 2];
-        let signature = fixed(&der).expect("two numbers");
+        let signature = p256_der_to_raw(&der).expect("valid DER signature");
         assert_eq!((signature[30..32].to_vec(), signature[62..].to_vec()), (vec![0, 0x80], vec![1, 2]));
         assert_eq!(signature.iter().map(|byte| u32::from(*byte)).sum::<u32>(), 0x83);
         assert_eq!(ecdsa_raw_to_der(&signature, 32), Some(der.to_vec()));
         assert_eq!(ecdsa_raw_to_der(&signature[1..], 32), None);
-        assert_eq!((fixed(&der[..9]), fixed(&[])), (None, None));
+        assert_eq!((p256_der_to_raw(&der[..9]), p256_der_to_raw(&[])), (None, None));
     }
 
     #[test]
-    fn rsa_verifies_under_its_own_algorithm_alone() {
-        let pair = KeyType::Rsa2048.generate().expect("draws");
-        let (modulus, exponent) = rsa_numbers(&pair.public).expect("a key");
+    fn rsa_verifies_only_with_matching_algorithm() {
+        let pair = KeyType::Rsa2048.generate().expect("generates");
+        let (modulus, exponent) = rsa_components(&pair.public).expect("valid RSA key");
         let key = PublicKey::Rsa { modulus, exponent };
         let sha384 = HashFunction::Sha384;
-        for (scheme, right) in
+        for (scheme, matching) in
             [(SignatureScheme::RsaPkcs1(sha384), Algorithm::Rs384), (SignatureScheme::RsaPss(sha384), Algorithm::Ps384)]
         {
-            let signature = scheme.sign(pair.private.expose(), Signed::Message(b"m")).expect("signs");
+            let signature = scheme.sign(pair.private.expose(), SignatureInput::Message(b"m")).expect("signs");
             for name in ["ES256", "ES384", "ES512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512"] {
-                let algorithm = Algorithm::parse(name).expect("there is one");
-                assert_eq!(key.verify(algorithm, b"m", &signature).is_ok(), algorithm == right, "{name}");
+                let algorithm = Algorithm::parse(name).expect("supported algorithm");
+                assert_eq!(key.verify(algorithm, b"m", &signature).is_ok(), algorithm == matching, "{name}");
             }
         }
         for name in ["none", "HS256", "EdDSA", "es256", ""] {

@@ -1,67 +1,69 @@
-//! Keys on their way from or to somebody else's machine (`docs/spec/import.md`): `RSAES-OAEP(a fresh AES-256 key) ‖ AES-KWP(the secret)`,
-//! which PKCS#11 calls `CKM_RSA_AES_KEY_WRAP`. What a cluster wraps for itself is [`crate::wrap`]'s.
+//! Key wrapping for import and export (`docs/spec/import.md`): `RSAES-OAEP(a fresh AES-256 key) ‖ AES-KWP(the secret)`,
+//! known in PKCS#11 as `CKM_RSA_AES_KEY_WRAP`. Secrets that stay in the cluster use [`crate::wrap`] instead.
 
 use aws_lc_rs::key_wrap::{AES_256, AesKek, KeyWrapPadded as _};
 use zeroize::Zeroize as _;
 
-use crate::asymmetric::{oaep_decrypt_front, oaep_encrypt};
-use crate::{Secret, SecretBytes, TooLong, Unverified, entropy};
+use crate::asymmetric::{oaep_decrypt_prefix, oaep_encrypt};
+use crate::{LengthError, Secret, SecretBytes, VerificationError, entropy};
 
-/// Bytes that AES-KWP adds at most: its check of 8, and 7 to fill the last block up.
+/// Maximum overhead of AES-KWP: an 8-byte integrity check and up to 7 bytes of padding.
 const PADDING_BYTES_MAX: usize = 15;
 
-/// Wraps a secret to the RSA key in a DER SubjectPublicKeyInfo. Each wrapping draws a key of its own, so that two of one secret have nothing in
-/// common, although AES-KWP itself is deterministic.
+/// Wraps a secret to the RSA key in a DER SubjectPublicKeyInfo. Each call generates a new AES key, so the output is
+/// randomized although AES-KWP is deterministic.
 ///
 /// # Errors
-/// When it is no RSA key of at least 2,048 bits, or the secret is empty.
-pub fn wrap_to(public: &[u8], secret: &[u8]) -> Result<Vec<u8>, TooLong> {
+/// Fails if the key is not an RSA key of at least 2,048 bits, or the secret is empty.
+pub fn wrap_to(public: &[u8], secret: &[u8]) -> Result<Vec<u8>, LengthError> {
     let key = entropy::secret::<32>();
     let mut out = oaep_encrypt(public, &[], key.expose())?;
     out.extend_from_slice(&kwp_wrap(&key, secret)?);
     Ok(out)
 }
 
-/// Opens what [`wrap_to`] made, with the private key in PKCS#8.
+/// Unwraps the output of [`wrap_to`] with a PKCS#8 private key.
 ///
 /// # Errors
-/// When it does not open; which of the two parts was at fault is told to nobody.
-pub fn unwrap_with(private: &[u8], wrapped: &[u8]) -> Result<SecretBytes, Unverified> {
-    let (key, wrapped) = oaep_decrypt_front(private, &[], wrapped)?;
-    kwp_unwrap(&Secret::from_slice(key.expose()).ok_or(Unverified)?, wrapped)
+/// Fails if unwrapping fails. The error does not reveal which of the two parts was invalid.
+pub fn unwrap_with(private: &[u8], wrapped: &[u8]) -> Result<SecretBytes, VerificationError> {
+    let (key, wrapped) = oaep_decrypt_prefix(private, &[], wrapped)?;
+    kwp_unwrap(&Secret::from_slice(key.expose()).ok_or(VerificationError)?, wrapped)
 }
 
-/// AES key wrap with padding (RFC 5649, KWP of NIST SP 800-38F).
+/// Wraps a secret using AES key wrap with padding (RFC 5649, KWP in NIST SP 800-38F).
 ///
 /// # Errors
-/// When there is nothing to wrap, or 2^31 bytes and more.
-pub fn kwp_wrap(key: &Secret<32>, secret: &[u8]) -> Result<Vec<u8>, TooLong> {
+/// Fails if the secret is empty or has 2^31 bytes or more.
+pub fn kwp_wrap(key: &Secret<32>, secret: &[u8]) -> Result<Vec<u8>, LengthError> {
     let mut out = vec![0; secret.len().saturating_add(PADDING_BYTES_MAX)];
     let wrapped = AesKek::new(&AES_256, key.expose()).and_then(|kek| kek.wrap_with_padding(secret, &mut out));
     let len = wrapped.map(|wrapped| wrapped.len());
     wipe_stack();
-    out.truncate(len.map_err(|_| TooLong)?);
+    out.truncate(len.map_err(|_| LengthError)?);
     Ok(out)
 }
 
-/// Opens what [`kwp_wrap`] made with the same key.
+/// Unwraps the output of [`kwp_wrap`] with the same key.
 ///
 /// # Errors
-/// When it does not.
-pub fn kwp_unwrap(key: &Secret<32>, wrapped: &[u8]) -> Result<SecretBytes, Unverified> {
+/// Fails if the integrity check fails.
+pub fn kwp_unwrap(key: &Secret<32>, wrapped: &[u8]) -> Result<SecretBytes, VerificationError> {
     let mut out = SecretBytes::from_vec(vec![0; wrapped.len()]);
-    let opened = AesKek::new(&AES_256, key.expose()).and_then(|kek| kek.unwrap_with_padding(wrapped, out.expose_mut()));
-    let len = opened.map(|opened| opened.len());
+    let unwrapped =
+        AesKek::new(&AES_256, key.expose()).and_then(|kek| kek.unwrap_with_padding(wrapped, out.expose_mut()));
+    let len = unwrapped.map(|unwrapped| unwrapped.len());
     wipe_stack();
-    out.truncate(len.map_err(|_| Unverified)?);
+    out.truncate(len.map_err(|_| VerificationError)?);
     Ok(out)
 }
 
-/// The library leaves the expanded AES key on the stack, below the caller's part of it, and whoever found it there could open what was sent.
+/// Overwrites the stack below the caller's frame. AWS-LC leaves the expanded AES key there, which would let an attacker
+/// unwrap the secret.
 #[inline(never)]
 fn wipe_stack() {
-    let mut room = [0_u8; 4_096];
-    room.zeroize();
+    let mut scratch = [0_u8; 4_096];
+    scratch.zeroize();
 }
 
 #[cfg(test)]
@@ -73,10 +75,10 @@ mod tests {
         hex::decode(text).expect("hex")
     }
 
-    /// NIST CAVP, `KWP_AE_256` and `KWP_AD_256`. The examples of RFC 5649 have a key of 192 bits, which is not offered here: OpenSSL gives their
-    /// answers and opens ours (tests/interop).
+    /// NIST CAVP vectors from `KWP_AE_256` and `KWP_AD_256`. The RFC 5649 examples use a 192-bit key, which is not
+    /// supported here. Instead, tests/interop checks that OpenSSL reproduces them and unwraps our output.
     #[test]
-    fn the_answers_of_nist() {
+    fn matches_nist_vectors() {
         for (key, secret, wrapped) in [
             (
                 "95da2700ca6fd9a52554ee2a8df1386f5b94a1a60ed8a4aef60a8d61ab5f225a",
@@ -101,27 +103,29 @@ mod tests {
     }
 
     #[test]
-    fn only_the_recipient_opens_and_only_what_nobody_changed() {
-        let (to, other) = (KeyType::Rsa2048.generate().expect("draws"), KeyType::Rsa2048.generate().expect("draws"));
+    fn unwrap_requires_recipient_key_and_intact_data() {
+        let (recipient, other) =
+            (KeyType::Rsa2048.generate().expect("generates"), KeyType::Rsa2048.generate().expect("generates"));
         for secret in [&[7][..], &[8; 8], &[9; 32], &[10; 2_375]] {
-            let wrapped = wrap_to(&to.public, secret).expect("wraps");
+            let wrapped = wrap_to(&recipient.public, secret).expect("wraps");
             assert_eq!(wrapped.len(), 256 + 8 + secret.len().next_multiple_of(8));
-            assert_eq!(unwrap_with(to.private.expose(), &wrapped).expect("opens").expose(), secret);
-            assert_ne!(wrap_to(&to.public, secret).expect("wraps"), wrapped, "a key of its own each time");
+            assert_eq!(unwrap_with(recipient.private.expose(), &wrapped).expect("opens").expose(), secret);
+            assert_ne!(wrap_to(&recipient.public, secret).expect("wraps"), wrapped, "each call must use a new AES key");
         }
-        let wrapped = wrap_to(&to.public, &[9; 32]).expect("wraps");
-        let opens = |wrapped: &[u8]| unwrap_with(to.private.expose(), wrapped).is_ok();
+        let wrapped = wrap_to(&recipient.public, &[9; 32]).expect("wraps");
+        let unwraps = |wrapped: &[u8]| unwrap_with(recipient.private.expose(), wrapped).is_ok();
         for at in [0, 100, 255, 256, 270, wrapped.len() - 1] {
             let mut changed = wrapped.clone();
             changed[at] ^= 1;
-            assert!(!opens(&changed), "byte {at}");
-            assert!(!opens(&wrapped[..at]), "cut at {at}");
+            assert!(!unwraps(&changed), "byte {at}");
+            assert!(!unwraps(&wrapped[..at]), "truncated at {at}");
         }
-        assert!(!opens(&[&wrapped[..], &[0; 8]].concat()));
+        assert!(!unwraps(&[&wrapped[..], &[0; 8]].concat()));
         assert!(unwrap_with(other.private.expose(), &wrapped).is_err());
-        // A transport key of another length is not ours.
-        let short = [oaep_encrypt(&to.public, &[], &[1; 16]).expect("encrypts"), wrapped[256..].to_vec()].concat();
-        assert!(!opens(&short));
-        assert!(wrap_to(&to.public, &[]).is_err() && wrap_to(b"no key", &[1]).is_err());
+        // The AES key must have 256 bits.
+        let short =
+            [oaep_encrypt(&recipient.public, &[], &[1; 16]).expect("encrypts"), wrapped[256..].to_vec()].concat();
+        assert!(!unwraps(&short));
+        assert!(wrap_to(&recipient.public, &[]).is_err() && wrap_to(b"no key", &[1]).is_err());
     }
 }

@@ -1,13 +1,15 @@
-//! The only direct user of cryptographic primitives; the other crates get verbs.
+//! Cryptographic operations for the other crates, none of which use primitives directly.
 //!
-//! It owns: secrets that wipe themselves, locked memory, the one source of random bytes, hashing, HMAC, HKDF, AES-256-GCM and
-//! ChaCha20-Poly1305, key wrapping, keys from and to elsewhere (`key_wrap`), sealed boxes (X25519), files to offline recipients (age), secret sharing, the cluster's own ECDSA
-//! P-256 keys (`sign`), applications' key pairs (`asymmetric`), argon2id and the TLS provider. Each choice has a comment that says why
-//! it is safe there.
+//! This crate provides zeroizing secrets, locked memory, random bytes, hashing, HMAC, HKDF, AES-256-GCM and
+//! ChaCha20-Poly1305, key wrapping for storage (`wrap`) and for import and export (`key_wrap`), X25519 sealed boxes,
+//! age encryption to offline recipients, secret sharing, the cluster's own ECDSA P-256 keys (`sign`), application key
+//! pairs (`asymmetric`), Argon2id and the TLS provider. Each module explains why its choices are safe.
 //!
-//! It does not know what a key is for: formats, lifetimes and policy live in `kms`, `ca` and `server`. It performs no I/O
-//! and reads no clock. What AWS-LC expands and leaves on the way (ciphers, HKDF, HMAC, X25519, key pairs) is wiped by it; an ECDSA key
-//! inside `ring` lives for the length of the value that holds it and is not wiped, while the bytes that it comes from are.
+//! Formats, key lifetimes and policy belong to `kms`, `ca` and `server`. This crate performs no I/O and reads no clock.
+//!
+//! AWS-LC zeroizes its expanded keys and intermediate values (ciphers, HKDF, HMAC, X25519, key pairs). An ECDSA key
+//! inside `ring` lives as long as the value that holds it and is not zeroized, although the bytes it was parsed from
+//! are.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod aead;
@@ -32,6 +34,6 @@ pub mod wrap;
 
 mod error;
 
-pub use error::{TooLong, Unverified};
+pub use error::{LengthError, VerificationError};
 pub use locked::{LockedBytes, LockedSecret};
 pub use secret::{Secret, SecretBytes};

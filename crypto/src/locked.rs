@@ -1,12 +1,13 @@
-//! Secrets in memory that the kernel neither swaps, dumps nor hands to a child.
+//! Secrets in memory that is never swapped, included in core dumps or inherited by child processes.
 //!
-//! The only module with `unsafe` code. Each page is a `memfd_secret(2)` mapping, which even the kernel's own direct map
-//! does not show; where the kernel has none, an anonymous page under `mlock(2)`, `MADV_DONTDUMP` and `MADV_DONTFORK`.
-//! Both count against `RLIMIT_MEMLOCK`, so a page is cut into 128 slots of 32 bytes, and a secret takes as many neighbours as it
-//! needs. When neither can be had, making a secret fails: there is no quiet fall-back to ordinary memory.
+//! This is the only module with `unsafe` code. Each page is a `memfd_secret(2)` mapping, which is also removed from the
+//! kernel's direct map. If the kernel lacks that, the page is anonymous memory with `mlock(2)`, `MADV_DONTDUMP` and
+//! `MADV_DONTFORK`. Both kinds count against `RLIMIT_MEMLOCK`, so a page is divided into 128 slots of 32 bytes, and a
+//! secret occupies consecutive slots. If neither kind is available, allocation fails instead of falling back to
+//! ordinary memory.
 //!
-//! It does not stop a debugger of the same user, nor root.
-#![expect(unsafe_code, reason = "mapping and locking pages has no safe interface; every block says why it is sound")]
+//! This does not protect against root, or against a debugger running as the same user.
+#![expect(unsafe_code, reason = "mapping and locking pages has no safe API; each block has a SAFETY comment")]
 
 use std::{
     io,
@@ -17,63 +18,65 @@ use std::{
 use zeroize::Zeroize as _;
 
 const SLOT_BYTES: usize = 32;
-/// One bit of a `u128` for each slot.
+/// Each slot corresponds to one bit of a `u128`.
 const SLOTS_PER_PAGE: usize = 128;
 const PAGE_BYTES: usize = SLOT_BYTES * SLOTS_PER_PAGE;
 
-/// Secret bytes in locked memory, wiped on drop.
+/// Secret bytes in locked memory, zeroized on drop.
 pub struct LockedBytes {
     bytes: NonNull<[u8]>,
     page: usize,
     slots: u128,
 }
 
-/// 32 secret bytes in locked memory, wiped on drop.
+/// A 32-byte secret in locked memory, zeroized on drop.
 pub struct LockedSecret(LockedBytes);
 
-/// What keeps a page from leaving memory.
+/// The mechanism that protects a page.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Protection {
     /// `mlock`, `MADV_DONTDUMP` and `MADV_DONTFORK`.
     LockedPages,
-    /// `memfd_secret`: all of that, and unmapped from the kernel.
+    /// `memfd_secret`, which gives the same guarantees and also unmaps the page from the kernel.
     SecretMemory,
 }
 
 /// No more memory can be locked.
 #[derive(Debug, thiserror::Error)]
-#[error("no memory could be locked for keys: {0}; raise RLIMIT_MEMLOCK (`LimitMEMLOCK=` in systemd, `ulimit -l`)")]
+#[error("cannot lock memory for keys: {0}; raise RLIMIT_MEMLOCK (`LimitMEMLOCK=` in systemd, `ulimit -l`)")]
 pub struct LockError(#[from] io::Error);
 
 impl LockedBytes {
-    /// The longest secret: a page of them.
+    /// Maximum length of a secret: one page.
     pub const BYTES_MAX: usize = PAGE_BYTES;
 
-    /// Copies the bytes into locked memory: one at least, [`Self::BYTES_MAX`] at most.
+    /// Copies 1 to [`Self::BYTES_MAX`] bytes into locked memory.
     ///
     /// # Errors
-    /// When a new page is needed and cannot be locked, or the secret is longer than a page.
+    /// Fails if the length is out of range, or a new page is needed and cannot be locked.
     pub fn new(bytes: &[u8]) -> Result<Self, LockError> {
         let mut arena = arena();
-        let secret = arena.take(bytes.len())?;
-        // Copied from place to place: a value that is written could lie on the stack on its way.
-        // SAFETY: the slots lie in a live mapping, hold `bytes.len()` bytes, are aligned (align 1), and their bits were just set
-        // under the lock, so that nothing else reads or writes them.
+        let secret = arena.allocate(bytes.len())?;
+        // Copy between pointers, because writing a value could leave a copy on the stack.
+        // SAFETY: the slots are in a live mapping, hold `bytes.len()` bytes and need no alignment. They were just
+        // allocated under the lock, so nothing else reads or writes them.
         unsafe { secret.bytes.cast().copy_from_nonoverlapping(NonNull::from(bytes).cast::<u8>(), bytes.len()) };
         Ok(secret)
     }
 
-    /// Bytes of locked memory that it takes: its slots, or the whole page when no other of its length fits beside it.
+    /// Returns the bytes of locked memory that the secret uses: its slots, or the entire page if a second secret of
+    /// this length would not fit.
     #[must_use]
     pub fn footprint(&self) -> usize {
         let bytes = self.expose().len().div_ceil(SLOT_BYTES).saturating_mul(SLOT_BYTES);
         if bytes > PAGE_BYTES / 2 { PAGE_BYTES } else { bytes }
     }
 
-    /// The bytes. Whoever calls this promises not to copy them to where they are not wiped.
+    /// Returns the secret bytes. The caller must not copy them to memory that is not zeroized.
     #[must_use]
     pub fn expose(&self) -> &[u8] {
-        // SAFETY: pages are never unmapped, the slots are ours until drop, and no one writes to them while `self` is borrowed.
+        // SAFETY: pages are never unmapped, `self` owns the slots until drop, and nothing writes to them while `self`
+        // is borrowed.
         unsafe { self.bytes.as_ref() }
     }
 }
@@ -82,30 +85,31 @@ impl LockedSecret {
     /// Copies the bytes into locked memory.
     ///
     /// # Errors
-    /// When a new page is needed and cannot be locked.
+    /// Fails if a new page is needed and cannot be locked.
     pub fn new(bytes: &[u8; SLOT_BYTES]) -> Result<Self, LockError> {
         LockedBytes::new(bytes).map(Self)
     }
 
-    /// The bytes. Whoever calls this promises not to copy them to where they are not wiped.
+    /// Returns the secret bytes. The caller must not copy them to memory that is not zeroized.
     #[must_use]
-    #[expect(clippy::expect_used, reason = "it was made of exactly so many")]
+    #[expect(clippy::expect_used, reason = "the constructor takes exactly this many bytes")]
     pub fn expose(&self) -> &[u8; SLOT_BYTES] {
-        self.0.expose().try_into().expect("one slot")
+        self.0.expose().try_into().expect("the secret fills exactly one slot")
     }
 }
 
 impl Drop for LockedBytes {
     fn drop(&mut self) {
         let mut arena = arena();
-        // SAFETY: as in `expose`; `&mut self` makes this the only reference. `zeroize` writes are not optimised away.
+        // SAFETY: as in `expose`, and `&mut self` makes this the only reference. `zeroize` writes are not optimized
+        // away.
         unsafe { self.bytes.as_mut() }.zeroize();
-        arena.give_back(self.page, self.slots);
+        arena.release(self.page, self.slots);
     }
 }
 
-// SAFETY: the slots belong to exactly one `LockedBytes`, are only read through `&self`, and are written only by `new` and
-// `drop`; nothing is bound to the thread that made them.
+// SAFETY: the slots belong to exactly one `LockedBytes`, are read only through `&self`, and are written only by `new`
+// and `drop`. Nothing is tied to the allocating thread.
 unsafe impl Send for LockedBytes {}
 // SAFETY: as above; shared references only read.
 unsafe impl Sync for LockedBytes {}
@@ -122,10 +126,10 @@ impl std::fmt::Debug for LockedSecret {
     }
 }
 
-/// The weakest protection in use, for the line that a node logs at start; maps the first page if there is none.
+/// Returns the weakest protection of any page, which a node logs at startup. Maps the first page if there is none yet.
 ///
 /// # Errors
-/// When no memory can be locked.
+/// Fails if no memory can be locked.
 pub fn protection() -> Result<Protection, LockError> {
     let mut arena = arena();
     if arena.pages.is_empty() {
@@ -148,7 +152,8 @@ pub fn check_lockable(bytes: usize) -> Result<(), LockError> {
     Ok(locked?)
 }
 
-/// All pages of the process. Global, because `RLIMIT_MEMLOCK` is, and because a page must outlive every secret in it.
+/// All locked pages of the process. The arena is global because `RLIMIT_MEMLOCK` is, and because a page must outlive
+/// every secret in it.
 struct Arena {
     pages: Vec<Page>,
 }
@@ -159,45 +164,47 @@ struct Page {
     protection: Protection,
 }
 
-// SAFETY: `base` points to a mapping of the whole process, not of a thread.
+// SAFETY: `base` points to a process-wide mapping that is not tied to a thread.
 unsafe impl Send for Page {}
 
 static ARENA: Mutex<Arena> = Mutex::new(Arena { pages: Vec::new() });
 
 fn arena() -> MutexGuard<'static, Arena> {
-    // The bitmaps are changed by single assignments: a panic elsewhere cannot leave them half done.
+    // Ignore poisoning: each bitmap update is a single assignment, so a panic cannot leave one inconsistent.
     ARENA.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Arena {
-    fn take(&mut self, len: usize) -> Result<LockedBytes, LockError> {
-        let wanted = len.div_ceil(SLOT_BYTES);
-        if !(1..=SLOTS_PER_PAGE).contains(&wanted) {
-            let text = format!("a secret of {len} bytes: it has 1 to {PAGE_BYTES}");
+    fn allocate(&mut self, len: usize) -> Result<LockedBytes, LockError> {
+        let slot_count = len.div_ceil(SLOT_BYTES);
+        if !(1..=SLOTS_PER_PAGE).contains(&slot_count) {
+            let text = format!("cannot lock a secret of {len} bytes: the length must be 1 to {PAGE_BYTES}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
         }
-        if self.pages.iter().all(|page| first_run(page.used, wanted).is_none()) {
+        if self.pages.iter().all(|page| first_free_run(page.used, slot_count).is_none()) {
             self.grow()?;
         }
-        let room = |(at, page): (usize, &mut Page)| first_run(page.used, wanted).map(|slot| (at, slot));
-        let found = self.pages.iter_mut().enumerate().find_map(room);
-        let (at, slot) = found.ok_or_else(|| io::Error::from(io::ErrorKind::OutOfMemory))?;
-        let page = self.pages.get_mut(at).ok_or_else(|| io::Error::from(io::ErrorKind::OutOfMemory))?;
-        let slots = run(wanted) << slot;
+        let find_free = |(page_index, page): (usize, &mut Page)| {
+            first_free_run(page.used, slot_count).map(|slot| (page_index, slot))
+        };
+        let location = self.pages.iter_mut().enumerate().find_map(find_free);
+        let (page_index, slot) = location.ok_or_else(|| io::Error::from(io::ErrorKind::OutOfMemory))?;
+        let page = self.pages.get_mut(page_index).ok_or_else(|| io::Error::from(io::ErrorKind::OutOfMemory))?;
+        let slots = slot_mask(slot_count) << slot;
         page.used |= slots;
-        // SAFETY: `slot + wanted` ≤ 128 because so many bits of `used` were zero, and the page has 128 slots: `len` bytes from
-        // there lie in it.
+        // SAFETY: `first_free_run` found `slot_count` free slots starting at `slot`, so `slot + slot_count` ≤ 128 and
+        // the `len` bytes are inside the page.
         let start = unsafe { page.base.add(slot as usize) }.cast::<u8>();
-        Ok(LockedBytes { bytes: NonNull::slice_from_raw_parts(start, len), page: at, slots })
+        Ok(LockedBytes { bytes: NonNull::slice_from_raw_parts(start, len), page: page_index, slots })
     }
 
-    fn give_back(&mut self, page: usize, slots: u128) {
+    fn release(&mut self, page: usize, slots: u128) {
         if let Some(page) = self.pages.get_mut(page) {
             page.used &= !slots;
         }
     }
 
-    /// Pages are kept once mapped: keys come back, and unmapping would race with `expose`.
+    /// Maps one more page. Pages are never unmapped, because they are reused and unmapping would race with `expose`.
     fn grow(&mut self) -> Result<(), LockError> {
         let (base, protection) = match map_secret() {
             Ok(base) => (base, Protection::SecretMemory),
@@ -208,14 +215,14 @@ impl Arena {
     }
 }
 
-/// So many ones, from the lowest bit on: 1 to 128.
-const fn run(slots: usize) -> u128 {
+/// Returns a mask with the lowest `slots` bits set. `slots` must be 1 to 128.
+const fn slot_mask(slots: usize) -> u128 {
     u128::MAX >> (SLOTS_PER_PAGE - slots)
 }
 
-/// The lowest of so many neighbouring zeros.
-fn first_run(used: u128, slots: usize) -> Option<u32> {
-    // A bit stays set where as many free ones follow as it was shifted down.
+/// Returns the index of the first run of `slots` consecutive zero bits in `used`.
+fn first_free_run(used: u128, slots: usize) -> Option<u32> {
+    // Invariant: a bit of `starts` is set if a run of `width` free slots starts there.
     let (mut starts, mut width) = (!used, 1);
     while width < slots && starts != 0 {
         let step = width.min(slots - width);
@@ -225,17 +232,18 @@ fn first_run(used: u128, slots: usize) -> Option<u32> {
     (starts != 0).then(|| starts.trailing_zeros())
 }
 
-/// A page of `memfd_secret(2)` (Linux 5.14; on by default since 6.5), which is locked and never dumped by its nature.
+/// Maps a `memfd_secret(2)` page (Linux 5.14, enabled by default since 6.5). Such pages are always locked and never
+/// dumped.
 fn map_secret() -> io::Result<NonNull<libc::c_void>> {
-    // SAFETY: takes flags only and gives a new descriptor or −1.
+    // SAFETY: the call takes only flags, and returns a new descriptor or −1.
     let fd = unsafe { libc::syscall(libc::SYS_memfd_secret, libc::O_CLOEXEC) };
     let fd = libc::c_int::try_from(fd).ok().filter(|fd| *fd >= 0).ok_or_else(io::Error::last_os_error)?;
-    // SAFETY: `fd` is ours and open; the mapping keeps the memory alive after `close`.
-    let sized = unsafe { libc::ftruncate(fd, PAGE_BYTES as libc::off_t) };
-    let mapped = if sized == 0 { map(libc::MAP_SHARED, fd) } else { Err(io::Error::last_os_error()) };
-    // SAFETY: `fd` is ours and closed exactly once.
+    // SAFETY: this function owns `fd`, which is open. The mapping keeps the memory alive after `close`.
+    let truncate_result = unsafe { libc::ftruncate(fd, PAGE_BYTES as libc::off_t) };
+    let mapped = if truncate_result == 0 { map(libc::MAP_SHARED, fd) } else { Err(io::Error::last_os_error()) };
+    // SAFETY: this function owns `fd` and closes it exactly once.
     unsafe { libc::close(fd) };
-    populate(protect(mapped?, &[libc::MADV_DONTFORK])?)
+    populate(apply_advice(mapped?, &[libc::MADV_DONTFORK])?)
 }
 
 /// Makes the kernel allocate a `memfd_secret` page now.
@@ -253,28 +261,28 @@ fn populate(base: NonNull<libc::c_void>) -> io::Result<NonNull<libc::c_void>> {
     Ok(base)
 }
 
-/// An anonymous page, locked and kept out of core dumps and children.
+/// Maps an anonymous page that is locked and excluded from core dumps and child processes.
 fn map_locked() -> io::Result<NonNull<libc::c_void>> {
     let base = map(libc::MAP_PRIVATE | libc::MAP_ANONYMOUS, -1)?;
-    // SAFETY: the range is the mapping just made.
+    // SAFETY: the range is the mapping created above.
     if unsafe { libc::mlock(base.as_ptr(), PAGE_BYTES) } != 0 {
         let error = io::Error::last_os_error();
         unmap(base);
         return Err(error);
     }
-    protect(base, &[libc::MADV_DONTDUMP, libc::MADV_DONTFORK])
+    apply_advice(base, &[libc::MADV_DONTDUMP, libc::MADV_DONTFORK])
 }
 
 fn map(flags: libc::c_int, fd: libc::c_int) -> io::Result<NonNull<libc::c_void>> {
-    // SAFETY: a new mapping at an address of the kernel's choice touches no memory that exists.
+    // SAFETY: a new mapping at an address chosen by the kernel does not affect existing memory.
     let base =
         unsafe { libc::mmap(std::ptr::null_mut(), PAGE_BYTES, libc::PROT_READ | libc::PROT_WRITE, flags, fd, 0) };
     NonNull::new(base).filter(|base| base.as_ptr() != libc::MAP_FAILED).ok_or_else(io::Error::last_os_error)
 }
 
-fn protect(base: NonNull<libc::c_void>, advice: &[libc::c_int]) -> io::Result<NonNull<libc::c_void>> {
+fn apply_advice(base: NonNull<libc::c_void>, advice: &[libc::c_int]) -> io::Result<NonNull<libc::c_void>> {
     for advice in advice {
-        // SAFETY: the range is a mapping of ours, and neither advice changes what it holds.
+        // SAFETY: this module owns the mapping, and neither advice changes its contents.
         if unsafe { libc::madvise(base.as_ptr(), PAGE_BYTES, *advice) } != 0 {
             let error = io::Error::last_os_error();
             unmap(base);
@@ -294,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_do_not_share_a_slot_and_free_slots_are_used_again() {
+    fn slots_are_exclusive_and_reused() {
         let pattern = |n: usize| [u8::try_from(n % 251).expect("small"); 32];
         let mut secrets: Vec<_> = (0..1_000).map(|n| (n, LockedSecret::new(&pattern(n)).expect("locks"))).collect();
         secrets.retain(|(n, _)| n % 3 != 0);
@@ -306,43 +314,46 @@ mod tests {
     }
 
     #[test]
-    fn secrets_of_any_length_take_neighbouring_slots() {
+    fn variable_length_secrets_do_not_overlap() {
         let lens = [1, 31, 32, 33, 138, 1_218, 2_375, 4_095, PAGE_BYTES];
         let pattern = |len: usize, round: usize| vec![u8::try_from((len + round) % 251).expect("small"); len];
-        let mut kept = Vec::new();
+        let mut secrets = Vec::new();
         for round in 0..20 {
             for len in lens {
-                kept.push((LockedBytes::new(&pattern(len, round)).expect("locks"), pattern(len, round)));
+                secrets.push((LockedBytes::new(&pattern(len, round)).expect("locks"), pattern(len, round)));
             }
             let mut at = 0;
-            kept.retain(|_| {
+            secrets.retain(|_| {
                 at += 1;
                 at % 3 != 0
             });
         }
-        assert!(kept.iter().all(|(secret, bytes)| secret.expose() == bytes.as_slice()));
-        assert_eq!(format!("{:?}", kept[0].0), "LockedBytes(1 bytes, redacted)");
+        assert!(secrets.iter().all(|(secret, bytes)| secret.expose() == bytes.as_slice()));
+        assert_eq!(format!("{:?}", secrets[0].0), "LockedBytes(1 bytes, redacted)");
         assert!(LockedBytes::new(&[]).is_err() && LockedBytes::new(&[0; PAGE_BYTES + 1]).is_err());
     }
 
     #[test]
-    fn the_first_run_is_the_lowest_that_is_long_enough() {
-        let slow = |used: u128, slots: usize| {
-            (0..=SLOTS_PER_PAGE - slots).find(|at| used & (run(slots) << at) == 0).map(|at| at as u32)
+    fn first_free_run_matches_linear_search() {
+        let reference = |used: u128, slots: usize| {
+            (0..=SLOTS_PER_PAGE - slots).find(|at| used & (slot_mask(slots) << at) == 0).map(|at| at as u32)
         };
         let mut used = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c834_u128;
         for round in 0..200_u32 {
             used = used.rotate_left(round).wrapping_mul(3) & used.rotate_right(7 * round % 128);
             for slots in [1, 2, 3, 5, 8, 39, 75, 127, 128] {
-                assert_eq!(first_run(used, slots), slow(used, slots), "{used:x}, {slots}");
-                assert_eq!(first_run(used & (u128::MAX << 80), slots), slow(used & (u128::MAX << 80), slots));
+                assert_eq!(first_free_run(used, slots), reference(used, slots), "{used:x}, {slots}");
+                assert_eq!(first_free_run(used & (u128::MAX << 80), slots), reference(used & (u128::MAX << 80), slots));
             }
         }
-        assert_eq!((first_run(0, 128), first_run(1, 128), first_run(u128::MAX, 1)), (Some(0), None, None));
+        assert_eq!(
+            (first_free_run(0, 128), first_free_run(1, 128), first_free_run(u128::MAX, 1)),
+            (Some(0), None, None)
+        );
     }
 
     #[test]
-    fn threads_make_and_drop_at_once() {
+    fn concurrent_allocation_and_drop_are_safe() {
         std::thread::scope(|scope| {
             for thread in 0..4_u8 {
                 scope.spawn(move || {
@@ -358,30 +369,30 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_secret_is_wiped() {
+    fn dropped_secret_is_zeroized() {
         let secret = LockedBytes::new(&[0x5a; 100]).expect("locks");
         let slots = secret.bytes;
         drop(secret);
         let _arena = arena();
-        // SAFETY: pages are never unmapped, and holding the arena keeps every writer out.
-        let left = unsafe { slots.as_ref() };
-        assert_ne!(&left[64..], [0x5a; 36], "all of its slots");
+        // SAFETY: pages are never unmapped, and holding the arena lock excludes all writers.
+        let remaining = unsafe { slots.as_ref() };
+        assert_ne!(&remaining[64..], [0x5a; 36], "all slots must be zeroized");
     }
 
-    /// `dd`: not in core dumps; `dc`: not copied to children; `lo`: locked (proc(5), VmFlags). Pages of `memfd_secret` are never swapped by
-    /// their nature, and Linux 7.3 no longer says `lo` of them.
+    /// Checks the VmFlags from proc(5): `dd` (not dumped), `dc` (not copied on fork) and `lo` (locked). `memfd_secret`
+    /// pages are never swapped, but Linux 7.3 no longer reports `lo` for them.
     #[test]
-    fn the_kernel_says_that_both_kinds_of_page_are_locked_undumped_and_uncopied() {
+    fn kernel_reports_expected_page_flags() {
         let secret = map_secret();
         if let Err(error) = &secret {
-            // Written past the harness, which hides what a passing test prints.
+            // Write to stderr directly, because the test harness hides the output of passing tests.
             let line = format!("\nSKIPPED for memfd_secret pages: {error}\n");
             io::Write::write_all(&mut io::stderr(), line.as_bytes()).expect("writes");
         }
         let secret = secret.map(|base| (base, ["dd", "dc", "/secretmem"]));
-        for (base, wanted) in secret.into_iter().chain([(map_locked().expect("locks"), ["dd", "dc", "lo"])]) {
+        for (base, expected_flags) in secret.into_iter().chain([(map_locked().expect("locks"), ["dd", "dc", "lo"])]) {
             let flags = name_and_flags(base.as_ptr() as usize);
-            for flag in wanted {
+            for flag in expected_flags {
                 assert!(flags.split_whitespace().any(|f| f == flag), "{flag} is missing in {flags}");
             }
             unmap(base);
@@ -390,14 +401,14 @@ mod tests {
 
     fn name_and_flags(address: usize) -> String {
         let maps = std::fs::read_to_string("/proc/self/smaps").expect("reads");
-        let mut found = None;
+        let mut mapping = None;
         for line in maps.lines() {
             if let Some((from, to)) = line.split_whitespace().next().and_then(|range| range.split_once('-'))
                 && let (Ok(from), Ok(to)) = (usize::from_str_radix(from, 16), usize::from_str_radix(to, 16))
             {
-                found = (from..to).contains(&address).then_some(line);
+                mapping = (from..to).contains(&address).then_some(line);
             }
-            if let Some((name, flags)) = found.zip(line.strip_prefix("VmFlags:")) {
+            if let Some((name, flags)) = mapping.zip(line.strip_prefix("VmFlags:")) {
                 return format!("{name}{flags}");
             }
         }
@@ -405,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn the_protection_told_is_the_best_that_this_kernel_has() {
+    fn uses_strongest_available_protection() {
         let best = map_secret().map_or(Protection::LockedPages, |base| {
             unmap(base);
             Protection::SecretMemory

@@ -1,13 +1,13 @@
-//! HMAC (RFC 2104) with SHA-256, SHA-384 and SHA-512; AES-CMAC for check values.
+//! HMAC (RFC 2104) with SHA-256, SHA-384 and SHA-512, and AES-CMAC for key check values.
 //!
-//! The message is given in parts that are simply joined: a caller whose parts have no fixed length puts their lengths in.
+//! Message parts are concatenated without separators, so the caller must add length prefixes to variable-length parts.
 
 use aws_lc_rs::{cmac, hmac};
 
-use crate::Unverified;
+use crate::VerificationError;
 use crate::hash::HashFunction;
 
-/// HMAC-SHA-256 over the joined parts.
+/// Returns HMAC-SHA-256 of the concatenated parts.
 #[must_use]
 pub fn hmac_sha256(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
     let mut out = [0; 32];
@@ -15,7 +15,7 @@ pub fn hmac_sha256(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
     out
 }
 
-/// HMAC-SHA-512 over the joined parts. `HKDF-Extract-SHA-512(salt, ikm)` is `hmac_sha512(salt, [ikm])`.
+/// Returns HMAC-SHA-512 of the concatenated parts. `HKDF-Extract-SHA-512(salt, ikm)` equals `hmac_sha512(salt, [ikm])`.
 #[must_use]
 pub fn hmac_sha512(key: &[u8], parts: &[&[u8]]) -> [u8; 64] {
     let mut out = [0; 64];
@@ -23,37 +23,38 @@ pub fn hmac_sha512(key: &[u8], parts: &[&[u8]]) -> [u8; 64] {
     out
 }
 
-/// Checks a whole HMAC-SHA-256 tag in constant time; a shortened tag never verifies.
+/// Verifies an HMAC-SHA-256 tag in constant time. Truncated tags are rejected.
 ///
 /// # Errors
-/// When the tag is not the tag of these parts under this key.
-pub fn verify(key: &[u8], parts: &[&[u8]], tag: &[u8]) -> Result<(), Unverified> {
+/// Fails if the tag does not match.
+pub fn verify(key: &[u8], parts: &[&[u8]], tag: &[u8]) -> Result<(), VerificationError> {
     HashFunction::Sha256.verify(key, parts, tag)
 }
 
-/// AES-CMAC (RFC 4493, NIST SP 800-38B) under a key of 256 bits.
+/// Returns the AES-CMAC (RFC 4493, NIST SP 800-38B) of a message under a 256-bit key.
 ///
 /// # Errors
-/// When there is no memory for it.
-pub fn aes_cmac(key: &[u8; 32], message: &[u8]) -> Result<[u8; 16], Unverified> {
-    let tag = cmac::Key::new(cmac::AES_256, key).and_then(|key| cmac::sign(&key, message)).map_err(|_| Unverified)?;
-    tag.as_ref().try_into().map_err(|_| Unverified)
+/// Fails if AWS-LC cannot allocate memory.
+pub fn aes_cmac(key: &[u8; 32], message: &[u8]) -> Result<[u8; 16], VerificationError> {
+    let tag =
+        cmac::Key::new(cmac::AES_256, key).and_then(|key| cmac::sign(&key, message)).map_err(|_| VerificationError)?;
+    tag.as_ref().try_into().map_err(|_| VerificationError)
 }
 
 impl HashFunction {
-    /// HMAC over the joined parts.
+    /// Returns the HMAC of the concatenated parts.
     #[must_use]
     pub fn tag(self, key: &[u8], parts: &[&[u8]]) -> Vec<u8> {
         tag(self.algorithm(), key, parts).as_ref().to_vec()
     }
 
-    /// Checks a whole tag in constant time; a shortened tag never verifies.
+    /// Verifies an HMAC tag in constant time. Truncated tags are rejected.
     ///
     /// # Errors
-    /// When the tag is not the tag of these parts under this key.
-    pub fn verify(self, key: &[u8], parts: &[&[u8]], given: &[u8]) -> Result<(), Unverified> {
-        let ours = tag(self.algorithm(), key, parts);
-        crate::constant_time::eq(ours.as_ref(), given).then_some(()).ok_or(Unverified)
+    /// Fails if the tag does not match.
+    pub fn verify(self, key: &[u8], parts: &[&[u8]], received: &[u8]) -> Result<(), VerificationError> {
+        let expected = tag(self.algorithm(), key, parts);
+        crate::constant_time::eq(expected.as_ref(), received).then_some(()).ok_or(VerificationError)
     }
 
     const fn algorithm(self) -> hmac::Algorithm {
@@ -78,18 +79,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_verifies_whole_and_unchanged_only() {
+    fn only_full_matching_tag_verifies() {
         let tag = hmac_sha256(b"key", &[b"a", b"b"]);
         assert_eq!(verify(b"key", &[b"ab"], &tag), Ok(()));
-        assert_eq!(verify(b"key", &[b"ab"], &tag[..31]), Err(Unverified));
-        assert_eq!(verify(b"key", &[b"ac"], &tag), Err(Unverified));
-        assert_eq!(verify(b"other", &[b"ab"], &tag), Err(Unverified));
+        assert_eq!(verify(b"key", &[b"ab"], &tag[..31]), Err(VerificationError));
+        assert_eq!(verify(b"key", &[b"ac"], &tag), Err(VerificationError));
+        assert_eq!(verify(b"other", &[b"ab"], &tag), Err(VerificationError));
     }
 
-    /// NIST CAVP, `HMAC.rsp`, whole tags: Count 30 and 165 of L=32, 45 and 225 of L=48, 60 and 285 of L=64. The second
-    /// key of each is longer than a block.
+    /// NIST CAVP vectors with full-length tags from `HMAC.rsp`: Count 30 and 165 of L=32, 45 and 225 of L=48, 60 and
+    /// 285 of L=64. The second key of each pair is longer than a block.
     #[test]
-    fn the_answers_of_nist() {
+    fn matches_nist_vectors() {
         let bytes = |text: &str| hex::decode(text).expect("hex");
         for (hash, key, message, tag) in [
             (

@@ -1,18 +1,18 @@
-//! Secrets in ordinary memory: wiped on drop, printed redacted, never cloned.
+//! Secrets in ordinary memory. They are zeroized on drop, redacted in debug output, and cannot be cloned.
 //!
-//! For short-lived values. Keys that stay in memory belong in [`crate::LockedSecret`], which the kernel neither swaps nor
-//! dumps.
+//! Use these for short-lived values. Long-lived keys belong in [`crate::LockedSecret`], which is never swapped or
+//! dumped.
 
 use zeroize::{Zeroize, Zeroizing};
 
-/// `N` secret bytes. Boxed, so that moving it leaves no copy behind on the stack.
+/// A secret of `N` bytes. It is boxed so that a move leaves no copy on the stack.
 pub struct Secret<const N: usize>(Box<Zeroizing<[u8; N]>>);
 
-/// Secret bytes of any length.
+/// A variable-length secret.
 pub struct SecretBytes(Zeroizing<Vec<u8>>);
 
 impl<const N: usize> Secret<N> {
-    /// Takes the bytes and wipes the array it was handed; a copy that the caller kept is the caller's to wipe.
+    /// Copies the bytes and zeroizes the argument. The caller must zeroize any copy that it keeps.
     #[must_use]
     pub fn from_bytes(mut bytes: [u8; N]) -> Self {
         let mut secret = Self::zeroed();
@@ -21,7 +21,7 @@ impl<const N: usize> Secret<N> {
         secret
     }
 
-    /// Copies exactly `N` bytes; `None` when there are more or fewer.
+    /// Copies the slice. Returns `None` unless it has exactly `N` bytes.
     #[must_use]
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; N] = bytes.try_into().ok()?;
@@ -30,13 +30,13 @@ impl<const N: usize> Secret<N> {
         Some(secret)
     }
 
-    /// The bytes. Whoever calls this promises not to copy them to where they are not wiped.
+    /// Returns the secret bytes. The caller must not copy them to memory that is not zeroized.
     #[must_use]
     pub fn expose(&self) -> &[u8; N] {
         &self.0
     }
 
-    /// Room to be filled in place, so that no copy is left on the way.
+    /// Returns an all-zero secret to be filled in place, which avoids intermediate copies.
     pub(crate) fn zeroed() -> Self {
         Self(Box::new(Zeroizing::new([0; N])))
     }
@@ -47,19 +47,20 @@ impl<const N: usize> Secret<N> {
 }
 
 impl SecretBytes {
-    /// Takes the vector. Room it had left behind by growing is not wiped: give it its capacity first.
+    /// Takes ownership of the vector. Buffers that it freed while growing are not zeroized, so allocate its full
+    /// capacity before filling it.
     #[must_use]
     pub fn from_vec(bytes: Vec<u8>) -> Self {
         Self(Zeroizing::new(bytes))
     }
 
-    /// No bytes yet, and room for `capacity` of them.
+    /// Creates an empty secret with the given capacity.
     #[must_use]
     pub fn with_capacity(capacity: usize) -> Self {
         Self(Zeroizing::new(Vec::with_capacity(capacity)))
     }
 
-    /// Appends the bytes. Past the capacity they all move to a larger room and the old one is wiped.
+    /// Appends bytes. If that requires a larger buffer, the old one is zeroized.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         let len = self.len().saturating_add(bytes.len());
         if len > self.0.capacity() {
@@ -70,12 +71,12 @@ impl SecretBytes {
         self.0.extend_from_slice(bytes);
     }
 
-    /// Wipes the bytes and keeps the room.
+    /// Zeroizes and clears the contents, but keeps the capacity.
     pub fn wipe(&mut self) {
         self.0.zeroize();
     }
 
-    /// Wipes and drops the bytes past the first `len`.
+    /// Zeroizes and removes everything after the first `len` bytes.
     pub fn truncate(&mut self, len: usize) {
         if let Some(rest) = self.0.get_mut(len..) {
             rest.zeroize();
@@ -83,7 +84,7 @@ impl SecretBytes {
         self.0.truncate(len);
     }
 
-    /// The bytes. Whoever calls this promises not to copy them to where they are not wiped.
+    /// Returns the secret bytes. The caller must not copy them to memory that is not zeroized.
     #[must_use]
     pub fn expose(&self) -> &[u8] {
         &self.0
@@ -93,19 +94,20 @@ impl SecretBytes {
         &mut self.0
     }
 
-    /// How many bytes there are.
+    /// Returns the length in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether the secret is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The vector, which is no longer wiped: only for the message that carries the plaintext to its owner.
+    /// Returns the inner vector, which will not be zeroized. For secret data, use this only to build the response that
+    /// returns a plaintext to its owner.
     #[must_use]
     pub fn dangerous_into_vec(mut self) -> Vec<u8> {
         std::mem::take(&mut *self.0)
@@ -129,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn debug_shows_no_byte() {
+    fn debug_output_is_redacted() {
         let fixed = format!("{:?}", Secret::from_bytes([0xab; 32]));
         let any = format!("{:?}", SecretBytes::from_vec(vec![0xab; 3]));
         assert_eq!(fixed, "Secret<32>(redacted)");
@@ -137,18 +139,18 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_grows_by_moving_and_keeps_its_room_when_wiped() {
+    fn grows_and_keeps_capacity_when_wiped() {
         let mut secret = SecretBytes::with_capacity(4);
         secret.extend_from_slice(b"abcd");
         secret.extend_from_slice(b"efghi");
         assert_eq!(secret.expose(), b"abcdefghi");
-        let room = secret.0.capacity();
+        let capacity = secret.0.capacity();
         secret.wipe();
-        assert!(secret.is_empty() && secret.0.capacity() == room);
+        assert!(secret.is_empty() && secret.0.capacity() == capacity);
     }
 
     #[test]
-    fn only_the_exact_length_is_taken() {
+    fn from_slice_requires_exact_length() {
         assert!(Secret::<32>::from_slice(&[1; 31]).is_none());
         assert!(Secret::<32>::from_slice(&[1; 33]).is_none());
         assert_eq!(Secret::<32>::from_slice(&[1; 32]).expect("32 bytes").expose(), &[1; 32]);

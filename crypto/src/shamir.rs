@@ -1,70 +1,72 @@
-//! Shamir's secret sharing over GF(256): a secret of 32 bytes as `n` shares, any `t` of which give it back and fewer of
-//! which say nothing about it.
+//! Shamir's secret sharing over GF(256). A 32-byte secret is split into `n` shares: any `t` of them recover it, and
+//! fewer reveal nothing.
 //!
-//! Shares carry no authentication: a wrong one gives a wrong secret. Whoever combines them checks each share, or what
-//! they open, by other means.
+//! Shares are not authenticated, and a wrong share yields a wrong secret. The caller must verify the shares or the
+//! result separately.
 
 use blahaj::{Share as Point, Sharks};
 
 use crate::{Secret, SecretBytes};
 
-/// Bytes of a share's value.
+/// Length of a share's value in bytes.
 pub const VALUE_BYTES: usize = 32;
-/// Fewest shares that may be needed: with one, a share would be the secret.
+/// Minimum threshold. With a threshold of one, each share would equal the secret.
 pub const THRESHOLD_MIN: u8 = 2;
 
-/// One share.
+/// One share of a secret.
 pub struct Share {
-    /// 1 to 255; no two shares of a secret have the same.
+    /// The share's index, 1 to 255. It is unique among the shares of a secret.
     pub index: u8,
-    /// As secret as the secret, once `t` of them meet.
+    /// The share's value. It is sensitive, because `t` values recover the secret.
     pub value: Secret<VALUE_BYTES>,
 }
 
-/// Shares that cannot be made or combined.
+/// An error from splitting a secret or combining shares.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ShareFault {
-    /// Fewer than two needed, or more needed than made.
-    #[error("{threshold} of {shares} shares cannot be: at least two must be needed, and no more than are made")]
+pub enum ShamirError {
+    /// The threshold is below two or above the number of shares.
+    #[error(
+        "invalid threshold {threshold} for {shares} shares: it must be at least 2 and at most the number of shares"
+    )]
     Threshold {
-        /// How many are needed.
+        /// Number of shares required to recover the secret.
         threshold: u8,
-        /// How many are made.
+        /// Total number of shares.
         shares: u8,
     },
-    /// Not enough different shares.
-    #[error("fewer shares than are needed")]
+    /// There are fewer distinct shares than the threshold.
+    #[error("not enough shares to reach the threshold")]
     TooFew,
 }
 
-/// Splits a secret.
+/// Splits a secret into `shares` shares, of which `threshold` are required to recover it.
 ///
 /// # Errors
-/// [`ShareFault::Threshold`].
-pub fn split(secret: &Secret<32>, threshold: u8, shares: u8) -> Result<Vec<Share>, ShareFault> {
+/// Returns [`ShamirError::Threshold`] if the threshold is out of range.
+pub fn split(secret: &Secret<32>, threshold: u8, shares: u8) -> Result<Vec<Share>, ShamirError> {
     if threshold < THRESHOLD_MIN || threshold > shares {
-        return Err(ShareFault::Threshold { threshold, shares });
+        return Err(ShamirError::Threshold { threshold, shares });
     }
-    // The coefficients come from the operating system by way of `rand`'s thread generator, which blahaj asks itself.
+    // blahaj takes the coefficients from `rand`'s thread-local generator, which is seeded by the operating system.
     let points = Sharks(threshold).dealer(secret.expose()).take(usize::from(shares));
-    points.map(|point| share_of(&point).ok_or(ShareFault::TooFew)).collect()
+    points.map(|point| share_from_point(&point).ok_or(ShamirError::TooFew)).collect()
 }
 
-/// Gives the secret back. Shares beyond the threshold are not needed and must fit the others.
+/// Recovers the secret. Any shares beyond the threshold must be consistent with the others.
 ///
 /// # Errors
-/// [`ShareFault::TooFew`].
-pub fn combine(threshold: u8, shares: &[Share]) -> Result<Secret<32>, ShareFault> {
+/// Returns [`ShamirError::TooFew`] if there are not enough distinct shares.
+pub fn combine(threshold: u8, shares: &[Share]) -> Result<Secret<32>, ShamirError> {
     let points = shares.iter().map(|share| {
         let bytes = SecretBytes::from_vec([&[share.index], share.value.expose().as_slice()].concat());
-        Point::try_from(bytes.expose()).map_err(|_| ShareFault::TooFew)
+        Point::try_from(bytes.expose()).map_err(|_| ShamirError::TooFew)
     });
     let points = points.collect::<Result<Vec<_>, _>>()?;
-    let secret = Sharks(threshold.max(THRESHOLD_MIN)).recover(&points).map_err(|_| ShareFault::TooFew)?;
-    Secret::from_slice(SecretBytes::from_vec(secret).expose()).ok_or(ShareFault::TooFew)
+    let secret = Sharks(threshold.max(THRESHOLD_MIN)).recover(&points).map_err(|_| ShamirError::TooFew)?;
+    Secret::from_slice(SecretBytes::from_vec(secret).expose()).ok_or(ShamirError::TooFew)
 }
 
-fn share_of(point: &Point) -> Option<Share> {
+fn share_from_point(point: &Point) -> Option<Share> {
     let bytes = SecretBytes::from_vec(Vec::from(point));
     let (&index, value) = bytes.expose().split_first()?;
     Some(Share { index, value: Secret::from_slice(value)? })
@@ -80,38 +82,38 @@ impl std::fmt::Debug for Share {
 mod tests {
     use super::*;
 
-    fn chosen(shares: &[Share], indexes: &[usize]) -> Vec<Share> {
+    fn select(shares: &[Share], indexes: &[usize]) -> Vec<Share> {
         let copy =
             |at: &usize| Share { index: shares[*at].index, value: Secret::from_bytes(*shares[*at].value.expose()) };
         indexes.iter().map(copy).collect()
     }
 
     #[test]
-    fn any_threshold_of_them_give_the_secret_and_fewer_do_not() {
+    fn recovery_requires_threshold_shares() {
         let secret = crate::entropy::secret::<32>();
         let shares = split(&secret, 3, 5).expect("splits");
         assert_eq!(shares.iter().map(|share| share.index).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
         for indexes in [[0, 1, 2], [4, 2, 0], [1, 3, 4]] {
-            assert_eq!(combine(3, &chosen(&shares, &indexes)).expect("combines").expose(), secret.expose());
+            assert_eq!(combine(3, &select(&shares, &indexes)).expect("combines").expose(), secret.expose());
         }
-        assert_eq!(combine(3, &chosen(&shares, &[0, 1])).map(drop), Err(ShareFault::TooFew));
-        assert_eq!(combine(3, &chosen(&shares, &[0, 1, 1])).map(drop), Err(ShareFault::TooFew));
-        assert_eq!(combine(3, &[]).map(drop), Err(ShareFault::TooFew));
-        // Two shares taken for a whole set give something else.
-        assert_ne!(combine(2, &chosen(&shares, &[0, 1])).expect("combines").expose(), secret.expose());
+        assert_eq!(combine(3, &select(&shares, &[0, 1])).map(drop), Err(ShamirError::TooFew));
+        assert_eq!(combine(3, &select(&shares, &[0, 1, 1])).map(drop), Err(ShamirError::TooFew));
+        assert_eq!(combine(3, &[]).map(drop), Err(ShamirError::TooFew));
+        // Combining two shares with too low a threshold yields a wrong secret.
+        assert_ne!(combine(2, &select(&shares, &[0, 1])).expect("combines").expose(), secret.expose());
     }
 
     #[test]
-    fn shares_that_protect_nothing_are_not_made() {
+    fn invalid_thresholds_are_rejected() {
         let secret = crate::entropy::secret::<32>();
         for (threshold, shares) in [(0, 3), (1, 3), (4, 3), (2, 1)] {
-            assert_eq!(split(&secret, threshold, shares).map(drop), Err(ShareFault::Threshold { threshold, shares }));
+            assert_eq!(split(&secret, threshold, shares).map(drop), Err(ShamirError::Threshold { threshold, shares }));
         }
         assert_eq!(split(&secret, 255, 255).expect("splits").len(), 255);
     }
 
     #[test]
-    fn debug_shows_no_value() {
+    fn debug_output_omits_value() {
         let secret = Secret::from_bytes([0xab; 32]);
         assert_eq!(format!("{:?}", split(&secret, 2, 2).expect("splits")[0]), "Share { index: 1, .. }");
     }

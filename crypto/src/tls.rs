@@ -1,16 +1,16 @@
 //! The rustls providers: aws-lc-rs, post-quantum key exchange preferred, and TLS 1.3 only except for [`web_provider`].
 //!
-//! Certificates, verifiers and sockets are the edges' affair.
+//! Certificates, verifiers and sockets are handled by the crates that make connections.
 
 use std::sync::{Arc, OnceLock};
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-/// The provider for every client and server configuration except those of [`web_provider`].
+/// Returns the provider for every client and server configuration that does not need [`web_provider`].
 ///
-/// TLS 1.3 suites only: no renegotiation, no static RSA, no CBC, and both ends are ours or modern. X25519MLKEM768 first,
-/// so that traffic recorded today stays closed to a quantum computer of tomorrow; if ML-KEM should fall, X25519 still
-/// holds, for the session key depends on both.
+/// It offers only TLS 1.3 suites, which excludes renegotiation, static RSA and CBC. All peers are Chancery or modern
+/// clients. X25519MLKEM768 is preferred, so that a future quantum computer cannot decrypt recorded traffic. The session
+/// key depends on both algorithms, so X25519 still protects it if ML-KEM is broken.
 #[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
@@ -29,11 +29,11 @@ pub fn web_provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-/// Makes [`provider`] the process default. Call it first in every binary and test: with two providers in the dependency
-/// graph the implicit choice panics. Calling it again changes nothing.
+/// Installs [`provider`] as the process default. Call this first in every binary and test, because rustls panics on an
+/// implicit choice when two providers are linked. Repeated calls have no effect.
 pub fn install_provider() {
-    // An error means that a default is there already, which is what was asked for.
-    let _already = CryptoProvider::clone(&provider()).install_default();
+    // An error only means that a default is already installed.
+    let _already_installed = CryptoProvider::clone(&provider()).install_default();
 }
 
 #[cfg(test)]

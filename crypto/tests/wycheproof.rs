@@ -1,7 +1,7 @@
-//! Project Wycheproof's vectors, the ones that broke real libraries, against our verbs.
-#![expect(clippy::expect_used, reason = "helpers of tests fail as tests do")]
+//! Runs the Project Wycheproof test vectors, which target known bugs in cryptographic libraries, against this crate.
+#![expect(clippy::expect_used, reason = "test helpers may panic")]
 
-use crypto::asymmetric::{self, SignatureScheme, Signed};
+use crypto::asymmetric::{self, SignatureInput, SignatureScheme};
 use crypto::hash::HashFunction;
 use crypto::mac;
 use crypto::{Secret, aead, kdf, key_wrap, sign};
@@ -9,20 +9,20 @@ use wycheproof::TestResult;
 
 #[test]
 fn aes_256_gcm() {
-    ciphers(wycheproof::aead::TestName::AesGcm, aead::Cipher::Aes256Gcm, (30, 15));
+    check_aead(wycheproof::aead::TestName::AesGcm, aead::Cipher::Aes256Gcm, (30, 15));
 }
 
 #[test]
 fn chacha20_poly1305() {
-    ciphers(wycheproof::aead::TestName::ChaCha20Poly1305, aead::Cipher::ChaCha20Poly1305, (200, 50));
+    check_aead(wycheproof::aead::TestName::ChaCha20Poly1305, aead::Cipher::ChaCha20Poly1305, (200, 50));
 }
 
-fn ciphers(name: wycheproof::aead::TestName, cipher: aead::Cipher, at_least: (usize, usize)) {
+fn check_aead(name: wycheproof::aead::TestName, cipher: aead::Cipher, min: (usize, usize)) {
     let set = wycheproof::aead::TestSet::load(name).expect("loads");
     let (mut valid, mut invalid) = (0, 0);
     for group in set.test_groups.iter().filter(|group| group.key_size == 256 && group.nonce_size == 96) {
         for test in &group.tests {
-            let key = aead::Key::of(cipher, test.key.as_ref().try_into().expect("256 bits"));
+            let key = aead::Key::with_cipher(cipher, test.key.as_ref().try_into().expect("256 bits"));
             let nonce: [u8; 12] = test.nonce.as_ref().try_into().expect("96 bits");
             let sealed = [test.ct.as_ref(), test.tag.as_ref()].concat();
             let mut opened = Vec::new();
@@ -31,22 +31,22 @@ fn ciphers(name: wycheproof::aead::TestName, cipher: aead::Cipher, at_least: (us
                 valid += 1;
                 assert_eq!(result, Ok(()), "test {}", test.tc_id);
                 assert_eq!(opened, test.pt.as_ref(), "test {}", test.tc_id);
-                let mut again = Vec::new();
-                key.seal_into(nonce, &test.aad, &test.pt, &mut again).expect("seals");
-                assert_eq!(again, sealed, "test {}", test.tc_id);
+                let mut resealed = Vec::new();
+                key.seal_into(nonce, &test.aad, &test.pt, &mut resealed).expect("seals");
+                assert_eq!(resealed, sealed, "test {}", test.tc_id);
             } else {
                 invalid += 1;
                 assert!(result.is_err() && opened.is_empty(), "test {}", test.tc_id);
             }
         }
     }
-    enough((valid, invalid), at_least);
+    assert_min_counts((valid, invalid), min);
 }
 
-/// That a set was not skipped: so many valid vectors and so many invalid ones at least.
+/// Asserts minimum numbers of valid and invalid vectors, so that a test set cannot be skipped unnoticed.
 #[track_caller]
-fn enough(found: (usize, usize), at_least: (usize, usize)) {
-    assert!(found.0 >= at_least.0 && found.1 >= at_least.1, "{found:?} valid and invalid vectors were found");
+fn assert_min_counts(counts: (usize, usize), min: (usize, usize)) {
+    assert!(counts.0 >= min.0 && counts.1 >= min.1, "too few vectors: (valid, invalid) = {counts:?}");
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn hkdf_sha_512() {
             assert!(result.is_err(), "test {}", test.tc_id);
         }
     }
-    assert!(valid >= 50 && invalid >= 1, "{valid} valid and {invalid} invalid vectors were found");
+    assert!(valid >= 50 && invalid >= 1, "too few vectors: {valid} valid, {invalid} invalid");
 }
 
 #[test]
@@ -76,14 +76,24 @@ fn hmac() {
     ] {
         let set = wycheproof::mac::TestSet::load(name).expect("loads");
         let (mut valid, mut invalid) = (0, 0);
-        let whole = set.test_groups.iter().filter(|group| group.tag_size == hash.bytes() * 8);
-        for test in whole.flat_map(|group| &group.tests) {
-            let good = test.result == TestResult::Valid;
-            assert_eq!(hash.verify(&test.key, &[&test.msg], &test.tag).is_ok(), good, "{hash:?} test {}", test.tc_id);
-            assert_eq!(hash.tag(&test.key, &[&test.msg]) == test.tag.as_ref(), good, "{hash:?} test {}", test.tc_id);
-            if good { valid += 1 } else { invalid += 1 }
+        let full_tag_groups = set.test_groups.iter().filter(|group| group.tag_size == hash.output_len() * 8);
+        for test in full_tag_groups.flat_map(|group| &group.tests) {
+            let is_valid = test.result == TestResult::Valid;
+            assert_eq!(
+                hash.verify(&test.key, &[&test.msg], &test.tag).is_ok(),
+                is_valid,
+                "{hash:?} test {}",
+                test.tc_id
+            );
+            assert_eq!(
+                hash.tag(&test.key, &[&test.msg]) == test.tag.as_ref(),
+                is_valid,
+                "{hash:?} test {}",
+                test.tc_id
+            );
+            if is_valid { valid += 1 } else { invalid += 1 }
         }
-        enough((valid, invalid), (33, 54));
+        assert_min_counts((valid, invalid), (33, 54));
     }
 }
 
@@ -91,24 +101,24 @@ fn hmac() {
 fn aes_256_cmac() {
     let set = wycheproof::mac::TestSet::load(wycheproof::mac::TestName::AesCmac).expect("loads");
     let (mut valid, mut invalid) = (0, 0);
-    let whole = set.test_groups.iter().filter(|group| group.key_size == 256 && group.tag_size == 128);
-    for test in whole.flat_map(|group| &group.tests) {
+    let full_tag_groups = set.test_groups.iter().filter(|group| group.key_size == 256 && group.tag_size == 128);
+    for test in full_tag_groups.flat_map(|group| &group.tests) {
         let tag = mac::aes_cmac(test.key.as_ref().try_into().expect("256 bits"), &test.msg).expect("makes");
-        let good = test.result == TestResult::Valid;
-        assert_eq!(tag == test.tag.as_ref(), good, "test {}", test.tc_id);
-        if good { valid += 1 } else { invalid += 1 }
+        let is_valid = test.result == TestResult::Valid;
+        assert_eq!(tag == test.tag.as_ref(), is_valid, "test {}", test.tc_id);
+        if is_valid { valid += 1 } else { invalid += 1 }
     }
-    enough((valid, invalid), (20, 20));
+    assert_min_counts((valid, invalid), (20, 20));
 }
 
 #[test]
-fn the_two_that_the_service_itself_uses_are_the_same() {
+fn hmac_helpers_match_generic_hmac() {
     assert_eq!(mac::hmac_sha256(b"k", &[b"m"]), HashFunction::Sha256.tag(b"k", &[b"m"]).as_slice());
     assert_eq!(mac::hmac_sha512(b"k", &[b"m"]), HashFunction::Sha512.tag(b"k", &[b"m"]).as_slice());
 }
 
 #[test]
-fn ecdsa_by_applications() {
+fn ecdsa_application_keys() {
     for (name, scheme) in [
         (wycheproof::ecdsa::TestName::EcdsaSecp256r1Sha256, SignatureScheme::EcdsaP256),
         (wycheproof::ecdsa::TestName::EcdsaSecp384r1Sha384, SignatureScheme::EcdsaP384),
@@ -117,7 +127,7 @@ fn ecdsa_by_applications() {
         let tests = set.test_groups.iter().flat_map(|group| group.tests.iter().map(|test| (&group.der, test)));
         let tests =
             tests.map(|(key, test)| (key.as_ref(), test.msg.as_ref(), test.sig.as_ref(), test.result, test.tc_id));
-        enough(signatures(scheme, tests), (100, 200));
+        assert_min_counts(check_signatures(scheme, tests), (100, 200));
     }
 }
 
@@ -126,7 +136,7 @@ fn ed25519() {
     let set = wycheproof::eddsa::TestSet::load(wycheproof::eddsa::TestName::Ed25519).expect("loads");
     let tests = set.test_groups.iter().flat_map(|group| group.tests.iter().map(|test| (&group.der, test)));
     let tests = tests.map(|(key, test)| (key.as_ref(), test.msg.as_ref(), test.sig.as_ref(), test.result, test.tc_id));
-    enough(signatures(SignatureScheme::Ed25519, tests), (80, 50));
+    assert_min_counts(check_signatures(SignatureScheme::Ed25519, tests), (80, 50));
 }
 
 #[test]
@@ -142,14 +152,14 @@ fn rsa_pss() {
         let tests = set.test_groups.iter().flat_map(|group| group.tests.iter().map(|test| (&group.der, test)));
         let tests =
             tests.map(|(key, test)| (key.as_ref(), test.msg.as_ref(), test.sig.as_ref(), test.result, test.tc_id));
-        enough(signatures(SignatureScheme::RsaPss(hash), tests), (30, 30));
+        assert_min_counts(check_signatures(SignatureScheme::RsaPss(hash), tests), (30, 30));
     }
-    // A salt of another length is another scheme.
+    // `verify` accepts only a salt as long as the hash.
     let set = TestSet::load(TestName::RsaPss2048Sha256Mgf1SaltLen0).expect("loads");
-    let group = set.test_groups.first().expect("a group");
-    let test = group.tests.iter().find(|test| test.result == TestResult::Valid).expect("a valid one");
+    let group = set.test_groups.first().expect("a test group");
+    let test = group.tests.iter().find(|test| test.result == TestResult::Valid).expect("a valid vector");
     let scheme = SignatureScheme::RsaPss(HashFunction::Sha256);
-    assert!(scheme.verify(&group.der, Signed::Message(&test.msg), &test.sig).is_err());
+    assert!(scheme.verify(&group.der, SignatureInput::Message(&test.msg), &test.sig).is_err());
 }
 
 #[test]
@@ -166,21 +176,22 @@ fn rsa_pkcs1() {
         let tests = set.test_groups.iter().flat_map(|group| group.tests.iter().map(|test| (&group.der, test)));
         let tests =
             tests.map(|(key, test)| (key.as_ref(), test.msg.as_ref(), test.sig.as_ref(), test.result, test.tc_id));
-        enough(signatures(SignatureScheme::RsaPkcs1(hash), tests), (5, 200));
+        assert_min_counts(check_signatures(SignatureScheme::RsaPkcs1(hash), tests), (5, 200));
     }
 }
 
-/// Checks every signature against its verdict. What is merely acceptable (a missing NULL in the padding) is refused.
-fn signatures<'a>(
+/// Checks each signature against its expected result, and returns the valid and invalid counts. Vectors marked
+/// "acceptable" (a missing NULL in the padding) must be rejected.
+fn check_signatures<'a>(
     scheme: SignatureScheme,
     tests: impl Iterator<Item = (&'a [u8], &'a [u8], &'a [u8], TestResult, usize)>,
 ) -> (usize, usize) {
     let (mut valid, mut invalid) = (0, 0);
     for (key, message, signature, verdict, id) in tests {
-        let result = scheme.verify(key, Signed::Message(message), signature);
-        let good = verdict == TestResult::Valid;
-        assert_eq!(result.is_ok(), good, "{scheme:?} test {id}");
-        if good { valid += 1 } else { invalid += 1 }
+        let result = scheme.verify(key, SignatureInput::Message(message), signature);
+        let is_valid = verdict == TestResult::Valid;
+        assert_eq!(result.is_ok(), is_valid, "{scheme:?} test {id}");
+        if is_valid { valid += 1 } else { invalid += 1 }
     }
     (valid, invalid)
 }
@@ -206,7 +217,7 @@ fn rsa_oaep() {
                 }
             }
         }
-        enough((valid, invalid), (10, 10));
+        assert_min_counts((valid, invalid), (10, 10));
     }
 }
 
@@ -226,7 +237,7 @@ fn aes_256_kwp() {
             assert!(opened.is_err(), "test {}: {:?}", test.tc_id, test.comment);
         }
     }
-    enough((valid, invalid), (25, 69));
+    assert_min_counts((valid, invalid), (25, 69));
 }
 
 #[test]
@@ -236,10 +247,10 @@ fn ecdsa_p_256() {
     for group in &set.test_groups {
         for test in &group.tests {
             let result = sign::verify_p256_spki(&group.der, &test.msg, &test.sig);
-            let good = test.result == TestResult::Valid;
-            assert_eq!(result.is_ok(), good, "test {}: {:?}", test.tc_id, test.comment);
-            if good { valid += 1 } else { invalid += 1 }
+            let is_valid = test.result == TestResult::Valid;
+            assert_eq!(result.is_ok(), is_valid, "test {}: {:?}", test.tc_id, test.comment);
+            if is_valid { valid += 1 } else { invalid += 1 }
         }
     }
-    assert!(valid >= 100 && invalid >= 200, "{valid} valid and {invalid} invalid vectors were found");
+    assert!(valid >= 100 && invalid >= 200, "too few vectors: {valid} valid, {invalid} invalid");
 }

@@ -79,7 +79,7 @@ struct Group {
 impl Source {
     /// Returns the source of a TCP connection. An IPv6 /64 counts as one source, because one host can use all of it.
     #[must_use]
-    pub fn of(address: IpAddr) -> Self {
+    pub fn from_ip(address: IpAddr) -> Self {
         Self::Address(match address.to_canonical() {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
             address => address,
@@ -106,7 +106,7 @@ impl ConnectionLimiter {
     ///
     /// Call this from one accept loop, and await it before the next accept: that is what bounds the open files.
     pub async fn admit<Io>(&self, source: Source, io: Io) -> LimitedStream<Io> {
-        lock(&self.table).make_room(self.name, source);
+        lock(&self.table).evict_if_full(self.name, source);
         // The semaphore is never closed.
         let permit = Arc::clone(&self.sockets).acquire_owned().await.ok();
         let state = Arc::<SlotState>::default();
@@ -128,8 +128,8 @@ impl ConnectionSlot {
         let table = &mut *lock(&self.table);
         let Some(group) = table.sources.get_mut(&self.source) else { return };
         let source_max = (table.per_source.min(table.capacity) * 3 / 4).min(table.capacity / 2);
-        let has_room = table.protected < table.capacity * 3 / 4 && group.protected < source_max;
-        if has_room && group.evictable.remove(&self.id).is_some() {
+        let has_capacity = table.protected < table.capacity * 3 / 4 && group.protected < source_max;
+        if has_capacity && group.evictable.remove(&self.id).is_some() {
             group.protected += 1;
             table.protected += 1;
             self.state.protected.store(true, Ordering::Relaxed);
@@ -185,7 +185,7 @@ impl Table {
     }
 
     /// Evicts one connection if another one from `source` would exceed a cap.
-    fn make_room(&mut self, listener: &str, source: Source) {
+    fn evict_if_full(&mut self, listener: &str, source: Source) {
         let Some(victim) = self.source_to_evict(source) else { return };
         let Some((_, state)) = self.sources.get_mut(&victim).and_then(|group| group.evictable.pop_first()) else {
             return;
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_evicts_only_its_own_unprotected_connections() {
+    async fn flood_evicts_only_own_unprotected_connections() {
         let mut listener = Listener::new(8, 100);
         let (other_source, authenticated) = (listener.connect(1), listener.connect(2));
         authenticated.protect();
@@ -277,15 +277,15 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv6_prefix_is_one_source() {
-        let source = |text: &str| Source::of(text.parse().expect("an address"));
+    fn ipv6_prefix_is_one_source() {
+        let source = |text: &str| Source::from_ip(text.parse().expect("valid address"));
         assert_eq!(source("2001:db8::1"), source("2001:db8::2"));
         assert_ne!(source("2001:db8::1"), source("2001:db8:0:1::1"));
         assert_ne!(source("::ffff:192.0.2.1"), source("::ffff:192.0.2.2"));
     }
 
     #[tokio::test]
-    async fn one_source_is_capped_while_the_listener_has_room() {
+    async fn per_source_limit_applies_below_capacity() {
         let mut listener = Listener::new(100, 4);
         (0..10).for_each(|_| listener.connect(1).protect());
         assert_eq!(listener.open.len(), 4);

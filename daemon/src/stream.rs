@@ -137,7 +137,7 @@ mod tests {
     const IDLE: Duration = Duration::from_secs(10);
 
     #[tokio::test(start_paused = true)]
-    async fn traffic_and_calls_postpone_the_idle_timeout() {
+    async fn traffic_and_calls_postpone_idle_timeout() {
         let (mut client, server) = duplex(8);
         let mut server = ConnectionLimiter::new("test", 4, 4, IDLE).admit(Source::Uid(1), server).await;
         for _ in 0..3 {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn eviction_interrupts_a_blocked_write() {
+    async fn eviction_interrupts_blocked_write() {
         let limiter = ConnectionLimiter::new("test", 1, 1, IDLE);
         let (_client, server) = duplex(8);
         let mut server = limiter.admit(Source::Uid(1), server).await;

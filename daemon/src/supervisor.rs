@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_early_return_shuts_down_and_the_first_failure_is_kept() {
+    async fn early_return_shuts_down_and_records_first_failure() {
         let shutdown = CancellationToken::new();
         let supervisor = Supervisor::new(shutdown.clone());
         supervisor.scoped(shutdown.child_token()).supervise("first", async {}).await;
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn expected_returns_are_not_failures_but_panics_always_are() {
+    async fn expected_return_succeeds_and_panic_fails() {
         let (shutdown, scope) = (CancellationToken::new(), CancellationToken::new());
         let supervisor = Supervisor::new(shutdown.clone());
         supervisor.supervise_finite("finite", async {}).await;

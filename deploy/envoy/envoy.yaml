@@ -1,10 +1,13 @@
-# Envoy beside an application, with certificates from the agent of its host: it needs no files and no restart when they are renewed.
+# Envoy as a sidecar that gets its certificates from the local agent over SDS. Renewal needs no files and no restart.
 #
-#   inbound    0.0.0.0:8443     mutual TLS, from one caller, to the application on 127.0.0.1:8080
-#   outbound   127.0.0.1:9000   plain HTTP from the application, mutual TLS to its peer
+#   inbound    0.0.0.0:8443     mutual TLS from one allowed caller, forwarded to the application on 127.0.0.1:8080
+#   outbound   127.0.0.1:9000   plain HTTP from the application, forwarded to its peer over mutual TLS
 #
-# Names that the agent knows (SDS): `default` or a SPIFFE ID for a certificate and its key; `ROOTCA` for the bundle of the own trust domain,
-# `spiffe://other.example` for that of another, `ALL` for all of them, each for its own trust domain alone.
+# SDS resource names that the agent serves:
+#   `default` or a SPIFFE ID   a certificate and its private key
+#   `ROOTCA`                   the bundle of the local trust domain
+#   `spiffe://other.example`   the bundle of a federated trust domain
+#   `ALL`                      all bundles, each trusted only for its own trust domain
 
 node: { id: envoy, cluster: example }
 
@@ -28,7 +31,7 @@ static_resources:
                         transport_api_version: V3
                         grpc_services: [{ envoy_grpc: { cluster_name: agent } }]
                 combined_validation_context:
-                  # Without this every workload of the trust domain may call.
+                  # Without this matcher, any workload in the trust domain can connect.
                   default_validation_context:
                     match_typed_subject_alt_names:
                       - san_type: URI

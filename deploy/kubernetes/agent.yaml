@@ -1,11 +1,13 @@
-# An agent on every node of Kubernetes. It joins by its service-account token, and waits for the ConfigMap that says which cluster is meant.
+# Runs an agent on every Kubernetes node. The agent attests with its service account token. Its pod waits for the
+# ConfigMap `cluster`, which identifies the Chancery cluster.
 
 apiVersion: v1
 kind: ServiceAccount
 metadata: { name: agent, namespace: chancery }
 
 ---
-# To ask the kubelet of its node which pods run there. From Kubernetes 1.33 on `nodes/pods` is enough and gives much less: change it there.
+# Lets the agent list pods through the local kubelet. On Kubernetes 1.33 or later, change the resource to `nodes/pods`,
+# which is sufficient and grants far less access.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: chancery-agent }
@@ -30,7 +32,7 @@ spec:
     metadata: { labels: { app: agent } }
     spec:
       serviceAccountName: agent
-      # Without it the kernel does not name the processes that call.
+      # Required for the kernel to report the PIDs of calling processes.
       hostPID: true
       securityContext:
         seccompProfile: { type: RuntimeDefault }
@@ -39,7 +41,8 @@ spec:
           image: chancery
           args:
             - agent
-            # Below the host's folder, which Kubernetes makes readable for everybody: an agent takes none that others may enter.
+            # Use a subdirectory: Kubernetes makes the hostPath world-readable, and the agent rejects a data directory
+            # that other users can access.
             - --data-dir=/var/lib/chancery-agent/data
             - --addr=chancery-0.chancery.chancery.svc:7443,chancery-1.chancery.chancery.svc:7443,chancery-2.chancery.chancery.svc:7443
             - --attestor=k8s
@@ -52,23 +55,23 @@ spec:
             - { name: CLUSTER, valueFrom: { configMapKeyRef: { name: cluster, key: id } } }
             - { name: CLUSTER_KEY, valueFrom: { configMapKeyRef: { name: cluster, key: key } } }
             - { name: HOST_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
-          # Ready while workloads are served and their certificates renewed in time (docs/operate/agent.md).
+          # Ready while the agent serves workloads and renews their certificates on time (docs/operate/agent.md).
           readinessProbe:
             exec: { command: [chancery, agent, health] }
             timeoutSeconds: 5
             periodSeconds: 30
           resources:
             requests: { cpu: 50m, memory: 64Mi }
-            # Ten thousand workloads on one node stay below it (docs/BENCHMARKS.md).
+            # Enough for 10,000 workloads on one node (docs/BENCHMARKS.md).
             limits: { memory: 256Mi }
           securityContext:
-            # The host's folders are root's.
+            # The hostPath directories are owned by root.
             runAsUser: 0
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-              # To see the programs of other users.
+              # Required to inspect the executables of other users' processes.
               add: [SYS_PTRACE]
           volumeMounts:
             - { name: socket, mountPath: /run/chancery }

@@ -1,15 +1,16 @@
-# Three members, each with a name and a volume that stay when its pod goes.
+# A three-node Chancery cluster. Each node has a stable DNS name and a persistent volume.
 
 apiVersion: v1
 kind: Namespace
 metadata:
   name: chancery
   labels:
-    # For the agents, which need the host's processes and folders; the members would do with `restricted`.
+    # The agents need hostPID and hostPath volumes. The servers alone could run under `restricted`.
     pod-security.kubernetes.io/enforce: privileged
 
 ---
-# Gives each member its name: chancery-0.chancery.chancery.svc, also while it is sealed, for somebody has to reach it then.
+# Gives each node a DNS name such as chancery-0.chancery.chancery.svc. Names are published for pods that are not ready,
+# because a sealed node must be reachable.
 apiVersion: v1
 kind: Service
 metadata: { name: chancery, namespace: chancery }
@@ -22,17 +23,18 @@ spec:
     - { name: peer, port: 7444 }
 
 ---
-# deploy/conf/chancery_full.toml has every setting.
+# See deploy/conf/chancery_full.toml for all settings.
 apiVersion: v1
 kind: ConfigMap
 metadata: { name: chancery, namespace: chancery }
 data:
   chancery.toml: |
-    # Below the volume's own folder, which Kubernetes opens to a group: a node takes none that others may enter.
+    # Use a subdirectory: Kubernetes makes the volume root group-accessible, and the node rejects a data directory that
+    # other users can access.
     data_dir = "/var/lib/chancery/node"
 
     [health]
-    # The kubelet asks from outside of the pod. Who else may is for the NetworkPolicy to say.
+    # Kubelet probes come from outside the pod. The NetworkPolicy controls all other access.
     listen = "0.0.0.0:7445"
 
     [seal]
@@ -49,14 +51,14 @@ metadata: { name: chancery, namespace: chancery }
 spec:
   replicas: 3
   serviceName: chancery
-  # All at once: the first is not ready before a majority is there.
+  # Start all pods together, because the first is not ready until there is a quorum.
   podManagementPolicy: Parallel
   selector: { matchLabels: { app: chancery } }
   template:
     metadata: { labels: { app: chancery } }
     spec:
       automountServiceAccountToken: false
-      # It is told by SIGTERM, and ends within 15 s at the most.
+      # A node shuts down within 15 seconds of SIGTERM.
       terminationGracePeriodSeconds: 30
       affinity:
         podAntiAffinity:
@@ -67,13 +69,14 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        # Once, for the new volume. `Always` would open the node's files to the group at every start, and it refuses them then.
+        # Change ownership only on a new volume. `Always` would make the files group-accessible on every start, and the
+        # node would reject them.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: chancery
           image: chancery
-          # A join token is named after its pod, and is ignored once the node belongs to a cluster.
+          # Each join token file is named after its pod. It is ignored once the node belongs to a cluster.
           command:
             - /bin/sh
             - -euc
@@ -94,13 +97,13 @@ spec:
             - { name: api, containerPort: 7443 }
             - { name: peer, containerPort: 7444 }
             - { name: health, containerPort: 7445 }
-          # Whether it would serve a request now: not while it is sealed, drained or cut off.
+          # Ready if the node can serve requests, that is, if it is not sealed, drained or partitioned.
           readinessProbe: { httpGet: { path: /readyz, port: 7445 }, periodSeconds: 5 }
-          # Whether the process answers at all. A slow disk is no reason to lose a member, so it has a minute.
+          # Checks only that the process responds. Allows one minute, so that a slow disk does not cause a restart.
           livenessProbe: { httpGet: { path: /healthz, port: 7445 }, timeoutSeconds: 5, periodSeconds: 10, failureThreshold: 6 }
           resources:
             requests: { cpu: 250m, memory: 512Mi }
-            # A start with a million keys stays below it (docs/BENCHMARKS.md).
+            # Enough to start with one million keys (docs/BENCHMARKS.md).
             limits: { memory: 2Gi }
           securityContext:
             allowPrivilegeEscalation: false
@@ -130,7 +133,7 @@ spec:
         resources: { requests: { storage: 10Gi } }
 
 ---
-# Two of three are a majority.
+# A quorum needs two of the three nodes.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: { name: chancery, namespace: chancery }
@@ -139,7 +142,8 @@ spec:
   selector: { matchLabels: { app: chancery } }
 
 ---
-# The API is for everybody, the peer port for members, health and metrics for nobody but the kubelet, which no policy keeps out.
+# Allows the API port from anywhere and the peer port only from Chancery nodes. The health and metrics port is reachable
+# only by the kubelet, which network policies do not block.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: { name: chancery, namespace: chancery }

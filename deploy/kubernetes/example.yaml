@@ -1,5 +1,6 @@
-# Two services: `caller` asks `peer` every few seconds. Neither knows of certificates: Envoy beside each of them does, with deploy/envoy/envoy.yaml in the
-# ConfigMap `envoy`. Who they are is said by their service accounts.
+# Two example services: `caller` sends a request to `peer` every few seconds. Envoy sidecars handle the certificates,
+# configured by deploy/envoy/envoy.yaml in the ConfigMap `envoy`. Each service's identity comes from its service
+# account.
 
 apiVersion: v1
 kind: ServiceAccount

@@ -1,12 +1,12 @@
-//! Every decoder of bytes that come from outside of a trust boundary or from a disk, and a fuzzer that runs them.
+//! Fuzz targets for every decoder that reads untrusted input or data from disk.
 //!
-//! [`targets`] says what is decoded and what must hold of it; [`engine`] runs them and knows nothing of it. `make fuzz` runs all of them;
-//! the tests of this crate replay the committed seeds, without coverage. Nothing imports this crate.
+//! [`targets`] defines the decoders and the properties to check. `make fuzz` runs all targets with coverage guidance.
+//! This crate's tests replay the committed seeds without coverage. No other crate depends on this one.
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::indexing_slicing,
-    reason = "a target that cannot go on has found something"
+    reason = "a panic in a fuzz target is a finding"
 )]
 
 pub mod engine;

@@ -1,6 +1,7 @@
-//! `fuzz`: runs the targets, replays an input, writes the seeds. `make fuzz` builds it with coverage.
+//! The `fuzz` binary: runs targets, replays inputs and regenerates seeds. `make fuzz` builds it with coverage
+//! instrumentation.
 
-#![expect(clippy::print_stdout, reason = "a child tells its parent what became of it")]
+#![expect(clippy::print_stdout, reason = "a child process reports its summary to the parent on stdout")]
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -10,54 +11,54 @@ use clap::{Parser, Subcommand};
 use fuzz::engine::{Target, corpus, probe, run, supervise};
 use fuzz::targets;
 
-/// Committed for each target.
+/// Maximum total size of the committed seeds of one target.
 const SEED_BYTES_MAX: usize = 4_096;
 
 #[derive(Parser)]
-#[command(about = "Every decoder of bytes from outside, under coverage-guided mutation")]
+#[command(about = "Run coverage-guided fuzzing on the decoders of untrusted input")]
 struct Arguments {
     #[command(subcommand)]
-    command: Verb,
+    command: FuzzCommand,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Names the targets.
+enum FuzzCommand {
+    /// List the fuzz targets.
     List,
-    /// Runs the targets, each for so many seconds.
+    /// Run each target for a fixed time.
     Run {
-        /// For how long each.
+        /// Seconds to run each target.
         #[arg(long, default_value_t = 60)]
         seconds: u64,
-        /// Where chance begins.
+        /// Seed for the random number generator.
         #[arg(long, default_value_t = 1)]
         seed: u64,
-        /// Some of them, by the beginning of their names; all when none is given.
+        /// Name prefixes of the targets to run. Defaults to all targets.
         names: Vec<String>,
     },
-    /// Decodes one file.
+    /// Run one target on one input file.
     Replay {
-        /// The target.
+        /// Target name.
         name: String,
-        /// The input.
+        /// Path of the input file.
         file: PathBuf,
     },
-    /// Makes fuzz/corpus anew: of what was found, a few kilobytes a target that cover more than what the encoders make.
+    /// Regenerate fuzz/corpus, keeping a few kilobytes of inputs per target that add coverage to the generated seeds.
     Seeds,
-    /// One target, for `run`.
+    /// Run one target as a child process of `run`.
     #[command(hide = true)]
     Child {
-        /// The target.
+        /// Target name.
         name: String,
-        /// For how long.
+        /// Seconds to run the target.
         seconds: u64,
-        /// Where chance begins.
+        /// Seed for the random number generator.
         seed: u64,
     },
 }
 
 fn main() -> ExitCode {
-    match carry_out(Arguments::parse().command) {
+    match execute(Arguments::parse().command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -67,52 +68,53 @@ fn main() -> ExitCode {
     }
 }
 
-fn carry_out(verb: Verb) -> Result<bool, Box<dyn std::error::Error>> {
-    // What decoders log of an input is put into words as well, for nobody to read.
+fn execute(command: FuzzCommand) -> Result<bool, Box<dyn std::error::Error>> {
+    // Format and discard log events, so that logging of untrusted input is fuzzed too.
     tracing_subscriber::fmt().with_writer(std::io::sink).init();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let folders = supervise::Folders { seeds: root.join("corpus"), work: root.with_file_name("target").join("fuzz") };
-    match verb {
-        Verb::List => targets::ALL.iter().for_each(|target| println!("{}", target.name)),
-        Verb::Run { seconds, seed, names } => {
+    let dirs = supervise::Folders { seeds: root.join("corpus"), work: root.with_file_name("target").join("fuzz") };
+    match command {
+        FuzzCommand::List => targets::ALL.iter().for_each(|target| println!("{}", target.name)),
+        FuzzCommand::Run { seconds, seed, names } => {
             if probe::edges() == 0 {
-                return Err("this build counts no edges and would search blindly: try `make fuzz`".into());
+                return Err("this build has no coverage instrumentation: run `make fuzz`".into());
             }
-            let wanted = |target: &&Target| names.is_empty() || names.iter().any(|name| target.name.starts_with(name));
-            let wanted: Vec<Target> = targets::ALL.iter().filter(wanted).copied().collect();
-            if wanted.is_empty() {
-                return Err(format!("no target is called {names:?}: try `fuzz list`").into());
+            let selected =
+                |target: &&Target| names.is_empty() || names.iter().any(|name| target.name.starts_with(name));
+            let selected: Vec<Target> = targets::ALL.iter().filter(selected).copied().collect();
+            if selected.is_empty() {
+                return Err(format!("no target matches {names:?}: run `fuzz list`").into());
             }
-            return Ok(supervise::run(&wanted, seconds, seed, &folders)?);
+            return Ok(supervise::run(&selected, seconds, seed, &dirs)?);
         }
-        Verb::Replay { name, file } => run::replay(named(&name)?, &std::fs::read(file)?),
-        Verb::Seeds => {
+        FuzzCommand::Replay { name, file } => run::replay(find_target(&name)?, &std::fs::read(file)?),
+        FuzzCommand::Seeds => {
             for target in targets::ALL {
-                let folder = folders.seeds.join(target.name);
-                let known = corpus::read(&folder)?.into_iter().chain(corpus::read(&folders.found(target.name))?);
-                let kept = run::distil(target, known.map(|(_, input)| input).collect(), SEED_BYTES_MAX);
-                if folder.exists() {
-                    std::fs::remove_dir_all(&folder)?;
+                let dir = dirs.seeds.join(target.name);
+                let inputs = corpus::read(&dir)?.into_iter().chain(corpus::read(&dirs.found(target.name))?);
+                let minimized = run::distil(target, inputs.map(|(_, input)| input).collect(), SEED_BYTES_MAX);
+                if dir.exists() {
+                    std::fs::remove_dir_all(&dir)?;
                 }
-                kept.iter().try_for_each(|input| corpus::write(&folder, input).map(drop))?;
+                minimized.iter().try_for_each(|input| corpus::write(&dir, input).map(drop))?;
             }
             std::fs::remove_dir_all(fuzz::engine::scratch(std::process::id()))?;
         }
-        Verb::Child { name, seconds, seed } => {
+        FuzzCommand::Child { name, seconds, seed } => {
             let options = run::Options {
                 length: Duration::from_secs(seconds),
                 seed,
-                seeds: folders.seeds.join(&name),
-                found: folders.found(&name),
-                current: folders.current(&name),
+                seeds: dirs.seeds.join(&name),
+                found: dirs.found(&name),
+                current: dirs.current(&name),
             };
-            println!("{}", serde_json::to_string(&run::run(named(&name)?, &options)?)?);
+            println!("{}", serde_json::to_string(&run::run(find_target(&name)?, &options)?)?);
         }
     }
     Ok(true)
 }
 
-fn named(name: &str) -> Result<&'static Target, String> {
-    let found = targets::ALL.iter().find(|target| target.name == name);
-    found.ok_or_else(|| format!("no target is called `{name}`: try `fuzz list`"))
+fn find_target(name: &str) -> Result<&'static Target, String> {
+    let matching = targets::ALL.iter().find(|target| target.name == name);
+    matching.ok_or_else(|| format!("unknown target `{name}`: run `fuzz list`"))
 }

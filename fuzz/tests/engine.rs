@@ -1,4 +1,4 @@
-//! The fuzzer itself: that it notices what it has to notice, and does the same for the same seed.
+//! Tests that the fuzzing engine detects failures and is deterministic for a given seed.
 
 use std::panic::catch_unwind;
 
@@ -23,7 +23,7 @@ fn mutants(seed: u64) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn one_seed_gives_one_run_within_the_bounds() {
+fn mutation_is_deterministic_and_respects_max_length() {
     let one = mutants(1);
     assert_eq!(one, mutants(1));
     assert_ne!(one, mutants(2));
@@ -32,7 +32,7 @@ fn one_seed_gives_one_run_within_the_bounds() {
 }
 
 #[test]
-fn the_other_side_of_a_comparison_is_tried() {
+fn mutation_tries_comparison_operands() {
     let (mut rng, found) = (Rng::new(1), 0xdead_beef_u32.to_be_bytes());
     let material = Material { tokens: &[], other: b"", compares: &[(7, 0xdead_beef)], bytes_max: 64 };
     let tried = (0..5_000).any(|_| {
@@ -44,14 +44,14 @@ fn the_other_side_of_a_comparison_is_tried() {
 }
 
 #[test]
-fn what_is_new_is_new_once() {
+fn coverage_is_reported_as_new_once() {
     let mut coverage = Coverage::default();
     let mut counters = vec![0; 2_000];
     assert!(!coverage.is_new(&counters));
     counters[700] = 1;
     assert!(coverage.is_new(&counters) && !coverage.is_new(&counters));
     assert_eq!(coverage.edges, 1);
-    // Twice as often is news, once more is not.
+    // Only a count in a new power-of-two bucket is new coverage.
     counters[700] = 9;
     assert!(coverage.is_new(&counters));
     counters[700] = 10;
@@ -60,7 +60,7 @@ fn what_is_new_is_new_once() {
 }
 
 #[test]
-fn an_input_that_costs_too_much_memory_is_a_finding() {
+fn excessive_memory_use_fails_replay() {
     fn greedy(input: &[u8]) {
         std::hint::black_box(vec![1_u8; usize::from(input.len() > 3) << 22]);
     }

@@ -1,76 +1,81 @@
-//! What a version did (`docs/spec/activity.md`): sums that tell whether it is still needed.
+//! Per-version activity counters, which show whether a key version is still needed (`docs/spec/activity.md`).
 
 use serde::{Deserialize, Serialize};
 use types::Time;
 
-/// Uses of one version: those of a stretch of an audit log, or all of them, a row of the replicated state.
+/// Operation counts for one key version, either for a range of an audit log or as the total stored in the replicated
+/// state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct VersionActivity {
-    /// Ciphertexts, data keys, signatures and MACs that it made.
-    pub made: u64,
-    /// What it decrypted and verified.
-    pub opened: u64,
-    /// Ciphertexts of it that were encrypted again, by whatever version.
-    pub rewrapped: u64,
-    /// Uses that were refused because it is not to be used any more.
-    pub refused: u64,
-    /// When it last made something.
-    pub made_last: Option<Time>,
-    /// When it was last opened, rewrapped or refused.
-    pub needed_last: Option<Time>,
+    /// Number of ciphertexts, data keys, signatures and MACs produced.
+    pub protect_count: u64,
+    /// Number of decryptions and verifications.
+    pub process_count: u64,
+    /// Number of this version's ciphertexts that were re-encrypted, under any version.
+    pub rewrap_count: u64,
+    /// Number of operations refused because the version is no longer usable.
+    pub refusal_count: u64,
+    /// Time of the last protect operation.
+    pub last_protect_time: Option<Time>,
+    /// Time of the last process, rewrap or refused operation.
+    pub last_needed_time: Option<Time>,
 }
 
-/// What one use was.
+/// The category of a counted operation. "Protect" and "process" follow NIST SP 800-57.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Used {
-    /// It made something.
-    Made,
-    /// It opened something.
-    Opened,
-    /// Something of it was encrypted again.
-    Rewrapped,
-    /// Somebody needed it and did not get it.
+pub enum ActivityKind {
+    /// The version produced a ciphertext, data key, signature or MAC.
+    Protect,
+    /// The version decrypted or verified data.
+    Process,
+    /// One of the version's ciphertexts was re-encrypted.
+    Rewrap,
+    /// An operation was refused because the version is no longer usable.
     Refused,
 }
 
 impl VersionActivity {
-    /// So many uses of one kind at that time.
+    /// Returns the activity for `count` operations of one kind at time `at`.
     #[must_use]
-    pub fn of(used: Used, count: u64, at: Time) -> Self {
-        let none = Self::default();
-        let needed_last = Some(at);
-        match used {
-            Used::Made => Self { made: count, made_last: Some(at), ..none },
-            Used::Opened => Self { opened: count, needed_last, ..none },
-            Used::Rewrapped => Self { rewrapped: count, needed_last, ..none },
-            Used::Refused => Self { refused: count, needed_last, ..none },
+    pub fn new(kind: ActivityKind, count: u64, at: Time) -> Self {
+        let empty = Self::default();
+        let last_needed_time = Some(at);
+        match kind {
+            ActivityKind::Protect => Self { protect_count: count, last_protect_time: Some(at), ..empty },
+            ActivityKind::Process => Self { process_count: count, last_needed_time, ..empty },
+            ActivityKind::Rewrap => Self { rewrap_count: count, last_needed_time, ..empty },
+            ActivityKind::Refused => Self { refusal_count: count, last_needed_time, ..empty },
         }
     }
 
-    /// Both together.
+    /// Adds the counts and keeps the later of each timestamp.
     #[must_use]
-    pub fn plus(self, other: Self) -> Self {
+    pub fn merge(self, other: Self) -> Self {
         Self {
-            made: self.made.saturating_add(other.made),
-            opened: self.opened.saturating_add(other.opened),
-            rewrapped: self.rewrapped.saturating_add(other.rewrapped),
-            refused: self.refused.saturating_add(other.refused),
-            made_last: self.made_last.max(other.made_last),
-            needed_last: self.needed_last.max(other.needed_last),
+            protect_count: self.protect_count.saturating_add(other.protect_count),
+            process_count: self.process_count.saturating_add(other.process_count),
+            rewrap_count: self.rewrap_count.saturating_add(other.rewrap_count),
+            refusal_count: self.refusal_count.saturating_add(other.refusal_count),
+            last_protect_time: self.last_protect_time.max(other.last_protect_time),
+            last_needed_time: self.last_needed_time.max(other.last_needed_time),
         }
     }
 
-    /// With no time outside of these two: a node's clock may say anything.
+    /// Clamps the timestamps to `earliest..=latest`, because a node's clock may be wrong.
     #[must_use]
-    pub fn between(self, earliest: Time, latest: Time) -> Self {
-        let within = |time: Option<Time>| time.map(|time| time.clamp(earliest.min(latest), latest));
-        Self { made_last: within(self.made_last), needed_last: within(self.needed_last), ..self }
+    pub fn clamp_times(self, earliest: Time, latest: Time) -> Self {
+        let clamp = |time: Option<Time>| time.map(|time| time.clamp(earliest.min(latest), latest));
+        Self {
+            last_protect_time: clamp(self.last_protect_time),
+            last_needed_time: clamp(self.last_needed_time),
+            ..self
+        }
     }
 
-    /// When it was last used in any way.
+    /// Returns the time of the most recent operation of any kind.
     #[must_use]
-    pub fn last(&self) -> Option<Time> {
-        self.made_last.max(self.needed_last)
+    pub fn last_use_time(&self) -> Option<Time> {
+        self.last_protect_time.max(self.last_needed_time)
     }
 }
 
@@ -79,31 +84,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uses_add_up_and_the_last_one_is_remembered() {
-        let sum = [(Used::Made, 3, 50), (Used::Opened, 2, 70), (Used::Rewrapped, 1, 60), (Used::Refused, 4, 10)]
-            .into_iter()
-            .fold(VersionActivity::default(), |sum, (used, count, at)| {
-                sum.plus(VersionActivity::of(used, count, Time(at)))
-            });
+    fn merge_sums_counts_and_keeps_latest_times() {
+        let sum = [
+            (ActivityKind::Protect, 3, 50),
+            (ActivityKind::Process, 2, 70),
+            (ActivityKind::Rewrap, 1, 60),
+            (ActivityKind::Refused, 4, 10),
+        ]
+        .into_iter()
+        .fold(VersionActivity::default(), |sum, (kind, count, at)| {
+            sum.merge(VersionActivity::new(kind, count, Time(at)))
+        });
         let expected = VersionActivity {
-            made: 3,
-            opened: 2,
-            rewrapped: 1,
-            refused: 4,
-            made_last: Some(Time(50)),
-            needed_last: Some(Time(70)),
+            protect_count: 3,
+            process_count: 2,
+            rewrap_count: 1,
+            refusal_count: 4,
+            last_protect_time: Some(Time(50)),
+            last_needed_time: Some(Time(70)),
         };
         assert_eq!(sum, expected);
-        assert_eq!(sum.last(), Some(Time(70)));
-        assert_eq!(VersionActivity::default().last(), None);
+        assert_eq!(sum.last_use_time(), Some(Time(70)));
+        assert_eq!(VersionActivity::default().last_use_time(), None);
     }
 
     #[test]
-    fn a_clock_that_is_off_moves_no_time_out_of_its_bounds() {
-        let used = VersionActivity::of(Used::Opened, 1, Time(500));
-        assert_eq!(used.between(Time(100), Time(400)).needed_last, Some(Time(400)));
-        assert_eq!(used.between(Time(600), Time(700)).needed_last, Some(Time(600)));
-        assert_eq!(used.between(Time(600), Time(400)).needed_last, Some(Time(400)), "the latest counts");
-        assert_eq!(used.between(Time(0), Time(900)).made_last, None);
+    fn skewed_timestamps_are_clamped() {
+        let activity = VersionActivity::new(ActivityKind::Process, 1, Time(500));
+        assert_eq!(activity.clamp_times(Time(100), Time(400)).last_needed_time, Some(Time(400)));
+        assert_eq!(activity.clamp_times(Time(600), Time(700)).last_needed_time, Some(Time(600)));
+        assert_eq!(
+            activity.clamp_times(Time(600), Time(400)).last_needed_time,
+            Some(Time(400)),
+            "`latest` takes precedence"
+        );
+        assert_eq!(activity.clamp_times(Time(0), Time(900)).last_protect_time, None);
     }
 }

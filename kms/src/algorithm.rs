@@ -1,5 +1,7 @@
-//! What a key can do, as a table: a new algorithm of a primitive that is there is one row here, one value in the API and one line in
-//! docs/spec/keys.md. A new primitive is a file in `crypto` beside it, and the compiler asks for each arm that it needs.
+//! The table of key algorithms and their properties.
+//!
+//! To add an algorithm for an existing primitive, add a row here, a value in the API and a line in docs/spec/keys.md. A
+//! new primitive also needs a module in `crypto`; the compiler then reports the missing match arms.
 
 use std::ops::RangeInclusive;
 
@@ -13,35 +15,36 @@ use crate::Suite;
 
 macro_rules! algorithms {
     ($($(#[$doc:meta])* $variant:ident = $text:literal, $number:literal, $primitive:expr;)*) => {
-        /// The algorithm of a key, fixed when the key is made. New algorithms go at the end: the order is stored.
+        /// A key's algorithm, fixed at creation. Append new variants at the end, because the variant index is stored.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Algorithm {
             $($(#[$doc])* $variant,)*
         }
 
         impl Algorithm {
-            /// Every algorithm, in stored order.
+            /// All algorithms, in stored order.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// Its name in the API and on the command line.
+            /// Returns the name used in the API and the CLI.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $text,)* }
             }
 
-            /// Its stored number, bound into the wrapping of its material (`docs/spec/wrapping.md`).
+            /// Returns the stored number, which is authenticated when key material is wrapped
+            /// (`docs/spec/wrapping.md`).
             #[must_use]
             pub const fn number(self) -> u8 {
                 match self { $(Self::$variant => $number,)* }
             }
 
-            /// What it is made of.
+            /// Returns the underlying cryptographic primitive.
             #[must_use]
             pub const fn primitive(self) -> Primitive {
                 match self { $(Self::$variant => $primitive,)* }
             }
 
-            /// The algorithm of that name.
+            /// Returns the algorithm with this name, if any.
             #[must_use]
             pub fn parse(text: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|algorithm| algorithm.as_str() == text)
@@ -50,22 +53,23 @@ macro_rules! algorithms {
     };
 }
 
-/// The primitive of an algorithm, which says what its keys are for.
+/// The cryptographic primitive of an algorithm, which determines the purpose of its keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Primitive {
-    /// Ciphertext v1 of that suite.
+    /// Symmetric encryption to ciphertext v1 with the given suite.
     Encrypt(Suite),
-    /// HMAC.
+    /// HMAC with the given hash function.
     Mac(HashFunction),
-    /// Signatures by keys of that type.
+    /// Digital signatures with the given key type and scheme.
     Sign(KeyType, SignatureScheme),
-    /// RSA-OAEP with SHA-256: everybody encrypts to the public key, the private one decrypts.
+    /// RSA-OAEP with SHA-256. Clients encrypt with the public key, and the service decrypts.
     Oaep(KeyType),
-    /// RSA-OAEP with SHA-256 and AES-KWP: others wrap keys to the public key, and a node unwraps them, for itself only.
+    /// RSA-OAEP with SHA-256, combined with AES-KWP. Clients wrap keys with the public key. A node unwraps them for
+    /// import and never returns the result.
     KeyWrap(KeyType),
 }
 
-/// What a key may be used for: follows from its algorithm, so it is fixed when the key is made.
+/// The operations that a key supports. The purpose follows from the algorithm, so it is fixed at creation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Purpose {
     /// Encrypt, Decrypt, GenerateDataKey, ReEncrypt.
@@ -76,23 +80,23 @@ pub enum Purpose {
     SignVerify,
     /// AsymmetricDecrypt.
     AsymmetricDecrypt,
-    /// ImportKey, ImportKeyVersion. No verb hands out what it opens: whoever could decrypt with such a key could read every key that is
-    /// brought under it.
+    /// ImportKey, ImportKeyVersion. No operation returns the unwrapped data, because a caller who could decrypt with
+    /// this key could read every key imported under it.
     Import,
 }
 
 algorithms! {
-    /// Encrypts and decrypts: AES-256-GCM under a key derived for each message (ciphertext v1, suite 1).
+    /// AES-256-GCM encryption with a key derived per message (ciphertext v1, suite 1).
     Aes256Gcm = "AES_256_GCM", 0, Primitive::Encrypt(Suite::Aes256Gcm);
-    /// The same with ChaCha20-Poly1305 (suite 2).
+    /// ChaCha20-Poly1305 encryption with a key derived per message (ciphertext v1, suite 2).
     ChaCha20Poly1305 = "CHACHA20_POLY1305", 1, Primitive::Encrypt(Suite::ChaCha20Poly1305);
-    /// HMAC-SHA-256 under a key of 32 bytes.
+    /// HMAC-SHA-256. Generated keys are 32 bytes long.
     HmacSha256 = "HMAC_SHA_256", 2, Primitive::Mac(HashFunction::Sha256);
-    /// HMAC-SHA-384 under a key of 48 bytes.
+    /// HMAC-SHA-384. Generated keys are 48 bytes long.
     HmacSha384 = "HMAC_SHA_384", 3, Primitive::Mac(HashFunction::Sha384);
-    /// HMAC-SHA-512 under a key of 64 bytes.
+    /// HMAC-SHA-512. Generated keys are 64 bytes long.
     HmacSha512 = "HMAC_SHA_512", 4, Primitive::Mac(HashFunction::Sha512);
-    /// Ed25519 signatures of messages.
+    /// Ed25519. Signs messages only, not digests.
     Ed25519 = "ED25519", 5, Primitive::Sign(KeyType::Ed25519, SignatureScheme::Ed25519);
     /// ECDSA over P-256 with SHA-256.
     EcdsaP256Sha256 = "ECDSA_P256_SHA_256", 6, Primitive::Sign(KeyType::P256, SignatureScheme::EcdsaP256);
@@ -116,9 +120,9 @@ algorithms! {
     RsaOaep3072Sha256 = "RSA_OAEP_3072_SHA_256", 15, Primitive::Oaep(KeyType::Rsa3072);
     /// RSAES-OAEP, 4,096 bits, SHA-256.
     RsaOaep4096Sha256 = "RSA_OAEP_4096_SHA_256", 16, Primitive::Oaep(KeyType::Rsa4096);
-    /// Unwraps imported keys, 3,072 bits, SHA-256.
+    /// RSA-AES key wrap for import, 3,072 bits, SHA-256.
     RsaAesKeyWrap3072Sha256 = "RSA_AES_KEY_WRAP_3072_SHA_256", 17, Primitive::KeyWrap(KeyType::Rsa3072);
-    /// Unwraps imported keys, 4,096 bits, SHA-256.
+    /// RSA-AES key wrap for import, 4,096 bits, SHA-256.
     RsaAesKeyWrap4096Sha256 = "RSA_AES_KEY_WRAP_4096_SHA_256", 18, Primitive::KeyWrap(KeyType::Rsa4096);
     /// RSASSA-PSS, 4,096 bits, SHA-256.
     RsaPss4096Sha256 = "RSA_PSS_4096_SHA_256", 19, Primitive::Sign(KeyType::Rsa4096, SignatureScheme::RsaPss(HashFunction::Sha256));
@@ -127,7 +131,7 @@ algorithms! {
 }
 
 impl Algorithm {
-    /// What its keys may be used for.
+    /// Returns the purpose of keys with this algorithm.
     #[must_use]
     pub const fn purpose(self) -> Purpose {
         match self.primitive() {
@@ -139,18 +143,19 @@ impl Algorithm {
         }
     }
 
-    /// Bytes of a version's material; none for key pairs, whose private half is a PKCS#8 document of its own length.
+    /// Returns the length in bytes of a generated secret, or `None` for key pairs, whose private key is a
+    /// variable-length PKCS#8 document.
     #[must_use]
     pub const fn secret_bytes(self) -> Option<usize> {
         match self.primitive() {
             Primitive::Encrypt(_) => Some(32),
-            Primitive::Mac(hash) => Some(hash.bytes()),
+            Primitive::Mac(hash) => Some(hash.output_len()),
             Primitive::Sign(..) | Primitive::Oaep(_) | Primitive::KeyWrap(_) => None,
         }
     }
 
-    /// The lengths in bytes that an imported secret may have, or `None` for key pairs. HMAC accepts keys of any length
-    /// (RFC 2104 section 3), so it is not limited to the length of generated keys.
+    /// Returns the allowed lengths in bytes of an imported secret, or `None` for key pairs. HMAC accepts keys of any
+    /// length (RFC 2104 section 3), so it is not limited to the length of generated keys.
     #[must_use]
     pub fn secret_lengths(self) -> Option<RangeInclusive<usize>> {
         match self.primitive() {
@@ -159,7 +164,7 @@ impl Algorithm {
         }
     }
 
-    /// The type of its key pairs; none for secrets without a public half.
+    /// Returns the key pair type, or `None` for symmetric algorithms.
     #[must_use]
     pub const fn key_type(self) -> Option<KeyType> {
         match self.primitive() {
@@ -168,69 +173,71 @@ impl Algorithm {
         }
     }
 
-    /// Whether making a version takes long enough to be done aside: RSA does.
+    /// Returns whether key generation is slow enough to run in the background. This is true for RSA.
     #[must_use]
-    pub const fn is_slow_to_make(self) -> bool {
+    pub const fn is_slow_to_generate(self) -> bool {
         matches!(self.key_type(), Some(KeyType::Rsa2048 | KeyType::Rsa3072 | KeyType::Rsa4096))
     }
 
-    /// The suite of its ciphertexts.
+    /// Returns the ciphertext suite.
     ///
     /// # Errors
-    /// `WrongPurpose` when it makes none.
+    /// Returns `WrongPurpose` if this is not a symmetric encryption algorithm.
     pub fn suite(self) -> Result<Suite, Refusal> {
         match self.primitive() {
             Primitive::Encrypt(suite) => Ok(suite),
-            _ => Err(self.not_for(Purpose::EncryptDecrypt)),
+            _ => Err(self.wrong_purpose(Purpose::EncryptDecrypt)),
         }
     }
 
-    /// The hash of its tags.
+    /// Returns the HMAC hash function.
     ///
     /// # Errors
-    /// `WrongPurpose` when it makes none.
+    /// Returns `WrongPurpose` if this is not a MAC algorithm.
     pub fn mac_hash(self) -> Result<HashFunction, Refusal> {
         match self.primitive() {
             Primitive::Mac(hash) => Ok(hash),
-            _ => Err(self.not_for(Purpose::Mac)),
+            _ => Err(self.wrong_purpose(Purpose::Mac)),
         }
     }
 
-    /// The scheme of its signatures.
+    /// Returns the signature scheme.
     ///
     /// # Errors
-    /// `WrongPurpose` when it makes none.
+    /// Returns `WrongPurpose` if this is not a signature algorithm.
     pub fn signature_scheme(self) -> Result<SignatureScheme, Refusal> {
         match self.primitive() {
             Primitive::Sign(_, scheme) => Ok(scheme),
-            _ => Err(self.not_for(Purpose::SignVerify)),
+            _ => Err(self.wrong_purpose(Purpose::SignVerify)),
         }
     }
 
-    /// Whether its keys are for that.
+    /// Checks that the algorithm has the given purpose.
     ///
     /// # Errors
-    /// `WrongPurpose` when they are for something else.
+    /// Returns `WrongPurpose` if it has a different purpose.
     pub fn check_purpose(self, purpose: Purpose) -> Result<(), Refusal> {
-        if self.purpose() == purpose { Ok(()) } else { Err(self.not_for(purpose)) }
+        if self.purpose() == purpose { Ok(()) } else { Err(self.wrong_purpose(purpose)) }
     }
 
-    pub(crate) fn not_for(self, purpose: Purpose) -> Refusal {
-        let verb = match purpose {
+    pub(crate) fn wrong_purpose(self, purpose: Purpose) -> Refusal {
+        let operation = match purpose {
             Purpose::EncryptDecrypt => "encrypt",
-            Purpose::Mac => "make or verify a MAC",
+            Purpose::Mac => "generate or verify a MAC",
             Purpose::SignVerify => "sign or verify",
-            Purpose::AsymmetricDecrypt => "decrypt what was encrypted to a public key",
+            Purpose::AsymmetricDecrypt => "perform asymmetric decryption",
             Purpose::Import => "unwrap keys",
         };
-        let message =
-            format!("the key is for {} ({self}), it does not {verb}: use a key of another algorithm", self.purpose());
+        let message = format!(
+            "the key has purpose {} ({self}) and cannot {operation}: use a key with a different algorithm",
+            self.purpose()
+        );
         Refusal::new(Reason::WrongPurpose, message)
     }
 }
 
 impl Purpose {
-    /// Its name in the API.
+    /// Returns the name used in the API.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -260,17 +267,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_of_algorithms_lists_each() {
-        let page = include_str!("../../docs/spec/keys.md");
-        let listed =
-            page.lines().filter(|line| line.split('|').nth(1).is_some_and(|cell| cell.trim().parse::<u8>().is_ok()));
-        let listed: Vec<_> = listed.collect();
-        assert_eq!(listed.len(), Algorithm::ALL.len(), "docs/spec/keys.md");
-        for (line, algorithm) in listed.iter().zip(Algorithm::ALL) {
+    fn spec_lists_every_algorithm() {
+        let spec = include_str!("../../docs/spec/keys.md");
+        let rows =
+            spec.lines().filter(|line| line.split('|').nth(1).is_some_and(|cell| cell.trim().parse::<u8>().is_ok()));
+        let rows: Vec<_> = rows.collect();
+        assert_eq!(rows.len(), Algorithm::ALL.len(), "docs/spec/keys.md");
+        for (line, algorithm) in rows.iter().zip(Algorithm::ALL) {
             let material = algorithm.secret_bytes().map_or("PKCS#8".to_owned(), |bytes| format!("{bytes} bytes"));
             let expected =
                 format!("| {} | `{algorithm}` | `{}` | {material} |", algorithm.number(), algorithm.purpose());
-            assert!(line.starts_with(&expected), "docs/spec/keys.md: {line}, not {expected}");
+            assert!(line.starts_with(&expected), "docs/spec/keys.md: found {line}, expected {expected}");
         }
     }
 
@@ -299,8 +306,8 @@ mod tests {
 19 RSA_PSS_4096_SHA_256 SIGN_VERIFY
 20 RSA_PKCS1_4096_SHA_256 SIGN_VERIFY";
         assert_eq!(table.join("\n"), expected);
-        for (at, algorithm) in Algorithm::ALL.iter().enumerate() {
-            assert_eq!(usize::from(algorithm.number()), at);
+        for (index, algorithm) in Algorithm::ALL.iter().enumerate() {
+            assert_eq!(usize::from(algorithm.number()), index);
             assert_eq!(Algorithm::parse(algorithm.as_str()), Some(*algorithm));
             assert_eq!(postcard::to_stdvec(algorithm).expect("encodes"), [algorithm.number()]);
             assert_ne!(algorithm.secret_bytes().is_some(), algorithm.key_type().is_some());

@@ -1,45 +1,47 @@
-//! Check values: by which two people see that they have the same key, without seeing the key (`docs/spec/import.md` §5).
+//! Key check values, which let two parties confirm that they have the same key without revealing it
+//! (`docs/spec/import.md` §5).
 
 use crypto::{hash, mac};
 use serde::{Deserialize, Serialize};
 
 use crate::{Algorithm, Primitive, Suite};
 
-/// Bytes of one. Fewer than what HSMs may show (5, ANSI X9.24-1:2017), and what they do show.
-const BYTES: usize = 3;
+/// Length of a check value. HSMs commonly show 3 bytes; ANSI X9.24-1:2017 allows up to 5.
+const CHECK_VALUE_BYTES: usize = 3;
 
-/// The first bytes of something that only the key gives. It tells two keys apart, and nobody what they are.
+/// A short fingerprint that distinguishes keys without revealing them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct CheckValue([u8; BYTES]);
+pub struct CheckValue([u8; CHECK_VALUE_BYTES]);
 
 impl CheckValue {
-    /// Of a version's secret; none of a private key, whose public half has one.
+    /// Computes the check value of a symmetric key. Returns `None` for key pairs, which use
+    /// [`CheckValue::from_public_key`].
     #[must_use]
-    pub fn of_secret(algorithm: Algorithm, secret: &[u8]) -> Option<Self> {
+    pub fn from_secret(algorithm: Algorithm, secret: &[u8]) -> Option<Self> {
         match algorithm.primitive() {
-            // What HSMs show of an AES key: its CMAC of one block of zeros.
+            // Match HSMs, which show the CMAC of one zero block for an AES key.
             Primitive::Encrypt(Suite::Aes256Gcm) => {
-                Self::beginning(&mac::aes_cmac(secret.try_into().ok()?, &[0; 16]).ok()?)
+                Self::from_prefix(&mac::aes_cmac(secret.try_into().ok()?, &[0; 16]).ok()?)
             }
-            Primitive::Encrypt(Suite::ChaCha20Poly1305) | Primitive::Mac(_) => Self::beginning(&hash::sha256(secret)),
+            Primitive::Encrypt(Suite::ChaCha20Poly1305) | Primitive::Mac(_) => Self::from_prefix(&hash::sha256(secret)),
             Primitive::Sign(..) | Primitive::Oaep(_) | Primitive::KeyWrap(_) => None,
         }
     }
 
-    /// Of a public key, a DER SubjectPublicKeyInfo.
+    /// Computes the check value of a public key, given as a DER SubjectPublicKeyInfo.
     #[must_use]
-    pub fn of_public(public: &[u8]) -> Option<Self> {
-        Self::beginning(&hash::sha256(public))
+    pub fn from_public_key(public: &[u8]) -> Option<Self> {
+        Self::from_prefix(&hash::sha256(public))
     }
 
-    /// As it is shown: six digits.
+    /// Formats the check value as six hex digits.
     #[must_use]
     pub fn to_hex(self) -> String {
         self.0.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    fn beginning(of: &[u8]) -> Option<Self> {
-        of.first_chunk().copied().map(Self)
+    fn from_prefix(digest: &[u8]) -> Option<Self> {
+        digest.first_chunk().copied().map(Self)
     }
 }
 
@@ -47,16 +49,17 @@ impl CheckValue {
 mod tests {
     use super::*;
 
-    /// By the tools that somebody else has: `openssl mac -cipher AES-256-CBC -macopt hexkey:… CMAC` of 16 zeros, and `sha256sum`.
+    /// The expected values come from `openssl mac -cipher AES-256-CBC -macopt hexkey:… CMAC` over 16 zero bytes, and
+    /// from `sha256sum`.
     #[test]
-    fn others_have_the_same() {
-        let of = |algorithm, secret: &[u8]| CheckValue::of_secret(algorithm, secret).map(CheckValue::to_hex);
+    fn check_values_match_external_tools() {
+        let check_value = |algorithm, secret: &[u8]| CheckValue::from_secret(algorithm, secret).map(CheckValue::to_hex);
         let key = hex::decode("603deb1015ca71be2b73aef0857d77811f352c073b6108d72d9810a30914dff4").expect("hex");
-        assert_eq!(of(Algorithm::Aes256Gcm, &key).as_deref(), Some("1a0b2d"));
-        assert_eq!(of(Algorithm::ChaCha20Poly1305, &key).as_deref(), Some("b93c72"));
-        assert_eq!(of(Algorithm::HmacSha256, &key).as_deref(), Some("b93c72"));
-        assert_eq!(of(Algorithm::Aes256Gcm, &key[1..]), None, "no such key");
-        assert_eq!(of(Algorithm::Ed25519, &key), None, "its public half has one");
-        assert_eq!(CheckValue::of_public(&key).map(CheckValue::to_hex).as_deref(), Some("b93c72"));
+        assert_eq!(check_value(Algorithm::Aes256Gcm, &key).as_deref(), Some("1a0b2d"));
+        assert_eq!(check_value(Algorithm::ChaCha20Poly1305, &key).as_deref(), Some("b93c72"));
+        assert_eq!(check_value(Algorithm::HmacSha256, &key).as_deref(), Some("b93c72"));
+        assert_eq!(check_value(Algorithm::Aes256Gcm, &key[1..]), None, "invalid key length");
+        assert_eq!(check_value(Algorithm::Ed25519, &key), None, "key pairs use the public key's check value");
+        assert_eq!(CheckValue::from_public_key(&key).map(CheckValue::to_hex).as_deref(), Some("b93c72"));
     }
 }

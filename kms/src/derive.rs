@@ -1,49 +1,58 @@
-//! From material, salt, header and D to the key and the commitment of one message.
+//! Derives the per-message key and key commitment from the key material, salt, header and binding digest D.
 
 use crypto::{Secret, aead, kdf};
 use types::Refusal;
 
 use crate::{
-    header::{COMMITMENT_BYTES, Header, Identity, SALT_BYTES},
-    refuse,
+    header::{COMMITMENT_BYTES, Header, HeaderPrefix, SALT_BYTES},
+    refusals,
 };
 
-/// The key and the commitment of one message.
 struct MessageKeys {
     key: Secret<32>,
     commitment: [u8; COMMITMENT_BYTES],
 }
 
-/// The header of a new message and the key that seals its body.
-pub(crate) fn begin(
+/// Returns the header and the encryption key for a new message.
+pub(crate) fn for_encryption(
     material: &[u8; 32],
-    identity: Identity,
+    prefix: HeaderPrefix,
     salt: [u8; SALT_BYTES],
-    d: &[u8; 64],
+    binding_digest: &[u8; 64],
 ) -> (Header, aead::Key) {
-    let MessageKeys { key, commitment } = derive(material, identity, &salt, d);
-    let Identity { suite, kind, key_id, version } = identity;
-    (Header { suite, kind, key_id, version, salt, commitment }, aead::Key::of(suite.cipher(), key.expose()))
+    let MessageKeys { key, commitment } = derive(material, prefix, &salt, binding_digest);
+    let HeaderPrefix { suite, kind, key_id, version } = prefix;
+    (Header { suite, kind, key_id, version, salt, commitment }, aead::Key::with_cipher(suite.cipher(), key.expose()))
 }
 
-/// The key that opens the body, if the header's commitment is to this material and this binding.
+/// Returns the decryption key if the header's commitment matches this key material and binding.
 ///
-/// The commitment is compared first, in constant time: the ciphers alone would let whoever holds two keys make one body that
-/// opens under both.
-pub(crate) fn resume(material: &[u8; 32], header: &Header, d: &[u8; 64]) -> Result<aead::Key, Refusal> {
-    let ours = derive(material, header.identity(), &header.salt, d);
-    if !crypto::constant_time::eq(&ours.commitment, &header.commitment) {
-        return Err(refuse::unverified());
+/// The commitment is compared first, in constant time. The AEADs are not key-committing, so without this check an
+/// attacker with two keys could craft a body that decrypts under both.
+pub(crate) fn for_decryption(
+    material: &[u8; 32],
+    header: &Header,
+    binding_digest: &[u8; 64],
+) -> Result<aead::Key, Refusal> {
+    let derived = derive(material, header.prefix(), &header.salt, binding_digest);
+    if !crypto::constant_time::eq(&derived.commitment, &header.commitment) {
+        return Err(refusals::invalid_ciphertext());
     }
-    Ok(aead::Key::of(header.suite.cipher(), ours.key.expose()))
+    Ok(aead::Key::with_cipher(header.suite.cipher(), derived.key.expose()))
 }
 
-/// The two labels differ in their first letter and all that follows has a fixed length: the two infos never meet, so the
-/// published commitment says nothing about the key (HKDF-Expand is a PRF).
-fn derive(material: &[u8; 32], identity: Identity, salt: &[u8; SALT_BYTES], d: &[u8; 64]) -> MessageKeys {
-    let identity = identity.bytes();
+/// Derives the key and the commitment. The two HKDF labels differ in their first byte and the remaining input has a
+/// fixed length, so the info strings never collide. The public commitment therefore reveals nothing about the key
+/// (HKDF-Expand is a PRF).
+fn derive(
+    material: &[u8; 32],
+    prefix: HeaderPrefix,
+    salt: &[u8; SALT_BYTES],
+    binding_digest: &[u8; 64],
+) -> MessageKeys {
+    let prefix = prefix.to_bytes();
     let prk = kdf::extract_sha512(salt, material);
-    let key = prk.expand(&[b"enc", &identity, d]);
-    let commitment = *prk.expand(&[b"commit", &identity, d]).expose();
+    let key = prk.expand(&[b"enc", &prefix, binding_digest]);
+    let commitment = *prk.expand(&[b"commit", &prefix, binding_digest]).expose();
     MessageKeys { key, commitment }
 }

@@ -1,37 +1,38 @@
-//! Material for a new version. Draws random bytes, so it is never reached from `apply`.
+//! Generates key material for new versions. This module uses randomness, so `apply` must never call it.
 
-use crypto::{LockedBytes, Unverified, entropy, locked::LockError};
+use crypto::{LockedBytes, VerificationError, entropy, locked::LockError};
 
 use crate::{Algorithm, Origin};
 
-/// A new version's secret, and the public half of a key pair. In locked memory, for it may have to wait for its entry.
+/// The material of a new key version. The secret is kept in locked memory, because it may be held for some time before
+/// its log entry is proposed.
 #[derive(Debug)]
 pub struct NewMaterial {
-    /// The secret bytes, or the private key as PKCS#8.
+    /// The symmetric key, or the private key as PKCS#8.
     pub secret: LockedBytes,
-    /// DER SubjectPublicKeyInfo; empty for a secret without a public half.
+    /// The public key as a DER SubjectPublicKeyInfo. Empty for symmetric keys.
     pub public: Vec<u8>,
-    /// Where it is from.
+    /// Whether the material was generated or imported.
     pub origin: Origin,
 }
 
-/// Why there is no new material. Never the caller's fault.
+/// A failure to generate key material. This is never caused by the caller.
 #[derive(Debug, thiserror::Error)]
-pub enum DrawFault {
-    /// The primitive failed, as without random bytes.
-    #[error("the key could not be made")]
-    NotMade,
+pub enum KeyGenerationError {
+    /// The cryptographic primitive failed, for example because no randomness was available.
+    #[error("key generation failed")]
+    PrimitiveFailed,
     /// No more memory can be locked.
     #[error(transparent)]
     NoLockedMemory(#[from] LockError),
 }
 
 impl NewMaterial {
-    /// Draws material for a version of a key of that algorithm.
+    /// Generates key material for the given algorithm.
     ///
     /// # Errors
-    /// When the primitive fails, or no memory can be locked.
-    pub fn draw(algorithm: Algorithm) -> Result<Self, DrawFault> {
+    /// Returns an error if the primitive fails or no memory can be locked.
+    pub fn generate(algorithm: Algorithm) -> Result<Self, KeyGenerationError> {
         match (algorithm.secret_bytes(), algorithm.key_type()) {
             (Some(bytes), _) => {
                 let secret = LockedBytes::new(entropy::secret_bytes(bytes).expose())?;
@@ -42,13 +43,13 @@ impl NewMaterial {
                 let secret = LockedBytes::new(pair.private.expose())?;
                 Ok(Self { secret, public: pair.public, origin: Origin::Generated })
             }
-            (None, None) => Err(DrawFault::NotMade),
+            (None, None) => Err(KeyGenerationError::PrimitiveFailed),
         }
     }
 }
 
-impl From<Unverified> for DrawFault {
-    fn from(Unverified: Unverified) -> Self {
-        Self::NotMade
+impl From<VerificationError> for KeyGenerationError {
+    fn from(VerificationError: VerificationError) -> Self {
+        Self::PrimitiveFailed
     }
 }

@@ -1,15 +1,18 @@
-//! A key's life and the ciphertext format.
+//! Key lifecycle rules and the ciphertext format.
 //!
-//! - life: [`key`], [`version`], [`rotation`], [`destruction`], [`usage`], [`activity`], [`settings`], [`labels`], [`algorithm`] — the rows of the replicated state and the rules by which they
-//!   change; called from `apply`, so deterministic;
-//! - material: [`generate`], [`material`], [`wrapping`] — how a key version is made, wrapped at rest and held in locked memory;
-//! - material from and to elsewhere: [`transport`], [`check_value`] (`docs/spec/import.md`);
-//! - other verbs: [`mac`], [`signature`], [`signature_format`], [`public`] (`docs/spec/keys.md`);
-//! - ciphertext v1 (`docs/spec/ciphertext.md`): [`context`], [`binding`], [`header`], [`unary`], [`stream`],
+//! - Lifecycle: [`key`], [`version`], [`rotation`], [`destruction`], [`usage`], [`activity`], [`settings`] and
+//!   [`algorithm`] define rows of the replicated state and their transitions. They are called from `apply`, so they are
+//!   deterministic.
+//! - Key material: [`generate`], [`material`] and [`wrapping`] generate it, wrap it for storage and hold it in locked
+//!   memory.
+//! - Import and export (`docs/spec/import.md`): [`import_export`], [`check_value`].
+//! - MACs and asymmetric operations (`docs/spec/keys.md`): [`mac`], [`signature`], [`signature_format`],
+//!   [`public_key`].
+//! - Ciphertext v1 (`docs/spec/ciphertext.md`): [`context`], [`binding`], [`header`], [`unary`], [`stream`],
 //!   [`envelope`].
 //!
-//! It does not decide who may use a key, keeps no key by itself, and reads no clock. Only [`generate`] and signing draw random bytes, and
-//! neither is reached from `apply`: elsewhere time, salts and material are arguments.
+//! This crate does not authorize callers, store keys or read the clock. Only [`generate`], signing and export use
+//! randomness, and `apply` calls none of them. All other functions take the time, salts and key material as arguments.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod activity;
@@ -21,45 +24,45 @@ pub mod destruction;
 pub mod envelope;
 pub mod generate;
 pub mod header;
+pub mod import_export;
 pub mod key;
 pub mod mac;
 pub mod material;
-pub mod public;
+pub mod public_key;
 pub mod rotation;
 pub mod settings;
 pub mod signature;
 pub mod signature_format;
 pub mod stream;
-pub mod transport;
 pub mod unary;
 pub mod usage;
 pub mod version;
 pub mod wrapping;
 
 mod derive;
-mod refuse;
+mod refusals;
 mod segment;
 
-pub use activity::{Used, VersionActivity};
+pub use activity::{ActivityKind, VersionActivity};
 pub use algorithm::{Algorithm, Primitive, Purpose};
 pub use binding::Binding;
 pub use check_value::CheckValue;
 pub use context::EncryptionContext;
 pub use destruction::ScheduledDestruction;
 pub use envelope::EnvelopeHeader;
-pub use generate::{DrawFault, NewMaterial};
-pub use header::{Ciphertext, HEADER_BYTES, Header, Kind, SALT_BYTES, Suite};
+pub use generate::{KeyGenerationError, NewMaterial};
+pub use header::{Ciphertext, CiphertextKind, HEADER_BYTES, Header, SALT_BYTES, Suite};
+pub use import_export::{KeyFormat, Recipient, unwrap_import, wrap_export};
 pub use key::Key;
 pub use mac::{generate_mac, verify_mac};
 pub use material::KeyMaterial;
-pub use refuse::check_message;
+pub use refusals::check_message_len;
 pub use rotation::{Rotation, RotationCause};
-pub use settings::{Floors, KeyChange, KeySettings};
-pub use signature::{ToSign, asymmetric_decrypt, check_to_sign, sign, verify};
+pub use settings::{KeyChange, KeySettings, MinPeriods};
+pub use signature::{MessageOrDigest, asymmetric_decrypt, check_signing_input, sign, verify};
 pub use signature_format::SignatureFormat;
 pub use stream::{StreamDecryptor, StreamEncryptor};
-pub use transport::{KeyFormat, Recipient, unwrap_import, wrap_export};
 pub use unary::{decrypt, encrypt, re_encrypt};
 pub use usage::{LimitsChange, Usage, UsageChange, UsageLevel, UsageLimits, UsagePolicy, VersionUsage};
 pub use version::{KeyVersion, Origin, VersionState, WrappedMaterial};
-pub use wrapping::WrappingFault;
+pub use wrapping::KeyUnwrapError;

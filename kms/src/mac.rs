@@ -1,26 +1,27 @@
-//! Message authentication codes: HMAC (RFC 2104) over the message as it is.
+//! Message authentication codes: plain HMAC (RFC 2104) over the unmodified message.
 
 use types::{Reason, Refusal};
 
-use crate::{KeyMaterial, refuse};
+use crate::{KeyMaterial, refusals};
 
-/// The tag of a message of at most 64 KiB: as long as the hash.
+/// Computes the full-length HMAC tag of a message of at most 64 KiB.
 ///
 /// # Errors
-/// `LimitExceeded` for a longer message, `WrongPurpose` for material of another algorithm.
+/// Returns `LimitExceeded` if the message is too long, and `WrongPurpose` if the key is not a MAC key.
 pub fn generate_mac(material: &KeyMaterial, message: &[u8]) -> Result<Vec<u8>, Refusal> {
-    refuse::check_message(message)?;
+    refusals::check_message_len(message)?;
     Ok(material.algorithm().mac_hash()?.tag(material.expose(), &[message]))
 }
 
-/// Checks the tag of a message, all of it, in constant time.
+/// Verifies a full-length HMAC tag in constant time.
 ///
 /// # Errors
-/// `InvalidSignature` when it is another's; else as [`generate_mac`].
+/// Returns `InvalidSignature` if the tag does not match. Otherwise fails like [`generate_mac`].
 pub fn verify_mac(material: &KeyMaterial, message: &[u8], tag: &[u8]) -> Result<(), Refusal> {
-    refuse::check_message(message)?;
+    refusals::check_message_len(message)?;
     let verified = material.algorithm().mac_hash()?.verify(material.expose(), &[message], tag);
-    verified.map_err(|_| Refusal::new(Reason::InvalidSignature, "the MAC is not that of this message by this version"))
+    verified
+        .map_err(|_| Refusal::new(Reason::InvalidSignature, "the MAC is not valid for this message and key version"))
 }
 
 #[cfg(test)]
@@ -31,12 +32,12 @@ mod tests {
     use crate::Algorithm;
 
     fn material(algorithm: Algorithm) -> KeyMaterial {
-        let secret = vec![0x0b; algorithm.secret_bytes().expect("a secret")];
+        let secret = vec![0x0b; algorithm.secret_bytes().expect("symmetric algorithm")];
         KeyMaterial::new(types::KeyId([1; 16]), 1, algorithm, &secret).expect("locks")
     }
 
     #[test]
-    fn a_tag_is_of_one_message_key_and_hash() {
+    fn mac_verifies_only_matching_message_and_tag() {
         for (algorithm, bytes) in
             [(Algorithm::HmacSha256, 32), (Algorithm::HmacSha384, 48), (Algorithm::HmacSha512, 64)]
         {
@@ -52,7 +53,7 @@ mod tests {
         let aes = material(Algorithm::Aes256Gcm);
         assert_eq!(generate_mac(&aes, b"m").expect_err("AES").reason, Reason::WrongPurpose);
         let long = vec![0; UNARY_PLAINTEXT_BYTES_MAX + 1];
-        let refusal = generate_mac(&material(Algorithm::HmacSha256), &long).expect_err("too long");
+        let refusal = generate_mac(&material(Algorithm::HmacSha256), &long).expect_err("message is too long");
         assert_eq!(refusal.reason, Reason::LimitExceeded);
     }
 }

@@ -1,12 +1,12 @@
-//! The secret of one key version, in locked memory, together with what it may be used as.
+//! The secret of one key version, held in locked memory.
 
 use crypto::LockedBytes;
 use types::{KeyId, Refusal};
 
-use crate::header::{Header, Identity, Kind};
-use crate::{Algorithm, Binding, Purpose, WrappingFault, derive, refuse};
+use crate::header::{CiphertextKind, Header, HeaderPrefix};
+use crate::{Algorithm, Binding, KeyUnwrapError, Purpose, derive, refusals};
 
-/// Material that knows which key and version it is, so that a caller cannot use it as another.
+/// Key material tagged with its key ID, version and algorithm, so that it cannot be mistaken for another key's.
 #[derive(Debug)]
 pub struct KeyMaterial {
     key_id: KeyId,
@@ -16,73 +16,74 @@ pub struct KeyMaterial {
 }
 
 impl KeyMaterial {
-    /// Takes material into locked memory.
+    /// Copies key material into locked memory.
     ///
     /// # Errors
-    /// When no more memory can be locked, or the material has another length than its algorithm's.
-    pub fn new(key_id: KeyId, version: u32, algorithm: Algorithm, material: &[u8]) -> Result<Self, WrappingFault> {
+    /// Returns an error if no more memory can be locked or the length is invalid for the algorithm.
+    pub fn new(key_id: KeyId, version: u32, algorithm: Algorithm, material: &[u8]) -> Result<Self, KeyUnwrapError> {
         if algorithm.secret_lengths().is_some_and(|lengths| !lengths.contains(&material.len())) {
-            return Err(WrappingFault::DoesNotOpen);
+            return Err(KeyUnwrapError::Invalid);
         }
         Ok(Self { key_id, version, algorithm, secret: LockedBytes::new(material)? })
     }
 
-    /// The key it belongs to.
+    /// Returns the ID of the key.
     #[must_use]
     pub const fn key_id(&self) -> KeyId {
         self.key_id
     }
 
-    /// The version it is.
+    /// Returns the version number.
     #[must_use]
     pub const fn version(&self) -> u32 {
         self.version
     }
 
-    /// What it may be used for.
+    /// Returns the key's algorithm.
     #[must_use]
     pub const fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
 
-    /// Whether that is the public half of this material, or there is none and is to be none.
+    /// Returns whether `public` is the public key for this material. For a symmetric key, `public` must be empty.
     #[must_use]
-    pub fn has_public_half(&self, public: &[u8]) -> bool {
+    pub fn matches_public_key(&self, public: &[u8]) -> bool {
         match self.algorithm.key_type() {
-            Some(kind) => kind.public_of(self.secret.expose()).is_ok_and(|ours| ours == public),
+            Some(kind) => kind.public_key(self.secret.expose()).is_ok_and(|derived| derived == public),
             None => public.is_empty(),
         }
     }
 
-    /// Bytes of locked memory that it takes.
+    /// Returns the number of bytes of locked memory in use.
     #[must_use]
     pub fn locked_bytes(&self) -> usize {
         self.secret.footprint()
     }
 
-    /// What a new ciphertext is made of.
-    pub(crate) fn for_messages(&self, kind: Kind) -> Result<(Identity, &[u8; 32]), Refusal> {
-        let identity = Identity { suite: self.algorithm.suite()?, kind, key_id: self.key_id, version: self.version };
-        Ok((identity, self.message_secret()?))
+    /// Returns the header prefix and the secret for a new ciphertext.
+    pub(crate) fn encryption_inputs(&self, kind: CiphertextKind) -> Result<(HeaderPrefix, &[u8; 32]), Refusal> {
+        let prefix = HeaderPrefix { suite: self.algorithm.suite()?, kind, key_id: self.key_id, version: self.version };
+        Ok((prefix, self.message_secret()?))
     }
 
-    /// What opens a ciphertext of that kind with that header, if it is this version's.
-    pub(crate) fn opens(&self, kind: Kind, header: &Header) -> Result<&[u8; 32], Refusal> {
-        match self.for_messages(kind) {
-            Ok((identity, secret)) if identity == header.identity() => Ok(secret),
-            _ => Err(refuse::unverified()),
+    /// Returns the secret if the header matches `kind` and this key version.
+    pub(crate) fn decryption_secret(&self, kind: CiphertextKind, header: &Header) -> Result<&[u8; 32], Refusal> {
+        match self.encryption_inputs(kind) {
+            Ok((prefix, secret)) if prefix == header.prefix() => Ok(secret),
+            _ => Err(refusals::invalid_ciphertext()),
         }
     }
 
-    /// Whether it has made the ciphertext of that header, for that binding, as far as the header says: nobody without it finds the commitment. Takes
-    /// as long for one that it has not made, and opens nothing.
+    /// Returns whether the header's key commitment matches this material and binding. Only a holder of the material can
+    /// compute the commitment. The comparison takes constant time, and the body is not decrypted.
     #[must_use]
-    pub fn has_made(&self, binding: &Binding<'_>, header: &Header) -> bool {
-        self.opens(header.kind, header).is_ok_and(|secret| derive::resume(secret, header, &binding.digest()).is_ok())
+    pub fn matches_commitment(&self, binding: &Binding<'_>, header: &Header) -> bool {
+        self.decryption_secret(header.kind, header)
+            .is_ok_and(|secret| derive::for_decryption(secret, header, &binding.digest()).is_ok())
     }
 
     fn message_secret(&self) -> Result<&[u8; 32], Refusal> {
-        self.secret.expose().try_into().map_err(|_| self.algorithm.not_for(Purpose::EncryptDecrypt))
+        self.secret.expose().try_into().map_err(|_| self.algorithm.wrong_purpose(Purpose::EncryptDecrypt))
     }
 
     pub(crate) fn expose(&self) -> &[u8] {

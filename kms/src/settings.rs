@@ -1,78 +1,80 @@
-//! What an admin may change about a key.
+//! Key settings that an administrator can choose and update.
 
 use serde::{Deserialize, Serialize};
 use types::{Labels, Millis};
 
 use crate::{UsageChange, UsagePolicy};
 
-/// What a key is made with.
+/// The settings that a key is created with.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeySettings {
-    /// None: it does not rotate by itself.
+    /// The rotation period, or `None` to disable scheduled rotation.
     pub rotation_period: Option<Millis>,
-    /// For people and filters.
+    /// User-defined labels, which can be used in list filters.
     pub labels: Labels,
-    /// Nothing of it is destroyed until this is taken back.
+    /// If true, neither the key nor its versions can be destroyed.
     pub deletion_protection: bool,
-    /// From asking for a destruction to the destruction; none: 30 days, or the namespace's floor where that is longer.
+    /// Delay between a destruction request and the destruction. Defaults to 30 days or the namespace minimum, whichever
+    /// is longer.
     pub waiting_period: Option<Millis>,
-    /// A rotation by time may come this much sooner.
+    /// Maximum time by which a scheduled rotation is brought forward.
     pub rotation_jitter: Millis,
-    /// How much each version is used.
+    /// Usage limits that apply to each version.
     pub usage: UsagePolicy,
-    /// Whether its versions may ever leave the cluster, wrapped. Fixed: there is none in [`KeyChange`].
+    /// Whether versions may be exported in wrapped form. This cannot be changed later, so [`KeyChange`] has no such
+    /// field.
     pub exportable: bool,
 }
 
-/// What is changed about it; none: it stays.
+/// An update to a key's settings. Fields that are `None` are left unchanged.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyChange {
-    /// None within: it no longer rotates by itself.
+    /// The new rotation period. `Some(None)` disables scheduled rotation.
     pub rotation_period: Option<Option<Millis>>,
-    /// All of them.
+    /// Replaces all labels.
     pub labels: Option<Labels>,
-    /// Whether it is protected.
+    /// Turns deletion protection on or off.
     pub deletion_protection: Option<bool>,
-    /// For destructions that are asked for from now on.
+    /// The new waiting period, which applies only to future destruction requests.
     pub waiting_period: Option<Millis>,
-    /// The lowest version that may be used.
+    /// The new lowest usable version.
     pub min_version: Option<u32>,
-    /// Also when a version below that is still needed.
+    /// Raises `min_version` even if a version below it is still in use.
     pub force: bool,
-    /// Of the schedule.
+    /// The new rotation jitter.
     pub rotation_jitter: Option<Millis>,
-    /// How much each version is used.
+    /// Changes to the usage limits.
     pub usage: UsageChange,
 }
 
-/// What no key of a namespace may go below.
+/// A namespace's minimum periods, which apply to all of its keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Floors {
-    /// Of rotation periods.
+pub struct MinPeriods {
+    /// Minimum rotation period.
     pub rotation: Millis,
-    /// Of waiting periods.
+    /// Minimum waiting period before destruction.
     pub waiting_period: Millis,
 }
 
 impl KeySettings {
-    /// With that schedule and nothing else.
+    /// Returns default settings with the given rotation period.
     #[must_use]
-    pub fn rotating(rotation_period: Option<Millis>) -> Self {
+    pub fn with_rotation_period(rotation_period: Option<Millis>) -> Self {
         Self { rotation_period, ..Self::default() }
     }
 }
 
 impl KeyChange {
-    /// Whether something may be used less after it, or by fewer: lower versions not at all, or any for less. When a key rotates next is nobody's
-    /// right.
+    /// Returns whether the update may restrict use of the key, by changing the minimum version or a usage limit.
+    /// Changes to the rotation schedule never restrict use.
     #[must_use]
-    pub const fn takes_away(&self) -> bool {
-        self.min_version.is_some() || self.usage.is_about_ceiling()
+    pub const fn may_restrict_use(&self) -> bool {
+        self.min_version.is_some() || self.usage.changes_usage_limit()
     }
 
-    /// Of the schedule only.
+    /// Returns an update that changes only the rotation period.
     #[must_use]
-    pub fn of_rotation(rotation_period: Option<Millis>) -> Self {
+    pub fn with_rotation_period(rotation_period: Option<Millis>) -> Self {
         Self { rotation_period: Some(rotation_period), ..Self::default() }
     }
 }

@@ -4,9 +4,9 @@ use crypto::asymmetric::SignatureScheme;
 use crypto::jws::{ecdsa_der_to_raw, ecdsa_raw_to_der};
 use types::{Reason, Refusal};
 
-use crate::{Algorithm, refuse};
+use crate::{Algorithm, refusals};
 
-/// How a caller wants a signature encoded.
+/// The signature encoding requested by the caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SignatureFormat {
     /// DER for ECDSA, and the only encoding for Ed25519 and RSA.
@@ -18,10 +18,10 @@ pub enum SignatureFormat {
 }
 
 impl SignatureFormat {
-    /// Checks that the algorithm's signatures have this format.
+    /// Checks that the algorithm supports this format.
     ///
     /// # Errors
-    /// `InvalidArgument` for DER with Ed25519 or RSA, and `WrongPurpose` if the algorithm does not sign.
+    /// Returns `InvalidArgument` for DER with Ed25519 or RSA, and `WrongPurpose` if the algorithm does not sign.
     pub fn check(self, algorithm: Algorithm) -> Result<(), Refusal> {
         self.raw_field_bytes(algorithm).map(drop)
     }
@@ -29,7 +29,7 @@ impl SignatureFormat {
     /// Converts the output of [`sign`](crate::sign) to this format.
     ///
     /// # Errors
-    /// As [`check`](Self::check).
+    /// Fails like [`check`](Self::check).
     pub fn encode(self, algorithm: Algorithm, signature: Vec<u8>) -> Result<Vec<u8>, Refusal> {
         let Some(field_bytes) = self.raw_field_bytes(algorithm)? else { return Ok(signature) };
         ecdsa_der_to_raw(&signature, field_bytes)
@@ -39,7 +39,8 @@ impl SignatureFormat {
     /// Converts a signature in this format to the input of [`verify`](crate::verify).
     ///
     /// # Errors
-    /// `InvalidSignature` if a raw ECDSA signature has the wrong length; otherwise as [`check`](Self::check).
+    /// Returns `InvalidSignature` if a raw ECDSA signature has the wrong length. Otherwise fails like
+    /// [`check`](Self::check).
     pub fn decode(self, algorithm: Algorithm, signature: &[u8]) -> Result<Vec<u8>, Refusal> {
         let Some(field_bytes) = self.raw_field_bytes(algorithm)? else { return Ok(signature.to_vec()) };
         ecdsa_raw_to_der(signature, field_bytes).ok_or_else(|| {
@@ -49,7 +50,7 @@ impl SignatureFormat {
         })
     }
 
-    /// The length of `r` and `s` if a conversion is needed.
+    /// Returns the length of `r` and `s`, or `None` if no conversion is needed.
     fn raw_field_bytes(self, algorithm: Algorithm) -> Result<Option<usize>, Refusal> {
         match (self, algorithm.signature_scheme()?) {
             (Self::Raw, SignatureScheme::EcdsaP256) => Ok(Some(32)),
@@ -57,9 +58,9 @@ impl SignatureFormat {
             (Self::Der, SignatureScheme::EcdsaP256 | SignatureScheme::EcdsaP384) | (Self::Default | Self::Raw, _) => {
                 Ok(None)
             }
-            (Self::Der, _) => {
-                Err(refuse::invalid(format!("{algorithm} signatures have no DER format; omit the signature format")))
-            }
+            (Self::Der, _) => Err(refusals::invalid_argument(format!(
+                "{algorithm} signatures have no DER format; omit the signature format"
+            ))),
         }
     }
 }
@@ -69,13 +70,13 @@ mod tests {
     use crypto::jws;
 
     use super::*;
-    use crate::{KeyMaterial, NewMaterial, ToSign, sign, verify};
+    use crate::{KeyMaterial, MessageOrDigest, NewMaterial, sign, verify};
 
     #[test]
     fn raw_ecdsa_signatures_are_valid_jws_signatures() {
-        let message = ToSign::Message(b"message");
+        let message = MessageOrDigest::Message(b"message");
         for algorithm in [Algorithm::EcdsaP256Sha256, Algorithm::EcdsaP384Sha384] {
-            let NewMaterial { secret, public, .. } = NewMaterial::draw(algorithm).expect("generates");
+            let NewMaterial { secret, public, .. } = NewMaterial::generate(algorithm).expect("generates");
             let material = KeyMaterial::new(types::KeyId([1; 16]), 1, algorithm, secret.expose()).expect("locks");
             let (key, name) = match algorithm {
                 Algorithm::EcdsaP256Sha256 => (jws::PublicKey::P256(public[26..].to_vec()), jws::Algorithm::Es256),
@@ -93,18 +94,19 @@ mod tests {
     }
 
     #[test]
-    fn only_ecdsa_has_a_der_format() {
+    fn only_ecdsa_supports_der_format() {
         assert_eq!(SignatureFormat::Der.check(Algorithm::EcdsaP256Sha256), Ok(()));
         assert_eq!(SignatureFormat::Raw.encode(Algorithm::Ed25519, vec![7; 64]), Ok(vec![7; 64]));
         assert_eq!(SignatureFormat::Der.check(Algorithm::Ed25519).expect_err("no DER").reason, Reason::InvalidArgument);
     }
 
     #[test]
-    fn pss_signatures_with_the_longest_salt_verify() {
+    fn pss_signatures_with_max_salt_verify() {
         let public = crypto::pki_file::public_key(include_bytes!("../../tests/fixtures/openssl/rsa2048.pub"));
         let signature = include_bytes!("../../tests/fixtures/openssl/rsa2048-pss-max-salt.sig");
         let public = public.expect("reads");
-        let check = |message: &[u8]| verify(Algorithm::RsaPss2048Sha256, &public, ToSign::Message(message), signature);
+        let check =
+            |message: &[u8]| verify(Algorithm::RsaPss2048Sha256, &public, MessageOrDigest::Message(message), signature);
         assert_eq!(check(b"message"), Ok(()));
         assert!(check(b"another").is_err());
     }

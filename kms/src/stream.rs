@@ -1,75 +1,76 @@
-//! Data of any size in constant memory: bytes in, bytes out, no reader or writer in between.
+//! Streaming encryption and decryption in constant memory. The API works on byte buffers and does no I/O.
 //!
-//! Feed pieces of any length; they are cut into segments of 64 KiB here. What a decryptor hands out is genuine up to there,
-//! but the whole is only once [`StreamDecryptor::finish`] has returned: until then, write to a place that nobody reads.
+//! Input chunks may have any length and are split into 64 KiB segments. Each segment that a decryptor outputs is
+//! authenticated, but the stream is known to be complete only after [`StreamDecryptor::finish`] succeeds. Until then,
+//! write the plaintext to a temporary location.
 
 use crypto::{SecretBytes, aead};
 use types::{Refusal, limits::SEGMENT_BYTES};
 
 use crate::{
     Binding, Header, KeyMaterial, derive,
-    header::{Kind, SALT_BYTES},
-    refuse,
-    segment::{Counter, Place, SEALED_BYTES},
+    header::{CiphertextKind, SALT_BYTES},
+    refusals,
+    segment::{ENCRYPTED_SEGMENT_BYTES, SegmentCounter, SegmentPosition},
 };
 
-/// Encrypts a stream. Dropped without [`StreamEncryptor::finish`], it leaves a stream that no one will open.
+/// Encrypts a stream. The output cannot be fully decrypted unless [`StreamEncryptor::finish`] is called.
 pub struct StreamEncryptor {
     key: aead::Key,
-    counter: Counter,
-    /// At most one segment, held back until it is known whether another follows.
+    counter: SegmentCounter,
+    /// Up to one plaintext segment, buffered until it is known whether it is the last.
     pending: SecretBytes,
 }
 
 /// Decrypts a stream.
 pub struct StreamDecryptor {
-    /// `None` once a segment did not verify: nothing after it is handed out.
+    /// Set to `None` after a segment fails authentication, so that no further plaintext is output.
     key: Option<aead::Key>,
-    counter: Counter,
-    /// At most one sealed segment, held back until it is known whether another follows.
+    counter: SegmentCounter,
+    /// Up to one encrypted segment, buffered until it is known whether it is the last.
     pending: Vec<u8>,
 }
 
 impl StreamEncryptor {
-    /// Begins a stream under key-version material and appends its header to `out`. The salt is 32 fresh random bytes.
+    /// Starts a stream and appends its header to `out`. `salt` must be 32 fresh random bytes.
     ///
     /// # Errors
-    /// `WrongPurpose` for material that does not encrypt.
+    /// Returns `WrongPurpose` if the key is not a symmetric encryption key.
     pub fn new(
         material: &KeyMaterial,
         binding: &Binding<'_>,
         salt: [u8; SALT_BYTES],
         out: &mut Vec<u8>,
     ) -> Result<Self, Refusal> {
-        let (identity, secret) = material.for_messages(Kind::Stream)?;
-        let (header, key) = derive::begin(secret, identity, salt, &binding.digest());
+        let (prefix, secret) = material.encryption_inputs(CiphertextKind::Stream)?;
+        let (header, key) = derive::for_encryption(secret, prefix, salt, &binding.digest());
         header.write(out);
         Ok(Self::with_key(key))
     }
 
     pub(crate) fn with_key(key: aead::Key) -> Self {
-        Self { key, counter: Counter::default(), pending: SecretBytes::with_capacity(SEGMENT_BYTES) }
+        Self { key, counter: SegmentCounter::default(), pending: SecretBytes::with_capacity(SEGMENT_BYTES) }
     }
 
-    /// Takes the next bytes and appends the segments that they complete to `out`.
+    /// Consumes plaintext and appends any completed segments to `out`.
     ///
     /// # Errors
-    /// `LimitExceeded` past 2^32 − 1 segments (256 TiB).
+    /// Returns `LimitExceeded` if the stream exceeds 2^32 − 1 segments (256 TiB).
     pub fn update(&mut self, mut plaintext: &[u8], out: &mut Vec<u8>) -> Result<(), Refusal> {
         while !plaintext.is_empty() {
             if self.pending.len() == SEGMENT_BYTES {
                 let Self { key, counter, pending } = self;
-                seal(key, counter, Place::Inner, pending.expose(), out)?;
+                encrypt_segment(key, counter, SegmentPosition::Inner, pending.expose(), out)?;
                 pending.wipe();
             }
-            let room = SEGMENT_BYTES.saturating_sub(self.pending.len());
-            let (now, later) = plaintext.split_at(room.min(plaintext.len()));
-            if self.pending.is_empty() && now.len() == SEGMENT_BYTES && !later.is_empty() {
-                seal(&self.key, &mut self.counter, Place::Inner, now, out)?;
+            let free_bytes = SEGMENT_BYTES.saturating_sub(self.pending.len());
+            let (chunk, rest) = plaintext.split_at(free_bytes.min(plaintext.len()));
+            if self.pending.is_empty() && chunk.len() == SEGMENT_BYTES && !rest.is_empty() {
+                encrypt_segment(&self.key, &mut self.counter, SegmentPosition::Inner, chunk, out)?;
             } else {
-                self.pending.extend_from_slice(now);
+                self.pending.extend_from_slice(chunk);
             }
-            plaintext = later;
+            plaintext = rest;
         }
         Ok(())
     }
@@ -77,73 +78,79 @@ impl StreamEncryptor {
     /// Appends the last segment to `out`.
     ///
     /// # Errors
-    /// `LimitExceeded` past 2^32 − 1 segments (256 TiB).
+    /// Returns `LimitExceeded` if the stream exceeds 2^32 − 1 segments (256 TiB).
     pub fn finish(mut self, out: &mut Vec<u8>) -> Result<(), Refusal> {
-        seal(&self.key, &mut self.counter, Place::Last, self.pending.expose(), out)
+        encrypt_segment(&self.key, &mut self.counter, SegmentPosition::Last, self.pending.expose(), out)
     }
 }
 
 impl StreamDecryptor {
-    /// Begins to open a stream with the material that its header names.
+    /// Starts decrypting a stream. `material` must be the key version named in the header.
     ///
     /// # Errors
-    /// `InvalidCiphertext` for another kind, other material or another binding.
+    /// Returns `InvalidCiphertext` if the ciphertext kind, key material or binding does not match.
     pub fn new(material: &KeyMaterial, binding: &Binding<'_>, header: &Header) -> Result<Self, Refusal> {
-        let secret = material.opens(Kind::Stream, header)?;
-        Ok(Self::with_key(derive::resume(secret, header, &binding.digest())?))
+        let secret = material.decryption_secret(CiphertextKind::Stream, header)?;
+        Ok(Self::with_key(derive::for_decryption(secret, header, &binding.digest())?))
     }
 
     pub(crate) fn with_key(key: aead::Key) -> Self {
-        Self { key: Some(key), counter: Counter::default(), pending: Vec::with_capacity(SEALED_BYTES) }
+        Self {
+            key: Some(key),
+            counter: SegmentCounter::default(),
+            pending: Vec::with_capacity(ENCRYPTED_SEGMENT_BYTES),
+        }
     }
 
-    /// Takes the next bytes after the header and appends the plaintext of the segments that they complete to `out`.
+    /// Consumes bytes of the body and appends the plaintext of any completed segments to `out`.
     ///
     /// # Errors
-    /// `InvalidCiphertext` when a segment does not verify; from then on always, and nothing more is handed out.
+    /// Returns `InvalidCiphertext` if a segment fails authentication. All later segments then fail too, and no more
+    /// plaintext is output.
     pub fn update(&mut self, mut ciphertext: &[u8], out: &mut Vec<u8>) -> Result<(), Refusal> {
         while !ciphertext.is_empty() {
-            if self.pending.len() == SEALED_BYTES {
-                self.open(Place::Inner, out)?;
+            if self.pending.len() == ENCRYPTED_SEGMENT_BYTES {
+                self.decrypt_segment(SegmentPosition::Inner, out)?;
                 self.pending.clear();
             }
-            let room = SEALED_BYTES.saturating_sub(self.pending.len());
-            let (now, later) = ciphertext.split_at(room.min(ciphertext.len()));
-            self.pending.extend_from_slice(now);
-            ciphertext = later;
+            let free_bytes = ENCRYPTED_SEGMENT_BYTES.saturating_sub(self.pending.len());
+            let (chunk, rest) = ciphertext.split_at(free_bytes.min(ciphertext.len()));
+            self.pending.extend_from_slice(chunk);
+            ciphertext = rest;
         }
         Ok(())
     }
 
-    /// Opens the last segment and appends its plaintext to `out`: now the whole stream is genuine.
+    /// Decrypts the last segment and appends its plaintext to `out`. Success authenticates the whole stream.
     ///
     /// # Errors
-    /// `InvalidCiphertext` when it does not verify, is missing, or is empty after others.
+    /// Returns `InvalidCiphertext` if the last segment fails authentication, is missing, or is empty but not the only
+    /// segment.
     pub fn finish(mut self, out: &mut Vec<u8>) -> Result<(), Refusal> {
         if !self.counter.is_first() && self.pending.len() <= aead::TAG_BYTES {
-            return Err(refuse::unverified());
+            return Err(refusals::invalid_ciphertext());
         }
-        self.open(Place::Last, out)
+        self.decrypt_segment(SegmentPosition::Last, out)
     }
 
-    fn open(&mut self, place: Place, out: &mut Vec<u8>) -> Result<(), Refusal> {
-        let key = self.key.take().ok_or_else(refuse::unverified)?;
-        let nonce = self.counter.next(place).map_err(|_| refuse::unverified())?;
-        key.open_into(nonce, &[], &self.pending, out).map_err(|_| refuse::unverified())?;
+    fn decrypt_segment(&mut self, position: SegmentPosition, out: &mut Vec<u8>) -> Result<(), Refusal> {
+        let key = self.key.take().ok_or_else(refusals::invalid_ciphertext)?;
+        let nonce = self.counter.next_nonce(position).map_err(|_| refusals::invalid_ciphertext())?;
+        key.open_into(nonce, &[], &self.pending, out).map_err(|_| refusals::invalid_ciphertext())?;
         self.key = Some(key);
         Ok(())
     }
 }
 
-fn seal(
+fn encrypt_segment(
     key: &aead::Key,
-    counter: &mut Counter,
-    place: Place,
+    counter: &mut SegmentCounter,
+    position: SegmentPosition,
     segment: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), Refusal> {
-    let nonce = counter.next(place)?;
-    key.seal_into(nonce, &[], segment, out).map_err(|_| refuse::too_long("a segment", SEGMENT_BYTES))
+    let nonce = counter.next_nonce(position)?;
+    key.seal_into(nonce, &[], segment, out).map_err(|_| refusals::too_long("a segment", SEGMENT_BYTES))
 }
 
 impl std::fmt::Debug for StreamEncryptor {

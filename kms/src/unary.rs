@@ -1,18 +1,19 @@
-//! One message in, one ciphertext out.
+//! Encryption and decryption of single messages.
 
 use crypto::{SecretBytes, aead};
 use types::{Refusal, limits::UNARY_PLAINTEXT_BYTES_MAX};
 
 use crate::{
     Binding, Ciphertext, KeyMaterial, derive,
-    header::{HEADER_BYTES, Kind, SALT_BYTES},
-    refuse,
+    header::{CiphertextKind, HEADER_BYTES, SALT_BYTES},
+    refusals,
 };
 
-/// Encrypts a message of at most 64 KiB. The salt is 32 fresh random bytes.
+/// Encrypts a message of at most 64 KiB. `salt` must be 32 fresh random bytes. For longer data, use a stream or a data
+/// key.
 ///
 /// # Errors
-/// `LimitExceeded` for a longer message: stream it, or encrypt it under a data key. `WrongPurpose` for material that does not encrypt.
+/// Returns `LimitExceeded` if the message is too long, and `WrongPurpose` if the key is not a symmetric encryption key.
 pub fn encrypt(
     material: &KeyMaterial,
     binding: &Binding<'_>,
@@ -20,23 +21,24 @@ pub fn encrypt(
     plaintext: &[u8],
 ) -> Result<Vec<u8>, Refusal> {
     if plaintext.len() > UNARY_PLAINTEXT_BYTES_MAX {
-        return Err(refuse::too_long("the plaintext", UNARY_PLAINTEXT_BYTES_MAX));
+        return Err(refusals::too_long("the plaintext", UNARY_PLAINTEXT_BYTES_MAX));
     }
-    let (identity, secret) = material.for_messages(Kind::Unary)?;
-    let (header, key) = derive::begin(secret, identity, salt, &binding.digest());
+    let (prefix, secret) = material.encryption_inputs(CiphertextKind::Unary)?;
+    let (header, key) = derive::for_encryption(secret, prefix, salt, &binding.digest());
     let mut out = Vec::with_capacity(plaintext.len().saturating_add(HEADER_BYTES + aead::TAG_BYTES));
     header.write(&mut out);
-    // The key is this message's own (its salt is fresh), so the fixed nonce meets it once. The AAD is empty because
-    // everything that would be in it is in the key.
+    // A fixed nonce is safe because the fresh salt makes the key unique to this message. The AEAD's AAD is empty
+    // because the header and binding are already part of the key derivation.
     key.seal_into(aead::SINGLE_USE_NONCE, &[], plaintext, &mut out)
-        .map_err(|_| refuse::too_long("the plaintext", UNARY_PLAINTEXT_BYTES_MAX))?;
+        .map_err(|_| refusals::too_long("the plaintext", UNARY_PLAINTEXT_BYTES_MAX))?;
     Ok(out)
 }
 
-/// Decrypts a unary ciphertext with the material that its header names.
+/// Decrypts a unary ciphertext. `material` must be the key version named in the header.
 ///
 /// # Errors
-/// `InvalidCiphertext` for another kind, other material, another binding, or any changed byte; all look the same.
+/// Returns the same `InvalidCiphertext` error if the kind, key material or binding does not match, or if the ciphertext
+/// was modified.
 pub fn decrypt(
     material: &KeyMaterial,
     binding: &Binding<'_>,
@@ -44,19 +46,20 @@ pub fn decrypt(
 ) -> Result<SecretBytes, Refusal> {
     let Ciphertext { header, body } = ciphertext;
     if body.len() > UNARY_PLAINTEXT_BYTES_MAX + aead::TAG_BYTES {
-        return Err(refuse::unverified());
+        return Err(refusals::invalid_ciphertext());
     }
-    let key = derive::resume(material.opens(Kind::Unary, header)?, header, &binding.digest())?;
-    // The whole room first, so that the plaintext never moves and is wiped where it was opened.
+    let key =
+        derive::for_decryption(material.decryption_secret(CiphertextKind::Unary, header)?, header, &binding.digest())?;
+    // Allocate the full buffer up front, so that reallocation cannot leave an unwiped copy of the plaintext.
     let mut plaintext = Vec::with_capacity(body.len());
-    key.open_into(aead::SINGLE_USE_NONCE, &[], body, &mut plaintext).map_err(|_| refuse::unverified())?;
+    key.open_into(aead::SINGLE_USE_NONCE, &[], body, &mut plaintext).map_err(|_| refusals::invalid_ciphertext())?;
     Ok(SecretBytes::from_vec(plaintext))
 }
 
-/// Decrypts under `from` and encrypts under `to`, without showing the plaintext.
+/// Decrypts with `from` and encrypts with `to`, without exposing the plaintext to the caller.
 ///
 /// # Errors
-/// As [`decrypt`] and [`encrypt`].
+/// Fails like [`decrypt`] and [`encrypt`].
 pub fn re_encrypt(
     from: (&KeyMaterial, &Binding<'_>),
     ciphertext: &Ciphertext<'_>,

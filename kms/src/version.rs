@@ -1,81 +1,83 @@
-//! One version of a key: a row of the replicated state.
+//! Key versions, as stored in the replicated state.
 
 use serde::{Deserialize, Serialize};
 use types::{KeyId, Reason, Refusal, Revision, Time};
 
 use crate::{CheckValue, RotationCause, ScheduledDestruction};
 
-/// What a version may do. NIST SP 800-57 part 1 §7 calls these active, suspended, destroyed and pre-active; one that is about to be
-/// destroyed is suspended there. New states go at the end: the order is stored.
+/// The lifecycle state of a version. Append new variants at the end, because the variant index is stored.
+///
+/// NIST SP 800-57 part 1 §7 calls these states active, suspended, destroyed and pre-active. A version that is scheduled
+/// for destruction counts as suspended.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum VersionState {
-    /// Decrypts; encrypts if it is the primary.
+    /// The version can decrypt, and also encrypts if it is the primary.
     Enabled,
-    /// Does neither, until it is enabled again.
+    /// The version cannot be used until it is enabled again.
     Disabled,
-    /// Does neither, ever: its material is gone, the row remains so that its number is never used again.
+    /// The key material is permanently gone. The row remains so that the version number is never reused.
     Destroyed,
-    /// Does neither yet: it was made to be known before it is used.
+    /// The version has been created in advance and cannot be used until it is activated.
     PreActive,
-    /// Does neither, and is destroyed when the waiting period is over.
+    /// The version cannot be used and will be destroyed when the waiting period elapses.
     DestroyScheduled(ScheduledDestruction),
 }
 
-/// Where a version's material is from. New ones go at the end: the order is stored.
+/// The source of a version's key material. Append new variants at the end, because the variant index is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Origin {
-    /// A node has drawn it, and nobody knows it.
+    /// A node generated the material.
     Generated,
-    /// Somebody has brought it, and may have it still.
+    /// The material was imported, so copies may exist outside the cluster.
     Imported {
-        /// The key to which it was wrapped on its way.
+        /// ID of the wrapping key used for the import.
         wrapping_key: KeyId,
-        /// Its version.
+        /// Version of the wrapping key.
         wrapping_version: u32,
     },
 }
 
-/// A version's material on its way into state: its secret wrapped, its public half as it is.
+/// Key material ready to be stored in the replicated state: a wrapped secret and an unwrapped public key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WrappedMaterial {
-    /// Under the namespace's key (`docs/spec/wrapping.md`).
+    /// The secret, wrapped under the namespace key (`docs/spec/wrapping.md`).
     pub wrapped: Vec<u8>,
-    /// DER SubjectPublicKeyInfo; empty for a secret without a public half.
+    /// The public key as a DER SubjectPublicKeyInfo. Empty for symmetric keys.
     pub public: Vec<u8>,
-    /// Where it is from.
+    /// Whether the material was generated or imported.
     pub origin: Origin,
-    /// Of a secret without a public half.
+    /// The check value of a symmetric key.
     pub check_value: Option<CheckValue>,
 }
 
-/// A version's row. The material in it is wrapped (`docs/spec/wrapping.md`), never clear.
+/// A key version, as stored in the replicated state. Its secret is always wrapped (`docs/spec/wrapping.md`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyVersion {
-    /// What it may do.
+    /// The lifecycle state.
     pub state: VersionState,
-    /// When it was made, in state time.
+    /// Creation time, in cluster time.
     pub created: Time,
-    /// When it was first the primary version, in state time; none: not yet.
+    /// Cluster time at which the version became the primary, or `None` if it has not been activated.
     pub activated: Option<Time>,
-    /// Why it was made.
+    /// The reason that the version was created.
     pub cause: RotationCause,
-    /// Its material under the namespace's key; empty once it was destroyed.
+    /// The secret, wrapped under the namespace key. Empty after destruction.
     pub wrapped: Vec<u8>,
-    /// The public half of a key pair, which stays when the private one is destroyed: what was signed can still be verified
-    /// elsewhere. Empty for a secret without one.
+    /// The public key, or empty for symmetric keys. It is kept after destruction so that signatures can still be
+    /// verified offline.
     pub public: Vec<u8>,
-    /// Where its material is from.
+    /// Whether the material was generated or imported.
     pub origin: Origin,
-    /// Of a secret without a public half; none once it was destroyed.
+    /// The check value of a symmetric key. `None` after destruction.
     pub check_value: Option<CheckValue>,
-    /// The log index of the entry that last changed it.
+    /// Log index of the entry that last changed the version.
     pub revision: Revision,
 }
 
 impl WrappedMaterial {
-    /// Of a secret without a public half, of which nothing else is known.
+    /// Creates the material for a generated symmetric key without a check value.
     #[must_use]
-    pub const fn secret(wrapped: Vec<u8>) -> Self {
+    pub const fn symmetric(wrapped: Vec<u8>) -> Self {
         Self { wrapped, public: Vec::new(), origin: Origin::Generated, check_value: None }
     }
 }
@@ -92,34 +94,35 @@ impl KeyVersion {
         Self { state, activated, ..Self::new(RotationCause::Operator, material, now, revision) }
     }
 
-    /// By which somebody who has the key elsewhere sees that it is the same.
+    /// Returns the check value, which can be compared with that of an external copy of the key.
     #[must_use]
     pub fn check_value(&self) -> Option<CheckValue> {
-        if self.public.is_empty() { self.check_value } else { CheckValue::of_public(&self.public) }
+        if self.public.is_empty() { self.check_value } else { CheckValue::from_public_key(&self.public) }
     }
 
-    /// What a rotation period counts from.
-    pub(crate) fn in_use_since(&self) -> Time {
+    /// Returns the time from which the rotation period counts.
+    pub(crate) fn active_since(&self) -> Time {
         self.activated.unwrap_or(self.created)
     }
 
-    /// Lets it be used or not; says whether that changed anything. The revision moves only with a change.
+    /// Enables or disables the version and returns whether its state changed. The revision is updated only if it did.
     ///
     /// # Errors
-    /// `KeyDestroyed` when there is nothing left to be used; `PreconditionFailed` when something else has to come first.
+    /// Returns `KeyDestroyed` if the version is destroyed, and `PreconditionFailed` when enabling a version that is
+    /// pre-active or scheduled for destruction.
     pub fn set_enabled(&mut self, enabled: bool, revision: Revision) -> Result<bool, Refusal> {
         let state = match (self.state, enabled) {
             (VersionState::Destroyed, _) => return Err(destroyed()),
             (VersionState::PreActive, true) => {
-                let message = "this version was never in use: activate it, which makes it the primary one";
+                let message = "this key version is pre-active and cannot be enabled: activate it, which makes it the primary version";
                 return Err(Refusal::new(Reason::PreconditionFailed, message));
             }
             (VersionState::DestroyScheduled(scheduled), true) => {
-                let message = scheduled.refusal("this version of the key").message;
+                let message = scheduled.refusal("this key version").message;
                 return Err(Refusal::new(Reason::PreconditionFailed, message));
             }
             (VersionState::DestroyScheduled(_), false) => return Ok(false),
-            // Suspended before it was ever active: what it was made for is still to come.
+            // A version that was disabled before activation returns to pre-active.
             (_, true) if self.activated.is_none() => VersionState::PreActive,
             (_, true) => VersionState::Enabled,
             (_, false) => VersionState::Disabled,
@@ -131,28 +134,28 @@ impl KeyVersion {
         Ok(true)
     }
 
-    /// Whether the version may be used now.
+    /// Checks that the version is usable.
     ///
     /// # Errors
-    /// `KeyDisabled` when it is disabled, not active yet or about to be destroyed, `KeyDestroyed` when it was destroyed.
-    pub fn usable(&self) -> Result<(), Refusal> {
+    /// Returns `KeyDisabled` if the version is disabled, pre-active or scheduled for destruction, and `KeyDestroyed` if
+    /// it is destroyed.
+    pub fn check_usable(&self) -> Result<(), Refusal> {
         match self.state {
             VersionState::Enabled => Ok(()),
             VersionState::Disabled => {
-                Err(Refusal::new(Reason::KeyDisabled, "this version of the key is disabled, enable it to use it"))
+                Err(Refusal::new(Reason::KeyDisabled, "this key version is disabled: enable it to use it"))
             }
             VersionState::Destroyed => Err(destroyed()),
-            VersionState::PreActive => Err(Refusal::new(
-                Reason::KeyDisabled,
-                "this version of the key is not active yet, activate it to use it",
-            )),
-            VersionState::DestroyScheduled(scheduled) => Err(scheduled.refusal("this version of the key")),
+            VersionState::PreActive => {
+                Err(Refusal::new(Reason::KeyDisabled, "this key version is not active yet: activate it to use it"))
+            }
+            VersionState::DestroyScheduled(scheduled) => Err(scheduled.refusal("this key version")),
         }
     }
 
-    /// When it is destroyed unless it is restored before.
+    /// Returns the pending destruction, if any.
     #[must_use]
-    pub fn scheduled(&self) -> Option<ScheduledDestruction> {
+    pub fn scheduled_destruction(&self) -> Option<ScheduledDestruction> {
         match self.state {
             VersionState::DestroyScheduled(scheduled) => Some(scheduled),
             _ => None,
@@ -161,7 +164,7 @@ impl KeyVersion {
 }
 
 impl VersionState {
-    /// Its name in the API.
+    /// Returns the name used in the API.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -175,6 +178,6 @@ impl VersionState {
 }
 
 fn destroyed() -> Refusal {
-    let message = "this version of the key was destroyed: nobody can use it any more";
+    let message = "this key version has been destroyed and can no longer be used";
     Refusal::new(Reason::KeyDestroyed, message)
 }

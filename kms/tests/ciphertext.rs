@@ -1,5 +1,5 @@
-//! Ciphertext v1 from outside: what goes in comes out, and nothing else does.
-#![expect(clippy::expect_used, reason = "helpers of tests fail as tests do")]
+//! Tests ciphertext v1 through the public API: valid ciphertexts round-trip, and all others are refused.
+#![expect(clippy::expect_used, reason = "test helpers may panic")]
 
 use std::collections::BTreeMap;
 
@@ -11,65 +11,66 @@ use proptest::prelude::*;
 use types::{KeyId, NamespaceName, Reason, Refusal, limits::SEGMENT_BYTES, limits::UNARY_PLAINTEXT_BYTES_MAX};
 
 const SALT: [u8; 32] = [3; 32];
-const SEALED: usize = SEGMENT_BYTES + 16;
+const ENCRYPTED_SEGMENT_BYTES: usize = SEGMENT_BYTES + 16;
 
 fn material(id: u8, version: u32, byte: u8) -> KeyMaterial {
     KeyMaterial::new(KeyId([id; 16]), version, Algorithm::Aes256Gcm, &[byte; 32]).expect("locks")
 }
 
-/// Runs `f` with a binding of these parts.
-fn bound<T>(ns: &str, pairs: &[(&str, &str)], aad: &[u8], f: impl FnOnce(&Binding<'_>) -> T) -> T {
-    let context = EncryptionContext::new(pairs.iter().copied()).expect("a context");
-    let namespace = NamespaceName::parse(ns).expect("a name");
-    f(&Binding::new(&namespace, &context, aad).expect("a binding"))
+/// Calls `f` with a binding built from these parts.
+fn with_binding<T>(ns: &str, pairs: &[(&str, &str)], aad: &[u8], f: impl FnOnce(&Binding<'_>) -> T) -> T {
+    let context = EncryptionContext::new(pairs.iter().copied()).expect("valid context");
+    let namespace = NamespaceName::parse(ns).expect("valid namespace name");
+    f(&Binding::new(&namespace, &context, aad).expect("valid binding"))
 }
 
-fn in_default<T>(f: impl FnOnce(&Binding<'_>) -> T) -> T {
-    bound("default", &[("tenant", "acme")], b"aad", f)
+fn with_default_binding<T>(f: impl FnOnce(&Binding<'_>) -> T) -> T {
+    with_binding("default", &[("tenant", "acme")], b"aad", f)
 }
 
-fn open(material: &KeyMaterial, binding: &Binding<'_>, bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
+fn decrypt_unary(material: &KeyMaterial, binding: &Binding<'_>, bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
     decrypt(material, binding, &Ciphertext::parse(bytes)?).map(|plaintext| plaintext.expose().to_vec())
 }
 
-fn stream(plaintext: &[u8], piece: usize) -> Vec<u8> {
+fn encrypt_stream(plaintext: &[u8], chunk: usize) -> Vec<u8> {
     let mut out = Vec::new();
-    let mut encryptor = in_default(|b| StreamEncryptor::new(&material(1, 1, 9), b, SALT, &mut out)).expect("encrypts");
-    for piece in plaintext.chunks(piece) {
-        encryptor.update(piece, &mut out).expect("room");
+    let mut encryptor =
+        with_default_binding(|b| StreamEncryptor::new(&material(1, 1, 9), b, SALT, &mut out)).expect("encrypts");
+    for chunk in plaintext.chunks(chunk) {
+        encryptor.update(chunk, &mut out).expect("room");
     }
     encryptor.finish(&mut out).expect("room");
     out
 }
 
-fn open_stream(bytes: &[u8], piece: usize) -> Result<Vec<u8>, Refusal> {
+fn decrypt_stream(bytes: &[u8], chunk: usize) -> Result<Vec<u8>, Refusal> {
     let Ciphertext { header, body } = Ciphertext::parse(bytes)?;
-    let decryptor = in_default(|b| StreamDecryptor::new(&material(1, 1, 9), b, &header))?;
-    drain(decryptor, body, piece)
+    let decryptor = with_default_binding(|b| StreamDecryptor::new(&material(1, 1, 9), b, &header))?;
+    decrypt_body(decryptor, body, chunk)
 }
 
-fn drain(mut decryptor: StreamDecryptor, body: &[u8], piece: usize) -> Result<Vec<u8>, Refusal> {
+fn decrypt_body(mut decryptor: StreamDecryptor, body: &[u8], chunk: usize) -> Result<Vec<u8>, Refusal> {
     let mut out = Vec::new();
-    for piece in body.chunks(piece) {
-        decryptor.update(piece, &mut out)?;
+    for chunk in body.chunks(chunk) {
+        decryptor.update(chunk, &mut out)?;
     }
     decryptor.finish(&mut out)?;
     Ok(out)
 }
 
-/// One answer for everything: which check failed does not show.
+/// Asserts the uniform error, which must not reveal which check failed.
 #[track_caller]
-fn unverified<T: std::fmt::Debug>(result: Result<T, Refusal>, what: &str) {
-    let refusal = result.expect_err(what);
-    assert_eq!(refusal.reason, Reason::InvalidCiphertext, "{what}");
-    assert_eq!(refusal.message, "ciphertext or context does not verify", "{what}");
+fn assert_invalid_ciphertext<T: std::fmt::Debug>(result: Result<T, Refusal>, case: &str) {
+    let refusal = result.expect_err(case);
+    assert_eq!(refusal.reason, Reason::InvalidCiphertext, "{case}");
+    assert_eq!(refusal.message, "ciphertext or context does not verify", "{case}");
 }
 
 #[test]
-fn a_unary_ciphertext_opens_only_as_it_was_made() {
+fn unary_decrypt_requires_same_key_and_binding() {
     let key = material(1, 1, 9);
-    let sealed = in_default(|b| encrypt(&key, b, SALT, b"plaintext")).expect("encrypts");
-    assert_eq!(in_default(|b| open(&key, b, &sealed)).expect("opens"), b"plaintext");
+    let encrypted = with_default_binding(|b| encrypt(&key, b, SALT, b"plaintext")).expect("encrypts");
+    assert_eq!(with_default_binding(|b| decrypt_unary(&key, b, &encrypted)).expect("opens"), b"plaintext");
     for (ns, pairs, aad) in [
         ("other", &[("tenant", "acme")][..], &b"aad"[..]),
         ("default", &[("tenant", "acmf")], b"aad"),
@@ -79,191 +80,230 @@ fn a_unary_ciphertext_opens_only_as_it_was_made() {
         ("default", &[("tenant", "acme")], b""),
         ("default", &[("tenant", "acme")], b"aae"),
     ] {
-        unverified(bound(ns, pairs, aad, |b| open(&key, b, &sealed)), &format!("{ns} {pairs:?} {aad:?}"));
+        assert_invalid_ciphertext(
+            with_binding(ns, pairs, aad, |b| decrypt_unary(&key, b, &encrypted)),
+            &format!("{ns} {pairs:?} {aad:?}"),
+        );
     }
-    for (what, other) in [
+    for (case, other) in [
         ("another key id", material(2, 1, 9)),
         ("another version", material(1, 2, 9)),
         ("other material", material(1, 1, 8)),
     ] {
-        unverified(in_default(|b| open(&other, b, &sealed)), what);
+        assert_invalid_ciphertext(with_default_binding(|b| decrypt_unary(&other, b, &encrypted)), case);
     }
 }
 
-/// A header rewritten to name another key or version does not open under that one's material, even if the material is the
-/// same: the header is in the derivation, not only compared.
+/// Rewriting the header to name another key or version must fail even if that version has the same material, because
+/// the header is an input to key derivation.
 #[test]
 fn swapped_key_and_version_are_refused() {
-    let sealed = in_default(|b| encrypt(&material(1, 1, 9), b, SALT, b"plaintext")).expect("encrypts");
-    let mut other_key = sealed.clone();
+    let encrypted = with_default_binding(|b| encrypt(&material(1, 1, 9), b, SALT, b"plaintext")).expect("encrypts");
+    let mut other_key = encrypted.clone();
     other_key[6..22].fill(2);
-    unverified(in_default(|b| open(&material(2, 1, 9), b, &other_key)), "key");
-    let mut other_version = sealed.clone();
+    assert_invalid_ciphertext(with_default_binding(|b| decrypt_unary(&material(2, 1, 9), b, &other_key)), "key");
+    let mut other_version = encrypted.clone();
     other_version[25] = 2;
-    unverified(in_default(|b| open(&material(1, 2, 9), b, &other_version)), "version");
-    let mut other_kind = sealed;
+    assert_invalid_ciphertext(
+        with_default_binding(|b| decrypt_unary(&material(1, 2, 9), b, &other_version)),
+        "version",
+    );
+    let mut other_kind = encrypted;
     other_kind[5] = 1;
-    unverified(open_stream(&other_kind, SEALED), "unary read as a stream");
+    assert_invalid_ciphertext(decrypt_stream(&other_kind, ENCRYPTED_SEGMENT_BYTES), "unary read as a stream");
 }
 
 #[test]
-fn every_flipped_bit_every_cut_and_every_trailing_byte_is_refused() {
+fn bit_flips_truncation_and_trailing_bytes_fail() {
     let key = material(1, 1, 9);
-    let sealed = in_default(|b| encrypt(&key, b, SALT, b"plaintext")).expect("encrypts");
-    for at in 0..sealed.len() {
+    let encrypted = with_default_binding(|b| encrypt(&key, b, SALT, b"plaintext")).expect("encrypts");
+    for index in 0..encrypted.len() {
         for bit in 0..8 {
-            let mut bad = sealed.clone();
-            bad[at] ^= 1 << bit;
-            unverified(in_default(|b| open(&key, b, &bad)), &format!("bit {bit} of byte {at}"));
+            let mut corrupted = encrypted.clone();
+            corrupted[index] ^= 1 << bit;
+            assert_invalid_ciphertext(
+                with_default_binding(|b| decrypt_unary(&key, b, &corrupted)),
+                &format!("bit {bit} of byte {index}"),
+            );
         }
-        unverified(in_default(|b| open(&key, b, &sealed[..at])), &format!("cut at {at}"));
+        assert_invalid_ciphertext(
+            with_default_binding(|b| decrypt_unary(&key, b, &encrypted[..index])),
+            &format!("truncated at {index}"),
+        );
     }
-    unverified(in_default(|b| open(&key, b, &[&sealed[..], b"x"].concat())), "trailing byte");
+    assert_invalid_ciphertext(
+        with_default_binding(|b| decrypt_unary(&key, b, &[&encrypted[..], b"x"].concat())),
+        "trailing byte",
+    );
 }
 
 #[test]
-fn a_unary_message_is_bounded() {
+fn unary_plaintext_length_is_limited() {
     let key = material(1, 1, 9);
     let longest = vec![1; UNARY_PLAINTEXT_BYTES_MAX];
-    let sealed = in_default(|b| encrypt(&key, b, SALT, &longest)).expect("encrypts");
-    assert_eq!(in_default(|b| open(&key, b, &sealed)).expect("opens"), longest);
-    let refusal = in_default(|b| encrypt(&key, b, SALT, &[longest, vec![1]].concat())).expect_err("too long");
+    let encrypted = with_default_binding(|b| encrypt(&key, b, SALT, &longest)).expect("encrypts");
+    assert_eq!(with_default_binding(|b| decrypt_unary(&key, b, &encrypted)).expect("opens"), longest);
+    let refusal = with_default_binding(|b| encrypt(&key, b, SALT, &[longest, vec![1]].concat()))
+        .expect_err("plaintext is too long");
     assert_eq!(refusal.reason, Reason::LimitExceeded);
 }
 
 #[test]
-fn re_encryption_moves_a_message_to_another_version_and_context() {
+fn re_encrypt_changes_version_and_context() {
     let (old, new) = (material(1, 1, 9), material(1, 2, 8));
-    let sealed = in_default(|b| encrypt(&old, b, SALT, b"plaintext")).expect("encrypts");
-    bound("default", &[], b"", |to| {
-        let ciphertext = Ciphertext::parse(&sealed).expect("parses");
-        let moved = in_default(|from| re_encrypt((&old, from), &ciphertext, (&new, to), [4; 32])).expect("moves");
-        assert_eq!(open(&new, to, &moved).expect("opens"), b"plaintext");
-        unverified(re_encrypt((&old, to), &ciphertext, (&new, to), [4; 32]), "the old context is checked");
+    let encrypted = with_default_binding(|b| encrypt(&old, b, SALT, b"plaintext")).expect("encrypts");
+    with_binding("default", &[], b"", |to| {
+        let ciphertext = Ciphertext::parse(&encrypted).expect("parses");
+        let rewritten =
+            with_default_binding(|from| re_encrypt((&old, from), &ciphertext, (&new, to), [4; 32])).expect("moves");
+        assert_eq!(decrypt_unary(&new, to, &rewritten).expect("opens"), b"plaintext");
+        assert_invalid_ciphertext(re_encrypt((&old, to), &ciphertext, (&new, to), [4; 32]), "wrong source context");
     });
 }
 
 #[test]
-fn streams_of_every_shape_come_back_and_do_not_depend_on_the_pieces() {
+fn streams_round_trip_regardless_of_chunking() {
     for len in [0, 1, SEGMENT_BYTES - 1, SEGMENT_BYTES, SEGMENT_BYTES + 1, 2 * SEGMENT_BYTES, 3 * SEGMENT_BYTES + 5] {
         let plaintext: Vec<u8> = (0..len).map(|i| u8::try_from(i % 251).expect("small")).collect();
-        let whole = stream(&plaintext, usize::MAX);
-        assert_eq!(whole.len(), HEADER_BYTES + len + 16 * len.div_ceil(SEGMENT_BYTES).max(1), "{len}");
-        for piece in [1_000, SEGMENT_BYTES, SEGMENT_BYTES + 1] {
-            assert_eq!(stream(&plaintext, piece), whole, "{len} in pieces of {piece}");
+        let encrypted = encrypt_stream(&plaintext, usize::MAX);
+        assert_eq!(encrypted.len(), HEADER_BYTES + len + 16 * len.div_ceil(SEGMENT_BYTES).max(1), "{len}");
+        for chunk in [1_000, SEGMENT_BYTES, SEGMENT_BYTES + 1] {
+            assert_eq!(encrypt_stream(&plaintext, chunk), encrypted, "{len} bytes in chunks of {chunk}");
         }
-        for piece in [999, SEALED, SEALED + 1, usize::MAX] {
-            assert_eq!(open_stream(&whole, piece).expect("opens"), plaintext, "{len} in pieces of {piece}");
+        for chunk in [999, ENCRYPTED_SEGMENT_BYTES, ENCRYPTED_SEGMENT_BYTES + 1, usize::MAX] {
+            assert_eq!(
+                decrypt_stream(&encrypted, chunk).expect("opens"),
+                plaintext,
+                "{len} bytes in chunks of {chunk}"
+            );
         }
     }
 }
 
 #[test]
-fn segments_cut_moved_or_repeated_are_refused() {
-    let whole = stream(&vec![7; 3 * SEGMENT_BYTES], usize::MAX);
-    let (head, body) = whole.split_at(HEADER_BYTES);
-    let [a, b, c] = [&body[..SEALED], &body[SEALED..2 * SEALED], &body[2 * SEALED..]];
-    assert_eq!(open_stream(&[head, a, b, c].concat(), SEALED).expect("opens").len(), 3 * SEGMENT_BYTES);
+fn truncated_reordered_or_repeated_segments_fail() {
+    let encrypted = encrypt_stream(&vec![7; 3 * SEGMENT_BYTES], usize::MAX);
+    let (head, body) = encrypted.split_at(HEADER_BYTES);
+    let [a, b, c] = [
+        &body[..ENCRYPTED_SEGMENT_BYTES],
+        &body[ENCRYPTED_SEGMENT_BYTES..2 * ENCRYPTED_SEGMENT_BYTES],
+        &body[2 * ENCRYPTED_SEGMENT_BYTES..],
+    ];
+    assert_eq!(
+        decrypt_stream(&[head, a, b, c].concat(), ENCRYPTED_SEGMENT_BYTES).expect("opens").len(),
+        3 * SEGMENT_BYTES
+    );
     let orders: [&[&[u8]]; 9] = [&[], &[a], &[a, b], &[b, c], &[c], &[a, c], &[b, a, c], &[a, a, b, c], &[a, b, c, c]];
-    for (at, order) in orders.iter().enumerate() {
-        unverified(open_stream(&[head, &order.concat()].concat(), SEALED), &format!("order {at}"));
+    for (index, order) in orders.iter().enumerate() {
+        assert_invalid_ciphertext(
+            decrypt_stream(&[head, &order.concat()].concat(), ENCRYPTED_SEGMENT_BYTES),
+            &format!("order {index}"),
+        );
     }
-    unverified(open_stream(&[head, a, b, c, b"x"].concat(), SEALED), "trailing byte");
-    for cut in [1, 15, 16, 17, SEALED - 1, SEALED + 1] {
-        unverified(open_stream(&whole[..whole.len() - cut], SEALED), &format!("{cut} bytes cut off"));
+    assert_invalid_ciphertext(
+        decrypt_stream(&[head, a, b, c, b"x"].concat(), ENCRYPTED_SEGMENT_BYTES),
+        "trailing byte",
+    );
+    for len in [1, 15, 16, 17, ENCRYPTED_SEGMENT_BYTES - 1, ENCRYPTED_SEGMENT_BYTES + 1] {
+        assert_invalid_ciphertext(
+            decrypt_stream(&encrypted[..encrypted.len() - len], ENCRYPTED_SEGMENT_BYTES),
+            &format!("truncated by {len} bytes"),
+        );
     }
-    for at in (0..HEADER_BYTES).chain([HEADER_BYTES, HEADER_BYTES + SEALED, whole.len() - 1]) {
-        let mut bad = whole.clone();
-        bad[at] ^= 1;
-        unverified(open_stream(&bad, usize::MAX), &format!("byte {at}"));
+    for index in (0..HEADER_BYTES).chain([HEADER_BYTES, HEADER_BYTES + ENCRYPTED_SEGMENT_BYTES, encrypted.len() - 1]) {
+        let mut corrupted = encrypted.clone();
+        corrupted[index] ^= 1;
+        assert_invalid_ciphertext(decrypt_stream(&corrupted, usize::MAX), &format!("byte {index}"));
     }
 }
 
-/// What was handed out before the damage is genuine; nothing is handed out after it, not even if fed again.
+/// Plaintext output before the corrupt segment is authentic. No plaintext is output after it, even if more data is
+/// supplied.
 #[test]
-fn a_decryptor_stays_shut_after_damage() {
-    let mut bad = stream(&vec![7; 3 * SEGMENT_BYTES], usize::MAX);
-    bad[HEADER_BYTES + SEALED + 5] ^= 1;
-    let Ciphertext { header, body } = Ciphertext::parse(&bad).expect("parses");
-    let mut decryptor = in_default(|b| StreamDecryptor::new(&material(1, 1, 9), b, &header)).expect("begins");
+fn decryptor_keeps_failing_after_corrupt_segment() {
+    let mut corrupted = encrypt_stream(&vec![7; 3 * SEGMENT_BYTES], usize::MAX);
+    corrupted[HEADER_BYTES + ENCRYPTED_SEGMENT_BYTES + 5] ^= 1;
+    let Ciphertext { header, body } = Ciphertext::parse(&corrupted).expect("parses");
+    let mut decryptor = with_default_binding(|b| StreamDecryptor::new(&material(1, 1, 9), b, &header)).expect("begins");
     let mut out = Vec::new();
-    unverified(decryptor.update(body, &mut out), "damaged segment");
+    assert_invalid_ciphertext(decryptor.update(body, &mut out), "corrupt segment");
     assert_eq!(out, vec![7; SEGMENT_BYTES]);
-    unverified(decryptor.update(&body[SEALED..], &mut out), "fed again");
-    unverified(decryptor.finish(&mut out), "finished");
+    assert_invalid_ciphertext(decryptor.update(&body[ENCRYPTED_SEGMENT_BYTES..], &mut out), "update after failure");
+    assert_invalid_ciphertext(decryptor.finish(&mut out), "finished");
     assert_eq!(out.len(), SEGMENT_BYTES);
 }
 
-struct File {
+struct EnvelopeFile {
     wrapped: Vec<u8>,
     bytes: Vec<u8>,
 }
 
-fn envelope_file(plaintext: &[u8]) -> File {
+fn envelope_file(plaintext: &[u8]) -> EnvelopeFile {
     let data_key = crypto::Secret::from_bytes([5; 32]);
-    let wrapped = in_default(|b| encrypt(&material(1, 1, 9), b, SALT, data_key.expose())).expect("wraps");
+    let wrapped = with_default_binding(|b| encrypt(&material(1, 1, 9), b, SALT, data_key.expose())).expect("wraps");
     let mut bytes = Vec::new();
     let mut encryptor =
-        in_default(|b| envelope::encrypt_file(&data_key, &wrapped, b, [6; 32], &mut bytes)).expect("begins");
+        with_default_binding(|b| envelope::encrypt_file(&data_key, &wrapped, b, [6; 32], &mut bytes)).expect("begins");
     encryptor.update(plaintext, &mut bytes).expect("room");
     encryptor.finish(&mut bytes).expect("room");
-    File { wrapped, bytes }
+    EnvelopeFile { wrapped, bytes }
 }
 
-/// As a client does: parse, have the data key decrypted, open the segments.
-fn open_file(bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
+/// Decrypts a file like a client: parses the header, unwraps the data key and decrypts the segments.
+fn decrypt_file(bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
     let too_short = || Refusal::new(Reason::InvalidCiphertext, "ciphertext or context does not verify");
     let (head, body) = bytes.split_at_checked(envelope::ENVELOPE_HEADER_BYTES).ok_or_else(too_short)?;
     let header = EnvelopeHeader::parse(head)?;
-    in_default(|b| {
-        let data_key = open(&material(1, 1, 9), b, header.wrapped_data_key())?;
+    with_default_binding(|b| {
+        let data_key = decrypt_unary(&material(1, 1, 9), b, header.wrapped_data_key())?;
         let data_key = crypto::Secret::from_slice(&data_key).ok_or_else(too_short)?;
-        drain(header.decryptor(&data_key, b)?, body, 10_000)
+        decrypt_body(header.decryptor(&data_key, b)?, body, 10_000)
     })
 }
 
 #[test]
-fn an_envelope_file_comes_back_and_every_byte_before_the_segments_counts() {
+fn envelope_file_round_trips_and_authenticates_header() {
     let plaintext = vec![7; SEGMENT_BYTES + 9];
-    let File { wrapped, bytes } = envelope_file(&plaintext);
+    let EnvelopeFile { wrapped, bytes } = envelope_file(&plaintext);
     assert_eq!(wrapped.len(), envelope::WRAPPED_BYTES);
-    assert_eq!(open_file(&bytes).expect("opens"), plaintext);
-    for at in (0..envelope::ENVELOPE_HEADER_BYTES).chain([bytes.len() - 1]) {
-        let mut bad = bytes.clone();
-        bad[at] ^= 1;
-        unverified(open_file(&bad), &format!("byte {at}"));
+    assert_eq!(decrypt_file(&bytes).expect("opens"), plaintext);
+    for index in (0..envelope::ENVELOPE_HEADER_BYTES).chain([bytes.len() - 1]) {
+        let mut corrupted = bytes.clone();
+        corrupted[index] ^= 1;
+        assert_invalid_ciphertext(decrypt_file(&corrupted), &format!("byte {index}"));
     }
-    for cut in [0, 89, 90, 94, 231, 232, 240, bytes.len() - 1] {
-        unverified(open_file(&bytes[..cut]), &format!("cut at {cut}"));
+    for len in [0, 89, 90, 94, 231, 232, 240, bytes.len() - 1] {
+        assert_invalid_ciphertext(decrypt_file(&bytes[..len]), &format!("truncated at {len}"));
     }
-    unverified(open_file(&[&bytes[..], b"x"].concat()), "trailing byte");
+    assert_invalid_ciphertext(decrypt_file(&[&bytes[..], b"x"].concat()), "trailing byte");
 }
 
-/// The wrapped data key enters D: another valid wrapping of the same data key does not open the file.
+/// The wrapped data key is part of the binding digest, so another valid wrapping of the same data key must not decrypt
+/// the file.
 #[test]
-fn another_wrapping_of_the_same_data_key_is_refused() {
-    let File { wrapped, mut bytes } = envelope_file(b"plaintext");
-    let again = in_default(|b| encrypt(&material(1, 1, 9), b, [8; 32], &[5; 32])).expect("wraps");
-    assert_eq!(again.len(), wrapped.len());
-    bytes[94..232].copy_from_slice(&again);
-    unverified(open_file(&bytes), "other wrapping");
+fn rewrapped_data_key_is_refused() {
+    let EnvelopeFile { wrapped, mut bytes } = envelope_file(b"plaintext");
+    let rewrapped = with_default_binding(|b| encrypt(&material(1, 1, 9), b, [8; 32], &[5; 32])).expect("wraps");
+    assert_eq!(rewrapped.len(), wrapped.len());
+    bytes[94..232].copy_from_slice(&rewrapped);
+    assert_invalid_ciphertext(decrypt_file(&bytes), "different wrapping");
 }
 
 #[test]
-fn only_a_wrapped_32_byte_key_begins_a_file() {
+fn encrypt_file_requires_wrapped_32_byte_key() {
     let data_key = crypto::Secret::from_bytes([5; 32]);
-    let long = in_default(|b| encrypt(&material(1, 1, 9), b, SALT, &[5; 64])).expect("wraps");
-    for wrapped in [&long[..], b"", &stream(&[5; 32], 32)] {
+    let long = with_default_binding(|b| encrypt(&material(1, 1, 9), b, SALT, &[5; 64])).expect("wraps");
+    for wrapped in [&long[..], b"", &encrypt_stream(&[5; 32], 32)] {
         let mut out = Vec::new();
-        let begun = in_default(|b| envelope::encrypt_file(&data_key, wrapped, b, SALT, &mut out));
-        unverified(begun, "not a wrapped data key");
+        let result = with_default_binding(|b| envelope::encrypt_file(&data_key, wrapped, b, SALT, &mut out));
+        assert_invalid_ciphertext(result, "not a wrapped data key");
         assert!(out.is_empty());
     }
 }
 
-/// Everything that a ciphertext is bound to.
+/// All parameters that a ciphertext is bound to.
 #[derive(Clone, PartialEq, Debug)]
-struct Place {
+struct Params {
     namespace: String,
     pairs: BTreeMap<String, String>,
     aad: Vec<u8>,
@@ -272,39 +312,41 @@ struct Place {
     suite: u8,
 }
 
-/// Few and short values: two places have much in common, and what is a key in one could be the namespace of the other.
-fn place() -> impl Strategy<Value = Place> {
+/// Generates short values from a small alphabet, so that parameter sets overlap and a value in one field often equals
+/// another field.
+fn any_params() -> impl Strategy<Value = Params> {
     let pairs = prop::collection::btree_map("[ab]{1,2}", "[ab]{0,2}", 0..3);
     let aad = prop::collection::vec(b'a'..=b'b', 0..3);
     ("[ab]{1,2}", pairs, aad, 1_u8..=2, 1_u32..=2, 1_u8..=2)
-        .prop_map(|(namespace, pairs, aad, key, version, suite)| Place { namespace, pairs, aad, key, version, suite })
+        .prop_map(|(namespace, pairs, aad, key, version, suite)| Params { namespace, pairs, aad, key, version, suite })
 }
 
-impl Place {
-    /// This one with some of the six parts of another, a bit for each.
-    fn with(&self, parts: u8, other: &Self) -> Self {
-        let of = |part: u8| if parts & (1 << part) == 0 { self } else { other };
+impl Params {
+    /// Returns a copy in which the fields selected by the six-bit `mask` are taken from `other`.
+    fn mix(&self, mask: u8, other: &Self) -> Self {
+        let source = |part: u8| if mask & (1 << part) == 0 { self } else { other };
         Self {
-            namespace: of(0).namespace.clone(),
-            pairs: of(1).pairs.clone(),
-            aad: of(2).aad.clone(),
-            key: of(3).key,
-            version: of(4).version,
-            suite: of(5).suite,
+            namespace: source(0).namespace.clone(),
+            pairs: source(1).pairs.clone(),
+            aad: source(2).aad.clone(),
+            key: source(3).key,
+            version: source(4).version,
+            suite: source(5).suite,
         }
     }
 
-    /// Runs `f` with its material and its binding. The secret is the same everywhere, so that it keeps no two apart.
-    fn enter<T>(&self, f: impl FnOnce(&KeyMaterial, &Binding<'_>) -> T) -> T {
+    /// Calls `f` with the material and binding for these parameters. The secret is always the same, so only the
+    /// parameters distinguish ciphertexts.
+    fn with_key<T>(&self, f: impl FnOnce(&KeyMaterial, &Binding<'_>) -> T) -> T {
         let algorithm = if self.suite == 1 { Algorithm::Aes256Gcm } else { Algorithm::ChaCha20Poly1305 };
         let material = KeyMaterial::new(KeyId([self.key; 16]), self.version, algorithm, &[9; 32]).expect("locks");
         let pairs: Vec<_> = self.pairs.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-        bound(&self.namespace, &pairs, &self.aad, |b| f(&material, b))
+        with_binding(&self.namespace, &pairs, &self.aad, |b| f(&material, b))
     }
 
-    /// The ciphertext with this place's suite, key and version in its header.
-    fn written_over(&self, sealed: &[u8]) -> Vec<u8> {
-        let (_, from_salt_on) = sealed.split_at(26);
+    /// Returns the ciphertext with the suite, key and version in its header replaced by these parameters.
+    fn rewrite_header(&self, encrypted: &[u8]) -> Vec<u8> {
+        let (_, from_salt_on) = encrypted.split_at(26);
         let version = self.version.to_be_bytes();
         [&b"CHCY"[..], &[self.suite, 0], &[self.key; 16], &version, from_salt_on].concat()
     }
@@ -314,63 +356,63 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_is_encrypted_is_decrypted(
+    fn unary_encryption_round_trips(
         byte: u8, version in 1_u32.., salt: [u8; 32], plaintext in prop::collection::vec(any::<u8>(), 0..2_000),
         pairs in prop::collection::btree_map(".{1,8}", ".{0,8}", 0..5), aad in prop::collection::vec(any::<u8>(), 0..100),
     ) {
         let key = material(byte, version, byte);
         let pairs: Vec<_> = pairs.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
-        bound("ns", &pairs, &aad, |b| {
-            let sealed = encrypt(&key, b, salt, &plaintext).expect("encrypts");
-            assert_eq!(open(&key, b, &sealed).expect("opens"), plaintext);
+        with_binding("ns", &pairs, &aad, |b| {
+            let encrypted = encrypt(&key, b, salt, &plaintext).expect("encrypts");
+            assert_eq!(decrypt_unary(&key, b, &encrypted).expect("opens"), plaintext);
         });
     }
 
     #[test]
-    fn streams_in_any_pieces_come_back(
+    fn streams_round_trip_with_random_chunk_sizes(
         len in 0_usize..200_000, write in 1_usize..100_000, read in 1_usize..100_000,
     ) {
         let plaintext: Vec<u8> = (0..len).map(|i| u8::try_from(i % 253).expect("small")).collect();
-        prop_assert_eq!(open_stream(&stream(&plaintext, write), read).expect("opens"), plaintext);
+        prop_assert_eq!(decrypt_stream(&encrypt_stream(&plaintext, write), read).expect("opens"), plaintext);
     }
 
     #[test]
-    fn noise_is_refused_and_never_panics(mut bytes in prop::collection::vec(any::<u8>(), 0..400), kind in 0_u8..4) {
-        for (place, byte) in bytes.iter_mut().zip([b'C', b'H', b'C', b'Y', 1, kind]) {
-            *place = byte;
+    fn random_input_is_refused_without_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..400), kind in 0_u8..4) {
+        for (slot, byte) in bytes.iter_mut().zip([b'C', b'H', b'C', b'Y', 1, kind]) {
+            *slot = byte;
         }
         let key = material(1, 1, 9);
-        prop_assert!(in_default(|b| open(&key, b, &bytes)).is_err());
-        prop_assert!(open_stream(&bytes, 100).is_err());
-        prop_assert!(open_file(&bytes).is_err());
+        prop_assert!(with_default_binding(|b| decrypt_unary(&key, b, &bytes)).is_err());
+        prop_assert!(decrypt_stream(&bytes, 100).is_err());
+        prop_assert!(decrypt_file(&bytes).is_err());
     }
 
-    /// Every mixture of two places is tried, so that each part is also swapped alone.
+    /// Tries every combination of two parameter sets, so that each field is also changed on its own.
     #[test]
-    fn a_ciphertext_opens_where_it_was_made_and_nowhere_else(
-        made in place(), other in place(), salt: [u8; 32], plaintext in prop::collection::vec(any::<u8>(), 0..100),
+    fn ciphertext_decrypts_only_with_original_parameters(
+        original in any_params(), other in any_params(), salt: [u8; 32], plaintext in prop::collection::vec(any::<u8>(), 0..100),
     ) {
-        let sealed = made.enter(|key, b| encrypt(key, b, salt, &plaintext)).expect("encrypts");
-        assert_eq!(made.written_over(&sealed), sealed);
-        assert_eq!(made.enter(|key, b| open(key, b, &sealed)).expect("opens"), plaintext);
-        for elsewhere in (1..64).map(|parts| made.with(parts, &other)).filter(|elsewhere| *elsewhere != made) {
-            let what = format!("{elsewhere:?}");
-            unverified(elsewhere.enter(|key, b| open(key, b, &sealed)), &what);
-            let moved = elsewhere.written_over(&sealed);
-            unverified(elsewhere.enter(|key, b| open(key, b, &moved)), &what);
+        let encrypted = original.with_key(|key, b| encrypt(key, b, salt, &plaintext)).expect("encrypts");
+        assert_eq!(original.rewrite_header(&encrypted), encrypted);
+        assert_eq!(original.with_key(|key, b| decrypt_unary(key, b, &encrypted)).expect("opens"), plaintext);
+        for mixed in (1..64).map(|mask| original.mix(mask, &other)).filter(|mixed| *mixed != original) {
+            let case = format!("{mixed:?}");
+            assert_invalid_ciphertext(mixed.with_key(|key, b| decrypt_unary(key, b, &encrypted)), &case);
+            let rewritten = mixed.rewrite_header(&encrypted);
+            assert_invalid_ciphertext(mixed.with_key(|key, b| decrypt_unary(key, b, &rewritten)), &case);
         }
     }
 
     #[test]
-    fn one_changed_byte_anywhere_is_refused(
-        made in place(), salt: [u8; 32], plaintext in prop::collection::vec(any::<u8>(), 0..100), change in 1_u8..,
+    fn any_modified_byte_is_refused(
+        original in any_params(), salt: [u8; 32], plaintext in prop::collection::vec(any::<u8>(), 0..100), change in 1_u8..,
     ) {
-        let sealed = made.enter(|key, b| encrypt(key, b, salt, &plaintext)).expect("encrypts");
-        made.enter(|key, b| {
-            for at in 0..sealed.len() {
-                let mut bad = sealed.clone();
-                bad[at] ^= change;
-                unverified(open(key, b, &bad), &format!("byte {at}"));
+        let encrypted = original.with_key(|key, b| encrypt(key, b, salt, &plaintext)).expect("encrypts");
+        original.with_key(|key, b| {
+            for index in 0..encrypted.len() {
+                let mut corrupted = encrypted.clone();
+                corrupted[index] ^= change;
+                assert_invalid_ciphertext(decrypt_unary(key, b, &corrupted), &format!("byte {index}"));
             }
         });
     }

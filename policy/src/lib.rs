@@ -1,13 +1,15 @@
-//! One question, one answer: may this principal do this to that? Default deny (invariant 10).
+//! Authorization: decides whether a principal may perform an action on a resource. The default is to deny (invariant
+//! 10).
 //!
-//! [`decide`] is a function of what it is given: it knows no state, no network and no clock. Who the principal is, and
-//! that it still counts, `authn` has established before; what the answer rested on is in the [`Decision`], so that `apply`
-//! can tell when it no longer binds. Policy documents (Cedar) come behind the same function; today roles do.
+//! [`authorize()`] is a pure function with no access to state, the network or a clock. `authn` must already have
+//! authenticated the principal and checked that its credential is valid. The [`Decision`] names the namespace it
+//! depends on, so that `apply` can detect when it is out of date. Authorization is role-based today; policy documents
+//! (Cedar) are planned behind the same function.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod decide;
-mod question;
+mod access_request;
+mod authorize;
 pub mod roles;
 
-pub use decide::{Decision, Verdict, Why, decide, visible};
-pub use question::{Facts, Question, Resource};
+pub use access_request::{AccessRequest, PrincipalAttributes, Resource};
+pub use authorize::{Decision, DecisionReason, Verdict, authorize, visible};

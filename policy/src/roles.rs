@@ -1,8 +1,9 @@
-//! What each role may do, as a table. `policy/tests/authz-matrix.txt` shows what follows from it.
+//! The actions that each role and kind of principal may perform. `policy/tests/authz-matrix.txt` shows the resulting
+//! matrix.
 
 use types::{Action, Role};
 
-/// What an admin may do: everything that a person or automation ever does.
+/// Actions of the admin role: everything that a person or automation can do.
 const ADMIN: &[Action] = &[
     Action::CreateKey,
     Action::ListKeys,
@@ -15,7 +16,7 @@ const ADMIN: &[Action] = &[
     Action::DestroyKey,
     Action::ActivateKeyVersion,
     Action::RestoreKey,
-    // Whoever imports a key knows it, and whoever exports one has it: neither is for those who only manage keys.
+    // Importing and exporting expose key material to the caller, so key admins may do neither.
     Action::ImportKey,
     Action::ImportKeyVersion,
     Action::ExportKeyVersion,
@@ -56,7 +57,7 @@ const ADMIN: &[Action] = &[
     Action::QuarantineIdentity,
     Action::ReleaseIdentity,
     Action::RevokeSvids,
-    Action::ListDistrusted,
+    Action::ListRevocations,
     Action::IssueCertificate,
     Action::SetRelationship,
     Action::DeleteRelationship,
@@ -94,7 +95,7 @@ const ADMIN: &[Action] = &[
     Action::RestoreNamespace,
     Action::GetNamespace,
     Action::ListNamespaces,
-    Action::EnrolOperator,
+    Action::EnrollOperator,
     Action::RevokeOperator,
     Action::SuspendOperator,
     Action::ResumeOperator,
@@ -106,14 +107,14 @@ const ADMIN: &[Action] = &[
     Action::Unseal,
     Action::Seal,
     Action::GetSealStatus,
-    Action::Rekey,
-    Action::CancelRekey,
+    Action::RotateRootKey,
+    Action::CancelRootKeyRotation,
     Action::GetRootKey,
     Action::SetPeerUnseal,
     Action::ApproveUnseal,
-    Action::CancelApproval,
+    Action::CancelUnsealGrant,
     Action::AddSeal,
-    Action::DropSeal,
+    Action::DeleteSeal,
     Action::ListRecords,
     Action::TailRecords,
     Action::SearchRecords,
@@ -128,7 +129,7 @@ const ADMIN: &[Action] = &[
     Action::GetApprovalRules,
 ];
 
-/// What an auditor may do: read everything, change and use nothing.
+/// Actions of the auditor role, which is read-only and cannot use keys.
 const AUDITOR: &[Action] = &[
     Action::ListKeys,
     Action::GetKey,
@@ -139,7 +140,7 @@ const AUDITOR: &[Action] = &[
     Action::GetEntry,
     Action::ListEntries,
     Action::WatchEntries,
-    Action::ListDistrusted,
+    Action::ListRevocations,
     Action::ListRelationships,
     Action::ListAgents,
     Action::ListAttestors,
@@ -162,7 +163,7 @@ const AUDITOR: &[Action] = &[
     Action::GetApprovalRules,
 ];
 
-/// What a key user may do: use keys in every way there is, and find them.
+/// Actions of the key user role: all cryptographic operations, and looking up keys.
 const KEY_USER: &[Action] = &[
     Action::ListKeys,
     Action::GetKey,
@@ -193,7 +194,7 @@ const KEY_USER: &[Action] = &[
     Action::GetNamespace,
 ];
 
-/// The actions of a role, where its binding holds.
+/// Returns the actions that a role allows within the scope of its binding.
 #[must_use]
 pub const fn actions(role: Role) -> &'static [Action] {
     use Action as A;
@@ -239,7 +240,7 @@ pub const fn actions(role: Role) -> &'static [Action] {
             A::QuarantineIdentity,
             A::ReleaseIdentity,
             A::RevokeSvids,
-            A::ListDistrusted,
+            A::ListRevocations,
             A::IssueCertificate,
             A::ListAgents,
             A::GetNamespace,
@@ -255,8 +256,8 @@ pub const fn actions(role: Role) -> &'static [Action] {
     }
 }
 
-/// What anybody with a credential in good standing may do.
-pub const EVERYBODY: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::WhoAmI];
+/// Actions allowed to every operator, workload, agent and node with a valid credential.
+pub const ANY_AUTHENTICATED: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::WhoAmI];
 
 /// The actions that a suspended admin keeps while approval rules are on, so that one admin cannot silence the other
 /// approvers. The operator changes among them need approval, except for the first suspension of another admin
@@ -273,7 +274,7 @@ pub const SUSPENDED_APPROVER: &[Action] = &[
     Action::RevokeOperator,
 ];
 
-/// What a node does by itself. Which node it may speak for is decided beside this.
+/// Actions that a node performs on its own initiative. `authorize` separately checks which node it may act for.
 pub const NODE: &[Action] = &[
     Action::RotateKey,
     Action::DestroyKey,
@@ -288,37 +289,37 @@ pub const NODE: &[Action] = &[
     Action::SettleDeparture,
     Action::AdvanceRootKey,
     Action::ReleaseRoot,
-    Action::CancelApproval,
+    Action::CancelUnsealGrant,
     Action::DeleteEntry,
     Action::PruneAgent,
     Action::LearnBundle,
     Action::LearnKeys,
 ];
 
-/// What an agent does for itself.
+/// Actions that an agent may perform for itself without a role.
 pub const AGENT: &[Action] = &[Action::WatchAgent, Action::AckBundle];
 
-/// What an agent does for the entries whose parent it is, where it has the role.
+/// Actions of the deliverer role, which apply only to entries whose parent is the calling agent.
 const DELIVERER: &[Action] = &[Action::IssueSvid, Action::IssueJwtSvid];
 
-/// What the bearer of a join token does, once, and whoever has something else to show.
+/// Actions for joining the cluster with a one-time join token or by attestation.
 pub const JOIN_TOKEN: &[Action] = &[Action::RedeemAgentToken, Action::RedeemNodeToken, Action::Attest];
 
-/// What whoever may open the admin socket of a node without a cluster does.
+/// Actions allowed to a caller on the admin socket of an uninitialized node.
 pub const LOCAL_ADMIN: &[Action] = &[Action::Init];
 
-/// What whoever has opened a node's seal does.
+/// Actions allowed to a caller that has proven it can unseal the node.
 pub const SEAL: &[Action] = &[Action::RecoverOperator];
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A batch or a stream is another way to do the same: it must open no door that is closed to a call of its own, nor close one.
+    /// A batch or streaming action must be allowed for exactly the same roles as the corresponding single action.
     #[test]
-    fn whoever_may_do_it_once_may_do_it_often_and_nobody_else() {
+    fn batch_and_stream_permissions_match_single_calls() {
         use Action as A;
-        let same = [
+        let equivalents = [
             (A::Encrypt, &[A::BatchEncrypt, A::EncryptStream][..]),
             (A::Decrypt, &[A::BatchDecrypt, A::DecryptStream]),
             (A::GenerateDataKey, &[A::BatchGenerateDataKeys]),
@@ -333,9 +334,9 @@ mod tests {
             (A::DeleteEntry, &[A::BatchWriteEntries]),
         ];
         for role in Role::ALL {
-            for (once, often) in same {
-                for action in often {
-                    assert_eq!(actions(role).contains(action), actions(role).contains(&once), "{role}: {action:?}");
+            for (single, bulk) in equivalents {
+                for action in bulk {
+                    assert_eq!(actions(role).contains(action), actions(role).contains(&single), "{role}: {action:?}");
                 }
             }
         }

@@ -1,82 +1,89 @@
-//! Everybody × every action, as a reviewed text file. `UPDATE_EXPECT=1 cargo test -p policy` writes it anew; read the
-//! difference before it is committed.
+//! Checks the decision for every kind of caller and every action against a reviewed text file. Regenerate the file with
+//! `UPDATE_EXPECT=1 cargo test -p policy`, and review the diff before committing.
 
-#![expect(clippy::expect_used, reason = "a test: what cannot be built should stop it")]
+#![expect(clippy::expect_used, reason = "test helpers may panic")]
 
 use std::fmt::Write as _;
 
-use policy::{Facts, Question, Resource, decide};
+use policy::{AccessRequest, PrincipalAttributes, Resource, authorize};
 use types::{Action, AgentName, Binding, NamespaceName, NodeId, OperatorName, Principal, Role, Scope, SpiffeId};
 
 struct Column {
     title: String,
     principal: Principal,
     bindings: Vec<Binding>,
-    /// Whether the agent or node in the resource is the caller's own.
-    own: bool,
+    /// Whether the resource's agent or node is the caller.
+    is_owner: bool,
 }
 
 fn ns(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("a name")
+    NamespaceName::parse(name).expect("valid name")
 }
 
 fn agent(name: &str) -> AgentName {
-    AgentName::parse(name).expect("a name")
+    AgentName::parse(name).expect("valid name")
 }
 
 fn columns() -> Vec<Column> {
-    let operator = Principal::Operator(OperatorName::parse("alice").expect("a name"));
-    let workload = Principal::Workload(SpiffeId::parse("spiffe://td/ns/pay/api").expect("an id"));
-    let bound = |title: String, principal: &Principal, role, scope| Column {
+    let operator = Principal::Operator(OperatorName::parse("alice").expect("valid name"));
+    let workload = Principal::Workload(SpiffeId::parse("spiffe://td/ns/pay/api").expect("valid SPIFFE ID"));
+    let with_role = |title: String, principal: &Principal, role, scope| Column {
         title,
         principal: principal.clone(),
         bindings: vec![Binding { principal: principal.clone(), role, scope }],
-        own: true,
+        is_owner: true,
     };
-    let plain = |title: &str, principal: &Principal, own| Column {
+    let without_role = |title: &str, principal: &Principal, is_owner| Column {
         title: title.to_owned(),
         principal: principal.clone(),
         bindings: Vec::new(),
-        own,
+        is_owner,
     };
-    let mut columns = vec![plain("operator without a role", &operator, true)];
+    let mut columns = vec![without_role("operator without a role", &operator, true)];
     for role in Role::ALL {
-        columns.push(bound(format!("operator, {role}, cluster"), &operator, role, Scope::Cluster));
+        columns.push(with_role(format!("operator, {role}, cluster"), &operator, role, Scope::Cluster));
     }
     for role in Role::ALL {
-        columns.push(bound(format!("operator, {role}, this namespace"), &operator, role, Scope::Namespace(ns("pay"))));
+        columns.push(with_role(
+            format!("operator, {role}, this namespace"),
+            &operator,
+            role,
+            Scope::Namespace(ns("pay")),
+        ));
     }
     for role in Role::ALL {
-        columns.push(bound(
+        columns.push(with_role(
             format!("operator, {role}, another namespace"),
             &operator,
             role,
             Scope::Namespace(ns("other")),
         ));
     }
-    columns.push(plain("workload without a role", &workload, true));
+    columns.push(without_role("workload without a role", &workload, true));
     for role in [Role::Admin, Role::KeyUser, Role::KeyEncrypter] {
         let scope = if role == Role::Admin { Scope::Cluster } else { Scope::Namespace(ns("pay")) };
-        columns.push(bound(format!("workload, {role}, {scope}"), &workload, role, scope));
+        columns.push(with_role(format!("workload, {role}, {scope}"), &workload, role, scope));
     }
-    for (words, own) in [("its own", true), ("another's", false)] {
-        columns.push(plain(&format!("agent, {words}"), &Principal::Agent(agent("edge")), own));
-        columns.push(plain(&format!("node, {words}"), &Principal::Node(NodeId(1)), own));
+    for (ownership, is_owner) in [("its own", true), ("another's", false)] {
+        columns.push(without_role(&format!("agent, {ownership}"), &Principal::Agent(agent("edge")), is_owner));
+        columns.push(without_role(&format!("node, {ownership}"), &Principal::Node(NodeId(1)), is_owner));
     }
     let edge = Principal::Agent(agent("edge"));
-    for (own, words, namespace) in [(true, "its own", "pay"), (true, "its own", "other"), (false, "another's", "pay")] {
-        let title = format!("agent, deliverer, namespaces/{namespace}, {words}");
+    for (is_owner, ownership, namespace) in
+        [(true, "its own", "pay"), (true, "its own", "other"), (false, "another's", "pay")]
+    {
+        let title = format!("agent, deliverer, namespaces/{namespace}, {ownership}");
         let scope = Scope::Namespace(ns(namespace));
-        columns.push(Column { own, ..bound(title, &edge, Role::Deliverer, scope) });
+        columns.push(Column { is_owner, ..with_role(title, &edge, Role::Deliverer, scope) });
     }
-    columns.push(plain("local admin", &Principal::LocalAdmin, true));
-    columns.push(plain("join token", &Principal::JoinToken, true));
-    columns.push(plain("nobody", &Principal::Unauthenticated, true));
-    columns.push(plain("seal", &Principal::Seal, true));
+    columns.push(without_role("local admin", &Principal::LocalAdmin, true));
+    columns.push(without_role("join token", &Principal::JoinToken, true));
+    columns.push(without_role("nobody", &Principal::Unauthenticated, true));
+    columns.push(without_role("seal", &Principal::Seal, true));
     columns
 }
 
-/// Where the action is done: what belongs to a namespace is asked for in `pay`, the rest in the cluster.
+/// Returns whether the action is tested in the namespace `pay`. Other actions are tested at cluster level.
 fn is_namespaced(action: Action) -> bool {
     let service = action.as_str().split('.').next().unwrap_or_default();
     matches!(service, "KeyService" | "CryptoService" | "EntryService" | "SvidService")
@@ -84,7 +91,7 @@ fn is_namespaced(action: Action) -> bool {
 }
 
 #[test]
-fn the_whole_table_is_the_reviewed_one() {
+fn authorization_matrix_matches_reviewed_file() {
     let columns = columns();
     let mut table = String::from(
         "What each caller may do. A allowed · d denied, and told so · . denied in the words of \"not found\"\n\
@@ -102,21 +109,21 @@ fn the_whole_table_is_the_reviewed_one() {
     let (pay, edge, elsewhere) = (ns("pay"), agent("edge"), agent("elsewhere"));
     for action in Action::ALL {
         write!(table, "{:40}", action.as_str()).expect("writes");
-        for Column { principal, bindings, own, .. } in &columns {
+        for Column { principal, bindings, is_owner, .. } in &columns {
             let resource = Resource {
                 namespace: is_namespaced(*action).then_some(&pay),
-                agent: Some(if *own { &edge } else { &elsewhere }),
-                node: Some(NodeId(if *own { 1 } else { 2 })),
+                agent: Some(if *is_owner { &edge } else { &elsewhere }),
+                node: Some(NodeId(if *is_owner { 1 } else { 2 })),
             };
             let bindings: Vec<&Binding> = bindings.iter().collect();
-            let facts = Facts { bindings: &bindings };
-            let decision = decide(&Question { principal, action: *action, resource, facts });
-            let sign = match (decision.is_allowed(), decision.visible) {
+            let attributes = PrincipalAttributes { bindings: &bindings };
+            let decision = authorize(&AccessRequest { principal, action: *action, resource, attributes });
+            let symbol = match (decision.is_allowed(), decision.visible) {
                 (true, _) => 'A',
                 (false, true) => 'd',
                 (false, false) => '.',
             };
-            write!(table, "{sign:>3}").expect("writes");
+            write!(table, "{symbol:>3}").expect("writes");
         }
         table.push('\n');
     }

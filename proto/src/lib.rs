@@ -1,10 +1,10 @@
-//! The wire: messages, clients and servers generated from the `.proto` files of this folder, and checked in.
+//! Messages, clients and servers generated from the `.proto` files in this directory. The generated code is checked in.
 //!
-//! `make proto` regenerates `src/gen`; a test in `tests/tidy` fails when it is stale. Wire types end at the edge: `server`, `client`,
-//! `agent` and `raft` each convert them once. This crate holds no logic, and does not say what a field may contain: the comments
-//! in the `.proto` files do, and the types of `types/` enforce it.
+//! `make proto` regenerates `src/gen`, and a test in `tests/tidy` fails if it is stale. `server`, `client`, `agent` and
+//! `raft` each convert these types once, at their API boundary. This crate contains no logic or validation: the
+//! `.proto` comments document the valid values, and the `types` crate enforces them.
 
-/// Keys and what is done with them: `chancery.kms.v1`.
+/// Key management and cryptographic operations: `chancery.kms.v1`.
 pub mod kms {
     /// Version 1 of the API.
     pub mod v1 {
@@ -40,7 +40,7 @@ pub mod audit {
     }
 }
 
-/// What members agree on, on the peer port: `chancery.raft.v1`. Used by `raft` alone.
+/// The Raft protocol on the peer port: `chancery.raft.v1`. Only the `raft` crate uses it.
 pub mod raft {
     /// Version 1 of the peer protocol.
     pub mod v1 {
@@ -49,16 +49,16 @@ pub mod raft {
     }
 }
 
-/// What members ask of one another beside Raft, on the same port: `chancery.member.v1`.
+/// Node-to-node calls other than Raft, also on the peer port: `chancery.member.v1`.
 pub mod member {
-    /// Version 1 of the member protocol.
+    /// Version 1 of the node-to-node protocol.
     pub mod v1 {
         #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated")]
         include!("gen/chancery.member.v1.rs");
     }
 }
 
-/// The SPIFFE Workload API. It has no package: its path on the wire is `/SpiffeWorkloadAPI/…`.
+/// The SPIFFE Workload API. It has no protobuf package, so its gRPC path is `/SpiffeWorkloadAPI/…`.
 pub mod workload {
     #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated")]
     include!("gen/workload.rs");
@@ -70,5 +70,5 @@ pub mod envoy {
     include!("gen/envoy.service.secret.v3.rs");
 }
 
-/// Every file above and what it imports, as an encoded `google.protobuf.FileDescriptorSet`: what gRPC reflection serves.
+/// All of the above files and their imports as an encoded `google.protobuf.FileDescriptorSet`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("gen/descriptors.bin");

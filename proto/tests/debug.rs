@@ -1,20 +1,20 @@
-//! What a message shows when somebody prints it.
+//! Tests that the `Debug` output of messages redacts secrets.
 
 use proto::kms::v1::EncryptRequest;
 use proto::workload::{X509svid, X509svidResponse};
 
 #[test]
-fn debug_never_shows_a_secret() {
+fn debug_output_redacts_secrets() {
     let request = EncryptRequest {
         name: "namespaces/default/keys/orders".into(),
         plaintext: b"canary".to_vec(),
         ..Default::default()
     };
-    let shown = format!("{request:?}");
-    assert!(shown.contains("keys/orders") && shown.contains("plaintext: <6 bytes>"), "{shown}");
+    let output = format!("{request:?}");
+    assert!(output.contains("keys/orders") && output.contains("plaintext: <6 bytes>"), "{output}");
 
     let svid = X509svid { x509_svid_key: b"canary".to_vec(), ..Default::default() };
     let response = X509svidResponse { svids: vec![svid], ..Default::default() };
-    let shown = format!("{response:?}");
-    assert!(shown.contains("x509_svid_key: <6 bytes>"), "{shown}");
+    let output = format!("{response:?}");
+    assert!(output.contains("x509_svid_key: <6 bytes>"), "{output}");
 }

@@ -1,7 +1,7 @@
-//! Entries become state: openraft's state machine around a [`Machine`].
+//! Adapts a [`Machine`] to openraft's state machine interface.
 //!
-//! After each batch the new state is published, then the proposers get their replies: whoever has a reply can read
-//! what it changed. Snapshots are written from an O(1) clone on a blocking thread while applying goes on.
+//! After each batch, the new state is published before proposers get their replies, so a proposer can always read its
+//! own write. Snapshots are written from an O(1) clone on a blocking thread while entries continue to be applied.
 
 use std::io;
 use std::sync::Arc;
@@ -12,85 +12,86 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, Raf
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::config::{APPLY_BATCH, APPLY_TURN};
+use crate::config::{APPLY_BATCH, APPLY_YIELD_INTERVAL};
 use crate::machine::{Machine, View};
 use crate::member::Members;
-use crate::snapshot::{Shelf, SnapshotFile};
-use crate::system::{blocking, in_place};
+use crate::snapshot::{SnapshotFile, SnapshotStore};
+use crate::system::{block_in_place, blocking};
 use crate::type_config::{
-    LogId, Payload, Reply, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id_parts, members_of,
+    LogId, Payload, Reply, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id_parts, to_members,
 };
 
-/// The applied state as readers see it.
-pub(crate) type Published<M> = watch::Sender<Arc<View<<M as Machine>::Snapshot>>>;
+/// Channel that publishes the applied state to readers.
+pub(crate) type ViewSender<M> = watch::Sender<Arc<View<<M as Machine>::Snapshot>>>;
 
-/// openraft's view of a [`Machine`].
+/// Implements openraft's state machine traits for a [`Machine`].
 pub(crate) struct Applier<M: Machine> {
     machine: M,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// Until [`Applier::restored`]: the states on the way are nobody's, and each that is published has to be copied where
-    /// the next entry changes it.
+    /// True until [`Applier::finish_restore`]. Intermediate states are not published during startup: no reader needs
+    /// them, and each published state forces a copy-on-write when the next entry is applied.
     restoring: bool,
-    views: Published<M>,
+    views: ViewSender<M>,
     members: watch::Sender<Arc<Members>>,
-    shelf: Shelf,
+    snapshots: SnapshotStore,
 }
 
-/// Writes one snapshot.
-pub(crate) struct Builder<M: Machine> {
-    /// Until it is written: what was changed meanwhile is let go where it is written, because that takes a while.
+/// Writes one snapshot to disk.
+pub(crate) struct SnapshotTask<M: Machine> {
+    /// The state to write. It is moved to the blocking thread and dropped there, because freeing it can be slow.
     state: Option<M::Snapshot>,
     meta: SnapshotMeta,
-    shelf: Shelf,
+    snapshots: SnapshotStore,
 }
 
 impl<M: Machine> Applier<M> {
-    /// Starts from the newest good snapshot, or from the machine as it is; blocks.
+    /// Creates an applier from the `newest` valid snapshot, or from the machine's current state if there is none.
+    /// Blocks.
     pub(crate) fn start(
         machine: M,
-        shelf: Shelf,
+        snapshots: SnapshotStore,
         newest: Option<&SnapshotFile>,
         members: watch::Sender<Arc<Members>>,
     ) -> io::Result<Self> {
         let (views, _) = watch::channel(Arc::new(View { applied: 0, state: machine.snapshot() }));
         let membership = StoredMembership::default();
-        let mut applier = Self { machine, applied: None, membership, restoring: true, views, members, shelf };
+        let mut applier = Self { machine, applied: None, membership, restoring: true, views, members, snapshots };
         if let Some(file) = newest {
             applier.load(file)?;
         }
         Ok(applier)
     }
 
-    pub(crate) fn views(&self) -> Published<M> {
+    pub(crate) fn views(&self) -> ViewSender<M> {
         self.views.clone()
     }
 
-    /// What had been committed before this start is applied: from here on each state is somebody's.
-    pub(crate) fn restored(&mut self) {
+    /// Starts publishing states. Called once all entries committed before startup have been applied.
+    pub(crate) fn finish_restore(&mut self) {
         self.restoring = false;
         self.publish();
     }
 
-    /// Replaces the state with a snapshot's.
+    /// Replaces the machine's state with the contents of a snapshot.
     fn load(&mut self, file: &SnapshotFile) -> io::Result<()> {
-        let mut reader = self.shelf.reader(file)?;
+        let mut reader = self.snapshots.reader(file)?;
         self.machine.read_snapshot(&mut reader)?;
         if reader.next_chunk()?.is_some() {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot is longer than the state it holds"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot has trailing data after the state"));
         }
         self.applied = file.meta().last_log_id;
-        self.change_members(file.meta().last_membership.clone());
+        self.set_membership(file.meta().last_membership.clone());
         if !self.restoring {
             self.publish();
         }
         Ok(())
     }
 
-    fn change_members(&mut self, membership: StoredMembership) {
-        let members = members_of(membership.membership());
+    fn set_membership(&mut self, membership: StoredMembership) {
+        let members = to_members(membership.membership());
         let index = membership.log_id().as_ref().map_or(0, |id| id.index);
-        self.machine.applied_members(index, &members);
+        self.machine.on_membership_applied(index, &members);
         self.members.send_replace(Arc::new(members));
         self.membership = membership;
     }
@@ -107,7 +108,7 @@ impl<M: Machine> Applier<M> {
 
 impl<M: Machine> RaftStateMachine<TypeConfig> for Applier<M> {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder<M>;
+    type SnapshotBuilder = SnapshotTask<M>;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.membership.clone()))
@@ -121,8 +122,8 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for Applier<M> {
         let mut batches = entries.ready_chunks(batch_size);
         let mut replies: Vec<(ApplyResponder<TypeConfig>, Reply)> = Vec::new();
         while let Some(batch) = batches.next().await {
-            let mut turn = Instant::now();
-            let full = batch.len() >= batch_size;
+            let mut last_yield = Instant::now();
+            let is_full_batch = batch.len() >= batch_size;
             for entry in batch {
                 let (entry, responder) = entry?;
                 let reply = match entry.payload {
@@ -133,18 +134,18 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for Applier<M> {
                         reply
                     }
                     EntryPayload::Membership(membership) => {
-                        self.change_members(StoredMembership::new(Some(entry.log_id), membership));
+                        self.set_membership(StoredMembership::new(Some(entry.log_id), membership));
                         Vec::new()
                     }
                 };
                 self.applied = Some(entry.log_id);
-                if turn.elapsed() > APPLY_TURN {
+                if last_yield.elapsed() > APPLY_YIELD_INTERVAL {
                     tokio::task::yield_now().await;
-                    turn = Instant::now();
+                    last_yield = Instant::now();
                 }
                 replies.extend(responder.map(|responder| (responder, Reply(reply))));
             }
-            // Published before anyone is answered: a proposer reads its own write.
+            // Publish before replying, so that a proposer can read its own write.
             self.restoring &= replies.is_empty();
             if !self.restoring {
                 self.publish();
@@ -152,61 +153,61 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for Applier<M> {
             for (responder, reply) in replies.drain(..) {
                 responder.send(reply);
             }
-            // Much is behind it, and heartbeats are to be answered meanwhile.
-            if full {
+            // A full batch suggests a backlog. Yield so that heartbeats are still handled.
+            if is_full_batch {
                 tokio::task::yield_now().await;
             }
         }
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder<M> {
-        Builder { state: Some(self.machine.snapshot()), meta: self.meta(), shelf: self.shelf.clone() }
+    async fn get_snapshot_builder(&mut self) -> SnapshotTask<M> {
+        SnapshotTask { state: Some(self.machine.snapshot()), meta: self.meta(), snapshots: self.snapshots.clone() }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> io::Result<()> {
         if snapshot.meta() != meta {
-            return Err(io::Error::other("the snapshot is not the one that was announced"));
+            return Err(io::Error::other("the snapshot does not match the announced metadata"));
         }
-        // On the shelf first: a crash after this line starts from it.
-        let shelf = self.shelf.clone();
-        let file = blocking(move || shelf.put(&snapshot)).await?;
-        // A large one takes seconds, in which heartbeats are to be answered.
-        in_place(|| self.load(&file))
+        // Store the snapshot first, so that the node restarts from it after a crash.
+        let snapshots = self.snapshots.clone();
+        let file = blocking(move || snapshots.insert(&snapshot)).await?;
+        // Loading a large snapshot takes seconds and must not block heartbeats.
+        block_in_place(|| self.load(&file))
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot<SnapshotFile>>> {
-        let shelf = self.shelf.clone();
-        let newest = blocking(move || shelf.newest()).await?;
+        let snapshots = self.snapshots.clone();
+        let newest = blocking(move || snapshots.newest()).await?;
         Ok(newest.map(|file| Snapshot { meta: file.meta().clone(), snapshot: file }))
     }
 }
 
-impl<M: Machine> RaftSnapshotBuilder<TypeConfig> for Builder<M> {
+impl<M: Machine> RaftSnapshotBuilder<TypeConfig> for SnapshotTask<M> {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot<SnapshotFile>> {
-        let (state, meta, shelf) = (self.state.take(), self.meta.clone(), self.shelf.clone());
-        let built = blocking(move || {
-            let state = state.ok_or_else(|| io::Error::other("this snapshot was written before"))?;
-            let (mut writer, file) = shelf.begin(&meta)?;
-            let written = M::write_snapshot(&state, &mut |bytes| writer.write(bytes))
+        let (state, meta, snapshots) = (self.state.take(), self.meta.clone(), self.snapshots.clone());
+        let build_result = blocking(move || {
+            let state = state.ok_or_else(|| io::Error::other("this snapshot was already written"))?;
+            let (mut writer, file) = snapshots.create_temporary(&meta)?;
+            let write_result = M::write_snapshot(&state, &mut |bytes| writer.write(bytes))
                 .and_then(|()| writer.finish())
-                .and_then(|_| shelf.put(&file));
-            if written.is_err() {
-                Shelf::discard(&file);
+                .and_then(|_| snapshots.insert(&file));
+            if write_result.is_err() {
+                SnapshotStore::discard(&file);
             }
-            written
+            write_result
         })
         .await;
-        let file = match built {
+        let file = match build_result {
             Ok(file) => file,
-            // openraft stops a node whose snapshot fails, but a full disk is no reason to stop serving: the previous
-            // snapshot still stands, and the log is not purged. `duties.rs` tries again.
+            // openraft stops the node if a snapshot fails, but a full disk should not stop it from serving. Return the
+            // previous snapshot, which is still valid, so the log is not purged. The maintenance task retries later.
             Err(error) => {
-                tracing::error!(%error, "the snapshot was not written; the previous one stays");
-                let shelf = self.shelf.clone();
-                blocking(move || shelf.newest()).await?.ok_or(error)?
+                tracing::error!(%error, "failed to write a snapshot; keeping the previous one");
+                let snapshots = self.snapshots.clone();
+                blocking(move || snapshots.newest()).await?.ok_or(error)?
             }
         };
         Ok(Snapshot { meta: file.meta().clone(), snapshot: file })

@@ -1,7 +1,7 @@
-//! The stored form of an entry's payload and of a membership (docs/spec/raft-files.md).
+//! Encoding of entry payloads and memberships (docs/spec/raft-files.md).
 //!
-//! The same bytes go to the log (sealed) and over the peer port (inside TLS). Not here: log positions and votes, whose
-//! form differs between disk and wire.
+//! The same encoding is used in the log (encrypted) and on the peer port (inside TLS). Log positions and votes are
+//! encoded elsewhere, because their disk and wire formats differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,22 +13,22 @@ use serde::{Deserialize, Serialize};
 use crate::member::Member;
 use crate::type_config::{EntryPayload, Membership, Payload, StoredMembership, log_id, log_id_parts};
 
-/// First byte of a stored payload: version 1 of each kind. Append-only.
+/// First byte of an encoded payload, identifying version 1 of each kind. Existing values must never change.
 const BLANK: u8 = 1;
 const NORMAL: u8 = 2;
 const MEMBERSHIP: u8 = 3;
 
-/// A membership as stored: postcard of this, behind a kind or version byte.
+/// Serialized form of a membership. It is encoded with postcard after a kind or version byte.
 #[derive(Serialize, Deserialize)]
 struct StoredMembers {
     configs: Vec<BTreeSet<u64>>,
     nodes: BTreeMap<u64, Member>,
 }
 
-/// A membership with the entry that made it, as stored in snapshots.
+/// Serialized form of a membership in a snapshot, with the term and index of the entry that created it.
 #[derive(Serialize, Deserialize)]
-struct PlacedMembers {
-    at: Option<(u64, u64)>,
+struct MembersWithLogId {
+    position: Option<(u64, u64)>,
     members: StoredMembers,
 }
 
@@ -48,37 +48,38 @@ pub(crate) fn encode_payload(payload: &EntryPayload) -> io::Result<Vec<u8>> {
 }
 
 pub(crate) fn decode_payload(bytes: &[u8]) -> io::Result<EntryPayload> {
-    let (kind, rest) = bytes.split_first().ok_or_else(|| invalid("an empty payload"))?;
+    let (kind, rest) = bytes.split_first().ok_or_else(|| encoding_error("empty payload"))?;
     match *kind {
         BLANK if rest.is_empty() => Ok(Kind::Blank),
         NORMAL => Ok(Kind::Normal(Payload(rest.to_vec()))),
         MEMBERSHIP => {
-            let stored: StoredMembers = exactly(rest)?;
+            let stored: StoredMembers = decode_canonical(rest)?;
             Ok(Kind::Membership(stored.into_membership()?))
         }
-        other => Err(invalid(format!("a payload of unknown kind {other}"))),
+        other => Err(encoding_error(format!("unknown payload kind {other}"))),
     }
 }
 
 pub(crate) fn encode_membership(stored: &StoredMembership) -> io::Result<Vec<u8>> {
-    let placed = PlacedMembers {
-        at: stored.log_id().as_ref().map(log_id_parts),
+    let with_log_id = MembersWithLogId {
+        position: stored.log_id().as_ref().map(log_id_parts),
         members: StoredMembers::from(stored.membership()),
     };
-    postcard::to_stdvec(&placed).map_err(io::Error::other)
+    postcard::to_stdvec(&with_log_id).map_err(io::Error::other)
 }
 
 pub(crate) fn decode_membership(bytes: &[u8]) -> io::Result<StoredMembership> {
-    let placed: PlacedMembers = exactly(bytes)?;
-    let at = placed.at.map(|(term, index)| log_id(term, index));
-    Ok(StoredMembership::new(at, placed.members.into_membership()?))
+    let with_log_id: MembersWithLogId = decode_canonical(bytes)?;
+    let position = with_log_id.position.map(|(term, index)| log_id(term, index));
+    Ok(StoredMembership::new(position, with_log_id.members.into_membership()?))
 }
 
-/// Postcard leaves what follows a value, and takes numbers and sets in more than one form: only what we would write is the stored form.
-fn exactly<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+/// Decodes a value and rejects non-canonical encodings. Postcard alone ignores trailing bytes and accepts several
+/// encodings of the same integer or set.
+fn decode_canonical<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     let value: T = postcard::from_bytes(bytes).map_err(io::Error::other)?;
-    let written = postcard::to_stdvec(&value).map_err(io::Error::other)?;
-    if written == bytes { Ok(value) } else { Err(invalid("a membership in another form")) }
+    let reencoded = postcard::to_stdvec(&value).map_err(io::Error::other)?;
+    if reencoded == bytes { Ok(value) } else { Err(encoding_error("non-canonical membership")) }
 }
 
 impl From<&Membership> for StoredMembers {
@@ -92,12 +93,12 @@ impl From<&Membership> for StoredMembers {
 
 impl StoredMembers {
     fn into_membership(self) -> io::Result<Membership> {
-        Membership::new(self.configs, self.nodes).map_err(|error| invalid(format!("a membership: {error}")))
+        Membership::new(self.configs, self.nodes).map_err(|error| encoding_error(format!("bad membership: {error}")))
     }
 }
 
-fn invalid(what: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("{what} is not in the stored form"))
+fn encoding_error(detail: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("invalid encoding: {detail}"))
 }
 
 #[cfg(test)]
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn payloads_come_back_and_their_first_bytes_are_fixed() {
+    fn payloads_round_trip_with_stable_tags() {
         for (payload, first) in [
             (Kind::Blank, 1),
             (Kind::Normal(Payload(b"order".to_vec())), 2),
@@ -125,23 +126,23 @@ mod tests {
     }
 
     #[test]
-    fn memberships_come_back_with_their_place() {
-        for at in [None, Some(log_id(3, 17))] {
-            let stored = StoredMembership::new(at, membership());
+    fn memberships_round_trip_with_log_id() {
+        for position in [None, Some(log_id(3, 17))] {
+            let stored = StoredMembership::new(position, membership());
             assert_eq!(decode_membership(&encode_membership(&stored).unwrap()).unwrap(), stored);
         }
     }
 
     #[test]
-    fn what_is_not_in_the_stored_form_is_refused() {
+    fn invalid_encodings_are_rejected() {
         for bad in [&b""[..], b"\x00", b"\x01x", b"\x04", b"\x03\xff\xff"] {
             assert!(decode_payload(bad).is_err(), "{bad:?}");
         }
         let good = encode_payload(&Kind::Membership(membership())).unwrap();
-        // Something follows; the number of configurations stands in two bytes instead of one.
+        // Trailing byte, then the number of configurations encoded in two bytes instead of one.
         assert!(decode_payload(&[&good[..], &[0]].concat()).is_err());
         assert!(decode_payload(&[&[MEMBERSHIP, 0x81, 0x00], &good[2..]].concat()).is_err());
-        let placed = encode_membership(&StoredMembership::new(None, membership())).unwrap();
-        assert!(decode_membership(&[&placed[..], &[0]].concat()).is_err());
+        let with_log_id = encode_membership(&StoredMembership::new(None, membership())).unwrap();
+        assert!(decode_membership(&[&with_log_id[..], &[0]].concat()).is_err());
     }
 }

@@ -1,6 +1,6 @@
-//! A member's settings, with the defaults that were measured (docs/adr/0002-openraft.md).
+//! Raft settings for one node. The defaults are based on measurements (docs/adr/0002-openraft.md).
 //!
-//! Nothing is read from the environment here: the server parses its configuration and hands this in.
+//! This module does not read the environment. The server parses its own configuration and builds a [`Config`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,100 +8,103 @@ use std::time::Duration;
 
 use types::{ClusterId, NodeId, limits};
 
-use crate::room::Watermarks;
+use crate::disk_monitor::DiskThresholds;
 
-/// A member's settings.
+/// Raft settings for one node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The cluster; named on every call and in every sealed record.
+    /// Cluster ID. It is sent with every peer request and bound to every encrypted record.
     pub cluster: ClusterId,
-    /// This node.
+    /// ID of this node.
     pub node: NodeId,
-    /// Folder of the log and the snapshots; made if absent.
-    pub folder: PathBuf,
-    /// The witness file. It belongs beside the node's identity and outside of `folder`, so that a lost folder is
-    /// noticed: a voter that forgot its votes must not return under its number.
-    pub witness: PathBuf,
-    /// Time between two heartbeats.
-    pub heartbeat: Duration,
-    /// Shortest wait before a follower calls an election.
-    pub election_min: Duration,
-    /// Longest wait before a follower calls an election; also the leader's lease, so that fail-over takes this plus
-    /// a draw between the two.
-    pub election_max: Duration,
-    /// A snapshot must be sent and installed within this time.
+    /// Directory for the log and the snapshots. It is created if it does not exist.
+    pub dir: PathBuf,
+    /// Path of the durable watermark file. Keep it next to the node's credentials and outside `dir`, so that the loss
+    /// of `dir` is detected: a voter that has lost its votes must not rejoin under the same ID.
+    pub watermark_path: PathBuf,
+    /// Interval between heartbeats.
+    pub heartbeat_interval: Duration,
+    /// Minimum time a follower waits before starting an election.
+    pub election_timeout_min: Duration,
+    /// Maximum time a follower waits before starting an election. This is also the leader lease, so failover takes this
+    /// long plus a random time between the minimum and the maximum.
+    pub election_timeout_max: Duration,
+    /// Timeout for each step of a snapshot transfer. The final installation on the peer is allowed several times as
+    /// long.
     pub install_snapshot_timeout: Duration,
-    /// Log growth in bytes that triggers a snapshot, at least; within a minute of the last one, at least half the size of that.
+    /// Minimum log growth, in bytes, that triggers a snapshot. Within a minute of the previous snapshot, the log must
+    /// also have grown by half of that snapshot's size.
     pub snapshot_log_bytes_min: u64,
-    /// Size in bytes at which a log file is closed and the next begun.
+    /// Size in bytes at which a log file is closed and a new one is started.
     pub log_chunk_bytes: usize,
-    /// How often the witness file follows the log.
-    pub witness_interval: Duration,
-    /// How long a member whose snapshots are damaged asks the others for one before it gives up.
-    pub repair_patience: Duration,
-    /// Bounds of the free space on the disk that holds `folder`.
-    pub watermarks: Watermarks,
-    /// How often that disk is looked at.
-    pub room_interval: Duration,
+    /// Interval at which the durable watermark is advanced to the synced end of the log.
+    pub watermark_interval: Duration,
+    /// How long a node whose snapshots are corrupt keeps trying to fetch one from its peers.
+    pub repair_timeout: Duration,
+    /// Free space thresholds for the disk that contains `dir`.
+    pub disk_thresholds: DiskThresholds,
+    /// Interval between free space checks.
+    pub disk_check_interval: Duration,
 }
 
-/// Largest payload of one entry: the API's largest message, with room for what the leader adds.
+/// Maximum payload size of an entry: the largest API message plus an allowance for data added by the leader.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = limits::MESSAGE_BYTES_MAX + 256 * 1_024;
-/// Largest message on the peer port: one batch of entries, which is cut when it passes [`BATCH_BYTES`].
+/// Maximum message size on the peer port. It fits one batch of entries, which ends once it exceeds [`BATCH_BYTES`].
 pub(crate) const PEER_MESSAGE_BYTES_MAX: usize = 2 * PAYLOAD_BYTES_MAX;
-/// A batch of entries is cut once it has passed this size.
+/// No more entries are added to a batch once it reaches this size.
 pub(crate) const BATCH_BYTES: usize = limits::MESSAGE_BYTES_MAX / 2;
-/// How long a member may take to begin its answer when no openraft timeout applies.
+/// Timeout for a peer to start responding, used when no openraft timeout applies.
 pub(crate) const PEER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Entries read from the log at a time for `apply`.
+/// Number of entries read from the log at a time for `apply`.
 pub(crate) const APPLY_BATCH: u64 = 256;
-/// How long entries are applied before heartbeats are seen to: there are entries that take milliseconds.
-pub(crate) const APPLY_TURN: Duration = Duration::from_millis(20);
+/// How long entries are applied before yielding so that heartbeats are handled. Some entries take milliseconds to
+/// apply.
+pub(crate) const APPLY_YIELD_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Config {
-    /// The defaults, for a member whose data folder is `data`: `raft/` and `raft.witness` inside it.
+    /// Returns the default settings, with the `raft/` directory and the `raft.witness` watermark file inside
+    /// `data_dir`.
     #[must_use]
-    pub fn new(cluster: ClusterId, node: NodeId, data: &Path) -> Self {
+    pub fn new(cluster: ClusterId, node: NodeId, data_dir: &Path) -> Self {
         Self {
             cluster,
             node,
-            folder: data.join("raft"),
-            witness: data.join("raft.witness"),
-            heartbeat: Duration::from_millis(150),
-            election_min: Duration::from_millis(500),
-            election_max: Duration::from_millis(1_000),
+            dir: data_dir.join("raft"),
+            watermark_path: data_dir.join("raft.witness"),
+            heartbeat_interval: Duration::from_millis(150),
+            election_timeout_min: Duration::from_millis(500),
+            election_timeout_max: Duration::from_millis(1_000),
             install_snapshot_timeout: Duration::from_secs(10),
             snapshot_log_bytes_min: limits::SNAPSHOT_LOG_BYTES_MIN,
             log_chunk_bytes: 32 * 1_024 * 1_024,
-            witness_interval: Duration::from_secs(1),
-            repair_patience: Duration::from_secs(60),
-            watermarks: Watermarks {
+            watermark_interval: Duration::from_secs(1),
+            repair_timeout: Duration::from_secs(60),
+            disk_thresholds: DiskThresholds {
                 low: limits::DISK_LOW_BYTES,
-                enough: limits::DISK_ENOUGH_BYTES,
-                none: limits::DISK_NONE_BYTES,
+                sufficient: limits::DISK_RESUME_BYTES,
+                exhausted: limits::DISK_CRITICAL_BYTES,
             },
-            room_interval: limits::DISK_LOOK_INTERVAL.to_std(),
+            disk_check_interval: limits::DISK_CHECK_INTERVAL.to_std(),
         }
     }
 
-    /// Where the log lives.
-    pub(crate) fn log_folder(&self) -> PathBuf {
-        self.folder.join("log")
+    pub(crate) fn log_dir(&self) -> PathBuf {
+        self.dir.join("log")
     }
 
-    /// Where the snapshots live.
-    pub(crate) fn snapshot_folder(&self) -> PathBuf {
-        self.folder.join("snapshots")
+    pub(crate) fn snapshot_dir(&self) -> PathBuf {
+        self.dir.join("snapshots")
     }
 
-    /// openraft's settings. Snapshots and purges are ours to trigger (`duties.rs`): openraft knows neither bytes nor
-    /// that a snapshot must have been read back before the log below it may go.
-    pub(crate) fn openraft(&self) -> Result<Arc<openraft::Config>, openraft::ConfigError> {
+    /// Builds the openraft configuration. Automatic snapshots and purges are disabled, and the maintenance task
+    /// triggers them instead: openraft does not track the log size in bytes, and does not know that a snapshot must be
+    /// verified before the log is purged.
+    pub(crate) fn to_openraft(&self) -> Result<Arc<openraft::Config>, openraft::ConfigError> {
         let config = openraft::Config {
             cluster_name: self.cluster.to_hex(),
-            heartbeat_interval: millis(self.heartbeat),
-            election_timeout_min: millis(self.election_min),
-            election_timeout_max: millis(self.election_max),
+            heartbeat_interval: millis(self.heartbeat_interval),
+            election_timeout_min: millis(self.election_timeout_min),
+            election_timeout_max: millis(self.election_timeout_max),
             install_snapshot_timeout: millis(self.install_snapshot_timeout),
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,

@@ -1,8 +1,8 @@
-//! Erasing: a member's disk made to hold nothing of before an entry (docs/spec/destroy.md §2).
+//! Erasure: removes all data up to a given log entry from a node's disk (docs/spec/destroy.md §2).
 //!
-//! First the file of the log that holds the entry is closed: raft-log removes whole files only. Then two snapshots are taken past
-//! its last entry, so that the log is purged past it and the file goes. Overwriting is left to the disk: everything in these
-//! files is sealed.
+//! raft-log only removes whole files, so the log file that contains the entry is closed first. Two snapshots are then
+//! taken past the end of that file, which lets the log be purged and the file be removed. The files are not
+//! overwritten, because their contents are encrypted.
 
 use std::time::Duration;
 
@@ -13,153 +13,158 @@ use crate::error::ChangeError;
 use crate::handle::RaftHandle;
 use crate::machine::Machine;
 
-/// Snapshots that a member keeps: each has to be newer than what is erased.
-const SNAPSHOTS: usize = 2;
+/// Number of snapshots that a node keeps. All of them must be newer than the erased entries.
+const RETAINED_SNAPSHOTS: usize = 2;
 
-/// What is asked for and what was done, between whoever asks and the member's duties.
+/// Erasure requests and progress, shared between callers and the maintenance task.
 #[derive(Debug)]
-pub(crate) struct Erasing(watch::Sender<Progress>);
+pub(crate) struct ErasureTracker(watch::Sender<ErasureProgress>);
 
-/// A file of the log that takes no more entries.
+/// A log file that no longer accepts entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Closed {
-    /// No entry up to this one is in a later file.
-    pub(crate) covers: u64,
-    /// No entry past this one is in it: it goes once the log is purged so far.
-    pub(crate) ends_by: u64,
+pub(crate) struct ClosedLogFile {
+    /// All entries up to this index are in this file or an earlier one.
+    pub(crate) covered_index: u64,
+    /// The file has no entries after this index, so it is removed once the log is purged this far.
+    pub(crate) end_index: u64,
 }
 
-/// How far it has come.
+/// Progress of an erasure.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Progress {
-    /// Up to which entry somebody wants the disk erased.
-    wanted: u64,
-    /// The last file that was closed.
-    closed: Option<Closed>,
-    /// The last entry that nothing on the disk holds any more, as far as this process knows.
-    erased: Option<u64>,
-    /// Bytes that the disk lacks for a snapshot: nothing is closed and none is taken meanwhile.
-    lacks: Option<u64>,
+pub(crate) struct ErasureProgress {
+    /// Highest index up to which erasure was requested.
+    requested_index: u64,
+    /// The most recently closed log file.
+    closed_file: Option<ClosedLogFile>,
+    /// Highest index up to which this process has erased the disk.
+    erased_index: Option<u64>,
+    /// Additional free bytes needed for a snapshot. While this is set, erasure closes no file and takes no snapshot.
+    missing_bytes: Option<u64>,
 }
 
-impl Default for Erasing {
+impl Default for ErasureTracker {
     fn default() -> Self {
-        Self(watch::channel(Progress::default()).0)
+        Self(watch::channel(ErasureProgress::default()).0)
     }
 }
 
-impl Erasing {
-    /// Whether somebody waits for something to be erased.
-    pub(crate) fn is_wanted(&self) -> bool {
-        let Progress { wanted, erased, .. } = *self.0.borrow();
-        wanted > 0 && erased < Some(wanted)
+impl ErasureTracker {
+    /// Returns whether a requested erasure is still incomplete.
+    pub(crate) fn is_pending(&self) -> bool {
+        let ErasureProgress { requested_index, erased_index: erased, .. } = *self.0.borrow();
+        requested_index > 0 && erased < Some(requested_index)
     }
 
-    /// Whether the disk has room for what an erasure writes, as it was just found.
-    pub(crate) fn found_room(&self, lacks: Option<u64>) {
-        self.0.send_if_modified(|progress| std::mem::replace(&mut progress.lacks, lacks) != lacks);
+    /// Records the result of the latest free space check. `None` means that there is enough space.
+    pub(crate) fn set_missing_bytes(&self, missing_bytes: Option<u64>) {
+        self.0.send_if_modified(|progress| {
+            std::mem::replace(&mut progress.missing_bytes, missing_bytes) != missing_bytes
+        });
     }
 
-    /// Whether the file of the log that is being written is to be closed.
-    pub(crate) fn wants_closing(&self) -> bool {
-        let Progress { wanted, closed, .. } = *self.0.borrow();
-        wanted > 0 && closed.is_none_or(|file| file.covers < wanted)
+    /// Returns whether the active log file must be closed.
+    pub(crate) fn needs_file_closed(&self) -> bool {
+        let ErasureProgress { requested_index, closed_file: closed, .. } = *self.0.borrow();
+        requested_index > 0 && closed.is_none_or(|file| file.covered_index < requested_index)
     }
 
-    /// It was closed.
-    pub(crate) fn closed(&self, file: Closed) {
-        self.0.send_modify(|progress| progress.closed = Some(file));
+    /// Records that a log file was closed.
+    pub(crate) fn record_closed(&self, file: ClosedLogFile) {
+        self.0.send_modify(|progress| progress.closed_file = Some(file));
     }
 
-    /// Up to which entry nothing is left once the files go that a log purged so far frees. What was appended since may stand in
-    /// the file that is being written, however far the log is purged.
-    pub(crate) fn goes_with(&self, purged: u64) -> Option<u64> {
-        let Progress { closed, erased, .. } = *self.0.borrow();
-        let file = closed.filter(|file| purged >= file.ends_by)?;
-        Some(file.covers).filter(|covers| erased.is_none_or(|erased| erased < *covers))
+    /// Returns the index up to which entries are erased once the files freed by a purge to `purged` are removed. This
+    /// is limited to the closed file: later entries may still be in the active file, even if they were purged.
+    pub(crate) fn erasable_index(&self, purged: u64) -> Option<u64> {
+        let ErasureProgress { closed_file: closed, erased_index: erased, .. } = *self.0.borrow();
+        let file = closed.filter(|file| purged >= file.end_index)?;
+        Some(file.covered_index).filter(|covers| erased.is_none_or(|erased| erased < *covers))
     }
 
-    /// They are gone.
-    pub(crate) fn erased(&self, upto: u64) {
-        self.0.send_modify(|progress| progress.erased = progress.erased.max(Some(upto)));
+    /// Records that all entries up to `upto` are erased.
+    pub(crate) fn record_erased(&self, upto: u64) {
+        self.0.send_modify(|progress| progress.erased_index = progress.erased_index.max(Some(upto)));
     }
 }
 
 impl<M: Machine> RaftHandle<M> {
-    /// Makes this member's disk hold nothing of the entries up to `upto`; returns up to which one, that or a later one. The
-    /// applied state must not hold it any more either, or the snapshots do.
+    /// Removes all entries up to `upto` from this node's disk. Returns the index up to which the disk is erased, which
+    /// is at least `upto`. The data must already be gone from the applied state, or the new snapshots will contain it.
     ///
     /// # Errors
-    /// When it is not done in time, and when the disk has no room for a snapshot; asked again, it goes on.
-    pub async fn erase(&self, upto: u64, deadline: Duration) -> Result<u64, ChangeError> {
-        let by = Instant::now() + deadline;
-        let mut progress = self.erasing().0.subscribe();
-        self.erasing().0.send_modify(|progress| progress.wanted = progress.wanted.max(upto));
-        let covers = |file: Option<Closed>| file.is_some_and(|file| file.covers >= upto);
-        let closed = progress
-            .wait_for(|progress| covers(progress.closed) || progress.erased >= Some(upto) || progress.lacks.is_some());
-        let closed = tokio::time::timeout_at(by, closed).await.map_err(|_| ChangeError::NoQuorum)?;
+    /// Fails on timeout, or if the disk has no space for a snapshot. Calling it again resumes the erasure.
+    pub async fn erase(&self, upto: u64, timeout: Duration) -> Result<u64, ChangeError> {
+        let expires_at = Instant::now() + timeout;
+        let mut progress = self.erasure().0.subscribe();
+        self.erasure().0.send_modify(|progress| progress.requested_index = progress.requested_index.max(upto));
+        let covers = |file: Option<ClosedLogFile>| file.is_some_and(|file| file.covered_index >= upto);
+        let closed = progress.wait_for(|progress| {
+            covers(progress.closed_file) || progress.erased_index >= Some(upto) || progress.missing_bytes.is_some()
+        });
+        let closed = tokio::time::timeout_at(expires_at, closed).await.map_err(|_| ChangeError::NoQuorum)?;
         let last = {
-            let progress = closed.map_err(|_| ended())?;
-            has_room(&progress)?;
-            progress.closed.map_or(upto, |file| file.ends_by)
+            let progress = closed.map_err(|_| stopped_error())?;
+            check_disk_space(&progress)?;
+            progress.closed_file.map_or(upto, |file| file.end_index)
         };
-        let taken = usize::from(self.status().snapshot >= Some(last));
-        for _ in taken..SNAPSHOTS {
-            // Two snapshots of one entry are one file.
-            self.await_past(last, by).await?;
-            has_room(&progress.borrow())?;
-            self.trigger_snapshot(by.saturating_duration_since(Instant::now())).await?;
+        let snapshots_taken = usize::from(self.status().snapshot >= Some(last));
+        for _ in snapshots_taken..RETAINED_SNAPSHOTS {
+            // Two snapshots at the same index are the same file, so wait for a new entry.
+            self.wait_for_new_entry(last, expires_at).await?;
+            check_disk_space(&progress.borrow())?;
+            self.trigger_snapshot(expires_at.saturating_duration_since(Instant::now())).await?;
         }
-        let erased = progress.wait_for(|progress| progress.erased >= Some(upto));
-        let erased = tokio::time::timeout_at(by, erased).await.map_err(|_| ChangeError::NoQuorum)?;
-        Ok(erased.map_err(|_| ended())?.erased.unwrap_or(upto))
+        let erased = progress.wait_for(|progress| progress.erased_index >= Some(upto));
+        let erased = tokio::time::timeout_at(expires_at, erased).await.map_err(|_| ChangeError::NoQuorum)?;
+        Ok(erased.map_err(|_| stopped_error())?.erased_index.unwrap_or(upto))
     }
 
-    /// Waits until an entry at or past `least` was applied that the newest snapshot does not hold.
-    async fn await_past(&self, least: u64, by: Instant) -> Result<(), ChangeError> {
+    /// Waits until the applied index is at least `min_index` and is past the newest snapshot.
+    async fn wait_for_new_entry(&self, min_index: u64, expires_at: Instant) -> Result<(), ChangeError> {
         let mut status = self.watch_status();
-        let past = status.wait_for(|status| status.applied >= Some(least) && status.applied > status.snapshot);
-        match tokio::time::timeout_at(by, past).await {
+        let new_entry = status.wait_for(|status| status.applied >= Some(min_index) && status.applied > status.snapshot);
+        match tokio::time::timeout_at(expires_at, new_entry).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(ended()),
+            Ok(Err(_)) => Err(stopped_error()),
             Err(_) => Err(ChangeError::NoQuorum),
         }
     }
 }
 
-/// A snapshot is not written into the last of the room: what is destroyed is never served, and can wait on the disk.
-fn has_room(progress: &Progress) -> Result<(), ChangeError> {
-    match progress.lacks {
-        Some(lacks) if progress.erased < Some(progress.wanted) => Err(ChangeError::NoRoom { lacks }),
+/// Fails if erasure is incomplete and there is no space for a snapshot. Destroyed data is never served, so erasure can
+/// wait.
+fn check_disk_space(progress: &ErasureProgress) -> Result<(), ChangeError> {
+    match progress.missing_bytes {
+        Some(missing_bytes) if progress.erased_index < Some(progress.requested_index) => {
+            Err(ChangeError::DiskFull { missing_bytes })
+        }
         _ => Ok(()),
     }
 }
 
-fn ended() -> ChangeError {
-    ChangeError::Fatal("the member has stopped".to_owned())
+fn stopped_error() -> ChangeError {
+    ChangeError::Fatal("the node has stopped".to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The log goes on while a file is closed and snapshots are taken: a purge past what came since does not take it from the file
-    /// that is being written.
+    /// Entries appended during an erasure remain in the active file, even if the log is purged past them.
     #[test]
-    fn only_what_the_closed_file_covers_is_erased() {
-        let erasing = Erasing::default();
-        erasing.0.send_modify(|progress| progress.wanted = 100);
-        assert!(erasing.wants_closing());
-        erasing.closed(Closed { covers: 100, ends_by: 103 });
-        assert!(!erasing.wants_closing());
-        assert_eq!((erasing.goes_with(102), erasing.goes_with(400)), (None, Some(100)));
-        erasing.erased(100);
-        assert_eq!(erasing.goes_with(400), None);
-        // Something was destroyed meanwhile.
-        erasing.0.send_modify(|progress| progress.wanted = 300);
-        assert!(erasing.wants_closing());
-        erasing.closed(Closed { covers: 400, ends_by: 400 });
-        assert_eq!(erasing.goes_with(400), Some(400));
+    fn erasure_is_limited_to_closed_file() {
+        let erasure = ErasureTracker::default();
+        erasure.0.send_modify(|progress| progress.requested_index = 100);
+        assert!(erasure.needs_file_closed());
+        erasure.record_closed(ClosedLogFile { covered_index: 100, end_index: 103 });
+        assert!(!erasure.needs_file_closed());
+        assert_eq!((erasure.erasable_index(102), erasure.erasable_index(400)), (None, Some(100)));
+        erasure.record_erased(100);
+        assert_eq!(erasure.erasable_index(400), None);
+        // A second erasure is requested in the meantime.
+        erasure.0.send_modify(|progress| progress.requested_index = 300);
+        assert!(erasure.needs_file_closed());
+        erasure.record_closed(ClosedLogFile { covered_index: 400, end_index: 400 });
+        assert_eq!(erasure.erasable_index(400), Some(400));
     }
 }

@@ -1,138 +1,142 @@
-//! What can go wrong, by whose fault and what to do next. Refusals of requests are not here: they are replies.
+//! Errors from Raft operations. A request that the state machine refuses is not an error here: the refusal is in the
+//! entry's reply.
 
 use std::path::PathBuf;
 
 use types::NodeId;
 
-use crate::envelope::Tampered;
+use crate::cipher::RecordAuthError;
 
-/// A member cannot start.
+/// Error returned when a node cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Reading or writing failed.
-    #[error("{what}: {source}")]
+    /// An I/O operation failed.
+    #[error("{context}: {source}")]
     Io {
-        /// What was attempted, with the path.
-        what: String,
-        /// The system's error.
+        /// The operation that failed, including the path.
+        context: String,
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The log or the vote goes back behind what the witness has seen, or a file in the middle of the log is damaged.
-    /// A voter that forgets may help to lose acknowledged writes, so it does not start.
-    #[error("the raft log in `{}` is damaged: {why}; keep the folder for inspection and let this node rejoin under a new id", folder.display())]
-    Damaged {
-        /// The log folder.
-        folder: PathBuf,
-        /// What was found and what was expected.
-        why: String,
+    /// The log or the vote is behind the durable watermark, or a file in the middle of the log is corrupt. The node
+    /// refuses to start, because a voter that has lost data could cause acknowledged writes to be lost.
+    #[error("the raft log in `{}` is corrupt: {reason}; keep the directory for inspection and let this node rejoin under a new id", dir.display())]
+    Corrupt {
+        /// The log directory.
+        dir: PathBuf,
+        /// Description of the corruption.
+        reason: String,
     },
-    /// The files belong to another cluster or node, or are sealed under another key.
-    #[error("`{}` does not open: {source}; the data folder belongs to another node or cluster, or the storage key is not the one it was written under", path.display())]
-    Foreign {
-        /// The file.
+    /// The files belong to another cluster or node, or were encrypted with a different key.
+    #[error("cannot open `{}`: {source}; the data directory belongs to another node or cluster, or was written with a different storage key", path.display())]
+    Undecryptable {
+        /// The file that could not be decrypted.
         path: PathBuf,
-        /// Why.
-        source: Tampered,
+        /// The decryption error.
+        source: RecordAuthError,
     },
-    /// No snapshot is readable although the log below one is gone, and no member gave one.
-    #[error("no snapshot in `{}` reaches up to entry {purged}, below which the log is gone, and no member gave one: {why}; start this node again when another member can be reached, or let it rejoin under a new id", folder.display())]
+    /// The log has been purged, but no readable snapshot covers the purged entries and no peer supplied one.
+    #[error("no snapshot in `{}` covers the log purged up to entry {purged}, and none could be fetched: {reason}; restart this node when another node is reachable, or let it rejoin under a new id", dir.display())]
     NoSnapshot {
-        /// The snapshot folder.
-        folder: PathBuf,
-        /// The last entry that the log no longer holds.
+        /// The snapshot directory.
+        dir: PathBuf,
+        /// Index of the last purged entry.
         purged: u64,
-        /// Why none came from the other members.
-        why: String,
+        /// The reason that no snapshot could be fetched from a peer.
+        reason: String,
     },
-    /// The settings contradict each other.
-    #[error("raft settings: {0}")]
+    /// The configuration is invalid.
+    #[error("invalid raft configuration: {0}")]
     Config(String),
-    /// The member stopped while it was starting.
-    #[error("raft did not start: {0}")]
+    /// Raft failed during startup.
+    #[error("failed to start raft: {0}")]
     Fatal(String),
 }
 
-/// An entry was not acknowledged.
+/// Error returned when a proposed entry is not acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// This node does not lead; nothing was proposed. Ask the leader, if one is known.
-    #[error("this node does not lead")]
+    /// This node is not the leader, and nothing was proposed. Retry on the leader, if one is known.
+    #[error("this node is not the leader")]
     NotLeader {
-        /// The leader that this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// Not committed by the deadline; it may still commit. Retry with the same request id.
+    /// The entry was not committed before the timeout, but may still be. Retry with the same request ID.
     #[error("no quorum acknowledged the entry in time; it may still be committed")]
     NoQuorum,
-    /// Another leader took over; the entry may or may not be committed. Retry with the same request id.
+    /// The leader changed, and the entry may or may not be committed. Retry with the same request ID.
     #[error("leadership changed before the entry was acknowledged; it may still be committed")]
-    Unknown {
-        /// The leader that this node knows.
+    LeaderChanged {
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// The payload is larger than an entry may be; nothing was proposed.
-    #[error("an entry of {given} bytes is too large, the most is {max}")]
+    /// The payload exceeds the maximum entry size. Nothing was proposed.
+    #[error("an entry of {size} bytes is too large; the maximum is {max}")]
     TooLarge {
-        /// Its length in bytes.
-        given: usize,
-        /// The most.
+        /// Payload size in bytes.
+        size: usize,
+        /// Maximum payload size in bytes.
         max: usize,
     },
-    /// This member has stopped: a write or sync failed, or it was shut down. Nothing more is acknowledged by it.
+    /// Raft has stopped on this node after a shutdown or a failed write or sync. The node acknowledges no more entries.
     #[error("raft has stopped: {0}")]
     Fatal(String),
-    /// This member leads and its disk is nearly full; nothing was proposed.
-    #[error("the leader's disk has only {free} bytes left; make room there, or wait until another node leads")]
-    NoRoom {
+    /// This node is the leader and its disk is nearly full. Nothing was proposed.
+    #[error(
+        "the leader's disk has only {free_bytes} bytes free; free up space on it, or wait until another node becomes leader"
+    )]
+    DiskFull {
         /// Free space in bytes.
-        free: u64,
+        free_bytes: u64,
     },
 }
 
-/// A linearizable read is not possible now.
+/// Error returned when a linearizable read is not currently possible.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReadError {
     /// No leader is known, or it cannot be reached.
-    #[error("no leader can be reached")]
+    #[error("no leader is reachable")]
     NoLeader,
-    /// The leader could not confirm that it still leads, or this node did not catch up, in time.
+    /// The leader could not confirm its leadership, or this node did not catch up, before the timeout.
     #[error("no quorum confirmed the read in time")]
     NoQuorum,
-    /// This member has stopped.
+    /// Raft has stopped on this node.
     #[error("raft has stopped: {0}")]
     Fatal(String),
 }
 
-/// The membership was not changed.
+/// Error returned by a membership change, leadership transfer, snapshot or erasure.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
-    /// This node does not lead. Ask the leader, if one is known.
-    #[error("this node does not lead")]
+    /// This node is not the leader. Retry on the leader, if one is known.
+    #[error("this node is not the leader")]
     NotLeader {
-        /// The leader that this node knows.
+        /// The current leader, if known.
         leader: Option<NodeId>,
     },
-    /// Not done by the deadline; it may still happen.
-    #[error("the change was not done in time; it may still happen")]
+    /// The change did not complete before the timeout, but may still take effect.
+    #[error("the change timed out; it may still take effect")]
     NoQuorum,
-    /// The change is not possible as the members are: another is under way, or the node is unknown.
-    #[error("the members cannot be changed so: {0}")]
+    /// The current membership does not allow the change, for example because another change is in progress or the node
+    /// is unknown.
+    #[error("cannot change the membership: {0}")]
     Refused(String),
-    /// The disk has no room for what it takes.
-    #[error("the disk has no room for another snapshot: {lacks} bytes more have to be free")]
-    NoRoom {
-        /// How much has to be freed.
-        lacks: u64,
+    /// The disk does not have enough free space for the operation.
+    #[error("not enough disk space for another snapshot: free up {missing_bytes} more bytes")]
+    DiskFull {
+        /// Number of bytes that must be freed.
+        missing_bytes: u64,
     },
-    /// This member has stopped.
+    /// Raft has stopped on this node.
     #[error("raft has stopped: {0}")]
     Fatal(String),
 }
 
 impl OpenError {
-    /// An I/O error with what was attempted.
-    pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
-        let what = what.into();
-        move |source| Self::Io { what, source }
+    /// Returns a `map_err` adapter that wraps an I/O error with `context`.
+    pub(crate) fn io(context: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
+        let context = context.into();
+        move |source| Self::Io { context, source }
     }
 }

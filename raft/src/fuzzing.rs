@@ -1,6 +1,7 @@
-//! Doors for `fuzz/`: what a member reads from its disk and from other members. Only with `--cfg fuzzing`.
+//! Entry points for `fuzz/` into the parsers of disk and peer data. Only built with `--cfg fuzzing`.
 //!
-//! A door says what was read, written again; what must hold of that is judged there. None of it is public otherwise.
+//! The functions return the parsed input, usually re-encoded, and the fuzz target checks the result. The parsers are
+//! otherwise private.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -8,39 +9,39 @@ use std::sync::Arc;
 
 use types::{ClusterId, NodeId};
 
+use crate::cipher::{FileKind, LocalNode, RecordAuthError, RecordCipher};
 use crate::codec;
-use crate::envelope::{Envelope, FileKind, Owner, Tampered};
-use crate::snapshot::{Cipher, SnapshotReader, SnapshotWriter};
+use crate::snapshot::{SnapshotCipher, SnapshotReader, SnapshotWriter};
 
-pub use crate::log::fuzzing::{records, witness, write_witness};
-pub use crate::peer::fuzzing::{append, append_reply, snapshot_offer, transfer, transfer_reply, vote, vote_reply};
+pub use crate::log::fuzzing::{records, watermark_file, write_watermark_file};
+pub use crate::peer::fuzzing::{append, append_response, snapshot_offer, transfer, transfer_reply, vote, vote_reply};
 
-/// A membership of two nodes, one of which votes.
+/// Returns an encoded membership with one voter and one learner.
 ///
 /// # Panics
-/// Never.
+/// Does not panic: the membership is always valid.
 #[must_use]
-pub fn some_membership() -> Vec<u8> {
+pub fn sample_membership() -> Vec<u8> {
     let member = crate::Member { address: "127.0.0.1:7444".to_owned(), spki: types::SpkiHash([9; 32]) };
     let members = std::collections::BTreeMap::from([(1, member.clone()), (2, member)]);
-    let membership = crate::type_config::Membership::new(vec![[1].into()], members).expect("a membership");
+    let membership = crate::type_config::Membership::new(vec![[1].into()], members).expect("valid membership");
     let stored = crate::type_config::StoredMembership::new(Some(crate::type_config::log_id(3, 7)), membership);
     codec::encode_membership(&stored).expect("encodes")
 }
 
-/// An entry's payload, written again.
+/// Decodes and re-encodes an entry payload.
 #[must_use]
 pub fn payload(bytes: &[u8]) -> Option<Vec<u8>> {
     codec::decode_payload(bytes).ok().and_then(|payload| codec::encode_payload(&payload).ok())
 }
 
-/// A membership with its place, written again.
+/// Decodes and re-encodes a membership and its log ID.
 #[must_use]
 pub fn membership(bytes: &[u8]) -> Option<Vec<u8>> {
     codec::decode_membership(bytes).ok().and_then(|stored| codec::encode_membership(&stored).ok())
 }
 
-/// A snapshot file of position 3, 17: the state in it.
+/// Reads the state from a snapshot file with term 3 and next index 17.
 #[must_use]
 pub fn snapshot(path: &Path) -> Option<Vec<u8>> {
     let (mut reader, _) = SnapshotReader::open(path, cipher(), [3, 17]).ok()?;
@@ -49,36 +50,39 @@ pub fn snapshot(path: &Path) -> Option<Vec<u8>> {
     Some(state)
 }
 
-/// A snapshot file of that position.
+/// Writes a snapshot file with term 3 and next index 17.
 ///
 /// # Panics
-/// When the disk refuses.
+/// Panics if `membership` is invalid or the file cannot be written.
 pub fn write_snapshot(path: &Path, membership: &[u8], state: &[u8]) {
     let meta = crate::type_config::SnapshotMeta {
         last_log_id: Some(crate::type_config::log_id(3, 16)),
-        last_membership: codec::decode_membership(membership).expect("a membership"),
+        last_membership: codec::decode_membership(membership).expect("valid membership"),
     };
     let mut writer = SnapshotWriter::create(path, cipher(), &meta).expect("writes");
     writer.write(state).expect("writes");
     writer.finish().expect("writes");
 }
 
-pub(crate) fn cipher() -> Cipher {
-    Cipher { owner: Owner { cluster: ClusterId([1; 16]), node: NodeId(1) }, envelope: Arc::new(Open) }
+pub(crate) fn cipher() -> SnapshotCipher {
+    SnapshotCipher {
+        local_node: LocalNode { cluster: ClusterId([1; 16]), node: NodeId(1) },
+        inner: Arc::new(PlaintextCipher),
+    }
 }
 
-/// Seals nothing, so that what is sealed can be changed; the additional data is compared all the same.
-pub(crate) struct Open;
+/// A cipher that does not encrypt, so that the fuzzer can mutate record contents. It checks only the length of the AAD.
+pub(crate) struct PlaintextCipher;
 
-impl Envelope for Open {
-    fn seal(&self, _: FileKind, aad: &[u8], plain: &[u8]) -> Vec<u8> {
-        [&[aad.len() as u8], plain].concat()
+impl RecordCipher for PlaintextCipher {
+    fn encrypt(&self, _: FileKind, aad: &[u8], plaintext: &[u8]) -> Vec<u8> {
+        [&[aad.len() as u8], plaintext].concat()
     }
 
-    fn open(&self, _: FileKind, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, Tampered> {
-        match sealed.split_first() {
-            Some((length, plain)) if usize::from(*length) == aad.len() => Ok(plain.to_vec()),
-            _ => Err(Tampered),
+    fn decrypt(&self, _: FileKind, aad: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, RecordAuthError> {
+        match ciphertext.split_first() {
+            Some((length, plaintext)) if usize::from(*length) == aad.len() => Ok(plaintext.to_vec()),
+            _ => Err(RecordAuthError),
         }
     }
 }

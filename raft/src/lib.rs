@@ -1,14 +1,16 @@
-//! Order and durability: openraft over an fsynced log, snapshot files and the peer port.
+//! Raft consensus and durable storage, built on openraft: an fsynced log, snapshot files and the peer transport.
 //!
-//! [`RaftHandle::open`] starts a member. What is replicated is opaque bytes: a [`Machine`] applies them, an [`Envelope`]
-//! seals everything that touches the disk, and TLS is handed in with the peer listener ([`Peering`]). This crate knows
-//! nothing of keys, certificates or policy, draws no secrets, and never decides who is a member: it is told.
+//! [`RaftHandle::open`] starts a node. Replicated entries are opaque bytes that a [`Machine`] applies. A
+//! [`RecordCipher`] encrypts everything written to disk, and the caller supplies the peer listener and its TLS
+//! configuration in [`PeerPortConfig`]. This crate does not handle keys, certificates or policy, and generates no
+//! secrets. The caller decides which nodes belong to the cluster.
 //!
-//! Where to read first: `handle.rs` (what callers do), `log/` (what is fsynced, and how damage is told from a torn
-//! tail), `snapshot/` (files), `apply.rs` (entries become state), `peer/` (the wire). Formats: `docs/spec/raft-files.md`.
+//! Start reading at `handle.rs` (public API), then `log/` (durability, and how corruption is distinguished from a torn
+//! tail), `snapshot/` (snapshot files), `apply.rs` (applying entries) and `peer/` (networking). The file formats are
+//! specified in `docs/spec/raft-files.md`.
 
+pub mod cipher;
 pub mod config;
-pub mod envelope;
 pub mod error;
 #[cfg(fuzzing)]
 #[doc(hidden)]
@@ -24,32 +26,32 @@ pub mod status;
 
 mod apply;
 mod codec;
-mod duties;
+#[cfg(test)]
+mod corruption_tests;
+mod disk_monitor;
 mod erase;
-mod handover;
+mod leader_transfer;
 mod log;
-mod opening;
+mod maintenance;
+#[cfg(test)]
+mod openraft_suite_tests;
 mod replay;
-mod room;
 mod snapshot;
+mod startup;
 mod system;
 mod type_config;
 
-#[cfg(test)]
-mod damage_test;
-#[cfg(test)]
-mod log_test;
-#[cfg(test)]
-mod suite_test;
-
+pub use cipher::{FileKind, RecordAuthError, RecordCipher};
 pub use config::Config;
-pub use envelope::{Envelope, FileKind, Tampered};
+pub use disk_monitor::{DiskSpace, DiskThresholds};
 pub use error::{ChangeError, OpenError, ProposeError, ReadError};
-pub use handle::{Proposed, RaftHandle};
+pub use handle::{CommittedEntry, RaftHandle};
 pub use machine::{Machine, View};
 pub use member::{Member, Members};
-pub use peer::{Names, PeerAddresses, PeerInfo, Peering, ROOT_PROOF, Session, Vouch, check_names, serve_peers};
+pub use peer::{
+    PeerAddresses, PeerAuthenticator, PeerHeaders, PeerInfo, PeerPortConfig, ROOT_PROOF_HEADER, Session,
+    check_peer_headers, serve_peers,
+};
 pub use replay::replay;
-pub use room::{Room, Watermarks};
 pub use seed::seed;
 pub use status::{Role, Status};

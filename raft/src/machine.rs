@@ -1,55 +1,56 @@
-//! The replicated state machine, as this crate sees it: bytes in, bytes out, an O(1) clone, a stream of bytes.
+//! Interface to the replicated state machine.
 //!
-//! It does not say what the bytes mean, and it never persists state by itself: durability is the log and the snapshots.
+//! Payloads, replies and snapshots are opaque bytes to this crate. The state machine does not persist anything itself:
+//! the log and the snapshots provide durability.
 
 use std::io::{self, Read};
 
 use crate::member::Members;
 
-/// What the log drives. Each replica applies the same entries in the same order and must end in the same state, so an
-/// implementation reads no clock and draws no randomness.
+/// A replicated state machine. Every replica applies the same entries in the same order and must reach the same state,
+/// so implementations must not read a clock or use randomness.
 pub trait Machine: Send + Sync + 'static {
-    /// A clone of the state that costs O(1): taken after every applied batch for readers, and for snapshot files.
+    /// An O(1) clone of the state. One is taken for readers after every applied batch, and for each snapshot file.
     type Snapshot: Send + Sync + 'static;
 
     /// Applies the entry at `index` and returns the encoded reply for its proposer. Called once per entry, in order.
     fn apply(&mut self, index: u64, payload: &[u8]) -> Vec<u8>;
 
-    /// Whether the machine can go on after what it has applied or read: one that met an entry of a later version than it
-    /// knows stops before the next one, and nothing after it is told to anybody.
+    /// Checks that the machine can continue after the last applied entry. A machine that encounters an entry from a
+    /// newer, unsupported version fails here, so that no later entry is applied or acknowledged.
     ///
     /// # Errors
-    /// Why it cannot.
+    /// Returns the reason that the machine cannot continue.
     fn check(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// The members changed at `index`, or a snapshot or restart brought them.
-    fn applied_members(&mut self, index: u64, members: &Members);
+    /// Called when the membership changes at `index`, or is restored from a snapshot or at startup.
+    fn on_membership_applied(&mut self, index: u64, members: &Members);
 
-    /// The state as it is now.
+    /// Returns a clone of the current state.
     fn snapshot(&self) -> Self::Snapshot;
 
-    /// Writes a state in chunks of any size; runs off the apply task.
+    /// Serializes `snapshot` to `out` in chunks of any size. This does not run on the apply task.
     ///
     /// # Errors
-    /// Those of `out`, passed on.
+    /// Propagates errors from `out`.
     fn write_snapshot(snapshot: &Self::Snapshot, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
 
-    /// Replaces the state with one that [`Machine::write_snapshot`] wrote. On an error the state may be anything: the
-    /// caller throws the machine's content away or stops the node.
+    /// Replaces the state with one written by [`Machine::write_snapshot`]. After an error the state is unspecified, and
+    /// the caller must discard it or stop the node.
     ///
     /// # Errors
-    /// When the bytes are not a state.
+    /// Fails if the input is not a valid state.
     fn read_snapshot(&mut self, input: &mut dyn Read) -> io::Result<()>;
 }
 
-/// An applied state that readers hold without stopping `apply`.
+/// An applied state that readers can hold without blocking `apply`.
 #[derive(Debug)]
 pub struct View<S> {
-    /// The last applied entry; zero before the first, which can never be applied by a proposal (entry 0 is the
-    /// membership that formed the cluster).
+    /// Index of the last applied entry, or zero if there is none. Zero never refers to a proposal, because entry 0 is
+    /// the cluster's initial membership.
     pub applied: u64,
-    /// The state after that entry.
+    /// The state after applying that entry.
     pub state: S,
 }

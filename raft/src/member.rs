@@ -1,53 +1,53 @@
-//! Members of the cluster: where they listen and by which key they are known.
+//! Cluster membership: the address and key of each node.
 //!
-//! Data only: who becomes a member is decided by the server and committed through the log.
+//! These are plain data types. The server decides which nodes join, and commits the change through the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::{NodeId, SpkiHash};
 
-/// One member.
+/// Address and key of one node in the membership.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
-    /// `host:port` of its peer port.
+    /// `host:port` of the node's peer port.
     pub address: String,
-    /// SHA-256 of its identity key's SubjectPublicKeyInfo; the peer port accepts no other key for it.
+    /// SHA-256 of the SubjectPublicKeyInfo of the node's key. The peer port accepts no other key for this node.
     pub spki: SpkiHash,
 }
 
 impl Default for Member {
-    /// No address and a key hash that no key has. It exists because openraft's own tests make members without data.
+    /// Returns a placeholder with no address and an all-zero key hash. openraft's test suite requires this.
     fn default() -> Self {
         Self { address: String::new(), spki: SpkiHash([0; 32]) }
     }
 }
 
-/// The membership at one point of the log.
+/// The membership at one position in the log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    /// Every member by number: voters and learners.
+    /// All voters and learners, by node ID.
     pub all: BTreeMap<NodeId, Member>,
-    /// Those that vote, in the old or the new half of a change under way.
+    /// The voters. During joint consensus, this includes both the old and the new configuration.
     pub voters: BTreeSet<NodeId>,
-    /// A change of voters is under way: both halves must agree (joint consensus).
-    pub changing: bool,
+    /// Whether a voter change is in progress, so that a quorum is needed in both configurations (joint consensus).
+    pub is_joint: bool,
 }
 
 impl Members {
-    /// The member of that number.
+    /// Returns the node with the given ID.
     #[must_use]
     pub fn get(&self, id: NodeId) -> Option<&Member> {
         self.all.get(&id)
     }
 
-    /// The member that holds that key.
+    /// Returns the node with the given key hash.
     #[must_use]
-    pub fn by_key(&self, spki: &SpkiHash) -> Option<(NodeId, &Member)> {
+    pub fn find_by_key(&self, spki: &SpkiHash) -> Option<(NodeId, &Member)> {
         self.all.iter().find(|(_, member)| member.spki == *spki).map(|(id, member)| (*id, member))
     }
 
-    /// Whether that node votes.
+    /// Returns whether the node is a voter.
     #[must_use]
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.voters.contains(&id)

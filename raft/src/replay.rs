@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 
+use crate::cipher::RecordCipher;
 use crate::config::{APPLY_BATCH, Config, PAYLOAD_BYTES_MAX};
-use crate::envelope::Envelope;
 use crate::error::OpenError;
 use crate::machine::Machine;
-use crate::opening::open_files;
+use crate::startup::open_files;
 use crate::type_config::Payload;
 
 /// Loads the newest snapshot into `machine` and applies every log entry after it. Blocks.
@@ -19,18 +19,18 @@ use crate::type_config::Payload;
 ///
 /// # Errors
 /// If the files are damaged or belong to another node, or no snapshot reaches the start of the log.
-pub fn replay<M: Machine>(config: &Config, machine: &mut M, envelope: Arc<dyn Envelope>) -> Result<(), OpenError> {
-    let (log, shelf, newest) = open_files(config, envelope)?;
-    let reached = newest.as_ref().and_then(|file| file.meta().last_log_id);
-    if let Some(purged) = log.purged().filter(|purged| reached < Some(*purged)) {
-        let why = "no other node can supply one".to_owned();
-        return Err(OpenError::NoSnapshot { folder: config.snapshot_folder(), purged: purged.index, why });
+pub fn replay<M: Machine>(config: &Config, machine: &mut M, cipher: Arc<dyn RecordCipher>) -> Result<(), OpenError> {
+    let (log, snapshots, newest) = open_files(config, cipher)?;
+    let snapshot_log_id = newest.as_ref().and_then(|file| file.meta().last_log_id);
+    if let Some(purged) = log.purged().filter(|purged| snapshot_log_id < Some(*purged)) {
+        let reason = "no other node can supply one".to_owned();
+        return Err(OpenError::NoSnapshot { dir: config.snapshot_dir(), purged: purged.index, reason });
     }
     let mut apply_all = || -> io::Result<()> {
         if let Some(file) = &newest {
-            machine.read_snapshot(&mut shelf.reader(file)?)?;
+            machine.read_snapshot(&mut snapshots.reader(file)?)?;
         }
-        let mut next = reached.map_or(0, |id| id.index.saturating_add(1));
+        let mut next = snapshot_log_id.map_or(0, |id| id.index.saturating_add(1));
         let end = log.last_index().saturating_add(1);
         while next < end {
             let batch = log.read(next, end.min(next.saturating_add(APPLY_BATCH)), PAYLOAD_BYTES_MAX)?;
@@ -44,5 +44,5 @@ pub fn replay<M: Machine>(config: &Config, machine: &mut M, envelope: Arc<dyn En
         }
         Ok(())
     };
-    apply_all().map_err(OpenError::io(format!("cannot replay the log in `{}`", config.folder.display())))
+    apply_all().map_err(OpenError::io(format!("cannot replay the log in `{}`", config.dir.display())))
 }

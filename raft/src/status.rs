@@ -1,4 +1,4 @@
-//! What a member knows of itself and the others, for `cluster status`, metrics and whoever waits for a change.
+//! A node's view of itself and the cluster, used for `cluster status`, metrics and waiting for changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,58 +6,60 @@ use std::sync::Arc;
 use openraft::{RaftMetrics, ServerState};
 use types::NodeId;
 
+use crate::disk_monitor::DiskSpace;
 use crate::member::Members;
-use crate::room::Room;
-use crate::type_config::{TypeConfig, members_of};
+use crate::type_config::{TypeConfig, to_members};
 
-/// What a member is doing.
+/// The Raft role of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It receives the log and does not vote.
+    /// Receives the log but does not vote.
     Learner,
-    /// It votes and follows.
+    /// Votes and follows a leader.
     Follower,
-    /// It asks for votes.
+    /// Is requesting votes in an election.
     Candidate,
-    /// It leads.
+    /// Leads the cluster.
     Leader,
-    /// It has stopped; [`Status::failure`] says why unless it was asked to.
+    /// Has stopped. [`Status::failure`] gives the reason, unless the node was shut down.
     Stopped,
 }
 
-/// What a member knows at one moment.
+/// A node's Raft status at one point in time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
-    /// This node.
+    /// ID of this node.
     pub node: NodeId,
-    /// What it is doing.
+    /// Current role of this node.
     pub role: Role,
-    /// The leader it knows.
+    /// The current leader, if known.
     pub leader: Option<NodeId>,
     /// The current term.
     pub term: u64,
-    /// The last entry in its log, synced or not.
+    /// Index of the last log entry, which may not be synced yet.
     pub last_log: Option<u64>,
-    /// The last entry it knows to be committed.
+    /// Index of the last entry known to be committed.
     pub committed: Option<u64>,
-    /// The last entry it applied.
+    /// Index of the last applied entry.
     pub applied: Option<u64>,
-    /// The last entry that its newest snapshot holds.
+    /// Index of the last entry in the newest snapshot.
     pub snapshot: Option<u64>,
-    /// The last entry that its log no longer holds.
+    /// Index of the last purged entry.
     pub purged: Option<u64>,
-    /// The members, as of the end of its log: a change counts before it is committed (Raft §4.1).
+    /// The latest membership in the log. A change takes effect before it is committed (Raft §4.1).
     pub members: Arc<Members>,
-    /// On the leader: how many entries each other member is behind, `None` if it was not heard from yet.
+    /// Replication lag of each other node in entries, or `None` if that node has not responded yet. Only set on the
+    /// leader.
     pub lag: BTreeMap<NodeId, Option<u64>>,
-    /// How much this member's disk can still store.
-    pub room: Room,
-    /// Why this member stopped by itself: a failed write or sync, or a bug. It acknowledges nothing any more.
+    /// Level of free disk space on this node.
+    pub disk_space: DiskSpace,
+    /// The failure that stopped this node, such as a failed write or sync, or a bug. A failed node acknowledges no more
+    /// entries.
     pub failure: Option<String>,
 }
 
 impl Status {
-    /// Before openraft has said anything.
+    /// Returns the status to use until openraft reports its first metrics.
     pub(crate) fn initial(node: NodeId, members: Members) -> Self {
         Self {
             node,
@@ -71,13 +73,13 @@ impl Status {
             purged: None,
             members: Arc::new(members),
             lag: BTreeMap::new(),
-            room: Room::Enough,
+            disk_space: DiskSpace::Sufficient,
             failure: None,
         }
     }
 
     pub(crate) fn from_metrics(metrics: &RaftMetrics<TypeConfig>) -> Self {
-        let behind = |matched: u64| metrics.last_log_index.map_or(0, |last| last.saturating_sub(matched));
+        let entries_behind = |matched: u64| metrics.last_log_index.map_or(0, |last| last.saturating_sub(matched));
         let lag = metrics.replication.iter().flatten().filter(|(id, _)| **id != metrics.id);
         Self {
             node: NodeId(metrics.id),
@@ -95,9 +97,9 @@ impl Status {
             applied: metrics.last_applied.as_ref().map(|id| id.index),
             snapshot: metrics.snapshot.as_ref().map(|id| id.index),
             purged: metrics.purged.as_ref().map(|id| id.index),
-            members: Arc::new(members_of(metrics.membership_config.membership())),
-            lag: lag.map(|(id, matched)| (NodeId(*id), matched.as_ref().map(|id| behind(id.index)))).collect(),
-            room: Room::Enough,
+            members: Arc::new(to_members(metrics.membership_config.membership())),
+            lag: lag.map(|(id, matched)| (NodeId(*id), matched.as_ref().map(|id| entries_behind(id.index)))).collect(),
+            disk_space: DiskSpace::Sufficient,
             failure: match &metrics.running_state {
                 Ok(()) | Err(openraft::errors::Fatal::Stopped) => None,
                 Err(error) => Some(error.to_string()),

@@ -1,7 +1,7 @@
-//! What this crate takes from the system it runs on: sockets, files, threads for work that blocks, and chance.
+//! System interfaces used by this crate: sockets, files, threads for blocking work, and randomness.
 //!
-//! The rest of the crate reaches them through here only, so that the simulation (`--cfg chancery_sim`, tests/sim-raft)
-//! runs the same code over a network, disks and a scheduler of its own. Nothing here knows of Raft.
+//! The rest of the crate goes through this module, so that the simulation (`--cfg chancery_sim`, tests/sim-raft) can
+//! run the same code with its own network, disks and scheduler.
 
 #[cfg(not(chancery_sim))]
 mod real {
@@ -16,33 +16,33 @@ mod real {
     use tokio_util::sync::CancellationToken;
     use tokio_util::task::AbortOnDropHandle;
 
-    /// A scheduler of a member's own, so that whatever else the process does keeps no heartbeat waiting. It ends with this,
-    /// or with the scheduler that it was made on.
+    /// A Tokio runtime reserved for Raft, so that other work in the process cannot delay heartbeats. It shuts down when
+    /// this value is dropped, or when the runtime that created it shuts down.
     ///
-    /// One thread: what follows from one message is done one after the other anyway, and a second thread is only woken for
-    /// nothing. What blocks goes elsewhere: [`blocking`], [`in_place`]; reads of
-    /// entries that have left the log's cache do not yet.
+    /// It has one worker thread, because the work for a message is sequential and a second thread would only add
+    /// wake-ups. Blocking work must use [`blocking`] or [`block_in_place`]. Reads of entries that are no longer in the
+    /// log cache do not do so yet.
     #[derive(Debug)]
-    pub(crate) struct Threads {
+    pub(crate) struct DedicatedRuntime {
         handle: tokio::runtime::Handle,
-        ended: CancellationToken,
+        shutdown: CancellationToken,
     }
 
-    impl Threads {
+    impl DedicatedRuntime {
         pub(crate) fn start(name: &str) -> io::Result<Self> {
             let mut builder = tokio::runtime::Builder::new_multi_thread();
-            let own = builder.worker_threads(1).thread_name(name).enable_all().build()?;
-            let (handle, own) = (own.handle().clone(), Owned(Some(own)));
-            let ended = CancellationToken::new();
-            let end = ended.clone();
+            let runtime = builder.worker_threads(1).thread_name(name).enable_all().build()?;
+            let (handle, runtime) = (runtime.handle().clone(), RuntimeGuard(Some(runtime)));
+            let shutdown = CancellationToken::new();
+            let end = shutdown.clone();
             tokio::spawn(async move {
-                let _own = own;
+                let _runtime = runtime;
                 end.cancelled().await;
             });
-            Ok(Self { handle, ended })
+            Ok(Self { handle, shutdown })
         }
 
-        /// Does work there, with all that it spawns.
+        /// Runs `work`, and any tasks that it spawns, on this runtime.
         pub(crate) async fn run<T: Send + 'static>(
             &self,
             work: impl Future<Output = T> + Send + 'static,
@@ -51,48 +51,48 @@ mod real {
         }
     }
 
-    impl Drop for Threads {
+    impl Drop for DedicatedRuntime {
         fn drop(&mut self) {
-            self.ended.cancel();
+            self.shutdown.cancel();
         }
     }
 
-    /// Not waited for when it is dropped, which may be done by a task.
-    struct Owned(Option<tokio::runtime::Runtime>);
+    /// Shuts the runtime down without blocking when dropped, so that it can be dropped from an async task.
+    struct RuntimeGuard(Option<tokio::runtime::Runtime>);
 
-    impl Drop for Owned {
+    impl Drop for RuntimeGuard {
         fn drop(&mut self) {
-            if let Some(own) = self.0.take() {
-                own.shutdown_background();
+            if let Some(runtime) = self.0.take() {
+                runtime.shutdown_background();
             }
         }
     }
 
-    /// Runs work that blocks off the async threads.
+    /// Runs `work` on the blocking thread pool.
     pub(crate) async fn blocking<T: Send + 'static>(
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
     }
 
-    /// Does what takes long where it is, while another thread takes over what waits here.
-    pub(crate) fn in_place<T>(work: impl FnOnce() -> T) -> T {
+    /// Runs slow `work` on the current thread, while another thread takes over this thread's other tasks.
+    pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
         match tokio::runtime::Handle::current().runtime_flavor() {
             RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
             _ => work(),
         }
     }
 
-    /// Syncs a folder: a new or removed name in it is on the disk only after that. Blocks.
-    pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
-        fs::File::open(folder)?.sync_all()
+    /// Syncs a directory, which makes the creation and removal of its entries durable. Blocks.
+    pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+        fs::File::open(dir)?.sync_all()
     }
 }
 
 #[cfg(not(chancery_sim))]
-pub(crate) use real::{Runtime, TcpListener, TcpStream, Threads, blocking, fs, in_place, sync_folder};
+pub(crate) use real::{DedicatedRuntime, Runtime, TcpListener, TcpStream, block_in_place, blocking, fs, sync_dir};
 
 #[cfg(chancery_sim)]
 pub(crate) use crate::simulation::system::{
-    Runtime, TcpListener, TcpStream, Threads, blocking, fs, in_place, sync_folder,
+    DedicatedRuntime, Runtime, TcpListener, TcpStream, block_in_place, blocking, fs, sync_dir,
 };

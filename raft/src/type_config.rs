@@ -1,21 +1,21 @@
-//! openraft's types, chosen once: standard Raft (one leader per term), opaque payloads, tokio.
+//! openraft type configuration: standard Raft (one leader per term), opaque payloads and Tokio.
 //!
-//! Written out by hand: the macro's default leader id allows several leaders per term, which we do not want.
+//! The trait is implemented by hand, because the default leader ID in openraft's macro allows several leaders per term.
 
 use std::fmt;
 
 use crate::member::{Member, Members};
 use crate::system::Runtime;
 
-/// The choice of types.
+/// Type configuration for openraft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TypeConfig;
 
-/// An entry's payload; says only its length when it is printed.
+/// An entry's payload. Formatting it prints only its length.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Payload(pub(crate) Vec<u8>);
 
-/// An entry's reply; says only its length when it is printed.
+/// An entry's reply. Formatting it prints only its length.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Reply(pub(crate) Vec<u8>);
 
@@ -52,22 +52,22 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// A position from its two numbers.
+/// Builds a log ID from a term and an index.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(term), index)
 }
 
-/// A position's two numbers.
+/// Returns the term and index of a log ID.
 pub(crate) fn log_id_parts(id: &LogId) -> (u64, u64) {
     (**id.committed_leader_id(), id.index)
 }
 
-/// openraft's membership in our words.
-pub(crate) fn members_of(membership: &Membership) -> Members {
+/// Converts an openraft membership to [`Members`].
+pub(crate) fn to_members(membership: &Membership) -> Members {
     Members {
         all: membership.nodes().map(|(id, member)| (types::NodeId(*id), member.clone())).collect(),
         voters: membership.voter_ids().map(types::NodeId).collect(),
-        changing: membership.get_joint_config().len() > 1,
+        is_joint: membership.get_joint_config().len() > 1,
     }
 }
 

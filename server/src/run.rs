@@ -1,11 +1,11 @@
-//! A node from start to stop: bind, find out what the folder says, serve.
+//! Runs a node from startup to shutdown: binds the listeners, loads the data directory and serves requests.
 
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::tls::{AnySelfSigned, Identity};
+use chancery_client::tls::{AnyKeyClientVerifier, Identity};
 use crypto::sign::P256Signer;
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -14,100 +14,106 @@ use tokio_util::sync::CancellationToken;
 use types::limits::{NODE_LOCKED_BYTES_MIN, NODE_OPEN_FILES_MIN};
 use types::{Reason, Refusal};
 
-use crate::api::{admin_routes, api_routes, hand_over};
-use crate::config::{Config, SealKind};
-use crate::folder::{Folder, FolderError};
-use crate::formation::Brought;
-use crate::issuing::Signers;
-use crate::membership::{Membership, check_not_removed};
-use crate::net::Limiters;
-use crate::node::{Node, Parts, Phase};
-use crate::serving::supplied;
-use crate::{clock, formation, health, join, net, peer_unseal, seal, web};
+use crate::common::clock;
+use crate::common::config::{Config, SealKind};
+use crate::common::data_dir::{DataDir, DataDirError};
+use crate::common::node_file::{Membership, check_not_removed};
+use crate::frontend;
+use crate::frontend::Limiters;
+use crate::frontend::{health, web};
+use crate::keystore::seal;
+use crate::lifecycle::bootstrap::UnsealInput;
+use crate::lifecycle::{bootstrap, join, peer_unseal};
+use crate::node::issuing::Signers;
+use crate::node::serving::supplied;
+use crate::node::{Node, NodeParts, Phase};
+use crate::services::{admin_routes, api_routes, transfer_leadership};
 
 pub(crate) const IDENTITY_FILE: &str = "identity.key";
 const ADMIN_SOCKET: &str = "admin.sock";
-const RAFT_FOLDER: &str = "raft";
-/// How long a leader that is to stop may take to hand over.
-const HANDOVER: Duration = Duration::from_secs(2);
-/// How long calls that are under way may take to end when the node stops.
-const LAST_CALLS: Duration = Duration::from_secs(3);
-/// Where the bound addresses are written, for whoever let the node take free ports.
+const RAFT_DIR: &str = "raft";
+/// Timeout for transferring leadership during shutdown.
+const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum time to wait for in-flight requests during shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The file that lists the node's addresses, so that they can be found when the ports were chosen automatically.
 const ADDRESSES_FILE: &str = "addresses.json";
 
-/// Why a node stopped or did not start.
+/// The reason why a node failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// A port or socket cannot be used.
     #[error("{0}")]
     Network(#[from] io::Error),
-    /// The data folder cannot be used.
+    /// The data directory cannot be used.
     #[error(transparent)]
-    Folder(#[from] FolderError),
+    DataDir(#[from] DataDirError),
     /// The identity key is damaged or TLS cannot be set up.
     #[error("{0}")]
     Setup(String),
-    /// The node could not join or open.
+    /// The node failed to join or unseal.
     #[error("{0}")]
     Refused(#[from] Refusal),
-    /// The node stopped itself: a write or sync failed, and nothing more may be acknowledged.
+    /// The node stopped itself because a disk write or a background task failed.
     #[error("the node has stopped: {0}")]
     Failed(String),
 }
 
-/// Runs a node until `stop`. With a join token, an empty folder joins that token's cluster; a folder that belongs to a
-/// cluster already ignores it. Installs a SIGHUP handler, which reloads certificate files.
+/// Runs a node until `stop` is canceled.
+///
+/// With a join token, a node with an empty data directory joins the token's cluster. A node that already belongs to
+/// that cluster ignores the token. Installs a SIGHUP handler, which reloads certificate files.
 ///
 /// # Errors
-/// When the folder, the ports, the token or the seal cannot be used; the text says what to do.
+/// Fails if the data directory, the ports, the join token or the seal cannot be used. The message says what to do.
 pub async fn run(config: Config, join_token: Option<String>, stop: CancellationToken) -> Result<(), RunError> {
-    boxed(config, join_token, stop).await
+    run_boxed(config, join_token, stop).await
 }
 
-/// As a pointer, so that the whole node is compiled once, here: an async function becomes code where it is awaited, which
-/// is in every binary.
-fn boxed(
+/// Boxes the future so that the node is compiled once, in this crate. Otherwise every binary that awaits it would
+/// compile it again.
+fn run_boxed(
     config: Config,
     join_token: Option<String>,
     stop: CancellationToken,
 ) -> BoxFuture<'static, Result<(), RunError>> {
-    Box::pin(run_here(config, join_token, stop))
+    Box::pin(run_node(config, join_token, stop))
 }
 
-async fn run_here(config: Config, join_token: Option<String>, stop: CancellationToken) -> Result<(), RunError> {
+async fn run_node(config: Config, join_token: Option<String>, stop: CancellationToken) -> Result<(), RunError> {
     crypto::tls::install_provider();
     let limiters = check_host()?;
     let hangups = signal(SignalKind::hangup());
     let hangups = hangups.map_err(|error| RunError::Setup(format!("cannot install the SIGHUP handler: {error}")))?;
-    let folder = Folder::open(&config.data_dir)?;
-    crate::backup::staging::finish(&folder)?;
-    check_not_removed(&folder)??;
-    seal::warn_if_type_differs(&folder, config.seal);
-    let membership = Membership::read(&folder)?;
-    let (signer, identity) = identity(&folder)?;
-    let api = net::bind("api", config.api.listen)?;
-    let peer = net::bind("peer", config.peer.listen)?;
-    let health = net::bind("health", config.health.listen)?;
+    let data_dir = DataDir::open(&config.data_dir)?;
+    crate::lifecycle::staging::finish(&data_dir)?;
+    check_not_removed(&data_dir)??;
+    seal::warn_if_type_differs(&data_dir, config.seal);
+    let membership = Membership::read(&data_dir)?;
+    let (signer, identity) = identity(&data_dir)?;
+    let api = frontend::bind("api", config.api.listen)?;
+    let peer = frontend::bind("peer", config.peer.listen)?;
+    let health = frontend::bind("health", config.health.listen)?;
     let web = match config.web.listen {
-        Some(address) => Some(net::bind("web", address)?),
+        Some(address) => Some(frontend::bind("web", address)?),
         None => None,
     };
-    let api_address = advertised("api", config.api.advertise.as_ref(), &api)?;
-    let peer_address = advertised("peer", config.peer.advertise.as_ref(), &peer)?;
+    let api_address = advertised_address("api", config.api.advertise.as_ref(), &api)?;
+    let peer_address = advertised_address("peer", config.peer.advertise.as_ref(), &peer)?;
     let web_address = web.as_ref().map(TcpListener::local_addr).transpose()?;
-    let bound = serde_json::json!({
+    let addresses = serde_json::json!({
         "api": api_address,
         "peer": peer_address,
         "health": health.local_addr()?,
         "web": web_address,
     });
-    folder.write_json(ADDRESSES_FILE, &bound)?;
-    let phase = membership.map_or(Phase::Empty, |membership| found(&folder, membership));
-    let opens_by_itself = !matches!(Opens::of(&config, &folder), Opens::WhenAsked);
-    let parts = Parts {
-        opens_by_itself,
+    data_dir.write_json(ADDRESSES_FILE, &addresses)?;
+    let phase = membership.map_or(Phase::Empty, |membership| initial_phase(&data_dir, membership));
+    let auto_unseal = !matches!(UnsealMode::detect(&config, &data_dir), UnsealMode::Manual);
+    let parts = NodeParts {
+        auto_unseal,
         config,
-        folder,
+        data_dir,
         signer,
         identity,
         api_address,
@@ -121,15 +127,15 @@ async fn run_here(config: Config, join_token: Option<String>, stop: Cancellation
     supplied::load(&node).map_err(RunError::Setup)?;
     #[cfg(test)]
     tests::inject_failure(&node);
-    tokio::spawn(node.supervisor.supervise("shutdown", stop_in_order(stop, Arc::clone(&node))));
+    tokio::spawn(node.supervisor.supervise("shutdown", stop_gracefully(stop, Arc::clone(&node))));
     tokio::spawn(node.supervisor.supervise("reload", forward_hangups(hangups, Arc::clone(&node))));
     let serving = serve(Arc::clone(&node), api, health, web);
-    let opening = open(&node, join_token);
+    let startup = join_and_unseal(&node, join_token);
     tokio::pin!(serving);
     let served = tokio::select! {
         served = &mut serving => served,
-        opened = opening => match opened {
-            Ok(()) => until_stopped(&node, serving.as_mut()).await,
+        result = startup => match result {
+            Ok(()) => serve_until_stopped(&node, serving.as_mut()).await,
             Err(refusal) => Err(refusal.into()),
         },
     };
@@ -137,27 +143,28 @@ async fn run_here(config: Config, join_token: Option<String>, stop: Cancellation
     closed.and(served)
 }
 
-/// Stops the node when it is told to. A leader hands over first, so that nobody waits for an election.
-async fn stop_in_order(told: CancellationToken, node: Arc<Node>) {
+/// Stops the node when `shutdown` is canceled. A leader transfers leadership first, so that the cluster need not wait
+/// for an election.
+async fn stop_gracefully(shutdown: CancellationToken, node: Arc<Node>) {
     tokio::select! {
-        () = told.cancelled() => {}
+        () = shutdown.cancelled() => {}
         () = node.stop.cancelled() => return,
     }
-    if let Ok(core) = node.core()
-        && core.leads()
+    if let Ok(unsealed) = node.unsealed()
+        && unsealed.is_leader()
     {
-        core.raft.let_campaign(false);
-        match tokio::time::timeout(HANDOVER, hand_over(&node, &core, None)).await {
-            Ok(Ok(heir)) => tracing::info!(%heir, "leadership was handed over before the stop"),
-            // The others elect somebody.
-            left => tracing::debug!(?left, "this node stops as the leader"),
+        unsealed.raft.set_elections_enabled(false);
+        match tokio::time::timeout(LEADERSHIP_TRANSFER_TIMEOUT, transfer_leadership(&node, &unsealed, None)).await {
+            Ok(Ok(new_leader)) => tracing::info!(%new_leader, "transferred leadership before stopping"),
+            // The remaining nodes will hold an election.
+            result => tracing::debug!(?result, "stopping without transferring leadership"),
         }
     }
     node.stop.cancel();
 }
 
-/// Serves until the node is stopped, then lets calls end for a moment; a failed log ends the node as well.
-async fn until_stopped(
+/// Serves until the node stops, whether on request or after a failure, then waits briefly for in-flight requests.
+async fn serve_until_stopped(
     node: &Arc<Node>,
     mut serving: std::pin::Pin<&mut impl Future<Output = Result<(), RunError>>>,
 ) -> Result<(), RunError> {
@@ -165,32 +172,32 @@ async fn until_stopped(
         served = &mut serving => return served,
         () = node.stop.cancelled() => {}
     }
-    // Streams end by themselves when the node stops; a caller that holds a connection open does not hold the node.
-    match tokio::time::timeout(LAST_CALLS, serving).await {
+    // Streams end when the node stops. The timeout keeps a client with an open connection from delaying shutdown.
+    match tokio::time::timeout(DRAIN_TIMEOUT, serving).await {
         Ok(served) => served,
         Err(_) => Ok(()),
     }
 }
 
-/// A folder that knows its cluster holds a sealed node; one without seal and log was cut off after its admission and
-/// still has to be given the root key.
-fn found(folder: &Folder, membership: Membership) -> Phase {
-    let has = |name: &str| folder.join(name).exists();
-    if has(seal::SEAL_FILE) || has(RAFT_FOLDER) { Phase::Sealed(membership) } else { Phase::Admitted(membership) }
+/// Returns the initial phase of a node that belongs to a cluster. Without a seal or a log, the node was interrupted
+/// after admission and still needs the root key.
+fn initial_phase(data_dir: &DataDir, membership: Membership) -> Phase {
+    let has = |name: &str| data_dir.join(name).exists();
+    if has(seal::SEAL_FILE) || has(RAFT_DIR) { Phase::Sealed(membership) } else { Phase::Admitted(membership) }
 }
 
-/// The node's identity key: made at the first start, never replaced.
-fn identity(folder: &Folder) -> Result<(P256Signer, Identity), RunError> {
+/// Loads the node's identity key. It is generated on first start and never replaced.
+fn identity(data_dir: &DataDir) -> Result<(P256Signer, Identity), RunError> {
     let setup = |error: &dyn std::fmt::Display| RunError::Setup(error.to_string());
-    let signer = match folder.read_private(IDENTITY_FILE)? {
+    let signer = match data_dir.read_private(IDENTITY_FILE)? {
         Some(pkcs8) => {
             let pkcs8 = crypto::SecretBytes::from_vec(pkcs8);
             P256Signer::from_pkcs8(pkcs8.expose())
-                .map_err(|_| setup(&format!("`{}` is damaged", folder.join(IDENTITY_FILE).display())))?
+                .map_err(|_| setup(&format!("`{}` is damaged", data_dir.join(IDENTITY_FILE).display())))?
         }
         None => {
             let signer = P256Signer::generate();
-            folder.write_private(IDENTITY_FILE, signer.to_pkcs8().expose())?;
+            data_dir.write_private(IDENTITY_FILE, signer.to_pkcs8().expose())?;
             signer
         }
     };
@@ -198,89 +205,93 @@ fn identity(folder: &Folder) -> Result<(P256Signer, Identity), RunError> {
     Ok((signer, identity))
 }
 
-fn advertised(what: &str, given: Option<&String>, listener: &TcpListener) -> io::Result<String> {
+fn advertised_address(section: &str, configured: Option<&String>, listener: &TcpListener) -> io::Result<String> {
     let bound = listener.local_addr()?;
-    match given {
+    match configured {
         Some(address) => Ok(address.clone()),
         None if bound.ip().is_unspecified() => Err(io::Error::other(format!(
-            "nobody reaches this node under {bound}: set `{what}.advertise` to the host and port that others use \
-             (--{what}-advertise), or `{what}.listen` to one address"
+            "cannot advertise the wildcard address {bound}: set `{section}.advertise` to a reachable host and port \
+             (--{section}-advertise), or set `{section}.listen` to a specific address"
         ))),
         None => Ok(bound.to_string()),
     }
 }
 
-/// What it takes to open a node at its start.
-enum Opens {
-    /// Nothing.
-    ByItself,
-    /// The passphrase in that file.
-    WithPassphrase(PathBuf),
-    /// Somebody has to come.
-    WhenAsked,
+/// How a node is unsealed at startup.
+enum UnsealMode {
+    /// The seal needs no input.
+    Automatic,
+    /// The passphrase is read from this file.
+    PassphraseFile(PathBuf),
+    /// An operator or a peer must unseal the node.
+    Manual,
 }
 
-impl Opens {
-    /// By the seals that the node has; before it has any, by the one that it is to take.
-    fn of(config: &Config, folder: &Folder) -> Self {
-        let record = seal::read(folder).ok().flatten();
-        let has = |kind: &str| record.as_ref().is_some_and(|record| record.has(kind));
-        let (by_itself, passphrase) = match (&record, join::pending_seal(config, folder)) {
-            (Some(_), _) => (has("file") || has("pkcs11") && config.token.is_some(), has("passphrase")),
-            // A node that was just admitted is sealed for those who hold the shares, without them.
+impl UnsealMode {
+    /// Determines the mode from the node's seals or, if it has none yet, from the seal type that it will use.
+    fn detect(config: &Config, data_dir: &DataDir) -> Self {
+        let record = seal::read(data_dir).ok().flatten();
+        let has = |kind: &str| record.as_ref().is_some_and(|record| record.has_kind(kind));
+        let (automatic, passphrase) = match (&record, join::pending_seal(config, data_dir)) {
+            (Some(_), _) => (has("file") || has("pkcs11") && config.hsm.is_some(), has("passphrase")),
+            // A newly admitted node can create its Shamir seal without the shares.
             (None, None | Some(SealKind::File | SealKind::Shamir | SealKind::Pkcs11)) => (true, false),
             (None, Some(SealKind::Passphrase)) => (false, true),
         };
         match &config.passphrase_file {
-            _ if by_itself => Self::ByItself,
-            Some(path) if passphrase => Self::WithPassphrase(path.clone()),
-            _ => Self::WhenAsked,
+            _ if automatic => Self::Automatic,
+            Some(path) if passphrase => Self::PassphraseFile(path.clone()),
+            _ => Self::Manual,
         }
     }
 }
 
-/// Joins if asked to, and unseals if the seal can do so by itself.
-async fn open(node: &Arc<Node>, join_token: Option<String>) -> Result<(), Refusal> {
+/// Joins a cluster if a join token was given, and unseals the node if that needs no operator.
+async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Result<(), Refusal> {
     if let Some(token) = join_token {
         join::redeem(node, &token).await?;
     }
     if !matches!(node.phase(), Phase::Empty) {
-        node.sealed_port.start(node).await.map_err(|error| formation::internal(&error))?;
+        node.sealed_port.start(node).await.map_err(|error| bootstrap::internal(&error))?;
     }
     if matches!(node.phase(), Phase::Empty) {
-        tracing::info!("this node belongs to no cluster yet: run `chancery init`, or start it with a join token");
+        tracing::info!(
+            "this node does not belong to a cluster yet: run `chancery init`, or start it with a join token"
+        );
         return Ok(());
     }
-    let passphrase = match Opens::of(&node.config, &node.folder) {
-        Opens::ByItself => crypto::SecretBytes::from_vec(Vec::new()),
-        Opens::WithPassphrase(path) => formation::read_passphrase(&path)?,
-        Opens::WhenAsked => {
+    let passphrase = match UnsealMode::detect(&node.config, &node.data_dir) {
+        UnsealMode::Automatic => crypto::SecretBytes::from_vec(Vec::new()),
+        UnsealMode::PassphraseFile(path) => bootstrap::read_passphrase(&path)?,
+        UnsealMode::Manual => {
             tracing::info!("this node is sealed: run `chancery seal unseal`");
-            node.waits_for_somebody();
-            node.spawn_finite("peer unseal", peer_unseal::ask(Arc::clone(node)));
+            node.require_manual_unseal();
+            node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
             return Ok(());
         }
     };
-    // The seal opens by itself: whoever started the process has unsealed it.
-    let opened = formation::unseal(node, Brought::Passphrase(passphrase), types::Principal::LocalAdmin).await;
-    match opened {
-        // A token may be away for a while, and one that is asked over and over with a wrong PIN locks itself.
-        Err(refusal) if waits_for_token(node, &refusal) => {
-            tracing::error!(%refusal, "this node stays sealed: `chancery seal unseal` on its machine asks the token again");
-            node.waits_for_somebody();
-            node.spawn_finite("peer unseal", peer_unseal::ask(Arc::clone(node)));
+    // An automatic unseal is attributed to the local admin who started the process.
+    let result = bootstrap::unseal(node, UnsealInput::Passphrase(passphrase), types::Principal::LocalAdmin).await;
+    match result {
+        // Stay running, because the HSM may be temporarily unreachable. Do not retry, because repeating a wrong PIN
+        // would lock it.
+        Err(refusal) if is_hsm_failure(node, &refusal) => {
+            tracing::error!(%refusal, "this node remains sealed: run `chancery seal unseal` on its machine to retry the HSM");
+            node.require_manual_unseal();
+            node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
             Ok(())
         }
-        opened => opened,
+        result => result,
     }
 }
 
-fn waits_for_token(node: &Node, refusal: &Refusal) -> bool {
-    let record = seal::read(&node.folder).ok().flatten();
-    let asks = record.map_or(join::pending_seal(&node.config, &node.folder) == Some(SealKind::Pkcs11), |record| {
-        record.has("pkcs11")
-    });
-    asks && refusal.reason == Reason::UnsealFailed
+fn is_hsm_failure(node: &Node, refusal: &Refusal) -> bool {
+    let record = seal::read(&node.data_dir).ok().flatten();
+    let uses_hsm = record
+        .map_or(join::pending_seal(&node.config, &node.data_dir) == Some(SealKind::Pkcs11), |record| {
+            record.has_kind("pkcs11")
+        });
+    uses_hsm && refusal.reason == Reason::UnsealFailed
 }
 
 /// Checks the host's resource limits, and derives the connection limits from them.
@@ -305,14 +316,16 @@ async fn forward_hangups(mut hangups: Signal, node: Arc<Node>) {
 
 /// Closes a node that has stopped serving, and returns the failure that stopped it, if any.
 async fn close(node: &Node) -> Result<(), RunError> {
-    let failed = node.failure().is_some() || node.supervisor.failure().is_some();
+    let failed = node.raft_failure().is_some() || node.supervisor.failure().is_some();
     node.stop.cancel();
-    if let Ok(core) = node.core() {
-        core.close().await;
+    if let Ok(unsealed) = node.unsealed() {
+        unsealed.close().await;
     }
     // A storage failure also ends the tasks that depend on Raft, so it is the more useful of the two.
-    match (node.failure().filter(|_| failed), node.supervisor.failure()) {
-        (Some(why), _) => Err(RunError::Failed(format!("{why} (data directory `{}`)", node.folder.path().display()))),
+    match (node.raft_failure().filter(|_| failed), node.supervisor.failure()) {
+        (Some(reason), _) => {
+            Err(RunError::Failed(format!("{reason} (data directory `{}`)", node.data_dir.path().display())))
+        }
         (None, Some(failure)) => Err(RunError::Failed(failure.to_string())),
         (None, None) => Ok(()),
     }
@@ -331,31 +344,33 @@ async fn serve(
             None => Ok(()),
         }
     };
-    // One that cannot serve ends the node: nobody would miss it until it is needed.
+    // Any listener failure stops the node. Otherwise it would go unnoticed until that listener was needed.
     tokio::try_join!(serve_api(Arc::clone(&node), api), serve_admin(Arc::clone(&node)), health, web).map(drop)
 }
 
 async fn serve_api(node: Arc<Node>, listener: TcpListener) -> Result<(), RunError> {
     let setup = |error: &dyn std::fmt::Display| RunError::Setup(error.to_string());
     let slot = Arc::clone(&node.certificates);
-    let tls = chancery_client::tls::server_config(slot, AnySelfSigned::optional()).map_err(|error| setup(&error))?;
+    let tls =
+        chancery_client::tls::server_config(slot, AnyKeyClientVerifier::optional()).map_err(|error| setup(&error))?;
     let routes = api_routes(&node).map_err(|error| setup(&error))?;
-    let incoming = net::incoming(listener, Arc::new(tls), &node.limiters.api, &node.supervisor);
+    let incoming = frontend::incoming(listener, Arc::new(tls), &node.limiters.api, &node.supervisor);
     tokio::select! {
-        () = net::serve(incoming, routes, node.stop.clone()) => {}
+        () = frontend::serve(incoming, routes, node.stop.clone()) => {}
         () = supplied::reload(&node) => {}
     }
     Ok(())
 }
 
-/// The local admin socket: whoever may open the file, the owner of the data folder, may form the cluster.
+/// Serves the local admin socket. Access to the socket file, which only the owner of the data directory has, is enough
+/// to initialize the cluster.
 async fn serve_admin(node: Arc<Node>) -> Result<(), RunError> {
-    let path = node.folder.join(ADMIN_SOCKET);
-    // The folder is locked for this process, so a socket that lies there is a dead one's.
+    let path = node.data_dir.join(ADMIN_SOCKET);
+    // This process holds the data directory lock, so any existing socket is stale.
     let _ = std::fs::remove_file(&path);
-    let incoming = net::admin_incoming(&path, node.limiters.admin.clone())?;
+    let incoming = frontend::admin_incoming(&path, node.limiters.admin.clone())?;
     let routes = admin_routes(&node);
-    net::serve(incoming, routes, node.stop.clone()).await;
+    frontend::serve(incoming, routes, node.stop.clone()).await;
     let _ = std::fs::remove_file(&path);
     Ok(())
 }
@@ -363,20 +378,20 @@ async fn serve_admin(node: Arc<Node>) -> Result<(), RunError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Settings;
+    use crate::common::config::Settings;
 
     const FAILING_DIR: &str = "failing-task";
 
     /// Starts a task that panics, on a node whose data directory is named [`FAILING_DIR`].
     pub(super) fn inject_failure(node: &Node) {
-        if node.folder.path().ends_with(FAILING_DIR) {
+        if node.data_dir.path().ends_with(FAILING_DIR) {
             node.spawn_finite("injected", async { panic!("injected") });
         }
     }
 
     #[tokio::test]
-    async fn a_failed_background_task_stops_the_node_and_is_named() {
-        let temporary = tempfile::tempdir().expect("a directory");
+    async fn background_task_failure_stops_node_and_names_task() {
+        let temporary = tempfile::tempdir().expect("creates a temporary directory");
         let mut settings = Settings { data_dir: Some(temporary.path().join(FAILING_DIR)), ..Settings::default() };
         settings.seal.kind = Some(SealKind::File);
         for port in [&mut settings.api, &mut settings.peer, &mut settings.health] {

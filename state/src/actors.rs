@@ -1,44 +1,45 @@
-//! Whose commands are whose, whatever policy says: a node speaks for itself, an agent acknowledges for itself, a token's
-//! bearer redeems, and everybody else brings the decision that allowed it. A second lock behind `policy`, in the log.
+//! Checks which kind of principal may propose each command, independently of policy. Nodes report only on themselves,
+//! agents acknowledge only for themselves, and join token holders only redeem. Every other command must carry the
+//! preconditions of an authorization decision. This is defense in depth behind the `policy` crate.
 
 use types::{Principal, Reason, Refusal};
 
-use crate::command::{ApiTlsChange, AttestorChange, BeliefChange, Command, FederationChange, Proposal};
+use crate::command::{ApiTlsChange, AttestorChange, Command, FederationChange, Proposal, TrustChange};
 
-/// Refuses a command that its actor can never propose.
+/// Refuses a command that its actor is never allowed to propose.
 pub(crate) fn check(proposal: &Proposal) -> Result<(), Refusal> {
-    let Proposal { actor, basis, command, .. } = proposal;
-    let may = match command {
+    let Proposal { actor, preconditions, command, .. } = proposal;
+    let allowed = match command {
         Command::Init { .. } | Command::OpenGeneration { .. } => *actor == Principal::LocalAdmin,
         Command::RedeemNodeToken { .. }
         | Command::RedeemAgentToken { .. }
         | Command::Attestors(AttestorChange::Admit { .. }) => *actor == Principal::JoinToken,
-        Command::ReleaseRoot(release) => *actor == Principal::Node(release.by),
-        // Sealed by hand, a node drops what would open it again.
-        Command::CancelApproval { node } if matches!(actor, Principal::Node(_)) => *actor == Principal::Node(*node),
-        // A request id, for the proof is brought again with each retry and must enrol nobody else.
+        Command::TransferRootKey(transfer) => *actor == Principal::Node(transfer.leader),
+        // A node that is sealed manually cancels its own unseal grant.
+        Command::CancelUnsealGrant { node } if matches!(actor, Principal::Node(_)) => *actor == Principal::Node(*node),
+        // Requires a request ID, because every retry presents the proof again and must not enroll a second operator.
         Command::RecoverOperator { .. } => *actor == Principal::Seal && proposal.request.is_some(),
         Command::ReportNode(report) => *actor == Principal::Node(report.node),
         Command::UpdateNode { node, .. } => *actor == Principal::Node(*node),
         Command::PublishAuthority { node, .. }
         | Command::ReportErasure { node, .. }
-        | Command::ConfirmRoot { node, .. } => *actor == Principal::Node(*node),
-        // The leader asks state what is due, and `apply` checks that it is.
-        Command::StageRoot { .. } | Command::ActivateRoot { .. } => matches!(actor, Principal::Node(_)),
+        | Command::ConfirmRootKey { node, .. } => *actor == Principal::Node(*node),
+        // The leader proposes these when they are due, and `apply` verifies that.
+        Command::StageRootKey { .. } | Command::ActivateRootKey { .. } => matches!(actor, Principal::Node(_)),
         Command::AdvanceAuthority { .. }
         | Command::ApiTls(ApiTlsChange::Initialize(_))
         | Command::SettleLease { .. }
         | Command::SettleDeparture { .. }
         | Command::PruneEntry { .. }
         | Command::PruneAgent { .. }
-        | Command::CarryOutDestruction { .. }
-        | Command::CarryOutNamespaceDestruction { .. } => matches!(actor, Principal::Node(_)),
-        // The leader removes whom a replacement was admitted for; `nodes::remove` checks that there is one.
+        | Command::ExecuteDestruction { .. }
+        | Command::ExecuteNamespaceDestruction { .. } => matches!(actor, Principal::Node(_)),
+        // The leader removes a replaced node; `membership::remove` checks that a replacement was admitted.
         Command::RemoveNode { .. } if matches!(actor, Principal::Node(_)) => true,
-        // Whoever leads asks the endpoints of others.
-        Command::Attestors(AttestorChange::LearnKeys { .. } | AttestorChange::SetFetchError { .. })
-        | Command::Beliefs(BeliefChange::Federate(
-            FederationChange::Learn { .. } | FederationChange::SetFetchError { .. },
+        // The leader fetches from external endpoints.
+        Command::Attestors(AttestorChange::UpdateKeys { .. } | AttestorChange::SetFetchError { .. })
+        | Command::Trust(TrustChange::Federation(
+            FederationChange::UpdateBundle { .. } | FederationChange::SetFetchError { .. },
         )) => {
             matches!(actor, Principal::Node(_))
         }
@@ -47,10 +48,10 @@ pub(crate) fn check(proposal: &Proposal) -> Result<(), Refusal> {
         Command::AddKeyVersion { cause: kms::RotationCause::Schedule | kms::RotationCause::Count, .. } => {
             matches!(actor, Principal::Node(_))
         }
-        _ => matches!(actor, Principal::Operator(_) | Principal::Workload(_)) && basis.is_some(),
+        _ => matches!(actor, Principal::Operator(_) | Principal::Workload(_)) && preconditions.is_some(),
     };
-    if may {
+    if allowed {
         return Ok(());
     }
-    Err(Refusal::new(Reason::PermissionDenied, format!("`{actor}` may not propose this change")))
+    Err(Refusal::new(Reason::PermissionDenied, format!("`{actor}` is not allowed to propose this change")))
 }

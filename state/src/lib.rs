@@ -1,56 +1,56 @@
-//! The replicated state machine: what every member holds alike, and the one function that changes it.
+//! The replicated state machine: the state that every node holds, and the single function that changes it.
 //!
-//! Read [`apply`](State::apply) in `apply.rs` first. State is memory only; the log and the snapshots that make it durable
-//! are `raft`'s and `server`'s. Nothing here reads a clock, draws randomness, opens a socket or a file, decides who may do
-//! what, or sees a secret in clear: material arrives wrapped, tokens arrive hashed. `docs/spec/state.md` fixes the
-//! encodings.
+//! Start with [`apply`](State::apply) in `apply.rs`. The state lives only in memory; the `raft` and `server` crates
+//! make it durable with the log and snapshots. This crate does not read clocks, generate randomness, perform I/O,
+//! authorize requests or see plaintext secrets: key material arrives wrapped and join tokens arrive hashed. The
+//! encodings are specified in `docs/spec/state.md`.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod accounting;
 mod actors;
 pub mod apply;
+mod audit_fields;
 mod clock;
 pub mod command;
-mod describe;
+mod context;
 mod fence;
 mod handlers;
-pub mod ledger;
+mod idempotency;
+mod idempotency_key;
+pub mod journal;
 pub mod outcome;
+mod preconditions;
 pub mod queries;
-mod request_key;
-mod requests;
-mod revisions;
+mod reconcile;
+pub mod row_sum;
 pub mod rows;
 mod seal_kind;
 pub mod snapshot;
 mod state;
-pub mod sum;
 mod table;
-mod turn;
 
-/// The epoch of the root key with which every cluster begins.
+/// Epoch of a new cluster's first root key.
 pub const ROOT_EPOCH_FIRST: u32 = 1;
-/// The version of the state machine in which every cluster begins.
+/// State machine version of a new cluster.
 pub const VERSION_FIRST: u32 = 1;
-/// The newest version that this build knows. A later one changes what an entry does: it is used from the entry on that
-/// raises it, which every member must know beforehand (docs/spec/membership.md).
+/// Newest state machine version that this build supports. A new version changes how log entries are applied, so it
+/// takes effect at the entry that raises the version, and every node must support it first (docs/spec/membership.md).
 pub const VERSION_NEWEST: u32 = 1;
 
-pub use accounting::Accounted;
 pub use command::{
-    ApiTlsChange, AttestorChange, AuthorityStep, BeliefChange, Command, DistrustChange, DistrustStep, Entry,
-    EntryBatch, EntryBody, FederationChange, JoinKind, NodeChange, NodeInfo, NodeReport, OpenedSeal, Proposal, Release,
-    Reply,
+    ApiTlsChange, AttestorChange, AuthorityStep, Command, Entry, EntryBatch, EntryBody, FederationChange, JoinKind,
+    KeyTransfer, NodeChange, NodeInfo, NodeReport, Proposal, Reply, RevocationAction, RevocationChange, SealProof,
+    TrustChange,
 };
-pub use ledger::Untold;
+pub use idempotency_key::IdempotencyKey;
+pub use journal::PendingJournalRecord;
 pub use outcome::{AuditLeaf, Effect, Outcome};
-pub use queries::activity::Idle;
-pub use queries::deliveries::{Deliveries, Difference};
+pub use queries::activity::IdlePeriod;
+pub use queries::deliveries::{DeliveryDiff, DeliverySnapshot};
 pub use queries::due::{DestructionDue, RotationDue, RotationForecast};
-pub use queries::erasure::{Erasure, Receipt};
+pub use queries::erasure::{ErasureReceipt, ErasureStatus};
 pub use queries::page::Page;
-pub use queries::principals::Unrecognised;
-pub use request_key::RequestKey;
+pub use queries::principals::CredentialError;
+pub use reconcile::ReconciledBackup;
 pub use rows::NamespaceSettings;
 pub use seal_kind::SealKind;
 pub use snapshot::{SnapshotError, read_snapshot, write_snapshot};

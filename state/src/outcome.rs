@@ -1,65 +1,65 @@
-//! What `apply` hands back: the answer, the audit leaf that goes with it, and hints for whoever must act.
+//! The return value of `apply`: the reply, its audit leaf, and hints for background tasks.
 
 use ca::Parent;
 use types::{KeyId, NamespaceName, NodeId, OperatorName, Principal, Refusal, SpkiHash};
 
-use crate::command::{OpenedSeal, Reply};
+use crate::command::{Reply, SealProof};
 
-/// The result of one entry.
+/// The result of applying one entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outcome {
-    /// What the caller is told.
+    /// The reply for the caller.
     pub reply: Result<Reply, Refusal>,
-    /// The leaf to append to the cluster's audit log: the same bytes on every node. Absent for what is no answer to a call:
-    /// an accepted node report, and a proposal whose decision went stale (it is decided again and proposed again).
+    /// The leaf to append to the cluster audit log, identical on every node. `None` for an accepted node report, and
+    /// for a proposal whose preconditions failed (it is authorized and proposed again).
     pub record: Option<AuditLeaf>,
-    /// What else the change touches.
+    /// Hints about what else the change affects.
     pub effects: Vec<Effect>,
 }
 
-/// A leaf of the cluster's audit log and its place.
+/// A leaf of the cluster audit log, with its index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AuditLeaf {
-    /// Its number in the log `cluster`, from 0 without gaps.
+    /// Index in the `cluster` log, counted from 0 without gaps.
     pub index: u64,
-    /// As `docs/spec/audit.md` §2.
+    /// The encoded record (`docs/spec/audit.md` §2).
     pub bytes: Vec<u8>,
 }
 
-/// A hint that something has changed. Losing one loses nothing: whoever acts on hints also reads the state, at start and on
-/// every tick.
+/// A hint that something has changed. Losing a hint is harmless, because its consumers also read the state at startup
+/// and on every tick.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     /// The leader adds the node to the Raft membership.
     NodeAdmitted(NodeId),
-    /// The trust document is made and signed again.
+    /// The trust document must be rebuilt and signed.
     TrustChanged,
-    /// Watching agents are sent the new bundle.
+    /// The new bundle must be sent to watching agents.
     BundleChanged,
-    /// Unwrapped material and handles of that key are looked at again.
+    /// Cached material and handles of the key must be revalidated.
     KeyChanged(KeyId),
-    /// Unwrapped material of that key is wiped: some of it was destroyed.
+    /// Versions of a key were destroyed, so its cached material must be wiped.
     KeyDestroyed {
-        /// Which.
+        /// Key ID.
         key: KeyId,
-        /// These versions.
+        /// The destroyed versions.
         versions: Vec<u32>,
     },
-    /// Unwrapped material of every key of the namespace is wiped, and the key that had wrapped it.
+    /// The namespace's cached key-encryption key and the cached material of all its keys must be wiped.
     NamespaceDestroyed(NamespaceName),
-    /// Settings or bindings of the namespace have moved.
+    /// The namespace's settings or role bindings changed.
     NamespaceChanged(NamespaceName),
-    /// The entries with that parent have changed: who delivers them is sent the new list.
+    /// Entries with this parent changed, so its agents must be sent an update.
     EntriesChanged(Parent),
-    /// The principal's status or roles have changed: its connections and streams are looked at again.
+    /// The principal's status or roles changed, so its connections and streams must be rechecked.
     PrincipalChanged(Principal),
-    /// The authority moved through its life.
+    /// The authority's lifecycle state changed.
     AuthorityChanged(SpkiHash),
-    /// An admin was enrolled on proof of a seal: every node says so in its log.
+    /// An admin was enrolled through break-glass recovery. Every node logs this.
     OperatorRecovered {
-        /// Who.
+        /// The new admin.
         name: OperatorName,
-        /// By which seal.
-        opened: OpenedSeal,
+        /// The seal that was presented as proof.
+        seal_proof: SealProof,
     },
 }

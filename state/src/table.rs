@@ -1,7 +1,7 @@
-//! A table of replicated state: a persistent ordered map whose every write also moves the table's hash.
+//! A table of replicated state: a persistent ordered map that updates its hash on every write.
 //!
-//! A clone is O(1) and shares rows (`docs/adr/0006`): a snapshot is written from one while `apply` goes on. There is no
-//! way to a row that passes by the hash: rows are replaced whole.
+//! Cloning is O(1) and shares rows (`docs/adr/0006`), so a snapshot can be written from a clone while `apply`
+//! continues. Rows can only be replaced as a whole, so no write can bypass the hash.
 
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use imbl::ordmap::DiffItem;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::sum::RowSum;
+use crate::row_sum::RowSum;
 
-/// Rows of one kind, by key.
+/// An ordered map of rows of one type.
 #[derive(Clone)]
 pub(crate) struct Table<K, V> {
-    /// Which table: part of every row's hash and of its snapshot frame.
+    /// The table number, which is part of every row's hash and snapshot encoding.
     id: TableId,
     rows: OrdMap<K, Arc<V>>,
     sum: RowSum,
 }
 
-/// The tables, by the number that stands in snapshots. Numbers are given once and never reused.
+/// Table numbers as stored in snapshots. Numbers are never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub(crate) enum TableId {
@@ -35,40 +35,40 @@ pub(crate) enum TableId {
     Nodes = 7,
     Reports = 8,
     Tokens = 9,
-    Spent = 10,
+    RevokedSpkis = 10,
     Keys = 11,
     Versions = 12,
     Entries = 13,
     Authorities = 14,
-    Requests = 15,
+    IdempotencyRecords = 15,
     Horizons = 16,
     Version = 17,
     Settings = 18,
     Quarantines = 19,
     Destructions = 20,
     Erasures = 21,
-    Departed = 22,
+    RemovedNodes = 22,
     RootKeys = 23,
-    Withdrawals = 24,
-    Lives = 25,
+    JournalRows = 24,
+    GenerationHistory = 25,
     Recoveries = 26,
     PeerUnseal = 27,
     Aliases = 28,
     Usages = 29,
     Activities = 30,
-    Counted = 31,
-    Known = 32,
+    ActivityCursors = 31,
+    ActivityCoverage = 32,
     Approvals = 33,
     ApprovalRules = 34,
     Attestors = 35,
-    Distrusted = 36,
+    Revocations = 36,
     Federations = 37,
     LastUses = 38,
     ApiTls = 39,
 }
 
 impl TableId {
-    /// The table of that number.
+    /// Returns the table with the given number.
     pub(crate) fn from_byte(byte: u8) -> Option<Self> {
         use TableId as T;
         [
@@ -81,33 +81,33 @@ impl TableId {
             T::Nodes,
             T::Reports,
             T::Tokens,
-            T::Spent,
+            T::RevokedSpkis,
             T::Keys,
             T::Versions,
             T::Entries,
             T::Authorities,
-            T::Requests,
+            T::IdempotencyRecords,
             T::Horizons,
             T::Version,
             T::Settings,
             T::Quarantines,
             T::Destructions,
             T::Erasures,
-            T::Departed,
+            T::RemovedNodes,
             T::RootKeys,
-            T::Withdrawals,
-            T::Lives,
+            T::JournalRows,
+            T::GenerationHistory,
             T::Recoveries,
             T::PeerUnseal,
             T::Aliases,
             T::Usages,
             T::Activities,
-            T::Counted,
-            T::Known,
+            T::ActivityCursors,
+            T::ActivityCoverage,
             T::Approvals,
             T::ApprovalRules,
             T::Attestors,
-            T::Distrusted,
+            T::Revocations,
             T::Federations,
             T::LastUses,
             T::ApiTls,
@@ -142,7 +142,7 @@ where
         self.rows.contains_key(key)
     }
 
-    /// Writes a row, over the one that was there; returns that one.
+    /// Inserts or replaces a row, and returns the previous one.
     pub(crate) fn put(&mut self, key: K, row: V) -> Option<Arc<V>> {
         self.sum.add(self.id as u8, &key, &row);
         let old = self.rows.insert(key.clone(), Arc::new(row));
@@ -170,29 +170,31 @@ where
         self.rows.range(range).map(|(key, row)| (key, row.as_ref()))
     }
 
-    /// The rows that are not what they were in an older clone: what they were, and are. What both share is skipped, so it takes as long as there
-    /// are changes.
+    /// Returns the rows that differ from an older clone, as `(key, old, new)`. Shared subtrees are skipped, so the cost
+    /// depends on the number of changes.
     pub(crate) fn changes_since<'a>(
         &'a self,
-        then: &'a Self,
+        older: &'a Self,
     ) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)>
     where
         V: PartialEq,
     {
-        then.rows.diff(&self.rows).map(|change| match change {
+        older.rows.diff(&self.rows).map(|change| match change {
             DiffItem::Add(key, row) => (key, None, Some(row.as_ref())),
-            DiffItem::Update { old: (_, was), new: (key, is) } => (key, Some(was.as_ref()), Some(is.as_ref())),
+            DiffItem::Update { old: (_, old_row), new: (key, new_row) } => {
+                (key, Some(old_row.as_ref()), Some(new_row.as_ref()))
+            }
             DiffItem::Remove(key, row) => (key, Some(row.as_ref()), None),
         })
     }
 
-    /// The hash over all rows, as the writes have kept it.
+    /// Returns the incrementally maintained hash over all rows.
     pub(crate) const fn sum(&self) -> &RowSum {
         &self.sum
     }
 
-    /// The same hash from the rows alone.
-    pub(crate) fn recomputed(&self) -> RowSum {
+    /// Recomputes the hash from the rows.
+    pub(crate) fn recompute_sum(&self) -> RowSum {
         let mut sum = RowSum::default();
         for (key, row) in self.iter() {
             sum.add(self.id as u8, key, row);
@@ -209,7 +211,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_kept_hash_is_the_recomputed_one(writes in proptest::collection::vec((0u8..20, any::<Option<u32>>()), 0..60)) {
+        fn incremental_hash_matches_recomputed_hash(writes in proptest::collection::vec((0u8..20, any::<Option<u32>>()), 0..60)) {
             let mut table = Table::<u8, u32>::new(TableId::Keys);
             let before = table.clone();
             for (key, row) in writes {
@@ -217,7 +219,7 @@ mod tests {
                     Some(row) => drop(table.put(key, row)),
                     None => drop(table.remove(&key)),
                 }
-                prop_assert_eq!(*table.sum(), table.recomputed());
+                prop_assert_eq!(*table.sum(), table.recompute_sum());
             }
             prop_assert_eq!(before.len(), 0);
             prop_assert_eq!(*before.sum(), RowSum::default());
@@ -225,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn table_numbers_lead_back() {
+    fn table_numbers_round_trip() {
         for byte in 1..=39 {
             assert_eq!(TableId::from_byte(byte).map(|id| id as u8), Some(byte));
         }

@@ -1,10 +1,10 @@
-//! Every verb of the API, once: what policy decides on and what an audit record names.
+//! All API actions, as used in authorization and in audit records.
 
 use serde::{Deserialize, Serialize};
 
 macro_rules! actions {
     ($($(#[$doc:meta])* $variant:ident = $service:literal . $method:literal, $kind:ident;)*) => {
-        /// One rpc of the API. New actions go at the end: the order is stored.
+        /// An RPC of the API. Add new actions at the end, because the variant index is persisted.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Action {
             $($(#[$doc])* $variant,)*
@@ -14,19 +14,19 @@ macro_rules! actions {
             /// Every action, in stored order.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// `Service.Method`, as audit records and the authorization matrix print it.
+            /// Returns `Service.Method`, the name used in audit records and the authorization matrix.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => concat!($service, ".", $method),)* }
             }
 
-            /// What the action does to the cluster.
+            /// Returns whether the action reads state, uses key material or changes state.
             #[must_use]
             pub const fn kind(self) -> ActionKind {
                 match self { $(Self::$variant => ActionKind::$kind,)* }
             }
 
-            /// The action of that name.
+            /// Parses a `Service.Method` name.
             #[must_use]
             pub fn parse(text: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|action| action.as_str() == text)
@@ -36,19 +36,20 @@ macro_rules! actions {
 }
 
 impl Action {
-    /// Whether it orders a certificate or token. Agents do so ahead of time, and after a fault all of them at once.
+    /// Returns whether the action issues a certificate or JWT. Agents request these ahead of time, and all at once
+    /// after an outage.
     #[must_use]
-    pub const fn is_order(self) -> bool {
+    pub const fn is_issuance(self) -> bool {
         matches!(self, Self::IssueSvid | Self::IssueJwtSvid | Self::IssueCertificate)
     }
 }
 
-/// What an action does to the cluster, which decides how it is recorded and where it may run.
+/// The effect of an action, which determines how it is audited and which node may handle it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ActionKind {
-    /// Reads state; any node answers.
+    /// Reads state. Any node can handle it.
     Read,
-    /// Uses key material or an authority on the node that answers, under its lease; no log entry.
+    /// Uses key material or an authority on the handling node, under that node's lease. It writes no Raft entry.
     Use,
     /// Changes state through one Raft entry.
     Mutate,
@@ -63,41 +64,41 @@ actions! {
     GetKey = "KeyService"."GetKey", Read;
     /// List the versions of a key.
     ListKeyVersions = "KeyService"."ListKeyVersions", Read;
-    /// Change a key's settings: its rotation period.
+    /// Change a key's settings, such as its rotation period.
     UpdateKey = "KeyService"."UpdateKey", Mutate;
-    /// Add a version and make it primary, by hand or by schedule.
+    /// Add a key version and make it primary, manually or on schedule.
     RotateKey = "KeyService"."RotateKey", Mutate;
-    /// Let a key, or one version, be used again.
+    /// Enable a key or one of its versions.
     EnableKey = "KeyService"."EnableKey", Mutate;
-    /// Stop a key, or one version, from being used.
+    /// Disable a key or one of its versions.
     DisableKey = "KeyService"."DisableKey", Mutate;
     /// Encrypt under a key's primary version.
     Encrypt = "CryptoService"."Encrypt", Use;
     /// Decrypt a ciphertext.
     Decrypt = "CryptoService"."Decrypt", Use;
-    /// Draw a data key and return it in clear and wrapped.
+    /// Generate a data key and return it in plaintext and wrapped.
     GenerateDataKey = "CryptoService"."GenerateDataKey", Use;
-    /// Re-encrypt a ciphertext under the primary version without showing the plaintext.
+    /// Re-encrypt a ciphertext under the primary version without revealing the plaintext.
     ReEncrypt = "CryptoService"."ReEncrypt", Use;
-    /// Register a workload.
+    /// Create a workload registration entry.
     CreateEntry = "EntryService"."CreateEntry", Mutate;
-    /// Change a registration.
+    /// Update a registration entry.
     UpdateEntry = "EntryService"."UpdateEntry", Mutate;
-    /// Remove a registration.
+    /// Delete a registration entry.
     DeleteEntry = "EntryService"."DeleteEntry", Mutate;
-    /// Read one registration.
+    /// Read a registration entry.
     GetEntry = "EntryService"."GetEntry", Read;
-    /// List registrations.
+    /// List registration entries.
     ListEntries = "EntryService"."ListEntries", Read;
-    /// Enrol an agent with a one-time join token.
+    /// Enroll an agent with a one-time join token.
     RedeemAgentToken = "AgentService"."RedeemToken", Mutate;
     /// List agents.
     ListAgents = "AgentService"."ListAgents", Read;
     /// Ban an agent.
     RevokeAgent = "AgentService"."RevokeAgent", Mutate;
-    /// An agent's stream of its entries and bundle.
+    /// Stream an agent's entries and the trust bundle to that agent.
     WatchAgent = "AgentService"."Watch", Read;
-    /// An agent says that it has pushed a bundle to every attached stream.
+    /// Acknowledge that an agent has pushed a bundle to all its subscribers.
     AckBundle = "AgentService"."AckBundle", Mutate;
     /// Issue an X.509-SVID for an entry of the calling agent.
     IssueSvid = "SvidService"."IssueX509Svid", Use;
@@ -105,19 +106,19 @@ actions! {
     GetBundle = "BundleService"."GetBundle", Read;
     /// List the voters' authorities.
     ListAuthorities = "AuthorityService"."ListAuthorities", Read;
-    /// A node moves its own authority, or the leader another's, through its life.
+    /// Advance an authority to its next lifecycle state. Called by the authority's node or by the leader.
     AdvanceAuthority = "AuthorityService"."Advance", Mutate;
-    /// Form the cluster.
+    /// Initialize the cluster.
     Init = "ClusterService"."Init", Mutate;
-    /// Read the members and what each is doing.
+    /// Read the status of the cluster and its nodes.
     GetClusterStatus = "ClusterService"."GetStatus", Read;
-    /// Make a one-time join token for a node or an agent.
+    /// Create a one-time join token for a node or an agent.
     CreateJoinToken = "ClusterService"."CreateJoinToken", Mutate;
     /// Admit a node with a one-time join token.
     RedeemNodeToken = "ClusterService"."RedeemNodeToken", Mutate;
-    /// Say who is calling.
+    /// Return the caller's identity.
     WhoAmI = "ClusterService"."WhoAmI", Read;
-    /// A node's audit head and clock.
+    /// Report a node's audit log head and clock.
     ReportNode = "ClusterService"."ReportNode", Mutate;
     /// Create a namespace.
     CreateNamespace = "NamespaceService"."CreateNamespace", Mutate;
@@ -127,21 +128,21 @@ actions! {
     GetNamespace = "NamespaceService"."GetNamespace", Read;
     /// List namespaces.
     ListNamespaces = "NamespaceService"."ListNamespaces", Read;
-    /// Enrol an operator's key.
-    EnrolOperator = "OperatorService"."EnrolOperator", Mutate;
+    /// Enroll an operator's key.
+    EnrollOperator = "OperatorService"."EnrollOperator", Mutate;
     /// Revoke an operator.
     RevokeOperator = "OperatorService"."RevokeOperator", Mutate;
     /// List operators.
     ListOperators = "OperatorService"."ListOperators", Read;
     /// Grant a role.
     GrantRole = "OperatorService"."GrantRole", Mutate;
-    /// Take a role away.
+    /// Revoke a role.
     RevokeRole = "OperatorService"."RevokeRole", Mutate;
-    /// List the bindings.
+    /// List role bindings.
     ListBindings = "OperatorService"."ListBindings", Read;
-    /// Unseal the answering node.
+    /// Unseal the node that handles the call.
     Unseal = "SealService"."Unseal", Use;
-    /// Seal the answering node: keys leave its memory, it leaves Raft.
+    /// Seal the node that handles the call. It erases its keys from memory and stops participating in Raft.
     Seal = "SealService"."Seal", Use;
     /// Read whether the node is sealed.
     GetSealStatus = "SealService"."GetStatus", Read;
@@ -153,141 +154,141 @@ actions! {
     SearchRecords = "AuditService"."Search", Read;
     /// Read the head and proofs of an audit log.
     GetHead = "AuditService"."GetHeads", Read;
-    /// Hand leadership to another voter.
+    /// Transfer leadership to another voter.
     TransferLeader = "ClusterService"."TransferLeader", Use;
-    /// Send a node's callers elsewhere, as before a restart, or take it back.
+    /// Start or stop draining a node, which sends its clients to other nodes, for example before a restart.
     DrainNode = "ClusterService"."DrainNode", Use;
-    /// Take a member out of the cluster for good.
+    /// Permanently remove a node from the cluster.
     RemoveNode = "ClusterService"."RemoveNode", Mutate;
-    /// Make a learner a voter.
+    /// Promote a learner to voter.
     PromoteNode = "ClusterService"."PromoteNode", Mutate;
     /// Raise the version of the state machine.
     UpgradeCluster = "ClusterService"."Upgrade", Mutate;
-    /// Set the length of the nodes' leases.
+    /// Set the node lease duration.
     SetLease = "ClusterService"."SetLease", Mutate;
-    /// Set state time back to what most members' clocks say.
+    /// Reset cluster time back to the time of a majority of the nodes' clocks.
     ResetTime = "ClusterService"."ResetTime", Mutate;
     /// Release a namespace from restore quarantine.
     ReleaseNamespace = "NamespaceService"."ReleaseNamespace", Mutate;
-    /// Open a new life of the cluster from a backup.
+    /// Start a new generation of the cluster from a backup.
     OpenGeneration = "BackupService"."OpenGeneration", Mutate;
-    /// Stream a backup of the cluster, sealed to the recipients of the node that answers.
+    /// Stream a backup of the cluster, encrypted to the recipients configured on the handling node.
     CreateBackup = "BackupService"."CreateBackup", Use;
-    /// List the backups in the folder of the node that answers.
+    /// List the backups in the handling node's backup directory.
     ListBackups = "BackupService"."ListBackups", Read;
-    /// Destroy a disabled version of a key, or a key of which none is enabled.
+    /// Destroy a disabled key version, or a key that has no enabled version.
     DestroyKey = "KeyService"."DestroyKey", Mutate;
-    /// A node says that nothing of before an entry is on its disk any more.
+    /// Report that a node has erased all data from before a log entry from its disk.
     ReportErasure = "ClusterService"."ReportErasure", Mutate;
-    /// A leader says that a removed node can hold no lease any more.
+    /// Record that a removed node can no longer hold a lease. Called by the leader.
     SettleDeparture = "ClusterService"."SettleDeparture", Mutate;
-    /// Replace the root key.
-    Rekey = "SealService"."Rekey", Mutate;
-    /// Give up a root key that is on its way.
-    CancelRekey = "SealService"."CancelRekey", Mutate;
-    /// Read which root key is active, and what one on its way waits for.
+    /// Rotate the root key.
+    RotateRootKey = "SealService"."RotateRootKey", Mutate;
+    /// Cancel a root key rotation in progress.
+    CancelRootKeyRotation = "SealService"."CancelRootKeyRotation", Mutate;
+    /// Read the active root key's ID and the progress of a rotation.
     GetRootKey = "SealService"."GetRootKey", Read;
-    /// A root key is drawn, handed out, confirmed or made the active one by the members themselves.
+    /// Advance a root key rotation: generate, distribute, confirm or activate the key. Called by nodes.
     AdvanceRootKey = "SealService"."AdvanceRootKey", Mutate;
-    /// Add a seal to the answering node.
+    /// Add a seal to the node that handles the call.
     AddSeal = "SealService"."AddSeal", Use;
-    /// Take a seal from the answering node.
-    DropSeal = "SealService"."DropSeal", Use;
-    /// Enrol an operator on proof of a seal, when no admin is left.
+    /// Remove a seal from the node that handles the call.
+    DeleteSeal = "SealService"."DeleteSeal", Use;
+    /// Enroll an operator by proving access to a seal, when no admin is left.
     RecoverOperator = "SealService"."RecoverOperator", Mutate;
-    /// Switch on or off that members open one another.
+    /// Enable or disable unsealing of nodes by their peers.
     SetPeerUnseal = "SealService"."SetPeerUnseal", Mutate;
-    /// Let a voter have the root key from another member once.
+    /// Allow a voter to obtain the root key from a peer once.
     ApproveUnseal = "SealService"."ApproveUnseal", Mutate;
-    /// A member hands the root key to a voter that has restarted.
-    ReleaseRoot = "SealService"."ReleaseRoot", Mutate;
-    /// Take back what `ApproveUnseal` has allowed.
-    CancelApproval = "SealService"."CancelApproval", Mutate;
-    /// Read the public half of a version.
+    /// Transfer the root key to a voter that has restarted.
+    ReleaseRoot = "SealService"."TransferRootKey", Mutate;
+    /// Cancel a grant made by `ApproveUnseal`.
+    CancelUnsealGrant = "SealService"."CancelUnsealGrant", Mutate;
+    /// Read the public key of a key version.
     GetPublicKey = "KeyService"."GetPublicKey", Read;
-    /// Sign a message or its digest with a version of a key, the primary one unless another is named.
+    /// Sign a message or digest with a key version, by default the primary one.
     Sign = "CryptoService"."Sign", Use;
-    /// Check a signature by a version.
+    /// Verify a signature with a key version.
     Verify = "CryptoService"."Verify", Use;
-    /// Make a message authentication code with a version of a key, the primary one unless another is named.
+    /// Compute a MAC with a key version, by default the primary one.
     GenerateMac = "CryptoService"."GenerateMac", Use;
-    /// Check a message authentication code by a version.
+    /// Verify a MAC with a key version.
     VerifyMac = "CryptoService"."VerifyMac", Use;
-    /// Decrypt what was encrypted to the public half of a version.
+    /// Decrypt data that was encrypted to the public key of a key version.
     AsymmetricDecrypt = "CryptoService"."AsymmetricDecrypt", Use;
-    /// Give a key another name.
+    /// Create an alias for a key.
     CreateAlias = "KeyService"."CreateAlias", Mutate;
-    /// Give such a name to another key.
+    /// Point an alias to a different key.
     UpdateAlias = "KeyService"."UpdateAlias", Mutate;
-    /// Take such a name away.
+    /// Delete an alias.
     DeleteAlias = "KeyService"."DeleteAlias", Mutate;
-    /// Read which key an alias stands for.
+    /// Read which key an alias points to.
     GetAlias = "KeyService"."GetAlias", Read;
     /// List the aliases of a namespace.
     ListAliases = "KeyService"."ListAliases", Read;
     /// Make a pre-active version the primary one.
     ActivateKeyVersion = "KeyService"."ActivateKeyVersion", Mutate;
-    /// Take back that a key, or one version, is about to be destroyed.
+    /// Cancel the scheduled destruction of a key or key version.
     RestoreKey = "KeyService"."RestoreKey", Mutate;
-    /// Close a namespace and have its key-encryption key destroyed, and with it everything under it.
+    /// Close a namespace and destroy its key-encryption key, which destroys everything encrypted under it.
     DestroyNamespace = "NamespaceService"."DestroyNamespace", Mutate;
-    /// Take back that a namespace is about to be destroyed.
+    /// Cancel the scheduled destruction of a namespace.
     RestoreNamespace = "NamespaceService"."RestoreNamespace", Mutate;
-    /// Confirm a step of state time: destructions that it has made due are carried out.
+    /// Confirm a jump in cluster time, so that destructions that it made due are executed.
     ConfirmTime = "ClusterService"."ConfirmTime", Mutate;
-    /// A node has a block of a version's use handed out to it.
+    /// Lease a block of a key version's usage allowance to a node.
     LeaseUsage = "ClusterService"."LeaseUsage", Mutate;
-    /// A node has the uses of keys counted that its audit log holds.
+    /// Report the key usage counts from a node's audit log.
     CountUses = "ClusterService"."CountUses", Mutate;
-    /// As Encrypt, for many items.
+    /// Encrypt a batch of plaintexts.
     BatchEncrypt = "CryptoService"."BatchEncrypt", Use;
-    /// As Decrypt, for many ciphertexts of one key.
+    /// Decrypt a batch of ciphertexts of one key.
     BatchDecrypt = "CryptoService"."BatchDecrypt", Use;
-    /// As GenerateDataKey, for many data keys.
+    /// Generate a batch of data keys.
     BatchGenerateDataKeys = "CryptoService"."BatchGenerateDataKeys", Use;
-    /// As ReEncrypt, for many ciphertexts of one key.
+    /// Re-encrypt a batch of ciphertexts of one key.
     BatchReEncrypt = "CryptoService"."BatchReEncrypt", Use;
-    /// As Sign, for many messages.
+    /// Sign a batch of messages.
     BatchSign = "CryptoService"."BatchSign", Use;
-    /// As Verify, for many signatures by one key.
+    /// Verify a batch of signatures by one key.
     BatchVerify = "CryptoService"."BatchVerify", Use;
-    /// As GenerateMac, for many messages.
+    /// Compute MACs for a batch of messages.
     BatchGenerateMacs = "CryptoService"."BatchGenerateMacs", Use;
-    /// As VerifyMac, for many MACs by one key.
+    /// Verify a batch of MACs by one key.
     BatchVerifyMacs = "CryptoService"."BatchVerifyMacs", Use;
-    /// As AsymmetricDecrypt, for many ciphertexts to one key.
+    /// Decrypt a batch of ciphertexts with one asymmetric key.
     BatchAsymmetricDecrypt = "CryptoService"."BatchAsymmetricDecrypt", Use;
-    /// Draw random bytes.
+    /// Generate random bytes.
     GenerateRandom = "CryptoService"."GenerateRandom", Use;
-    /// Encrypt data of any length as it comes.
+    /// Encrypt a stream of any length.
     EncryptStream = "CryptoService"."EncryptStream", Use;
-    /// Decrypt such data as it comes.
+    /// Decrypt a stream of any length.
     DecryptStream = "CryptoService"."DecryptStream", Use;
-    /// Make a key of material that was made elsewhere.
+    /// Create a key from external key material.
     ImportKey = "KeyService"."ImportKey", Mutate;
-    /// Add a version of such material to a key.
+    /// Add a key version from external key material.
     ImportKeyVersion = "KeyService"."ImportKeyVersion", Mutate;
-    /// Hand out a version of an exportable key, wrapped to a recipient.
+    /// Export a version of an exportable key, wrapped to a recipient.
     ExportKeyVersion = "KeyService"."ExportKeyVersion", Use;
-    /// Ask other admins to agree to a change.
+    /// Request approval of a change from other admins.
     CreateApproval = "ApprovalService"."CreateApproval", Mutate;
-    /// Agree to somebody else's change.
+    /// Approve another operator's change.
     Approve = "ApprovalService"."Approve", Mutate;
-    /// End an approval before its time.
+    /// Delete an approval request before it expires.
     DeleteApproval = "ApprovalService"."DeleteApproval", Mutate;
-    /// Read one approval.
+    /// Read an approval request.
     GetApproval = "ApprovalService"."GetApproval", Read;
-    /// List what waits for approvals.
+    /// List pending approval requests.
     ListApprovals = "ApprovalService"."ListApprovals", Read;
-    /// Say what needs approvals.
+    /// Set which changes require approval.
     SetApprovalRules = "ApprovalService"."SetApprovalRules", Mutate;
-    /// Read what needs approvals.
+    /// Read which changes require approval.
     GetApprovalRules = "ApprovalService"."GetApprovalRules", Read;
-    /// Sign a JWT-SVID.
+    /// Issue a JWT-SVID.
     IssueJwtSvid = "SvidService"."IssueJwtSvid", Use;
-    /// Say that others may know an authority's key.
+    /// Mark an authority's key as possibly compromised.
     TaintAuthority = "AuthorityService"."TaintAuthority", Mutate;
-    /// Have every authority that signs hand over to its successor.
+    /// Replace every active authority with its successor.
     RotateAuthorities = "AuthorityService"."RotateAuthorities", Mutate;
     /// Read the API roots and the extra API names.
     GetApiTls = "AuthorityService"."GetApiTls", Read;
@@ -297,49 +298,49 @@ actions! {
     ActivateApiRoot = "AuthorityService"."ActivateApiRoot", Mutate;
     /// Set the extra names in every node's serving certificates.
     SetApiNames = "AuthorityService"."SetApiNames", Mutate;
-    /// The leader removes an agent that has been silent for long.
+    /// Remove an agent that has been inactive for a long time. Called by the leader.
     PruneAgent = "AgentService"."Prune", Mutate;
-    /// Say who may become an agent without a join token.
+    /// Create or update an attestor, which lets agents join without a join token.
     SetAttestor = "AgentService"."SetAttestor", Mutate;
-    /// Take that back.
+    /// Delete an attestor.
     DeleteAttestor = "AgentService"."DeleteAttestor", Mutate;
-    /// List what lets strangers become agents.
+    /// List attestors.
     ListAttestors = "AgentService"."ListAttestors", Read;
-    /// Become an agent by what a platform vouches for.
+    /// Enroll an agent by platform attestation.
     Attest = "AgentService"."Attest", Mutate;
-    /// Follow the registrations of a namespace.
+    /// Watch the registration entries of a namespace.
     WatchEntries = "EntryService"."WatchEntries", Read;
-    /// Believe nothing of an identity, and sign nothing for it.
+    /// Quarantine an identity: reject its SVIDs and issue no new ones.
     QuarantineIdentity = "IdentityService"."QuarantineIdentity", Mutate;
-    /// Take that back.
+    /// Release an identity from quarantine.
     ReleaseIdentity = "IdentityService"."ReleaseIdentity", Mutate;
-    /// Believe SVIDs no more that were signed until now.
+    /// Revoke SVIDs that were issued up to now.
     RevokeSvids = "IdentityService"."RevokeSvids", Mutate;
-    /// List both.
-    ListDistrusted = "IdentityService"."ListDistrusted", Read;
-    /// Federate with another trust domain, or change how.
+    /// List quarantined identities and SVID revocations.
+    ListRevocations = "IdentityService"."ListRevocations", Read;
+    /// Create or update a federation relationship with another trust domain.
     SetRelationship = "FederationService"."SetRelationship", Mutate;
-    /// Federate with it no more.
+    /// Delete a federation relationship.
     DeleteRelationship = "FederationService"."DeleteRelationship", Mutate;
-    /// List those there are.
+    /// List federation relationships.
     ListRelationships = "FederationService"."ListRelationships", Read;
-    /// A leader has fetched a newer bundle of one.
+    /// Store a newer bundle of a federated trust domain, fetched by the leader.
     LearnBundle = "FederationService"."LearnBundle", Mutate;
-    /// Sign a certificate without a SPIFFE ID.
+    /// Issue a certificate without a SPIFFE ID.
     IssueCertificate = "SvidService"."IssueCertificate", Use;
-    /// Forget an agent, which may join anew.
+    /// Delete an agent, which may then join again.
     DeleteAgent = "AgentService"."DeleteAgent", Mutate;
     /// Prove that a record is in an audit log.
     GetInclusionProof = "AuditService"."GetInclusionProof", Read;
-    /// A leader has asked an attestor's issuer for its keys.
+    /// Store the keys of an attestor's issuer, fetched by the leader.
     LearnKeys = "AgentService"."LearnKeys", Mutate;
-    /// Delete, change and create many registrations at once.
+    /// Create, update and delete registration entries in one batch.
     BatchWriteEntries = "EntryService"."BatchWriteEntries", Mutate;
     /// List the join tokens that can still be used.
     ListJoinTokens = "ClusterService"."ListJoinTokens", Read;
     /// Revoke an unused join token.
     RevokeJoinToken = "ClusterService"."RevokeJoinToken", Mutate;
-    /// A node records a change of its own addresses or seal types.
+    /// Record a change to the calling node's addresses or seal types.
     UpdateNode = "ClusterService"."UpdateNode", Mutate;
     /// Block an operator for a limited time.
     SuspendOperator = "OperatorService"."SuspendOperator", Mutate;
@@ -354,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_lead_back_to_their_actions() {
+    fn action_names_round_trip() {
         for action in Action::ALL {
             assert_eq!(Action::parse(action.as_str()), Some(*action));
         }

@@ -1,28 +1,29 @@
-//! What several admins have to agree to, and the bytes that stand for it (`docs/spec/approvals.md`).
+//! The kinds of change that can require approval by several admins, and the bytes that approvers sign
+//! (`docs/spec/approvals.md`).
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Action, ClusterId, Revision};
 
-/// What signatures begin with.
-const LABEL: &[u8] = b"chancery approval 1\0";
+/// Domain separator of approval signatures.
+const DOMAIN_SEPARATOR: &[u8] = b"chancery approval 1\0";
 
-/// A kind of change that approval rules speak of. New kinds go at the end: the order is stored.
+/// A kind of change that approval rules can apply to. Add new kinds at the end, because the variant index is persisted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Guarded {
-    /// Material goes for good, now or later.
+pub enum ApprovalKind {
+    /// Key material is destroyed or scheduled for destruction.
     Destroy,
-    /// Material leaves the cluster.
+    /// Key material is exported from the cluster.
     Export,
-    /// A namespace's floor is lowered.
+    /// A minimum period of a namespace is lowered.
     Loosen,
     /// A namespace leaves restore quarantine.
     Release,
-    /// State time goes back.
+    /// Cluster time is set back.
     ResetTime,
     /// The root key or the API root is replaced.
     Rekey,
-    /// Who approves, or how many have to.
+    /// The set of approvers or the required number of approvals changes.
     Govern,
     /// Key material that is known outside the cluster is imported.
     Import,
@@ -32,7 +33,7 @@ pub enum Guarded {
     RemoveNode,
 }
 
-impl Guarded {
+impl ApprovalKind {
     /// Every kind, in stored order.
     pub const ALL: [Self; 10] = [
         Self::Destroy,
@@ -47,7 +48,7 @@ impl Guarded {
         Self::RemoveNode,
     ];
 
-    /// Its name in rules.
+    /// Returns the name used in approval rules.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -64,25 +65,25 @@ impl Guarded {
         }
     }
 
-    /// The kind of that name.
+    /// Parses the name used in approval rules.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.as_str() == text)
     }
 
-    /// The kind that calls of an action may be of; none: they never need approvals.
+    /// Returns the kind of change that an action can make, or `None` if it never requires approval.
     ///
     /// `tests/authz/approvals.txt` is the reviewed table of these decisions.
     #[must_use]
-    pub const fn of(action: Action) -> Option<Self> {
+    pub const fn for_action(action: Action) -> Option<Self> {
         match action {
             Action::DestroyKey | Action::DestroyNamespace => Some(Self::Destroy),
             Action::ExportKeyVersion => Some(Self::Export),
             Action::UpdateNamespace => Some(Self::Loosen),
             Action::ReleaseNamespace => Some(Self::Release),
             Action::ResetTime => Some(Self::ResetTime),
-            Action::Rekey | Action::ActivateApiRoot => Some(Self::Rekey),
-            Action::SetApprovalRules | Action::GrantRole | Action::EnrolOperator | Action::CreateJoinToken => {
+            Action::RotateRootKey | Action::ActivateApiRoot => Some(Self::Rekey),
+            Action::SetApprovalRules | Action::GrantRole | Action::EnrollOperator | Action::CreateJoinToken => {
                 Some(Self::Govern)
             }
             Action::RevokeOperator
@@ -91,7 +92,7 @@ impl Guarded {
             | Action::SuspendOperator
             | Action::ResumeOperator => Some(Self::Govern),
             Action::ImportKey | Action::ImportKeyVersion => Some(Self::Import),
-            Action::Seal | Action::AddSeal | Action::DropSeal | Action::SetPeerUnseal | Action::ApproveUnseal => {
+            Action::Seal | Action::AddSeal | Action::DeleteSeal | Action::SetPeerUnseal | Action::ApproveUnseal => {
                 Some(Self::Seal)
             }
             Action::RemoveNode => Some(Self::RemoveNode),
@@ -100,16 +101,16 @@ impl Guarded {
     }
 }
 
-/// What is hashed to name one change: the same request always gives the same bytes.
+/// Returns the bytes that are hashed to identify a change. The same request always yields the same bytes.
 #[must_use]
 pub fn change_bytes(action: Action, request: &[u8]) -> Vec<u8> {
     [action.as_str().as_bytes(), &[0], request].concat()
 }
 
-/// What an operator signs who agrees to a change; `change` is the SHA-256 of [`change_bytes`].
+/// Returns the message that an operator signs to approve a change. `change` is the SHA-256 of [`change_bytes`].
 #[must_use]
 pub fn signed_bytes(cluster: ClusterId, approval: Revision, change: &[u8; 32]) -> Vec<u8> {
-    [LABEL, &cluster.0, &approval.0.to_be_bytes(), change].concat()
+    [DOMAIN_SEPARATOR, &cluster.0, &approval.0.to_be_bytes(), change].concat()
 }
 
 #[cfg(test)]
@@ -117,21 +118,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_lists_each_kind_with_its_calls() {
-        let page = include_str!("../../docs/spec/approvals.md");
-        for kind in Guarded::ALL {
-            let row = page.lines().find(|line| line.starts_with(&format!("| `{}` |", kind.as_str())));
+    fn spec_lists_each_kind_with_its_actions() {
+        let spec = include_str!("../../docs/spec/approvals.md");
+        for kind in ApprovalKind::ALL {
+            let row = spec.lines().find(|line| line.starts_with(&format!("| `{}` |", kind.as_str())));
             let row = row.expect("each kind has a row");
-            let calls = Action::ALL.iter().filter(|action| Guarded::of(**action) == Some(kind));
+            let calls = Action::ALL.iter().filter(|action| ApprovalKind::for_action(**action) == Some(kind));
             for (_, method) in calls.filter_map(|action| action.as_str().split_once('.')) {
                 assert!(row.contains(&format!("`{method}`")), "{method}: {row}");
             }
-            assert_eq!(Guarded::parse(kind.as_str()), Some(kind));
+            assert_eq!(ApprovalKind::parse(kind.as_str()), Some(kind));
         }
     }
 
     #[test]
-    fn what_is_signed_is_what_the_page_says() {
+    fn signed_bytes_match_spec() {
         let signed = signed_bytes(ClusterId([1; 16]), Revision(258), &[2; 32]);
         let expected = [b"chancery approval 1\0".as_slice(), &[1; 16], &[0, 0, 0, 0, 0, 0, 1, 2], &[2; 32]].concat();
         assert_eq!(signed, expected);

@@ -1,8 +1,8 @@
-//! Identifiers that are numbers or bytes: drawn before they are proposed, compared everywhere.
+//! Numeric and binary identifiers. Random ones are generated before a command is proposed.
 
 use serde::{Deserialize, Serialize};
 
-/// A Raft member's number, `nodes/{n}`: assigned by the leader, never reused.
+/// A node's number, as in `nodes/{n}`. The leader assigns it, and it is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
@@ -12,22 +12,22 @@ impl std::fmt::Display for NodeId {
     }
 }
 
-/// A UUIDv7 chosen by the caller of a mutation (AIP-155): the same id makes a retry harmless.
+/// A UUIDv7 chosen by the caller of a mutation (AIP-155). Retries with the same ID are idempotent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId(pub [u8; 16]);
 
-/// Bytes that are no UUIDv7: an audit record that named them could not be read again.
+/// The bytes are not a UUIDv7. They are rejected because an audit record containing them could not be parsed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NotARequestId;
+pub struct InvalidRequestId;
 
 impl RequestId {
-    /// Parses the text form; refuses every UUID that is not version 7.
+    /// Parses a UUID string. Returns `None` unless it is version 7.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::try_from(uuid::Uuid::try_parse(text).ok()?.into_bytes()).ok()
     }
 
-    /// The milliseconds since the Unix epoch in its first 48 bits (RFC 9562 §5.7).
+    /// Returns the timestamp in the first 48 bits, in milliseconds since the Unix epoch (RFC 9562 §5.7).
     #[must_use]
     pub fn time(self) -> crate::Time {
         let [a, b, c, d, e, f, ..] = self.0;
@@ -36,15 +36,15 @@ impl RequestId {
 }
 
 impl TryFrom<[u8; 16]> for RequestId {
-    type Error = NotARequestId;
-    fn try_from(bytes: [u8; 16]) -> Result<Self, NotARequestId> {
-        if uuid::Uuid::from_bytes(bytes).get_version_num() == 7 { Ok(Self(bytes)) } else { Err(NotARequestId) }
+    type Error = InvalidRequestId;
+    fn try_from(bytes: [u8; 16]) -> Result<Self, InvalidRequestId> {
+        if uuid::Uuid::from_bytes(bytes).get_version_num() == 7 { Ok(Self(bytes)) } else { Err(InvalidRequestId) }
     }
 }
 
-impl std::fmt::Display for NotARequestId {
+impl std::fmt::Display for InvalidRequestId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a request id is a UUID of version 7")
+        f.write_str("a request ID must be a version 7 UUID")
     }
 }
 
@@ -67,13 +67,13 @@ macro_rules! byte_id {
         pub struct $name(pub [u8; $len]);
 
         impl $name {
-            /// Lowercase hexadecimal, the only text form.
+            /// Encodes the ID as lowercase hexadecimal, its only text form.
             #[must_use]
             pub fn to_hex(self) -> String {
                 self.0.iter().map(|b| format!("{b:02x}")).collect()
             }
 
-            /// Parses the text form; `None` when it is not exactly lowercase hexadecimal of the right length.
+            /// Parses the ID. Returns `None` unless the text is lowercase hexadecimal of the exact length.
             #[must_use]
             pub fn from_hex(text: &str) -> Option<Self> {
                 let digit = |c: u8| match c {
@@ -109,23 +109,24 @@ macro_rules! byte_id {
 }
 
 byte_id! {
-    /// The cluster's name for itself, drawn once by `init`; on every peer connection and in every data folder.
+    /// Identifies a cluster. It is generated once by `init`, sent on every peer connection and stored in every data
+    /// directory.
     ClusterId, 16
 }
 byte_id! {
-    /// What a ciphertext names its key by: random, never reused, says nothing about the key's name.
+    /// Identifies a key in ciphertexts. It is random, never reused and unrelated to the key's name.
     KeyId, 16
 }
 byte_id! {
-    /// The public half of a one-time join token: what the record is found by.
+    /// The public part of a one-time join token, used to look up its record.
     TokenId, 16
 }
 byte_id! {
-    /// Tells one root key of the cluster from another: derived from the key, says nothing about it.
+    /// Identifies a root key. It is derived from the key but reveals nothing about it.
     RootId, 16
 }
 byte_id! {
-    /// SHA-256 of a DER SubjectPublicKeyInfo: how nodes, operators and agents are recognised.
+    /// SHA-256 of a DER SubjectPublicKeyInfo, which identifies nodes, operators and agents.
     SpkiHash, 32
 }
 
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hex_is_exact() {
+    fn from_hex_requires_canonical_form() {
         let id = KeyId([0xab; 16]);
         assert_eq!(KeyId::from_hex(&id.to_hex()), Some(id));
         for wrong in ["", "ab", &"AB".repeat(16), &"ab".repeat(17), &"g0".repeat(16), &"abc".repeat(11)] {
@@ -143,11 +144,11 @@ mod tests {
     }
 
     #[test]
-    fn request_ids_are_version_7_and_carry_their_time() {
-        let id = RequestId::parse("01976e2f-2c00-7abc-8def-0123456789ab").expect("a version 7 id");
+    fn request_ids_are_uuid_v7_with_timestamp() {
+        let id = RequestId::parse("01976e2f-2c00-7abc-8def-0123456789ab").expect("valid UUIDv7");
         assert_eq!(id.time(), crate::Time(0x0197_6e2f_2c00));
         assert_eq!(RequestId::parse("550e8400-e29b-41d4-a716-446655440000"), None);
         assert_eq!(RequestId::parse("nonsense"), None);
-        assert_eq!((RequestId::try_from(id.0), RequestId::try_from([9; 16])), (Ok(id), Err(NotARequestId)));
+        assert_eq!((RequestId::try_from(id.0), RequestId::try_from([9; 16])), (Ok(id), Err(InvalidRequestId)));
     }
 }

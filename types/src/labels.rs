@@ -1,4 +1,4 @@
-//! Labels of a key or an entry: for people and for filters. Nothing is decided by them, and they are not secret.
+//! Labels of keys and entries, for display and filtering. They are not secret and do not affect any decision.
 
 use std::collections::BTreeMap;
 
@@ -6,41 +6,44 @@ use crate::limits::{LABEL_BYTES_MAX, LABELS_MAX};
 use crate::{Reason, Refusal};
 use serde::{Deserialize, Serialize};
 
-/// Pairs, sorted by their keys. Made by [`Labels::new`] they are within their bounds; what was stored or proposed is asked with
-/// [`Labels::check`].
+/// Key-value pairs, sorted by key. [`Labels::new`] validates them. Deserialization does not, so call [`Labels::check`]
+/// on stored or proposed values.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Labels(BTreeMap<String, String>);
 
 impl Labels {
-    /// Checks the pairs.
+    /// Creates validated labels from key-value pairs.
     ///
     /// # Errors
-    /// As [`Labels::check`].
+    /// Fails in the same cases as [`Labels::check`].
     pub fn new<K: Into<String>, V: Into<String>>(pairs: impl IntoIterator<Item = (K, V)>) -> Result<Self, Refusal> {
         let labels = Self(pairs.into_iter().map(|(key, value)| (key.into(), value.into())).collect());
         labels.check()?;
         Ok(labels)
     }
 
-    /// Whether the labels are within their bounds.
+    /// Validates the labels.
     ///
     /// # Errors
-    /// `LimitExceeded` for more than 64; `InvalidArgument` for a key that is no name (lowercase letters, digits, `-` and `_`, a letter
-    /// first, at most 63) or a value of other characters.
+    /// Returns `LimitExceeded` for more than 64 labels. Returns `InvalidArgument` unless each key and value consists of
+    /// at most 63 lowercase letters, digits, `-` and `_`, and each key starts with a letter.
     pub fn check(&self) -> Result<(), Refusal> {
         if self.0.len() > LABELS_MAX {
-            return Err(Refusal::new(Reason::LimitExceeded, format!("there are at most {LABELS_MAX} labels")));
+            return Err(Refusal::new(Reason::LimitExceeded, format!("too many labels: the limit is {LABELS_MAX}")));
         }
-        let plain = |text: &str| {
-            let good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
-            text.len() <= LABEL_BYTES_MAX && text.bytes().all(good)
+        let is_valid_text = |text: &str| {
+            let is_allowed =
+                |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
+            text.len() <= LABEL_BYTES_MAX && text.bytes().all(is_allowed)
         };
         for (key, value) in &self.0 {
-            if !plain(key) || !key.starts_with(|first: char| first.is_ascii_lowercase()) || !plain(value) {
-                let shown: String = format!("{key}={value}").chars().take(80).collect();
+            if !is_valid_text(key)
+                || !key.starts_with(|first: char| first.is_ascii_lowercase())
+                || !is_valid_text(value)
+            {
+                let excerpt: String = format!("{key}={value}").chars().take(80).collect();
                 let message = format!(
-                    "`{shown}` is not a label: use at most {LABEL_BYTES_MAX} lowercase letters, digits, `-` and `_` on each side, and a \
-                     letter first"
+                    "invalid label `{excerpt}`: the key and value may each have at most {LABEL_BYTES_MAX} lowercase letters, digits, `-` and `_`, and the key must start with a letter"
                 );
                 return Err(Refusal::new(Reason::InvalidArgument, message));
             }
@@ -48,18 +51,18 @@ impl Labels {
         Ok(())
     }
 
-    /// The pairs in order.
+    /// Iterates over the pairs, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
     }
 
-    /// How many there are.
+    /// Returns the number of labels.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no labels.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -71,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_names_with_plain_values() {
+    fn validates_label_syntax_and_count() {
         let reason = |key: &str, value: &str| Labels::new([(key, value)]).map(drop).map_err(|refusal| refusal.reason);
         let long = "a".repeat(LABEL_BYTES_MAX);
         for (key, value) in [("team", "payments"), ("t", ""), ("cost_centre-7", "42"), (&long, &long)] {
@@ -93,6 +96,6 @@ mod tests {
         }
         let many = (0..=LABELS_MAX).map(|n| (format!("k{n}"), "v"));
         assert_eq!(Labels::new(many.clone().take(LABELS_MAX)).map(|labels| labels.len()), Ok(LABELS_MAX));
-        assert_eq!(Labels::new(many).expect_err("one more").reason, Reason::LimitExceeded);
+        assert_eq!(Labels::new(many).expect_err("one label over the limit").reason, Reason::LimitExceeded);
     }
 }

@@ -1,8 +1,7 @@
-//! The nouns that two or more crates share: ids, names, time, SPIFFE IDs, principals, actions, roles, refusals and
-//! every limit.
+//! Types shared by several crates: IDs, names, time, SPIFFE IDs, principals, actions, roles, refusals and all limits.
 //!
-//! What is here is checked when it is made ("parse, don't validate"): a value of one of these types is well formed
-//! wherever it turns up. Nothing here performs I/O, reads a clock or draws randomness.
+//! Values are validated on construction ("parse, don't validate"), so they can be assumed to be well formed. This crate
+//! performs no I/O, reads no clock and uses no randomness.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod action;
@@ -26,7 +25,7 @@ pub use name::{AgentName, AliasName, AttestorName, EntryName, KeyName, NameError
 pub use principal::Principal;
 pub use profile::Profile;
 pub use refusal::{Reason, Refusal};
-pub use revision::{Basis, Generation, Revision, Sequence};
+pub use revision::{Generation, Preconditions, Revision, Sequence};
 pub use role::{Binding, Role, Scope};
 pub use spiffe_id::{SpiffeId, SpiffeIdError, TrustDomain};
 pub use time::{Millis, Time};

@@ -1,312 +1,333 @@
-//! Every bound of the system, in one file (invariant 11). Past a bound: a clear error, nothing half done.
+//! All limits of the system (invariant 11). Exceeding a limit produces a clear error and no partial change.
 //!
-//! Units come last in names. Where a number comes from a standard or a measurement, the comment says so.
+//! Names of sizes include their unit. If a value comes from a standard or a measurement, its comment says so.
 
 use crate::Millis;
 
-/// Longest resource id (RFC 1035 label length, AIP-122).
+/// Maximum length of a resource ID (RFC 1035 label length, AIP-122).
 pub const NAME_BYTES_MAX: usize = 63;
-/// Longest SPIFFE ID (SPIFFE-ID §2.3).
+/// Maximum length of a SPIFFE ID (SPIFFE-ID §2.3).
 pub const SPIFFE_ID_BYTES_MAX: usize = 2_048;
-/// Longest trust domain name (SPIFFE-ID §2.1).
+/// Maximum length of a trust domain name (SPIFFE-ID §2.1).
 pub const TRUST_DOMAIN_BYTES_MAX: usize = 255;
 
-/// Largest unary plaintext or data-key request; larger payloads stream under a data key.
+/// Maximum size of a unary plaintext or data-key request. Larger payloads are streamed under a data key.
 pub const UNARY_PLAINTEXT_BYTES_MAX: usize = 64 * 1_024;
-/// Largest additional authenticated data.
+/// Maximum size of additional authenticated data.
 pub const AAD_BYTES_MAX: usize = 16 * 1_024;
-/// Most pairs in an encryption context.
+/// Maximum number of pairs in an encryption context.
 pub const CONTEXT_PAIRS_MAX: usize = 32;
-/// Longest key or value in an encryption context.
+/// Maximum length of a key or value in an encryption context.
 pub const CONTEXT_TEXT_BYTES_MAX: usize = 1_024;
 /// Plaintext bytes in one segment of a stream.
 pub const SEGMENT_BYTES: usize = 64 * 1_024;
-/// Longest data key that GenerateDataKey hands out.
+/// Maximum length of a data key from GenerateDataKey.
 pub const DATA_KEY_BYTES_MAX: usize = 64;
 
-/// Most items of one batch: what its audit record says of each of them fits into one text (docs/spec/audit.md).
+/// Maximum number of items in a batch, chosen so that each per-item summary fits in one audit text
+/// (docs/spec/audit.md).
 pub const BATCH_ITEMS_MAX: usize = 200;
-/// Largest batch, as its request is encoded: what is larger and still read ([`REQUEST_BYTES_MAX`]) is told so.
+/// Maximum encoded size of a batch request. Larger requests, up to [`REQUEST_BYTES_MAX`], are read and get a specific
+/// error.
 pub const BATCH_BYTES_MAX: usize = 512 * 1_024;
-/// Most random bytes that one call draws.
+/// Maximum number of random bytes per call.
 pub const RANDOM_BYTES_MAX: usize = 1_024;
-/// Streams that one node encrypts and decrypts at once: each holds some MiB when its messages are the largest.
+/// Maximum number of concurrent encryption and decryption streams per node. Each can buffer a few MiB.
 pub const CRYPTO_STREAMS_MAX: usize = 256;
-/// Those among them that are one caller's.
-pub const CRYPTO_STREAMS_OF_ONE_MAX: usize = 64;
-/// Certificates and tokens that wait for a node's signature: at some 2,000 a second the last waits half a second, and longer while others want the cores.
-pub const ISSUANCE_WAITING_MAX: usize = 1_024;
-/// Those among them that are one caller's.
-pub const ISSUANCE_WAITING_OF_ONE_MAX: usize = 256;
-/// A namespace has at most so many times as many of them as it leaves room for: 768 alone, and whoever comes after it finds room.
-pub const ISSUANCE_WAITING_SHARE: usize = 3;
-/// Certificates and tokens that a node signs in a second for each of its cores while it serves others too. A hundred thousand are renewed within a
-/// minute on two cores, and what is left of them is for whoever does not renew.
-pub const ISSUANCE_PACE: u32 = 1_000;
-/// How long a stream may stand still, because nothing comes or nobody reads, before it is ended.
-pub const CRYPTO_STREAM_PATIENCE: Millis = Millis::from_secs(60);
-/// Shortest HMAC key that can be imported: 128 bits.
+/// Maximum number of concurrent encryption and decryption streams per caller on a node.
+pub const CRYPTO_STREAMS_PER_CALLER_MAX: usize = 64;
+/// Maximum number of queued signing requests per node. At about 2,000 signatures per second, the last one waits half a
+/// second, or longer under CPU contention.
+pub const ISSUANCE_QUEUE_MAX: usize = 1_024;
+/// Maximum number of queued signing requests per caller.
+pub const ISSUANCE_QUEUE_PER_CALLER_MAX: usize = 256;
+/// A namespace may queue at most this many times the number of free queue slots. One namespace alone can queue 768
+/// requests, which leaves space for others.
+pub const ISSUANCE_QUEUE_NAMESPACE_RATIO: usize = 3;
+/// Certificates and JWTs that a node signs per second and core while it also serves other requests. Two cores renew
+/// 100,000 SVIDs within a minute and leave the remaining CPU time to other work.
+pub const ISSUANCE_RATE_PER_CORE: u32 = 1_000;
+/// An encryption or decryption stream is closed if the client neither sends nor reads for this long.
+pub const CRYPTO_STREAM_IDLE_TIMEOUT: Millis = Millis::from_secs(60);
+/// Minimum length of an imported HMAC key: 128 bits.
 pub const HMAC_KEY_BYTES_MIN: usize = 16;
-/// Longest HMAC key that can be imported.
+/// Maximum length of an imported HMAC key.
 pub const HMAC_KEY_BYTES_MAX: usize = 1_024;
-/// Longest wrapped key of an import: a JWK of RSA with 4,096 bits has under 4 KiB.
+/// Maximum size of a wrapped key to import. A 4,096-bit RSA JWK is under 4 KiB.
 pub const WRAPPED_KEY_BYTES_MAX: usize = 16 * 1_024;
 
-/// Most namespaces in a cluster.
+/// Maximum number of namespaces in a cluster.
 pub const NAMESPACES_MAX: usize = 10_000;
-/// Most keys in a cluster, destroyed ones not counted (start-up ≤ 5 s and memory ≤ 2 GB are promised to here).
+/// Maximum number of keys in a cluster, excluding destroyed ones. Up to this number, startup takes at most 5 s and
+/// memory use is at most 2 GB.
 pub const KEYS_MAX: usize = 1_000_000;
-/// Most keys of which something is left, those that were destroyed among them: enough for some 11,000 that are destroyed each day.
-pub const KEYS_REMEMBERED_MAX: usize = 2 * KEYS_MAX;
-/// What is left of a destroyed key stays for so long, at least: who asks for it learns what became of it, and who has erased it.
-pub const DESTROYED_KEY_KEPT: Millis = Millis::from_days(90);
-/// The same, of a namespace that has no quota: nobody who may make keys there uses up the cluster.
+/// Maximum number of key records, including those of destroyed keys. This allows about 11,000 destructions per day.
+pub const KEY_RECORDS_MAX: usize = 2 * KEYS_MAX;
+/// Minimum time that the record of a destroyed key is kept, so that callers can see that it was destroyed and which
+/// nodes have erased it.
+pub const DESTROYED_KEY_RETENTION: Millis = Millis::from_days(90);
+/// Default key quota of a namespace, so that one tenant cannot exhaust the cluster's limit.
 pub const KEYS_QUOTA_DEFAULT: u32 = 100_000;
-/// Most aliases in a cluster.
+/// Maximum number of aliases in a cluster.
 pub const ALIASES_MAX: usize = 100_000;
-/// Most aliases in a namespace.
+/// Maximum number of aliases in a namespace.
 pub const ALIASES_PER_NAMESPACE_MAX: u64 = 1_000;
-/// Most labels of one key.
+/// Maximum number of labels on a key or entry.
 pub const LABELS_MAX: usize = 64;
-/// Longest key or value of a label.
+/// Maximum length of a label key or value.
 pub const LABEL_BYTES_MAX: usize = 63;
-/// Most versions of one key.
+/// Maximum number of versions of one key.
 pub const KEY_VERSIONS_MAX: u32 = 1_000_000;
-/// Most versions in a cluster beside the first of each key; destroyed ones count only while their namespace, which went with them, is remembered. Whoever asks for one more is refused; what is due by time
-/// or by use is made all the same, for a refusal that nobody reads would leave a key in use for longer than somebody has decided.
+/// Maximum number of key versions in a cluster, excluding the first of each key. Destroyed versions count only if they
+/// were destroyed with their namespace and its record is still kept.
+///
+/// Manual rotations fail at the limit. Automatic rotations by time or usage still proceed, because an unnoticed failure
+/// would keep a version in use for longer than configured.
 pub const VERSIONS_MAX: usize = 10_000_000;
-/// After a restore the versions of a key go on at a multiple of this: what the lost life made after the backup is skipped.
+/// After a restore, key version numbers continue at a multiple of this, to skip versions created after the backup.
 pub const KEY_VERSION_STEP: u32 = 65_536;
-/// After a restore the numbers of nodes go on at a multiple of this.
-pub const NODE_NUMBER_STEP: u64 = 1_000;
-/// Most versions that one entry destroys, or removes, or looks at to see whether they are needed: more go one by one.
+/// After a restore, node IDs continue at a multiple of this.
+pub const NODE_ID_STEP: u64 = 1_000;
+/// Maximum number of versions that one log entry destroys, removes or checks for use. Beyond that, versions must be
+/// destroyed individually.
 pub const VERSIONS_DESTROYED_MAX: usize = 10_000;
-/// From asking for a destruction to the destruction, unless a key says otherwise.
+/// Default delay between a destruction request and the destruction. A key can override it.
 pub const WAITING_PERIOD_DEFAULT: Millis = Millis::from_days(30);
-/// Most of that.
+/// Maximum waiting period before a destruction.
 pub const WAITING_PERIOD_MAX: Millis = Millis::from_days(365);
-/// Least of that in a namespace that says nothing else.
-pub const WAITING_PERIOD_FLOOR_DEFAULT: Millis = Millis::from_hours(24);
-/// Every node has erased what was destroyed within this time.
-pub const ERASED_WITHIN: Millis = Millis::from_hours(24);
-/// How long a node waits for more to erase before it erases: half of what is promised.
-pub const ERASURE_WAITS: Millis = Millis::from_hours(12);
-/// Changes that took something away, remembered for the ledger; past it the oldest is forgotten, and a ledger that lacks it has a gap.
-pub const WITHDRAWALS_KEPT: usize = 100_000;
-/// Erasures remembered of each node; past it the oldest is forgotten, and later ones stand for it.
-pub const ERASURES_KEPT: usize = 1_024;
-/// Shortest rotation period unless the namespace sets a lower floor.
-pub const ROTATION_FLOOR_DEFAULT: Millis = Millis::from_hours(1);
-/// The lowest floor a namespace may set.
-pub const ROTATION_FLOOR_MIN: Millis = Millis::from_secs(1);
-/// Least uses of a version after which the next one is made by itself: a key that is used a thousand times a second rotates each second then.
+/// Default for a namespace's minimum waiting period before a destruction.
+pub const MIN_WAITING_PERIOD_DEFAULT: Millis = Millis::from_hours(24);
+/// Every node erases destroyed key material from its disk within this time.
+pub const ERASURE_DEADLINE: Millis = Millis::from_hours(24);
+/// How long a node delays erasure to batch destructions: half of [`ERASURE_DEADLINE`].
+pub const ERASURE_DELAY: Millis = Millis::from_hours(12);
+/// Number of revocations kept in state for the revocation journal. The oldest are pruned first, and a journal that
+/// missed them has a gap.
+pub const REVOCATION_HISTORY_MAX: usize = 100_000;
+/// Number of erasure reports kept per node. The oldest are pruned first, since later ones imply them.
+pub const ERASURE_HISTORY_MAX: usize = 1_024;
+/// Default for a namespace's minimum rotation period.
+pub const MIN_ROTATION_PERIOD_DEFAULT: Millis = Millis::from_hours(1);
+/// The lowest minimum rotation period that a namespace may set.
+pub const ROTATION_PERIOD_MIN: Millis = Millis::from_secs(1);
+/// Minimum use count that can trigger automatic rotation. With this value, a key used 1,000 times per second rotates
+/// every second.
 pub const ROTATE_AFTER_USES_MIN: u64 = 1_000;
-/// Least bytes.
+/// Minimum byte count that can trigger automatic rotation.
 pub const ROTATE_AFTER_BYTES_MIN: u64 = 1_024 * 1_024;
-/// Largest bound on the use of a version.
-pub const USAGE_BOUND_MAX: u64 = 1 << 62;
-/// Most uses of a version that are handed out to a node at once.
+/// Maximum value of a key version's usage limit or rotation threshold.
+pub const USAGE_LIMIT_MAX: u64 = 1 << 62;
+/// Maximum number of uses of a key version that are leased to a node in one block.
 pub const USAGE_BLOCK_USES_MAX: u64 = 65_536;
-/// Most bytes.
+/// Maximum number of bytes leased to a node in one usage block.
 pub const USAGE_BLOCK_BYTES_MAX: u64 = 1_024 * 1_024 * 1_024;
-/// A block is one part in this many of a node's equal share of what is left: when the node is killed, no more than about that is lost.
-pub const USAGE_BLOCK_SHARE: u64 = 8;
-/// Versions whose uses one entry counts.
-pub const USES_COUNTED_MAX: usize = 1_024;
-/// How often a node has the uses of keys counted.
-pub const USES_COUNTED_INTERVAL: Millis = Millis::from_secs(2);
-/// How far the count of a member that is well lies behind, at most, when something depends on it.
-pub const USES_COUNTED_BEHIND: Millis = Millis::from_secs(10);
-/// A version that nobody needed for so long may go: jobs that run once a week have come by.
+/// A usage block is a node's equal share of the remaining allowance, divided by this. That limits how much is lost if
+/// the node crashes.
+pub const USAGE_BLOCK_DIVISOR: u64 = 8;
+/// Maximum number of key versions in one usage report.
+pub const USAGE_REPORT_VERSIONS_MAX: usize = 1_024;
+/// How often a node reports key usage counts.
+pub const USAGE_REPORT_INTERVAL: Millis = Millis::from_secs(2);
+/// Maximum lag of a healthy node's usage counts when a decision depends on them.
+pub const USAGE_REPORT_LAG_MAX: Millis = Millis::from_secs(10);
+/// A key version that was unused for this long is considered idle. The period covers weekly jobs.
 pub const IDLE_PERIOD: Millis = Millis::from_days(7);
-/// Longest rotation period.
+/// Maximum rotation period.
 pub const ROTATION_PERIOD_MAX: Millis = Millis::from_days(3_650);
 
-/// Most shares of a seal.
+/// Maximum number of shares of a seal.
 pub const SEAL_SHARES_MAX: u8 = 32;
-/// Most seals of one node.
+/// Maximum number of seals per node.
 pub const SEAL_SLOTS_MAX: usize = 16;
-/// Root keys of different epochs that a node holds at once: a new one waits until its log has passed an old one.
+/// Maximum number of root key epochs that a node holds at once. A new root key must wait until the node's log no longer
+/// needs an old one.
 pub const ROOT_EPOCHS_MAX: usize = 8;
-/// Most operators.
+/// Maximum number of operators.
 pub const OPERATORS_MAX: usize = 10_000;
-/// Most bindings.
+/// Maximum number of role bindings.
 pub const BINDINGS_MAX: usize = 100_000;
-/// A voter that left no longer ago than this may have the root key from another member.
-pub const PEER_UNSEAL_WITHIN: Millis = Millis::from_hours(1);
-/// How long an admin's approval waits for the voter to ask, by state time and by the leader's clock.
-pub const PEER_UNSEAL_APPROVAL: Millis = Millis::from_hours(1);
-/// Between two releases of the root key to one voter.
-pub const PEER_UNSEAL_PAUSE: Millis = Millis::from_secs(10);
-/// Operators and bindings beyond these bounds that only a recovery makes: full tables lock nobody out.
-pub const RECOVERY_ROOM: usize = 16;
-/// Longest life of an operator's or agent's enrolment.
-pub const ENROLMENT_MAX: Millis = Millis::from_days(365);
+/// A voter may obtain the root key from a peer if it has been offline for less than this.
+pub const PEER_UNSEAL_WINDOW: Millis = Millis::from_hours(1);
+/// How long an admin's unseal grant stays valid, by both cluster time and the leader's clock.
+pub const PEER_UNSEAL_GRANT_TTL: Millis = Millis::from_hours(1);
+/// Minimum time between two root key transfers to the same voter.
+pub const PEER_UNSEAL_COOLDOWN: Millis = Millis::from_secs(10);
+/// Extra operators and bindings reserved for recovery, so that full tables cannot lock admins out.
+pub const RECOVERY_RESERVE: usize = 16;
+/// Maximum validity of an operator's or agent's enrollment.
+pub const ENROLLMENT_TTL_MAX: Millis = Millis::from_days(365);
 /// How long before an operator's credential expires the warnings start.
 pub const CREDENTIAL_EXPIRY_WARNING: Millis = Millis::from_days(30);
 /// How long a suspension of an operator lasts.
 pub const OPERATOR_SUSPENSION: Millis = Millis::from_hours(72);
 /// For this long after an admin's suspension ends, another one needs approval.
 pub const OPERATOR_SUSPENSION_COOLDOWN: Millis = Millis::from_days(30);
-/// Most members of the cluster, voters and learners.
+/// Maximum number of nodes, counting voters and learners.
 pub const NODES_MAX: usize = 16;
-/// Most members that vote: a write waits for most of them, and each has two authorities or three in the bundle.
+/// Maximum number of voters. Each write waits for a majority of them, and each adds two or three authorities to the
+/// bundle.
 pub const VOTERS_MAX: usize = 7;
-/// Most unredeemed join tokens.
+/// Maximum number of unredeemed join tokens.
 pub const JOIN_TOKENS_MAX: usize = 10_000;
-/// Longest life of a join token.
+/// Maximum lifetime of a join token.
 pub const JOIN_TOKEN_TTL_MAX: Millis = Millis::from_hours(24);
-/// Life of a join token when none is asked for.
+/// Default lifetime of a join token.
 pub const JOIN_TOKEN_TTL_DEFAULT: Millis = Millis::from_hours(1);
 
-/// Most agents.
+/// Maximum number of agents.
 pub const AGENTS_MAX: usize = 100_000;
-/// Most entries.
+/// Maximum number of registration entries in a cluster.
 pub const ENTRIES_MAX: usize = 1_000_000;
-/// The same, of a namespace that has no quota.
+/// Default entry quota of a namespace.
 pub const ENTRIES_QUOTA_DEFAULT: u32 = 100_000;
-/// Most entries that one batch changes: every member carries all of it out at a stretch, and heartbeats wait meanwhile.
+/// Maximum number of entries changed by one batch. Every node applies a batch without interruption, which delays
+/// heartbeats.
 pub const ENTRY_BATCH_MAX: usize = 1_000;
-/// Longest text that names all of them, with paths and parents: the record has room for no more.
-pub const ENTRY_BATCH_NAMED_BYTES_MAX: usize = 20 * AUDIT_TEXT_BYTES_MAX;
-/// Most bytes of these changes together, as the log has them.
+/// Maximum length of the text that lists a batch's entries with their paths and parents. It must fit in the audit
+/// record.
+pub const ENTRY_BATCH_AUDIT_BYTES_MAX: usize = 20 * AUDIT_TEXT_BYTES_MAX;
+/// Maximum size of an entry batch as encoded in the Raft log.
 pub const ENTRY_BATCH_BYTES_MAX: usize = 512 * 1_024;
-/// Life of a JWT-SVID: whoever has one may use it.
+/// Lifetime of a JWT-SVID. It is short because a JWT is a bearer token.
 pub const JWT_SVID_TTL: Millis = Millis::from_secs(300);
-/// How far the clock of whoever checks a JWT-SVID may be off.
+/// Allowed clock skew when validating a JWT-SVID.
 pub const JWT_LEEWAY: Millis = Millis::from_secs(10);
-/// Longest JWT-SVID that is read.
+/// Maximum size of a JWT-SVID that is parsed.
 pub const JWT_BYTES_MAX: usize = 64 * 1_024;
-/// Tokens that an agent keeps to be handed out again.
-pub const TOKENS_KEPT_MAX: usize = 10_000;
-/// Most audiences of one JWT-SVID.
+/// Maximum number of JWT-SVIDs in an agent's cache.
+pub const JWT_CACHE_ENTRIES_MAX: usize = 10_000;
+/// Maximum number of audiences of a JWT-SVID.
 pub const AUDIENCES_MAX: usize = 8;
-/// Longest audience.
+/// Maximum length of an audience.
 pub const AUDIENCE_BYTES_MAX: usize = 2_048;
-/// While nobody signs, an agent that keeps silent holds up the others for so long and no longer (ADR 0014).
-pub const SILENCE_BORNE: Millis = Millis::from_secs(300);
-/// How long an agent has to acknowledge a bundle before its silence is held against it.
-pub const AGENT_ANSWERS_WITHIN: Millis = Millis::from_hours(24);
-/// An agent that joins by an attestor has a key for at least so long: each that is replaced is remembered.
-pub const REATTESTATION_MIN: Millis = Millis::from_secs(60);
-/// Most attestors.
+/// While no authority can sign, how long activation waits for unresponsive agents to acknowledge the bundle (ADR 0014).
+pub const EMERGENCY_ACK_TIMEOUT: Millis = Millis::from_secs(300);
+/// How long an agent has to acknowledge a bundle before it counts as unresponsive.
+pub const AGENT_ACK_TIMEOUT: Millis = Millis::from_hours(24);
+/// Minimum time before an attested agent may replace its key, because every replaced key is stored.
+pub const REATTESTATION_INTERVAL_MIN: Millis = Millis::from_secs(60);
+/// Maximum number of attestors.
 pub const ATTESTORS_MAX: usize = 64;
-/// Most conditions of one.
+/// Maximum number of conditions of an attestor.
 pub const ATTESTOR_CONDITIONS_MAX: usize = 16;
-/// Keys or certificates that one believes, together.
+/// Maximum total size of the keys or certificates that an attestor trusts.
 pub const ATTESTOR_TRUST_BYTES_MAX: usize = 64 * 1_024;
-/// An agent that has acknowledged no bundle for so long is removed. Bundles change every few days.
-pub const AGENT_SILENT_MAX: Millis = Millis::from_days(90);
-/// Most identities in quarantine and revocations of one namespace. Those imposed by admins are counted separately.
-pub const DISTRUSTED_MAX: usize = 1_000;
-/// Longest reason that is given for one.
-pub const DISTRUST_REASON_BYTES_MAX: usize = 256;
-/// Most trust domains that the cluster federates with.
+/// An agent that has not acknowledged a bundle for this long is removed. Bundles change every few days.
+pub const AGENT_INACTIVITY_TIMEOUT: Millis = Millis::from_days(90);
+/// Maximum number of quarantines and revocations per namespace. Those imposed by admins are counted separately.
+pub const REVOCATIONS_PER_NAMESPACE_MAX: usize = 1_000;
+/// Maximum length of the reason for a quarantine or revocation.
+pub const REVOCATION_REASON_BYTES_MAX: usize = 256;
+/// Maximum number of federated trust domains.
 pub const FEDERATIONS_MAX: usize = 64;
-/// Those among them that one entry does.
+/// Maximum number of trust domains that one entry federates with.
 pub const FEDERATES_WITH_MAX: usize = 16;
-/// Longest URL of a bundle endpoint.
+/// Maximum length of a bundle endpoint URL.
 pub const ENDPOINT_URL_BYTES_MAX: usize = 2_048;
-/// Longest bundle of another trust domain.
+/// Maximum size of a federated bundle.
 pub const FEDERATED_BUNDLE_BYTES_MAX: usize = 64 * 1_024;
-/// Longest life of a connection to the web port, where everything is said in a moment.
-pub const WEB_CONNECTION_LIFE: Millis = Millis::from_secs(30);
-/// A bundle endpoint is asked no more often, whatever its refresh hint says.
+/// Maximum lifetime of a connection to the web port, which serves only short requests.
+pub const WEB_CONNECTION_LIFETIME: Millis = Millis::from_secs(30);
+/// Minimum interval between fetches from a bundle endpoint, regardless of its refresh hint.
 pub const BUNDLE_REFRESH_MIN: Millis = Millis::from_secs(30);
-/// And no less often.
+/// Maximum interval between fetches from a bundle endpoint, regardless of its refresh hint.
 pub const BUNDLE_REFRESH_MAX: Millis = Millis::from_hours(24);
-/// How often the issuer of an attestor is asked for its keys.
-pub const ISSUER_KEYS_REFRESH: Millis = Millis::from_secs(300);
-/// Bundle endpoints that are asked at the same time: a silent one does not hold the others up.
+/// How often the keys of an attestor's issuer are fetched.
+pub const ISSUER_KEYS_REFRESH_INTERVAL: Millis = Millis::from_secs(300);
+/// Maximum number of concurrent bundle fetches. Concurrency keeps an unresponsive endpoint from blocking the others.
 pub const BUNDLE_FETCHES_MAX: usize = 8;
-/// Longest stored description of a failed fetch from an OIDC issuer or a bundle endpoint.
+/// Maximum length of the stored error from a failed OIDC issuer or bundle endpoint fetch.
 pub const FETCH_ERROR_BYTES_MAX: usize = 256;
-/// Most keys of an OIDC issuer that are tried for one token, which bounds the work for an unauthenticated client.
+/// Maximum number of an OIDC issuer's keys tried for one JWT. It limits the work that an unauthenticated client can
+/// cause.
 pub const ISSUER_KEYS_TRIED_MAX: usize = 8;
-/// Most times that a bundle endpoint sends on to another address.
+/// Maximum number of HTTP redirects followed from a bundle endpoint.
 pub const BUNDLE_REDIRECTS_MAX: usize = 3;
-/// How long an entry that ended by itself is still shown, and can be prolonged.
-pub const EXPIRED_ENTRY_KEPT: Millis = Millis::from_hours(24);
-/// Most selectors of one entry.
+/// How long an expired entry stays visible and can be extended.
+pub const EXPIRED_ENTRY_RETENTION: Millis = Millis::from_hours(24);
+/// Maximum number of selectors of an entry.
 pub const SELECTORS_MAX: usize = 16;
-/// Longest texts of all selectors of one entry together: every node and agent holds them in memory.
+/// Maximum total length of an entry's selectors. Every node and agent keeps them in memory.
 pub const SELECTORS_BYTES_MAX: usize = 5_120;
-/// Longest selector text.
+/// Maximum length of one selector.
 pub const SELECTOR_BYTES_MAX: usize = 4_096 + 16;
-/// Most DNS names of one entry, and most names and addresses of a certificate without an entry.
+/// Maximum number of DNS names of an entry, or of names and addresses in a certificate without an entry.
 pub const DNS_NAMES_MAX: usize = 16;
-/// Longest DNS name (RFC 1035 §2.3.4).
+/// Maximum length of a DNS name (RFC 1035 §2.3.4).
 pub const DNS_NAME_BYTES_MAX: usize = 253;
-/// Longest hint (SPIFFE Workload API §5.2.1).
+/// Maximum length of an SVID hint (SPIFFE Workload API §5.2.1).
 pub const HINT_BYTES_MAX: usize = 1_024;
 
-/// Life of an SVID when its entry sets none.
+/// Default lifetime of an SVID.
 pub const SVID_TTL_DEFAULT: Millis = Millis::from_hours(1);
-/// Shortest life of an SVID.
+/// Minimum lifetime of an SVID.
 pub const SVID_TTL_MIN: Millis = Millis::from_secs(60);
-/// Longest life of an SVID: a sixth of an authority's.
+/// Maximum lifetime of an SVID: one sixth of an authority's lifetime.
 pub const SVID_TTL_MAX: Millis = Millis::from_hours(28);
-/// An SVID's NotBefore lies this far in the past, for clocks that are behind.
+/// How far an SVID's NotBefore is backdated, to tolerate slow clocks.
 pub const SVID_BACKDATE: Millis = Millis::from_secs(60);
-/// An authority's NotAfter, from its generation.
-pub const AUTHORITY_LIFE: Millis = Millis::from_days(7);
+/// Lifetime of an authority, from its creation to its NotAfter.
+pub const AUTHORITY_LIFETIME: Millis = Millis::from_days(7);
 /// How long an authority may sign.
-pub const AUTHORITY_ACTIVE: Millis = Millis::from_hours(60);
-/// How long an authority may stand by, published but not signing.
-pub const AUTHORITY_STANDBY: Millis = Millis::from_hours(60);
-/// How long an authority drains: no signature, still in the bundle.
-pub const AUTHORITY_DRAINING: Millis = Millis::from_hours(28);
+pub const AUTHORITY_ACTIVE_PERIOD: Millis = Millis::from_hours(60);
+/// How long an authority may be on standby: published, but not yet signing.
+pub const AUTHORITY_STANDBY_PERIOD: Millis = Millis::from_hours(60);
+/// How long an authority stays in the bundle after it stops signing.
+pub const AUTHORITY_DRAIN_PERIOD: Millis = Millis::from_hours(28);
 /// Lifetime of an API root: ten years.
 pub const API_ROOT_LIFETIME: Millis = Millis::from_days(3_653);
 /// Lifetime of a node's certificate under the API root. The node renews it at half of this.
 pub const API_CERTIFICATE_TTL: Millis = Millis::from_hours(24);
 /// Extra DNS names and IP addresses, such as a load balancer's, in every node's serving certificates.
 pub const API_NAMES_MAX: usize = 16;
-/// Most roots in a bundle.
+/// Maximum number of roots in a bundle.
 pub const BUNDLE_ROOTS_MAX: usize = 16;
-/// `spiffe_refresh_hint` of our bundle.
+/// The `spiffe_refresh_hint` of the cluster's own bundle.
 pub const BUNDLE_REFRESH_HINT: Millis = Millis::from_secs(300);
-/// Most certificates that a peer may present; ours present one.
+/// Maximum length of a peer's certificate chain. Chancery's own peers present one certificate.
 pub const PEER_CHAIN_MAX: usize = 8;
-/// Largest file of keys, certificates or certificate requests. A system's CA bundle in UTF-16 has about 450 KiB.
+/// Maximum size of a file of keys, certificates or certificate requests. A system's CA bundle in UTF-16 is about 450
+/// KiB.
 pub const PKI_FILE_BYTES_MAX: usize = 2 * 1_024 * 1_024;
-/// Largest certificate signing request.
+/// Maximum size of a certificate signing request.
 pub const CSR_BYTES_MAX: usize = 4_096;
 
-/// Request ids remembered over all principals; when full, whoever holds the most makes room and its horizon moves up.
+/// Maximum number of idempotency records across all principals. When the table is full, a record of the principal with
+/// the most is evicted, and that principal's oldest accepted request ID advances.
 pub const REQUEST_IDS_MAX: usize = 100_000;
-/// A request id may be this far ahead of state time.
+/// How far a request ID's timestamp may be ahead of cluster time.
 pub const REQUEST_ID_FUTURE_MAX: Millis = Millis::from_secs(300);
-/// A request id may be this far behind state time; what is remembered under older ones is forgotten.
+/// How far a request ID's timestamp may be behind cluster time. Older idempotency records are pruned.
 pub const REQUEST_ID_PAST_MAX: Millis = Millis::from_hours(24);
-/// How long a decision binds.
-pub const DECISION_VALID: Millis = Millis::from_secs(60);
-/// How often the leader decides again before it answers `Aborted`.
-pub const DECISIONS_MAX: u32 = 3;
+/// How long an authorization decision stays valid.
+pub const DECISION_TTL: Millis = Millis::from_secs(60);
+/// How many times the leader attempts a mutation whose preconditions keep changing before it returns `Aborted`.
+pub const MUTATION_ATTEMPTS_MAX: u32 = 3;
 
-/// A node whose clock is so far off says so.
-pub const CLOCK_OFF_ALARM: Millis = Millis::from_secs(5);
-/// A node whose clock is further off signs nothing: half of [`SVID_BACKDATE`].
-pub const CLOCK_OFF_MAX: Millis = Millis(SVID_BACKDATE.0 / 2);
+/// Clock skew at which a node reports a warning.
+pub const CLOCK_SKEW_WARNING: Millis = Millis::from_secs(5);
+/// Clock skew above which a node stops signing: half of [`SVID_BACKDATE`].
+pub const CLOCK_SKEW_MAX: Millis = Millis(SVID_BACKDATE.0 / 2);
 
-/// Length of a node's lease to serve and sign, unless the cluster has another.
+/// Default duration of a node's lease to serve and sign.
 pub const NODE_LEASE_DEFAULT: Millis = Millis::from_secs(30);
-/// Shortest lease: a few elections must fit in, or losing a leader stops everything.
+/// Minimum lease duration. It must span a few elections, or losing the leader would stop all nodes.
 pub const NODE_LEASE_MIN: Millis = Millis::from_secs(5);
-/// Longest lease, for whoever would rather serve an old state than none (break-glass).
+/// Maximum lease duration, for emergencies in which serving stale state is better than not serving.
 pub const NODE_LEASE_MAX: Millis = Millis::from_hours(24);
-/// State time that moves on by more in one step is held: nothing is destroyed, rotated or cleaned up by it.
-pub const TIME_STEP_MAX: Millis = Millis::from_hours(1);
-/// A member whose clock is within this of state time agrees with it; also the most that one report counts for agreement.
-pub const TIME_AGREES: Millis = Millis::from_secs(60);
-/// Held time is believed once a majority has agreed with it for so long.
-pub const TIME_AGREED_FOR: Millis = Millis::from_secs(600);
+/// A larger jump in cluster time is pending until accepted, and meanwhile triggers no destruction, rotation or cleanup.
+pub const CLOCK_JUMP_MAX: Millis = Millis::from_hours(1);
+/// A node agrees with cluster time if its clock is within this tolerance. This is also the most that one report adds to
+/// the agreed duration.
+pub const CLOCK_AGREEMENT_TOLERANCE: Millis = Millis::from_secs(60);
+/// A pending clock jump is accepted once a majority of nodes has agreed with it for this long.
+pub const CLOCK_AGREEMENT_PERIOD: Millis = Millis::from_secs(600);
 /// How often a node reports its audit head and clock.
 pub const NODE_REPORT_INTERVAL: Millis = Millis::from_secs(1);
 
-/// Largest gRPC message in either direction.
+/// Maximum size of a gRPC message in either direction.
 pub const MESSAGE_BYTES_MAX: usize = 4 * 1_024 * 1_024;
-/// Connections one listener holds at once.
+/// Maximum number of concurrent connections per listener.
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// Connections to the peer port: two from each other node, and room for reconnects and unauthenticated handshakes.
 pub const PEER_CONNECTIONS_MAX: usize = 8 * NODES_MAX;
@@ -322,129 +343,135 @@ pub const NODE_OPEN_FILES_MIN: usize = 512;
 pub const NODE_RESERVED_FILES_MIN: usize = 256;
 /// A node does not start if it cannot lock this much memory for keys.
 pub const NODE_LOCKED_BYTES_MIN: usize = 1_024 * 1_024;
-/// A TLS handshake must end within this time.
+/// Timeout of a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Millis = Millis::from_secs(5);
-/// A unary call must end within this time when its caller sets none.
+/// Timeout of a unary call if the caller sets no deadline.
 pub const CALL_TIMEOUT: Millis = Millis::from_secs(10);
-/// Streams that a caller may open and reset before a node has looked at them (CVE-2023-44487); past it the connection ends.
+/// Maximum number of streams that a client may reset before the node has accepted them (CVE-2023-44487). Exceeding it
+/// closes the connection.
 pub const RAPID_RESETS_MAX: usize = 64;
-/// Memory for requests that have begun to arrive at a port and are not whole; past it a call that would have to wait for its rest is refused.
-pub const ARRIVING_BYTES_MAX: usize = 1_024 * 1_024 * 1_024;
-/// While more than this is taken, only callers who are recognised get any.
-pub const ARRIVING_BYTES_OF_STRANGERS_MAX: usize = 128 * 1_024 * 1_024;
-/// Largest request of health and reflection, which anybody may ask: it holds one name.
-pub const OPEN_REQUEST_BYTES_MAX: usize = 4_096;
-/// A node gives a call up after this time, body and all, whatever its caller asked for; streams count until they begin.
+/// Memory budget per port for partially received requests. Beyond it, a call whose body is still incomplete is refused.
+pub const REQUEST_BUFFER_BYTES_MAX: usize = 1_024 * 1_024 * 1_024;
+/// While partially received requests use more than this, only recognized callers may buffer more.
+pub const UNAUTHENTICATED_BUFFER_BYTES_MAX: usize = 128 * 1_024 * 1_024;
+/// Maximum size of a health or reflection request. These need no authentication and contain only one name.
+pub const PUBLIC_REQUEST_BYTES_MAX: usize = 4_096;
+/// Server-side timeout of a call, including its body, regardless of the caller's deadline. For streams it applies until
+/// the stream starts.
 pub const REQUEST_TIMEOUT: Millis = Millis::from_secs(60);
-/// Largest request that a node reads: three times the largest legal one, a ReEncrypt of 64 KiB with both contexts full.
+/// Maximum request size that a node reads. It is three times the largest valid request, a 64 KiB ReEncrypt with both
+/// contexts full.
 pub const REQUEST_BYTES_MAX: usize = 768 * 1_024;
-/// Connections that one address may hold at once to a node's API.
+/// Maximum number of concurrent API connections from one address to a node.
 pub const CONNECTIONS_PER_ADDRESS_MAX: usize = 2_000;
-/// Concurrent streams of one HTTP/2 connection.
+/// Maximum number of concurrent streams per HTTP/2 connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 256;
-/// Items on a page of a list when none is asked for.
+/// Default page size of a list call.
 pub const PAGE_SIZE_DEFAULT: usize = 100;
-/// Most items on a page of a list.
+/// Maximum page size of a list call.
 pub const PAGE_SIZE_MAX: usize = 1_000;
 
-/// Longest filter of a list.
+/// Maximum length of a list filter.
 pub const FILTER_BYTES_MAX: usize = 2_048;
-/// Most comparisons in one.
+/// Maximum number of comparisons in a list filter.
 pub const FILTER_COMPARISONS_MAX: usize = 32;
-/// How deep it is nested.
+/// Maximum nesting depth of a list filter.
 pub const FILTER_DEPTH_MAX: usize = 16;
-/// Items that a list call with a filter looks at; past it the page ends early with a token.
-pub const FILTER_LOOKED_AT_MAX: usize = 10_000;
+/// Maximum number of items that a filtered list call scans. At the limit, it returns a short page with a page token.
+pub const FILTER_SCAN_MAX: usize = 10_000;
 
-/// An audit leaf stays below this size (C2SP tlog-tiles: entries are u16-prefixed).
+/// Maximum size of an audit leaf (C2SP tlog-tiles prefixes entries with a u16 length).
 pub const AUDIT_LEAF_BYTES_MAX: usize = 65_535;
-/// Longest text in an audit record: a SPIFFE ID fits.
+/// Maximum length of a text in an audit record, chosen to fit a SPIFFE ID.
 pub const AUDIT_TEXT_BYTES_MAX: usize = SPIFFE_ID_BYTES_MAX;
-/// Most facts in the detail of one audit record; with the longest texts a leaf still stays below its bound.
-pub const AUDIT_FACTS_MAX: usize = 24;
-/// An audit log file is closed and the next one begun when it has grown past this size.
+/// Maximum number of detail fields in an audit record, chosen so that a leaf fits its limit even with the longest
+/// texts.
+pub const AUDIT_DETAIL_FIELDS_MAX: usize = 24;
+/// Size above which an audit log file is closed and a new one is started.
 pub const AUDIT_SEGMENT_BYTES: u64 = 64 * 1_024 * 1_024;
-/// Audit records that wait for a sync at most; past it callers wait for room.
+/// Maximum number of audit records waiting to be synced. When the queue is full, callers wait.
 pub const AUDIT_QUEUE_MAX: usize = 8_192;
-/// Most records that one sync makes durable.
+/// Maximum number of audit records per sync.
 pub const AUDIT_BATCH_MAX: usize = 4_096;
 /// Bytes after which a batch of audit records is written without waiting for more.
 pub const AUDIT_BATCH_BYTES: usize = 4 * 1_024 * 1_024;
-/// Records summarised by one entry of the audit search index.
+/// Number of records summarized by one entry of the audit search index.
 pub const AUDIT_INDEX_BLOCK: u64 = 256;
-/// Most records one search call looks at; past it the page ends early with a token.
+/// Maximum number of records that a search call scans. At the limit, it returns a short page with a page token.
 pub const AUDIT_SEARCH_RECORDS_MAX: u64 = 65_536;
-/// Most index entries one search call looks at; past it the page ends early with a token.
+/// Maximum number of index entries that a search call scans. At the limit, it returns a short page with a page token.
 pub const AUDIT_SEARCH_BLOCKS_MAX: u64 = 65_536;
-/// Preallocated room for audit records on a full disk.
+/// Disk space preallocated so that audit records can still be written when the disk is full.
 pub const AUDIT_RESERVE_BYTES: u64 = 256 * 1_024 * 1_024;
-/// Page cache of the rebuildable search index.
+/// Size of the page cache of the audit search index, which can be rebuilt.
 pub const AUDIT_INDEX_CACHE_BYTES: u64 = 32 * 1_024 * 1_024;
 
-/// How long a change may wait for approvals, and for being carried out.
+/// Time within which a change must be approved and executed.
 pub const APPROVAL_TTL: Millis = Millis::from_hours(24);
-/// Changes that wait for approvals at once.
+/// Maximum number of pending approval requests.
 pub const APPROVALS_MAX: usize = 1_000;
-/// Those that one operator has asked for.
-pub const APPROVALS_OF_ONE_MAX: usize = 50;
-/// The longest request that can wait for approvals.
+/// Maximum number of pending approval requests per operator.
+pub const APPROVALS_PER_OPERATOR_MAX: usize = 50;
+/// Maximum size of a request that awaits approval.
 pub const APPROVAL_REQUEST_BYTES_MAX: usize = 16 * 1_024;
 
-/// Free space on the log's disk below which a leader takes no changes and hands over to a member that has more.
+/// Free space on the log's disk below which a leader rejects changes and transfers leadership to a node with more
+/// space.
 pub const DISK_LOW_BYTES: u64 = 64 * 1_024 * 1_024;
-/// Free space from which changes are taken again.
-pub const DISK_ENOUGH_BYTES: u64 = 96 * 1_024 * 1_024;
-/// Free space below which no log file is begun: past the one that is being written, a member takes no entries.
-pub const DISK_NONE_BYTES: u64 = 16 * 1_024 * 1_024;
-/// How often the free space is looked at: at this pace the log cannot outrun the mark.
-pub const DISK_LOOK_INTERVAL: Millis = Millis(200);
+/// Free space at which changes are accepted again.
+pub const DISK_RESUME_BYTES: u64 = 96 * 1_024 * 1_024;
+/// Free space below which no new log file is created. Once the current file is full, the node accepts no more entries.
+pub const DISK_CRITICAL_BYTES: u64 = 16 * 1_024 * 1_024;
+/// How often free space is checked. The interval is short enough that the log cannot outgrow the margin between checks.
+pub const DISK_CHECK_INTERVAL: Millis = Millis(200);
 
-/// Log growth that triggers a snapshot, at least (ADR 0008).
+/// Minimum log growth that triggers a snapshot (ADR 0008).
 pub const SNAPSHOT_LOG_BYTES_MIN: u64 = 4 * 1_024 * 1_024;
 /// Bytes in one chunk of a snapshot, on disk and on the wire.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1_024 * 1_024;
-/// Closed log chunks kept in memory.
+/// Size of the in-memory cache of closed log chunks.
 pub const LOG_CACHE_BYTES: usize = 64 * 1_024 * 1_024;
 
-/// Items in one page of a list, which ends early past it.
+/// Size of the items at which a list page ends early.
 pub const LIST_PAGE_BYTES: usize = 2 * 1_024 * 1_024;
-/// Entries in one message to an agent; a state with more of them comes in several messages.
+/// Size of the entries in one message to an agent. Larger sets are split across several messages.
 pub const WATCH_PART_BYTES: usize = 1_024 * 1_024;
-/// Workload connections that one agent holds at once.
+/// Maximum number of concurrent workload connections to an agent.
 pub const WORKLOAD_CONNECTIONS_MAX: usize = 4_096;
-/// Workload connections of one uid, so that one user cannot shut the others out.
+/// Maximum number of workload connections per UID, so that one user cannot lock out the others.
 pub const WORKLOAD_CONNECTIONS_PER_UID_MAX: usize = 1_024;
 /// An agent does not start if `RLIMIT_NOFILE` is lower.
 pub const AGENT_OPEN_FILES_MIN: usize = 256;
 /// Open files that an agent reserves for its own files and its connections to the cluster.
 pub const AGENT_RESERVED_FILES: usize = 128;
-/// Concurrent calls on one workload connection.
+/// Maximum number of concurrent calls per workload connection.
 pub const WORKLOAD_STREAMS_MAX: u32 = 32;
-/// Largest request that a workload may send: requests hold an audience at most.
+/// Maximum size of a workload request. Requests contain little more than an audience.
 pub const WORKLOAD_REQUEST_BYTES_MAX: usize = 64 * 1_024;
-/// Executables larger than this get no hash, so no selector on one matches.
+/// Larger executables are not hashed, so hash selectors do not match them.
 pub const EXECUTABLE_BYTES_MAX: u64 = 2 * 1_024 * 1_024 * 1_024;
-/// Executables whose hash an agent remembers.
+/// Maximum number of executable hashes that an agent caches.
 pub const EXECUTABLE_HASHES_MAX: usize = 1_024;
-/// Processes whose executable path an agent remembers, in case the file is replaced while they run.
+/// Maximum number of process executable paths that an agent caches, in case a file is replaced while its process runs.
 pub const PROCESS_PATHS_MAX: usize = 4_096;
 /// Distinct unmatched callers that an agent logs within [`MISMATCH_LOG_WINDOW`].
 pub const MISMATCH_LOGS_MAX: usize = 32;
 /// How long an agent waits before it logs the same unmatched caller again.
 pub const MISMATCH_LOG_WINDOW: Millis = Millis::from_secs(60);
-/// Executables that an agent hashes at once, each for another user.
+/// Maximum number of executables that an agent hashes concurrently, each for a different user.
 pub const EXECUTABLE_HASHING_MAX: usize = 2;
-/// Calls for tokens that one user has under way at an agent; more of them wait.
+/// Maximum number of concurrent JWT-SVID calls per user at an agent. Further calls wait.
 pub const TOKEN_CALLS_PER_UID_MAX: usize = 16;
-/// Largest file in which an agent keeps what it knows for its next start.
+/// Maximum size of the cache file that an agent keeps across restarts.
 pub const AGENT_CACHE_BYTES_MAX: u64 = 256 * 1_024 * 1_024;
-/// Largest list of pods that an agent reads.
+/// Maximum size of a pod list that an agent reads.
 pub const PODS_BYTES_MAX: usize = 64 * 1_024 * 1_024;
-/// Largest request of an Envoy: it names what it wants and what it has.
+/// Maximum size of an Envoy SDS request, which lists the resources that Envoy wants and has.
 pub const SDS_REQUEST_BYTES_MAX: usize = 1_024 * 1_024;
-/// Certificates that an agent asks for at once.
+/// Maximum number of concurrent certificate requests from an agent.
 pub const ISSUANCES_MAX: usize = 16;
-/// How long a workload's stream may leave a pushed message unread before it is ended.
+/// A workload's stream is closed if it leaves a pushed message unread for this long.
 pub const PUSH_TIMEOUT: Millis = Millis::from_secs(30);
-/// Identities of one process; past it the oldest ones are delivered, so that nobody loses those it had.
+/// Maximum number of identities per process. Beyond it the oldest are delivered, so that a process keeps the ones it
+/// had.
 pub const IDENTITIES_PER_PROCESS_MAX: usize = 128;

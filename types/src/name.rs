@@ -1,26 +1,25 @@
-//! Resource ids (AIP-122): what a person types and what a resource name is built from.
+//! Resource IDs (AIP-122): the user-chosen names from which full resource names are built.
 
 use serde::de::{Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::limits;
 
-/// Why a name was refused; the text says what would be accepted.
+/// A name is invalid. The message describes the accepted syntax.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NameError {
-    /// What kind of name it should have been, for example `key`.
+    /// The expected kind of name, for example `key`.
     pub kind: &'static str,
-    /// The text as it was given, cut to a printable length.
-    pub given: String,
+    /// The rejected text, truncated for display.
+    pub input: String,
 }
 
 impl std::fmt::Display for NameError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { kind, given } = self;
+        let Self { kind, input } = self;
         write!(
             f,
-            "`{given}` is not a {kind} name: use 1 to {} lowercase letters, digits and hyphens, \
-             starting with a letter and not ending with a hyphen",
+            "invalid {kind} name `{input}`: use 1 to {} lowercase letters, digits and hyphens, starting with a letter and not ending with a hyphen",
             limits::NAME_BYTES_MAX
         )
     }
@@ -28,7 +27,7 @@ impl std::fmt::Display for NameError {
 
 impl std::error::Error for NameError {}
 
-fn is_name(text: &str) -> bool {
+fn is_valid_name(text: &str) -> bool {
     let bytes = text.as_bytes();
     (1..=limits::NAME_BYTES_MAX).contains(&bytes.len())
         && bytes.iter().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'))
@@ -36,10 +35,10 @@ fn is_name(text: &str) -> bool {
         && bytes.last() != Some(&b'-')
 }
 
-/// Reads a text through a parser; the text says what it should be.
-struct Parsed<N>(fn(&str) -> Result<N, NameError>, &'static str);
+/// A serde visitor that holds a name's parser and a description of the expected value.
+struct NameVisitor<N>(fn(&str) -> Result<N, NameError>, &'static str);
 
-impl<N> Visitor<'_> for Parsed<N> {
+impl<N> Visitor<'_> for NameVisitor<N> {
     type Value = N;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -58,19 +57,19 @@ macro_rules! name {
         pub struct $name(std::sync::Arc<str>);
 
         impl $name {
-            /// Checks and takes a name.
+            /// Parses and validates a name.
             ///
             /// # Errors
-            /// When the text is not a name; the error says what is.
+            /// Fails if the text is not a valid name.
             pub fn parse(text: &str) -> Result<Self, NameError> {
-                if is_name(text) {
+                if is_valid_name(text) {
                     Ok(Self(text.into()))
                 } else {
-                    Err(NameError { kind: $kind, given: text.chars().take(80).collect() })
+                    Err(NameError { kind: $kind, input: text.chars().take(80).collect() })
                 }
             }
 
-            /// The name as it is written.
+            /// Returns the name as a string slice.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -84,7 +83,7 @@ macro_rules! name {
             }
         }
 
-        // By hand, because a name is in every row that is stored or hashed: neither way makes a `String` in between.
+        // Implemented by hand to avoid a temporary `String`, because every stored or hashed row contains a name.
         impl Serialize for $name {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 serializer.serialize_str(&self.0)
@@ -93,7 +92,7 @@ macro_rules! name {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                deserializer.deserialize_str(Parsed(Self::parse, concat!("a ", $kind, " name")))
+                deserializer.deserialize_str(NameVisitor(Self::parse, concat!("a ", $kind, " name")))
             }
         }
 
@@ -125,36 +124,37 @@ macro_rules! name {
 }
 
 name! {
-    /// `namespaces/{ns}`: a tenant, with its own key-encryption key and SPIFFE path.
+    /// The name in `namespaces/{ns}`. A namespace is a tenant with its own key-encryption key and SPIFFE path.
     NamespaceName, "namespace"
 }
 name! {
-    /// `namespaces/{ns}/keys/{key}`.
+    /// The key name in `namespaces/{ns}/keys/{key}`.
     KeyName, "key"
 }
 name! {
-    /// `namespaces/{ns}/entries/{entry}`.
+    /// The entry name in `namespaces/{ns}/entries/{entry}`.
     EntryName, "entry"
 }
 name! {
-    /// `operators/{name}`.
+    /// The name in `operators/{name}`.
     OperatorName, "operator"
 }
 name! {
-    /// `agents/{id}`.
+    /// The name in `agents/{id}`.
     AgentName, "agent"
 }
 name! {
-    /// `attestors/{id}`: what lets strangers become agents.
+    /// The name in `attestors/{id}`. An attestor lets agents join without a join token.
     AttestorName, "attestor"
 }
 name! {
-    /// `namespaces/{ns}/aliases/{alias}`: another name of a key, which can be given to another key.
+    /// The alias name in `namespaces/{ns}/aliases/{alias}`. An alias is an additional key name that can be pointed to a
+    /// different key.
     AliasName, "alias"
 }
 
 impl NamespaceName {
-    /// The namespace that exists from formation on and that commands use when none is named.
+    /// Returns the namespace that is created at initialization and used when a command names none.
     #[must_use]
     pub fn default_namespace() -> Self {
         Self("default".into())
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_name_is_checked_when_it_is_read() {
+    fn deserialization_validates_names() {
         let bytes = postcard::to_stdvec("../etc").expect("encodes");
         assert!(postcard::from_bytes::<KeyName>(&bytes).is_err());
     }

@@ -1,4 +1,5 @@
-//! Who is calling: decided by `authn` from the connection, recorded in every entry and audit record.
+//! The identity of a caller. `authn` determines it from the connection, and every log entry and audit record includes
+//! it.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,25 +12,26 @@ pub enum Principal {
     Operator(OperatorName),
     /// A workload agent with an enrolled key, `agents/{id}`.
     Agent(AgentName),
-    /// A member of the cluster acting on its own: rotation, authorities, audit heads.
+    /// A cluster node acting on its own initiative, for example to rotate keys, advance authorities or report audit
+    /// heads.
     Node(NodeId),
-    /// A workload that presented an SVID; never an operator, agent or node (invariant 13).
+    /// A workload that presented an SVID. It is never an operator, agent or node (invariant 13).
     Workload(SpiffeId),
-    /// Whoever may open the first node's local admin socket before the cluster exists; `init` only.
+    /// A caller on the first node's local admin socket before the cluster exists. It may only call `init`.
     LocalAdmin,
-    /// The bearer of a one-time join token; may redeem it and nothing else.
+    /// The bearer of a one-time join token, which may only redeem it.
     JoinToken,
-    /// Nobody: a caller whose credential was refused. It may do nothing; refused calls are counted in its name.
+    /// A caller whose credential was rejected. It may do nothing, and exists so that rejected calls can be counted.
     Unauthenticated,
-    /// Whoever has opened a node's seal on that node: enough shares, the passphrase, the machine that holds its token. May
-    /// enrol an operator when no admin is left to do it.
+    /// A caller on a node that has proven access to its seal: enough shares, the passphrase, or the machine with the
+    /// HSM. It may enroll an operator when no admin is left.
     Seal,
 }
 
 impl Principal {
-    /// Reads the text that `Display` writes, as audit records hold it and searches name it.
+    /// Parses the `Display` form, which audit records and searches use.
     ///
-    /// `None` when the text names no principal.
+    /// Returns `None` if the text is not a valid principal.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let principal = match text.split_once('/') {
@@ -43,7 +45,7 @@ impl Principal {
             None if text == "seal" => Self::Seal,
             None => return None,
         };
-        // One text form each: `nodes/01` and `SPIFFE://…` name nobody.
+        // Accept only the canonical form, not `nodes/01` or `SPIFFE://…`.
         (principal.to_string() == text).then_some(principal)
     }
 }
@@ -68,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_principal_reads_back_from_its_one_text_form() {
+    fn only_canonical_principals_parse() {
         let known = ["operators/root", "agents/dev", "nodes/3", "spiffe://td/ns/a/b"];
         for text in known.into_iter().chain(["local-admin", "join-token", "unauthenticated", "seal"]) {
             assert_eq!(Principal::parse(text).map(|p| p.to_string()).as_deref(), Some(text));

@@ -1,17 +1,18 @@
-//! The kinds of what is signed in a namespace, each of which it may do without.
+//! The kinds of certificate and token that a namespace can issue. A namespace can disable each of them.
 
 use serde::{Deserialize, Serialize};
 
-/// A kind of certificate or token (docs/spec/identities.md). New kinds go at the end: the order is stored.
+/// A kind of certificate or token (docs/spec/identities.md). Add new kinds at the end, because the variant index is
+/// persisted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Profile {
-    /// A certificate that says which workload somebody is.
+    /// An X.509-SVID, a certificate that identifies a workload.
     X509Svid,
-    /// A token that says so.
+    /// A JWT-SVID, a token that identifies a workload.
     JwtSvid,
-    /// A certificate without a SPIFFE ID, for TLS servers.
+    /// A TLS server certificate without a SPIFFE ID.
     Server,
-    /// The same for TLS clients.
+    /// A TLS client certificate without a SPIFFE ID.
     Client,
 }
 
@@ -19,7 +20,7 @@ impl Profile {
     /// Every profile, in stored order.
     pub const ALL: [Self; 4] = [Self::X509Svid, Self::JwtSvid, Self::Server, Self::Client];
 
-    /// The name as it is typed and printed.
+    /// Returns the profile's user-facing name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -30,7 +31,7 @@ impl Profile {
         }
     }
 
-    /// The profile of that name.
+    /// Parses a profile's user-facing name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|profile| profile.as_str() == text)

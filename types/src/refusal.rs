@@ -1,10 +1,11 @@
-//! Refusals: answers that say no. A refusal is not a fault; callers match on its reason.
+//! Refusals: expected error responses, as opposed to faults. Callers match on the reason.
 
 use serde::{Deserialize, Serialize};
 
 macro_rules! reasons {
     ($($(#[$doc:meta])* $variant:ident = $text:literal;)*) => {
-        /// Why a request was refused: the stable `reason` of `google.rpc.ErrorInfo`. New reasons go at the end.
+        /// The reason a request was refused, sent as the stable `reason` of `google.rpc.ErrorInfo`. Add new reasons at
+        /// the end.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Reason {
             $($(#[$doc])* $variant,)*
@@ -14,13 +15,13 @@ macro_rules! reasons {
             /// Every reason, in stored order.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
-            /// The text on the wire, UPPER_SNAKE_CASE.
+            /// Returns the wire name, in UPPER_SNAKE_CASE.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $text,)* }
             }
 
-            /// The reason of that text.
+            /// Parses a wire name.
             #[must_use]
             pub fn parse(text: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|reason| reason.as_str() == text)
@@ -30,29 +31,29 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Not there, or not to be seen by this caller: the two look the same (invariant 10).
+    /// The resource does not exist, or the caller may not see it. The two cases are indistinguishable (invariant 10).
     NotFound = "NOT_FOUND";
-    /// The caller is known and may see the thing, but may not do this.
+    /// The caller is authenticated and may see the resource, but may not perform the action.
     PermissionDenied = "PERMISSION_DENIED";
-    /// The name is taken.
+    /// The name is already in use.
     AlreadyExists = "ALREADY_EXISTS";
-    /// A field is malformed or out of its bounds.
+    /// A field is malformed or out of range.
     InvalidArgument = "INVALID_ARGUMENT";
-    /// What the decision rested on has moved; decided again by the leader, else `Aborted`.
-    Stale = "STALE";
-    /// The caller's expectation (etag, `expect`) does not hold.
+    /// A concurrent write changed the preconditions. The leader retries, and returns `Aborted` if conflicts persist.
+    Conflict = "CONFLICT";
+    /// The caller's condition (etag or `expect`) is not met.
     PreconditionFailed = "PRECONDITION_FAILED";
-    /// A bound of `limits.rs` would be passed.
+    /// A limit from `limits.rs` would be exceeded.
     LimitExceeded = "LIMIT_EXCEEDED";
-    /// The request id was used with another body.
+    /// The request ID was already used for a different request.
     RequestIdReused = "REQUEST_ID_REUSED";
-    /// The request id is older than what is remembered, or from the future.
+    /// The request ID is older than the retained idempotency records, or too far in the future.
     RequestIdExpired = "REQUEST_ID_EXPIRED";
     /// The key or version is disabled.
     KeyDisabled = "KEY_DISABLED";
-    /// Ciphertext, context or AAD does not verify, or is not canonical.
+    /// The ciphertext, context or AAD failed authentication, or is not canonical.
     InvalidCiphertext = "INVALID_CIPHERTEXT";
-    /// The rotation is not due: another entry has done it.
+    /// The rotation is no longer due, because another log entry already performed it.
     NotDue = "NOT_DUE";
     /// The namespace does not own this path or DNS name.
     OutsideNamespace = "OUTSIDE_NAMESPACE";
@@ -62,90 +63,92 @@ reasons! {
     CredentialRejected = "CREDENTIAL_REJECTED";
     /// The node is sealed.
     Sealed = "SEALED";
-    /// The node's lease has run out: it may not serve or sign.
-    LeaseExpired = "LEASE_EXPIRED";
-    /// No leader, or no quorum.
+    /// The node may not serve or sign: its lease has expired, it is starting or stopping, or its disk has failed.
+    NodeNotReady = "NODE_NOT_READY";
+    /// The cluster has no leader or no quorum.
     NoQuorum = "NO_QUORUM";
-    /// The cluster has been formed already, or the data folder belongs to another.
+    /// The cluster is already initialized, or the data directory belongs to another cluster.
     AlreadyInitialized = "ALREADY_INITIALIZED";
-    /// The cluster has not been formed yet.
+    /// The cluster is not initialized yet.
     NotInitialized = "NOT_INITIALIZED";
     /// No active authority can sign now.
     NoAuthority = "NO_AUTHORITY";
-    /// The seal refused: wrong passphrase or damaged seal file.
+    /// Unsealing failed, because of a wrong passphrase or a corrupt seal file.
     UnsealFailed = "UNSEAL_FAILED";
-    /// The audit log cannot take a record, so no answer may leave.
+    /// The audit record cannot be written, so the response is withheld.
     AuditUnavailable = "AUDIT_UNAVAILABLE";
-    /// The call exists but this build does not offer it.
+    /// This build does not implement the call.
     Unimplemented = "UNIMPLEMENTED";
-    /// A fault of ours; the log has more.
+    /// An internal error occurred. The node's log has details.
     Internal = "INTERNAL";
-    /// The node is about to stop and takes no new calls: another one answers.
+    /// The node is about to stop and accepts no new calls. Retry on another node.
     Draining = "DRAINING";
-    /// The change is committed, but a node may still serve the state before it: the same request waits for its end.
-    FencePending = "FENCE_PENDING";
+    /// The change is committed, but a node may still serve the previous state. Repeating the request waits for
+    /// propagation.
+    PropagationPending = "PROPAGATION_PENDING";
     /// The node was removed from the cluster and never serves again.
     Removed = "REMOVED";
-    /// The namespace came out of a backup, and nobody has said yet that what it holds may be used.
+    /// The namespace was restored from a backup and has not been released from quarantine.
     RestoreQuarantine = "RESTORE_QUARANTINE";
-    /// The leader's disk is nearly full: no change is taken, reads and cryptography go on.
+    /// The leader's disk is nearly full. Changes are refused, while reads and cryptographic operations continue.
     DiskFull = "DISK_FULL";
-    /// The key or version was destroyed: nobody can use it any more.
+    /// The key or version was destroyed.
     KeyDestroyed = "KEY_DESTROYED";
-    /// The change is committed and fenced, but the ledger does not have it yet: the same request waits for that.
-    LedgerPending = "LEDGER_PENDING";
-    /// The key's algorithm does something else than what is asked for.
+    /// The change is committed and propagated, but not yet in the revocation journal. Repeating the request waits for
+    /// that write.
+    JournalPending = "JOURNAL_PENDING";
+    /// The key's algorithm does not support the requested operation.
     WrongPurpose = "WRONG_PURPOSE";
-    /// A signature or MAC is not one of this message by this version of the key.
+    /// The signature or MAC is not valid for this message and key version.
     InvalidSignature = "INVALID_SIGNATURE";
-    /// The version is below the lowest of its key that may be used.
+    /// The version is below the key's minimum usable version.
     VersionTooOld = "VERSION_TOO_OLD";
-    /// The namespace was destroyed or is about to be: nothing in it is used.
+    /// The namespace is destroyed or scheduled for destruction, so nothing in it can be used.
     NamespaceClosed = "NAMESPACE_CLOSED";
-    /// The version was used for as much as its key's ceiling allows.
+    /// The key version has reached its usage limit.
     UsageExhausted = "USAGE_EXHAUSTED";
-    /// A version that would go is still needed, or may be.
+    /// A key version that would be removed is, or may be, still in use.
     VersionInUse = "VERSION_IN_USE";
-    /// Data and its checksum do not belong together: one of them was changed on its way.
-    DataDamaged = "DATA_DAMAGED";
-    /// Other admins have to agree to the change first.
+    /// The data does not match its checksum, so one of them was corrupted in transit.
+    ChecksumMismatch = "CHECKSUM_MISMATCH";
+    /// The change requires approval by other admins.
     ApprovalRequired = "APPROVAL_REQUIRED";
 }
 
 impl Reason {
-    /// Whether a use of a key ended because the version that it needs may not be used.
+    /// Returns whether a key operation was refused because the required version is disabled, too old or destroyed.
     #[must_use]
-    pub const fn is_of_version(self) -> bool {
+    pub const fn is_version_unusable(self) -> bool {
         matches!(self, Self::KeyDisabled | Self::VersionTooOld | Self::KeyDestroyed)
     }
 }
 
-/// A refusal with a message for the caller. The message never holds key material and never says more than the caller
-/// may know.
+/// A refusal with a message for the caller. The message never contains key material or anything else that the caller
+/// may not know.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Refusal {
-    /// What callers match on.
+    /// The machine-readable reason.
     pub reason: Reason,
-    /// Lower case, no full stop, user input in backticks.
+    /// The human-readable message: lowercase, without a final period, with user input in backticks.
     pub message: String,
 }
 
 impl Refusal {
-    /// A refusal with that reason and message.
+    /// Creates a refusal.
     #[must_use]
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }
     }
 
-    /// "Not there" and "not allowed to see it" in the same words.
+    /// Creates the refusal used both for a missing resource and for one that the caller may not see.
     #[must_use]
     pub fn not_found(kind: &str, name: &impl std::fmt::Display) -> Self {
         Self::new(Reason::NotFound, format!("{kind} `{name}` was not found, or you may not see it"))
     }
 
-    /// The same, of one among several.
+    /// Prefixes the message with `name`, to identify one item among several.
     #[must_use]
-    pub fn about(self, name: &impl std::fmt::Display) -> Self {
+    pub fn with_prefix(self, name: &impl std::fmt::Display) -> Self {
         Self { message: format!("{name}: {}", self.message), ..self }
     }
 }

@@ -1,79 +1,81 @@
-//! Revisions: what a decision was made on, so that `apply` can tell whether it still holds (PROTOCOLS: revisions).
+//! Revisions and preconditions, with which `apply` checks that a decision is still current (PROTOCOLS: revisions).
 
 use serde::{Deserialize, Serialize};
 
 use crate::Time;
 
-/// The log index of the entry that last changed a thing; zero for what does not exist.
+/// The index of the log entry that last changed a resource, or zero if the resource does not exist.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// What a thing that does not exist is at.
+    /// The revision of a resource that does not exist.
     pub const NONE: Self = Self(0);
 }
 
-/// Which life of the cluster it is: 1 from `init`, one more with each restore, zero before there is a cluster.
+/// The cluster's generation: 0 before initialization, 1 after `init`, and incremented by each restore.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
 pub struct Generation(u64);
 
-/// A revision that goes on growing over restores: generation · 2^40 + index. What callers see of revisions (sequences, etags,
-/// read tokens) is this. Below 2^53, so that JSON readers keep it exact.
+/// A revision that keeps increasing across restores: generation · 2^40 + index.
+///
+/// Clients see revisions in this form, as sequences, etags and read tokens. It is below 2^53, so JSON parsers represent
+/// it exactly.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Sequence(u64);
 
-/// A number that no generation or sequence has.
+/// The number is too large for a generation or sequence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OutOfRange(u64);
 
-/// Bits of an index in a sequence.
+/// Number of bits for the log index in a sequence.
 const INDEX_BITS: u32 = 40;
-/// Bits of a generation in a sequence.
+/// Number of bits for the generation in a sequence.
 const GENERATION_BITS: u32 = 13;
 
 impl Generation {
-    /// Before there is a cluster.
+    /// The generation before the cluster is initialized.
     pub const NONE: Self = Self(0);
-    /// What `init` begins.
+    /// The generation that `init` starts.
     pub const FIRST: Self = Self(1);
 
-    /// The number itself.
+    /// Returns the generation as a number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// The life that a restore of this one opens.
+    /// Returns the generation that a restore of this one starts.
     ///
     /// # Errors
-    /// After 8,190 restores.
+    /// Fails after 8,190 restores.
     pub fn next(self) -> Result<Self, OutOfRange> {
         Self::try_from(self.0.saturating_add(1))
     }
 }
 
 impl Sequence {
-    /// The place of a revision in all of a cluster's lives. An index past 2^40 stays at the last one: at ten thousand
-    /// entries a second that is after three years.
+    /// Combines a generation and a revision. The index saturates at 2^40 − 1, which takes over three years at 10,000
+    /// entries per second.
     #[must_use]
-    pub fn of(generation: Generation, revision: Revision) -> Self {
+    pub fn new(generation: Generation, revision: Revision) -> Self {
         Self(generation.0 << INDEX_BITS | revision.0.min((1 << INDEX_BITS) - 1))
     }
 
-    /// The number itself.
+    /// Returns the sequence as a number.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
 
-    /// In which life.
+    /// Returns the generation part.
     #[must_use]
     pub const fn generation(self) -> Generation {
         Generation(self.0 >> INDEX_BITS)
     }
 
-    /// Where in it.
+    /// Returns the revision within the generation.
     #[must_use]
     pub const fn revision(self) -> Revision {
         Revision(self.0 & ((1 << INDEX_BITS) - 1))
@@ -114,22 +116,23 @@ impl std::fmt::Display for Sequence {
 
 impl std::fmt::Display for OutOfRange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "`{}` is past the last generation or sequence", self.0)
+        write!(f, "`{}` is too large for a generation or sequence", self.0)
     }
 }
 
 impl std::error::Error for OutOfRange {}
 
-/// What a decision was made on. `apply` compares each part and refuses with `Reason::Stale` when one has moved.
+/// The revisions that a decision was based on. `apply` compares each one and refuses with `Reason::Conflict` if it has
+/// changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Basis {
-    /// Bumped by operators, agents, nodes, roles and bindings of cluster scope.
+pub struct Preconditions {
+    /// Revision of operators, agents, nodes, roles and cluster-scoped bindings.
     pub global: Revision,
-    /// Bumped by the settings and bindings of the namespace in question; `NONE` for cluster-wide commands.
+    /// Revision of the affected namespace's settings and bindings, or `NONE` for cluster-wide commands.
     pub namespace: Revision,
-    /// The revision of the key, entry or other resource that is changed; `NONE` when it is created.
+    /// Revision of the key, entry or other resource being changed, or `NONE` if it is being created.
     pub resource: Revision,
-    /// The decision does not bind at or after this state time.
+    /// Cluster time at which the decision expires.
     pub valid_until: Time,
 }
 
@@ -138,20 +141,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sequence_grows_over_restores_and_leads_back() {
-        let second = Generation::FIRST.next().expect("a second life");
-        let late = Sequence::of(Generation::FIRST, Revision(u64::MAX));
-        let early = Sequence::of(second, Revision(7));
-        assert!(late < early, "whatever a life reached, the next one is past it");
+    fn sequence_increases_across_restores_and_round_trips() {
+        let second = Generation::FIRST.next().expect("second generation");
+        let late = Sequence::new(Generation::FIRST, Revision(u64::MAX));
+        let early = Sequence::new(second, Revision(7));
+        assert!(late < early, "every sequence of a later generation must be greater");
         assert_eq!((early.generation(), early.revision()), (second, Revision(7)));
         assert_eq!(Sequence::try_from(early.get()), Ok(early));
     }
 
     #[test]
-    fn numbers_out_of_range_are_not_taken() {
-        let last = Generation::try_from((1 << 13) - 1).expect("the last");
+    fn out_of_range_numbers_are_rejected() {
+        let last = Generation::try_from((1 << 13) - 1).expect("last generation");
         assert_eq!(last.next(), Err(OutOfRange(1 << 13)));
-        assert!(Sequence::of(last, Revision(u64::MAX)).get() < 1 << 53);
+        assert!(Sequence::new(last, Revision(u64::MAX)).get() < 1 << 53);
         assert_eq!(Sequence::try_from(1 << 53), Err(OutOfRange(1 << 53)));
     }
 }

@@ -1,54 +1,55 @@
-//! Roles and bindings as data: what `policy::decide` reads and state stores.
+//! Roles and role bindings, which are stored in the state and evaluated by `policy::authorize`.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{NamespaceName, Principal};
 
-/// A named set of rights.
+/// A named set of permissions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Role {
-    /// Everything, everywhere; binds only cluster-wide.
+    /// Full administrative access. It can only be bound at cluster scope.
     Admin,
-    /// Create, rotate, enable and disable keys, and read what they are; no use of their material.
+    /// Create, rotate, enable, disable and describe keys, but not use them.
     KeyAdmin,
-    /// Use keys in every way: encrypt, decrypt, generate data keys, re-encrypt, sign, verify, make and check MACs.
+    /// Perform all key operations: encrypt, decrypt, generate data keys, re-encrypt, sign, verify, and compute and
+    /// verify MACs.
     KeyUser,
-    /// Encrypt, generate data keys and draw random bytes only: a producer that never reads back.
+    /// Only encrypt, generate data keys and generate random bytes. Intended for producers that never decrypt.
     KeyEncrypter,
-    /// Register workloads: entries of the namespace.
+    /// Manage the namespace's workload registration entries.
     EntryAdmin,
-    /// Read the audit log and the cluster's status; changes nothing.
+    /// Read the audit log and the cluster's status, without changing anything.
     Auditor,
-    /// Sign and make MACs only.
+    /// Only sign and compute MACs.
     KeySigner,
-    /// Check signatures and MACs, and read public keys: whoever relies on what others signed.
+    /// Verify signatures and MACs, and read public keys.
     KeyVerifier,
-    /// Hand the identities of the namespace to workloads: for agents, and for nobody else.
+    /// Deliver the namespace's SVIDs to workloads. Only agents can have this role.
     Deliverer,
 }
 
-/// Where a role holds.
+/// The scope in which a role applies.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Scope {
     /// The whole cluster.
     Cluster,
-    /// One namespace and everything in it.
+    /// One namespace and all its resources.
     Namespace(NamespaceName),
 }
 
-/// One grant: who, what, where. There are no denials: what nothing grants is denied.
+/// Grants a role to a principal in a scope. There are no deny rules: anything not granted is denied.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Binding {
-    /// To whom: operators, workloads and agents; nobody else is ever bound.
+    /// The grantee, which is always an operator, workload or agent.
     pub principal: Principal,
-    /// What.
+    /// The granted role.
     pub role: Role,
-    /// Where.
+    /// The scope in which the role applies.
     pub scope: Scope,
 }
 
 impl Role {
-    /// Every role, in the order in which they are shown.
+    /// Every role, in display order.
     pub const ALL: [Self; 9] = [
         Self::Admin,
         Self::KeyAdmin,
@@ -61,7 +62,7 @@ impl Role {
         Self::Deliverer,
     ];
 
-    /// The name as it is typed and printed.
+    /// Returns the role's user-facing name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -77,7 +78,7 @@ impl Role {
         }
     }
 
-    /// The role of that name.
+    /// Parses a role's user-facing name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.as_str() == text)

@@ -1,42 +1,44 @@
-//! SPIFFE IDs and trust domains (SPIFFE-ID §2): parsed once, well formed from then on.
+//! Validated SPIFFE IDs and trust domains (SPIFFE-ID §2).
 
 use serde::{Deserialize, Serialize};
 
 use crate::NamespaceName;
 use crate::limits::{SPIFFE_ID_BYTES_MAX, TRUST_DOMAIN_BYTES_MAX};
 
-/// Which rule of SPIFFE-ID §2 a text breaks.
+/// The rule of SPIFFE-ID §2 that an input violates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SpiffeIdError {
-    /// Longer than 2,048 bytes, or a trust domain longer than 255.
+    /// The ID is longer than 2,048 bytes, or the trust domain is longer than 255.
     TooLong,
     /// The scheme is not `spiffe`.
     WrongScheme,
     /// The trust domain is empty.
     MissingTrustDomain,
-    /// A trust domain holds only lowercase letters, digits, dots, hyphens and underscores: no user, port or escape.
+    /// The trust domain contains something other than lowercase letters, digits, dots, hyphens and underscores, such as
+    /// userinfo, a port or an escape.
     BadTrustDomainCharacter,
-    /// A path holds only letters, digits, dots, hyphens and underscores: no escape, query or fragment.
+    /// A path segment contains something other than letters, digits, dots, hyphens and underscores, such as an escape,
+    /// query or fragment.
     BadPathCharacter,
-    /// A segment is empty; this includes a trailing slash.
+    /// A path segment is empty, or the path has a trailing slash.
     EmptySegment,
     /// A segment is `.` or `..`.
     DotSegment,
-    /// The id of a workload needs a path.
+    /// A workload ID has no path.
     MissingPath,
 }
 
 impl std::fmt::Display for SpiffeIdError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::TooLong => "a SPIFFE ID has at most 2048 bytes and a trust domain at most 255",
-            Self::WrongScheme => "a SPIFFE ID starts with `spiffe://`",
+            Self::TooLong => "a SPIFFE ID must be at most 2048 bytes long, and a trust domain at most 255",
+            Self::WrongScheme => "a SPIFFE ID must start with `spiffe://`",
             Self::MissingTrustDomain => "the trust domain is missing",
             Self::BadTrustDomainCharacter => {
-                "a trust domain may hold only lowercase letters, digits, dots, hyphens and underscores"
+                "a trust domain may contain only lowercase letters, digits, dots, hyphens and underscores"
             }
             Self::BadPathCharacter => {
-                "a path may hold only letters, digits, dots, hyphens and underscores between its slashes"
+                "a path may contain only letters, digits, dots, hyphens and underscores between its slashes"
             }
             Self::EmptySegment => "a path segment is empty, or the path ends with a slash",
             Self::DotSegment => "a path segment may not be `.` or `..`",
@@ -62,10 +64,10 @@ pub struct SpiffeId {
 }
 
 impl TrustDomain {
-    /// Parses a bare trust domain name such as `example.org`. Uppercase is folded (§2.4), never emitted.
+    /// Parses a bare trust domain name such as `example.org`. Uppercase letters are converted to lowercase (§2.4).
     ///
     /// # Errors
-    /// The rule that the text breaks.
+    /// Returns the rule that the text violates.
     pub fn parse(text: &str) -> Result<Self, SpiffeIdError> {
         if text.is_empty() {
             return Err(SpiffeIdError::MissingTrustDomain);
@@ -73,30 +75,30 @@ impl TrustDomain {
         if text.len() > TRUST_DOMAIN_BYTES_MAX {
             return Err(SpiffeIdError::TooLong);
         }
-        let folded = text.to_ascii_lowercase();
-        let good = |b: u8| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' | b'_');
-        if !folded.bytes().all(good) {
+        let lowercase = text.to_ascii_lowercase();
+        let is_allowed = |b: u8| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' | b'_');
+        if !lowercase.bytes().all(is_allowed) {
             return Err(SpiffeIdError::BadTrustDomainCharacter);
         }
-        Ok(Self(folded.into()))
+        Ok(Self(lowercase.into()))
     }
 
-    /// The bare name.
+    /// Returns the name, without the `spiffe://` scheme.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The trust domain's own SPIFFE ID: no path. Authorities carry it (X509-SVID §3.1).
+    /// Returns the trust domain's own SPIFFE ID, which has no path. Authority certificates contain it (X509-SVID §3.1).
     #[must_use]
     pub fn id(&self) -> SpiffeId {
         SpiffeId { domain: self.clone(), path: "".into() }
     }
 
-    /// The id of a workload in this trust domain.
+    /// Returns the ID of the workload with the given path in this trust domain.
     ///
     /// # Errors
-    /// When the path breaks a rule, is empty, or the whole is too long to issue.
+    /// Fails if the path is invalid or empty, or the resulting ID is too long.
     pub fn workload(&self, path: &str) -> Result<SpiffeId, SpiffeIdError> {
         check_path(path)?;
         if path.is_empty() {
@@ -111,10 +113,10 @@ impl TrustDomain {
 }
 
 impl SpiffeId {
-    /// Parses `spiffe://{trust domain}{path}`; scheme and trust domain are folded to lowercase.
+    /// Parses `spiffe://{trust domain}{path}`. The scheme and trust domain are converted to lowercase.
     ///
     /// # Errors
-    /// The first rule of SPIFFE-ID §2 that the text breaks.
+    /// Returns the first rule of SPIFFE-ID §2 that the text violates.
     pub fn parse(text: &str) -> Result<Self, SpiffeIdError> {
         if text.len() > SPIFFE_ID_BYTES_MAX {
             return Err(SpiffeIdError::TooLong);
@@ -131,19 +133,19 @@ impl SpiffeId {
         Ok(Self { domain, path: path.into() })
     }
 
-    /// The trust domain it belongs to.
+    /// Returns the ID's trust domain.
     #[must_use]
     pub fn trust_domain(&self) -> &TrustDomain {
         &self.domain
     }
 
-    /// The path, empty or starting with a slash.
+    /// Returns the path, which is empty or starts with a slash.
     #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// Whether a namespace owns it: its path lies strictly under `/ns/{ns}/` (invariant 13).
+    /// Returns whether the namespace owns the ID, meaning that its path is strictly under `/ns/{ns}/` (invariant 13).
     #[must_use]
     pub fn is_owned_by(&self, ns: &NamespaceName) -> bool {
         self.path
@@ -153,7 +155,7 @@ impl SpiffeId {
             .is_some_and(|rest| !rest.is_empty())
     }
 
-    /// The namespace segment of `/ns/{ns}/…`, when it has that shape.
+    /// Returns the namespace if the path has the form `/ns/{ns}/…`.
     #[must_use]
     pub fn namespace(&self) -> Option<NamespaceName> {
         let (ns, rest) = self.path.strip_prefix("/ns/")?.split_once('/')?;
@@ -161,7 +163,7 @@ impl SpiffeId {
     }
 }
 
-/// SPIFFE-ID §2.2: segments of `[a-zA-Z0-9.-_]`, none empty, none `.` or `..`.
+/// Validates a path (SPIFFE-ID §2.2). Segments consist of `[a-zA-Z0-9._-]` and must not be empty, `.` or `..`.
 fn check_path(path: &str) -> Result<(), SpiffeIdError> {
     if path.is_empty() {
         return Ok(());
@@ -237,61 +239,61 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn refused(text: &str, why: SpiffeIdError) {
-        assert_eq!(SpiffeId::parse(text), Err(why), "{text}");
+    fn assert_rejected(text: &str, expected: SpiffeIdError) {
+        assert_eq!(SpiffeId::parse(text), Err(expected), "{text}");
     }
 
     #[test]
-    fn p01_the_scheme_is_spiffe() {
+    fn p01_scheme_must_be_spiffe() {
         for text in ["http://td/a", "spiffe:/td/a", "spiffe", "", "spiffé://td/a"] {
-            refused(text, SpiffeIdError::WrongScheme);
+            assert_rejected(text, SpiffeIdError::WrongScheme);
         }
     }
 
     #[test]
     fn p02_the_trust_domain_is_not_empty() {
-        refused("spiffe:///a", SpiffeIdError::MissingTrustDomain);
-        refused("spiffe://", SpiffeIdError::MissingTrustDomain);
+        assert_rejected("spiffe:///a", SpiffeIdError::MissingTrustDomain);
+        assert_rejected("spiffe://", SpiffeIdError::MissingTrustDomain);
     }
 
     #[test]
     fn p03_no_query_and_no_fragment_even_when_empty() {
         for text in ["spiffe://td/a?", "spiffe://td/a#", "spiffe://td/a?b=c", "spiffe://td/a#b"] {
-            refused(text, SpiffeIdError::BadPathCharacter);
+            assert_rejected(text, SpiffeIdError::BadPathCharacter);
         }
-        refused("spiffe://td?", SpiffeIdError::BadTrustDomainCharacter);
+        assert_rejected("spiffe://td?", SpiffeIdError::BadTrustDomainCharacter);
     }
 
     #[test]
     fn p04_no_user_and_no_port() {
         for text in ["spiffe://u@td/x", "spiffe://td:80/x", "spiffe://td:/x"] {
-            refused(text, SpiffeIdError::BadTrustDomainCharacter);
+            assert_rejected(text, SpiffeIdError::BadTrustDomainCharacter);
         }
     }
 
     #[test]
     fn p05_p06_the_host_is_plain_text() {
-        refused("spiffe://t%64/x", SpiffeIdError::BadTrustDomainCharacter);
-        refused("spiffe://[::1]/x", SpiffeIdError::BadTrustDomainCharacter);
+        assert_rejected("spiffe://t%64/x", SpiffeIdError::BadTrustDomainCharacter);
+        assert_rejected("spiffe://[::1]/x", SpiffeIdError::BadTrustDomainCharacter);
         assert!(SpiffeId::parse("spiffe://10.0.0.1/x").is_ok());
         assert!(SpiffeId::parse("spiffe://a_b-c.d/x").is_ok());
     }
 
     #[test]
     fn p07_p10_segments_are_plain_text_and_case_sensitive() {
-        refused("spiffe://td/a%41", SpiffeIdError::BadPathCharacter);
-        refused("spiffe://td/a b", SpiffeIdError::BadPathCharacter);
-        refused("spiffe://td/ä", SpiffeIdError::BadPathCharacter);
+        assert_rejected("spiffe://td/a%41", SpiffeIdError::BadPathCharacter);
+        assert_rejected("spiffe://td/a b", SpiffeIdError::BadPathCharacter);
+        assert_rejected("spiffe://td/ä", SpiffeIdError::BadPathCharacter);
         assert_ne!(SpiffeId::parse("spiffe://td/a"), SpiffeId::parse("spiffe://td/A"));
     }
 
     #[test]
     fn p08_p09_no_empty_dot_or_trailing_segment() {
-        refused("spiffe://td//a", SpiffeIdError::EmptySegment);
-        refused("spiffe://td/a/", SpiffeIdError::EmptySegment);
-        refused("spiffe://td/", SpiffeIdError::EmptySegment);
-        refused("spiffe://td/./a", SpiffeIdError::DotSegment);
-        refused("spiffe://td/a/..", SpiffeIdError::DotSegment);
+        assert_rejected("spiffe://td//a", SpiffeIdError::EmptySegment);
+        assert_rejected("spiffe://td/a/", SpiffeIdError::EmptySegment);
+        assert_rejected("spiffe://td/", SpiffeIdError::EmptySegment);
+        assert_rejected("spiffe://td/./a", SpiffeIdError::DotSegment);
+        assert_rejected("spiffe://td/a/..", SpiffeIdError::DotSegment);
         assert!(SpiffeId::parse("spiffe://td/.../a").is_ok());
     }
 
@@ -305,15 +307,16 @@ mod tests {
     fn p12_bounds() {
         let longest = format!("spiffe://td/{}", "a".repeat(2_048 - "spiffe://td/".len()));
         assert!(SpiffeId::parse(&longest).is_ok());
-        refused(&format!("{longest}a"), SpiffeIdError::TooLong);
+        assert_rejected(&format!("{longest}a"), SpiffeIdError::TooLong);
         assert!(TrustDomain::parse(&"a".repeat(255)).is_ok());
         assert_eq!(TrustDomain::parse(&"a".repeat(256)), Err(SpiffeIdError::TooLong));
     }
 
     #[test]
-    fn a_namespace_owns_only_what_is_strictly_under_its_path() {
-        let ns = NamespaceName::parse("pay").expect("a name");
-        let owned = |path: &str| SpiffeId::parse(&format!("spiffe://td{path}")).expect("an id").is_owned_by(&ns);
+    fn namespace_owns_only_ids_under_its_path() {
+        let ns = NamespaceName::parse("pay").expect("valid name");
+        let owned =
+            |path: &str| SpiffeId::parse(&format!("spiffe://td{path}")).expect("valid SPIFFE ID").is_owned_by(&ns);
         assert!(owned("/ns/pay/api"));
         for path in ["", "/ns/pay", "/ns/payx/api", "/ns/other/api", "/chancery/node", "/NS/pay/api"] {
             assert!(!owned(path), "{path}");

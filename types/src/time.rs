@@ -1,4 +1,4 @@
-//! Time as the state machine knows it: milliseconds since the Unix epoch, handed in, never read here.
+//! Timestamps and durations in milliseconds for the state machine. This module never reads a clock.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,41 +6,41 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Time(pub u64);
 
-/// A length of time in milliseconds.
+/// A duration in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Millis(pub u64);
 
 impl Time {
-    /// The earliest time; before it nothing is due and everything has expired.
+    /// The earliest representable time, the Unix epoch.
     pub const EPOCH: Self = Self(0);
-    /// A time that never comes.
+    /// The latest representable time, used to mean "never".
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// The time `length` after this one, saturating at [`Time::NEVER`].
+    /// Adds a duration, saturating at [`Time::NEVER`].
     #[must_use]
-    pub const fn after(self, length: Millis) -> Self {
-        Self(self.0.saturating_add(length.0))
+    pub const fn after(self, duration: Millis) -> Self {
+        Self(self.0.saturating_add(duration.0))
     }
 
-    /// The time `length` before this one, saturating at [`Time::EPOCH`].
+    /// Subtracts a duration, saturating at [`Time::EPOCH`].
     #[must_use]
-    pub const fn before(self, length: Millis) -> Self {
-        Self(self.0.saturating_sub(length.0))
+    pub const fn before(self, duration: Millis) -> Self {
+        Self(self.0.saturating_sub(duration.0))
     }
 
-    /// How long from `earlier` to this time; zero when it is not earlier.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Millis {
         Millis(self.0.saturating_sub(earlier.0))
     }
 
-    /// Whole seconds since the epoch, rounded down, as X.509 and JWT count.
+    /// Returns whole seconds since the epoch, rounded down, as used in X.509 and JWTs.
     #[must_use]
     pub const fn as_unix_seconds(self) -> u64 {
         self.0 / 1_000
     }
 
-    /// RFC 3339 in UTC with seconds, for example `2026-11-22T14:53:09Z`.
+    /// Formats the time as RFC 3339 in UTC with second precision, for example `2026-11-22T14:53:09Z`.
     #[must_use]
     pub fn to_rfc3339(self) -> String {
         i64::try_from(self.as_unix_seconds())
@@ -52,28 +52,28 @@ impl Time {
 }
 
 impl Millis {
-    /// No time at all.
+    /// The zero duration.
     pub const ZERO: Self = Self(0);
 
-    /// A length in whole seconds.
+    /// Creates a duration from seconds.
     #[must_use]
     pub const fn from_secs(secs: u64) -> Self {
         Self(secs.saturating_mul(1_000))
     }
 
-    /// A length in whole hours.
+    /// Creates a duration from hours.
     #[must_use]
     pub const fn from_hours(hours: u64) -> Self {
         Self::from_secs(hours.saturating_mul(3_600))
     }
 
-    /// A length in whole days.
+    /// Creates a duration from days.
     #[must_use]
     pub const fn from_days(days: u64) -> Self {
         Self::from_hours(days.saturating_mul(24))
     }
 
-    /// The same length for the standard library.
+    /// Converts to a [`std::time::Duration`].
     #[must_use]
     pub const fn to_std(self) -> std::time::Duration {
         std::time::Duration::from_millis(self.0)
@@ -99,7 +99,7 @@ impl std::fmt::Debug for Millis {
 }
 
 impl std::fmt::Display for Millis {
-    /// The two largest units that matter: `90d`, `9h 12m`, `1.4s`, `10ms`.
+    /// Formats the duration with at most two units, for example `90d`, `9h 12m`, `1.4s` or `10ms`.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let secs = self.0 / 1_000;
         let (days, hours, minutes) = (secs / 86_400, secs / 3_600 % 24, secs / 60 % 60);
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_print_their_largest_units() {
+    fn durations_display_largest_units() {
         let table = [
             (Millis::ZERO, "0ms"),
             (Millis(10), "10ms"),
@@ -136,8 +136,8 @@ mod tests {
             (Millis::from_secs(3_600 * 59 + 720), "2d 11h"),
             (Millis::from_days(90), "90d"),
         ];
-        for (length, text) in table {
-            assert_eq!(length.to_string(), text);
+        for (duration, text) in table {
+            assert_eq!(duration.to_string(), text);
         }
     }
 

@@ -1,4 +1,5 @@
-//! The user whose files an agent writes. For the entries it is as if a process of theirs had asked, of whose program nothing is known.
+//! The user who owns delivered files. Entries are matched as if a process of this user with an unknown executable had
+//! called.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;
@@ -6,7 +7,7 @@ use std::ffi::CString;
 use ca::Selector;
 use nix::unistd::{Uid, User, getgrouplist};
 
-/// A user of this host.
+/// A user account on this host.
 #[derive(Clone, Debug)]
 pub(super) struct Account {
     pub(super) uid: u32,
@@ -16,26 +17,29 @@ pub(super) struct Account {
 }
 
 impl Account {
-    /// The user of that name or number, or `uid:gid` for one that the host has no name for.
-    pub(super) fn find(text: &str) -> Result<Self, String> {
+    /// Looks up a user by name or uid. Also accepts `uid:gid`, which needs no entry in the user database.
+    pub(super) fn lookup(text: &str) -> Result<Self, String> {
         if let Some((uid, gid)) = text.split_once(':') {
-            let number = |text: &str| text.parse().map_err(|_| format!("`{text}` is no number: write uid:gid"));
+            let number = |text: &str| text.parse().map_err(|_| format!("`{text}` is not a number: expected uid:gid"));
             let (uid, gid) = (number(uid)?, number(gid)?);
             return Ok(Self { uid, gid, groups: [gid].into() });
         }
-        let found = match text.parse() {
+        let result = match text.parse() {
             Ok(uid) => User::from_uid(Uid::from_raw(uid)),
             Err(_) => User::from_name(text),
         };
-        let user = found.map_err(|error| format!("user `{text}`: {error}"))?;
-        let user = user.ok_or_else(|| format!("there is no user `{text}` here; uid:gid needs none"))?;
+        let user = result.map_err(|error| format!("cannot look up user `{text}`: {error}"))?;
+        let user = user.ok_or_else(|| {
+            format!("no user `{text}` exists on this host; use uid:gid for a user without an account")
+        })?;
         let groups = CString::new(user.name).ok().and_then(|name| getgrouplist(&name, user.gid).ok());
         let groups = groups.unwrap_or_default().into_iter().map(nix::unistd::Gid::as_raw);
         Ok(Self { uid: user.uid.as_raw(), gid: user.gid.as_raw(), groups: groups.chain([user.gid.as_raw()]).collect() })
     }
 
-    /// What holds for every process of theirs. An entry that asks for a program as well is for whoever runs that program, and not for a file.
-    pub(super) fn facts(&self) -> BTreeSet<Selector> {
+    /// Returns the selectors that all processes of this user share. Entries that also select an executable therefore
+    /// never match a file delivery.
+    pub(super) fn selectors(&self) -> BTreeSet<Selector> {
         self.groups.iter().copied().map(Selector::UnixGid).chain([Selector::UnixUid(self.uid)]).collect()
     }
 }
@@ -45,13 +49,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_are_found_by_name_and_number() {
-        let (root, zero) = (Account::find("root").expect("is there"), Account::find("0").expect("is there"));
-        assert_eq!((root.uid, root.gid, root.facts()), (0, 0, zero.facts()));
-        let nameless = Account::find("4001:4002").expect("needs no name");
-        assert_eq!(nameless.facts(), [Selector::UnixUid(4001), Selector::UnixGid(4002)].into());
-        for bad in ["", "no such user", "1:", "a:b"] {
-            assert!(Account::find(bad).is_err(), "{bad}");
+    fn looks_up_users_by_name_and_number() {
+        let (root, by_uid) =
+            (Account::lookup("root").expect("should exist"), Account::lookup("0").expect("should exist"));
+        assert_eq!((root.uid, root.gid, root.selectors()), (0, 0, by_uid.selectors()));
+        let numeric = Account::lookup("4001:4002").expect("uid:gid should need no account");
+        assert_eq!(numeric.selectors(), [Selector::UnixUid(4001), Selector::UnixGid(4002)].into());
+        for invalid in ["", "no such user", "1:", "a:b"] {
+            assert!(Account::lookup(invalid).is_err(), "{invalid}");
         }
     }
 }

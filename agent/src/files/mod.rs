@@ -1,10 +1,12 @@
-//! Identities as files, for programs that cannot call the Workload API: nginx, HAProxy, whatever runs on a Java keystore.
+//! Writes SVIDs to files for programs that cannot call the Workload API, such as nginx, HAProxy or users of a Java
+//! keystore.
 //!
-//! Each file is replaced in one step, and the program is told when all of them are new. What a program gets this way is what any process of its
-//! user could fetch by itself: entries that ask for more than user and groups are not for files. Specified in `docs/spec/workload-api.md`.
+//! Each file is replaced atomically, and the program is notified after all files are written. The files contain only
+//! what any process of the same user could fetch itself, so entries that select more about a process than its user and
+//! groups do not match. See `docs/spec/workload-api.md`.
 
 mod account;
-mod after;
+mod reload;
 
 use std::fs::{self, Permissions};
 use std::io::{self, Read as _, Write as _};
@@ -19,259 +21,279 @@ use types::SpiffeId;
 use zeroize::Zeroizing;
 
 use self::account::Account;
-use self::after::After;
-use crate::compose::{Matched, foreign, matching};
+use self::reload::ReloadAction;
+use crate::cluster_sync::Backoff;
+use crate::context::WorkloadContext;
 use crate::error::AgentError;
-use crate::folder;
-use crate::follow::Pause;
-use crate::hub::Hub;
+use crate::responses::{MatchedEntry, federated_bundles, match_entries};
+use crate::safe_fs;
 use crate::svid::Svid;
-use crate::upstream::{Snapshot, Taken};
-use crate::view::{Certificate, Reader, View};
+use crate::upstream::{BundleProgress, Snapshot};
+use crate::view::{SvidStatus, View, ViewReader};
 
-/// What is written, each of them whole.
-const CHAIN: &str = "svid.pem";
-const KEY: &str = "key.pem";
-const BUNDLE: &str = "bundle.pem";
-/// Key and certificate in one, so that nobody reads one of each pair.
-const BOTH: &str = "identity.pem";
-const BUNDLES: &str = "bundles.json";
-const KEYSTORE: &str = "identity.p12";
-/// There while files are new and the program has not been told, also when the agent was killed in between.
-const OWED: &str = ".owed";
-/// Begins the names of files that are being written. One that is left of an agent that was killed may hold a key.
-const UNFINISHED: &str = ".new-";
+/// The certificate chain, leaf first.
+const CHAIN_FILE: &str = "svid.pem";
+const KEY_FILE: &str = "key.pem";
+const BUNDLE_FILE: &str = "bundle.pem";
+/// The key and chain in one file, so that a reader always gets a matching pair.
+const IDENTITY_FILE: &str = "identity.pem";
+const BUNDLE_MAP_FILE: &str = "bundles.json";
+const KEYSTORE_FILE: &str = "identity.p12";
+/// Marker file that exists from the first write until the program has been notified. It survives a crash of the agent.
+const RELOAD_MARKER_FILE: &str = ".owed";
+/// Prefix of temporary files. One left behind by a crash may contain a private key.
+const TEMP_FILE_PREFIX: &str = ".new-";
 /// Name of the entry in the keystore.
-const ALIAS: &str = "svid";
+const KEYSTORE_ALIAS: &str = "svid";
 
-/// The files of one program.
+/// The configuration for delivering an SVID to one program as files.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Delivery {
-    /// Where they are written; absolute, made when missing, and writable by nobody but root and the agent.
-    pub folder: PathBuf,
-    /// Whose files they are: the name or number of a user, or `uid:gid`.
+pub struct FileDelivery {
+    /// The absolute path of the output directory. Created if missing, and must be writable only by root and the agent.
+    pub directory: PathBuf,
+    /// The owner of the files: a user name, a uid or `uid:gid`.
     pub user: String,
-    /// The identity with this id instead of the default one.
+    /// Selects the identity with this SPIFFE ID instead of the default identity.
     pub spiffe_id: Option<SpiffeId>,
-    /// The identity with this hint instead of the default one.
+    /// Selects the identity with this hint instead of the default identity.
     pub hint: Option<String>,
-    /// Writes a PKCS#12 keystore as well, under the password in this file of mode 0600.
+    /// If set, a PKCS#12 keystore is also written, protected by the password in this file (mode 0600).
     pub pkcs12_password_file: Option<PathBuf>,
-    /// Sent to the program when its files are new: HUP, USR1, USR2, INT or TERM.
+    /// The signal to send to the program after an update: HUP, USR1, USR2, INT or TERM.
     pub signal: Option<String>,
-    /// Where the program writes its process id.
+    /// The file that contains the program's process ID.
     pub pid_file: Option<PathBuf>,
-    /// Run when the files are new, instead of a signal: a program and its arguments. It runs as the agent's user.
+    /// A program and its arguments to run after an update, instead of sending a signal. It runs as the agent's user.
     #[serde(default)]
     pub command: Vec<String>,
 }
 
-/// A delivery that can be made.
+/// Writes the files of one validated [`FileDelivery`].
 #[derive(Debug)]
-pub(crate) struct Prepared {
-    delivery: Delivery,
+pub(crate) struct FileWriter {
+    delivery: FileDelivery,
     account: Account,
-    after: After,
+    reload: ReloadAction,
 }
 
-/// What a program is to have.
-struct Content {
-    /// Name, content, and whether it is for everybody to read.
+/// The desired content of the output directory.
+struct FileSet {
+    /// The name and content of each file, and whether it is world-readable.
     files: Vec<(&'static str, Zeroizing<Vec<u8>>, bool)>,
-    keystore: Option<Keystore>,
+    keystore: Option<KeystoreInput>,
 }
 
-/// What goes into a keystore. It is slow to make and differs each time, so it is made when the others are new.
-struct Keystore {
+/// The input for a keystore. Encoding is slow and not deterministic, so it is done only if other files changed or the
+/// keystore is missing.
+struct KeystoreInput {
     svid: Arc<Svid>,
     roots: Vec<Vec<u8>>,
     password: Zeroizing<String>,
 }
 
-impl Prepared {
-    /// Checks what can be checked before there is an identity.
+impl FileWriter {
+    /// Validates the configuration and creates the output directory.
     ///
     /// # Errors
-    /// What is wrong with it.
-    pub(crate) fn new(delivery: Delivery) -> Result<Self, AgentError> {
-        let unusable = |why: String| AgentError::Delivery { folder: delivery.folder.clone(), why };
-        if !delivery.folder.is_absolute() {
-            return Err(unusable("the path is not absolute".to_owned()));
+    /// Fails if the directory, the user or the reload action is invalid.
+    pub(crate) fn new(delivery: FileDelivery) -> Result<Self, AgentError> {
+        let delivery_error = |reason: String| AgentError::Delivery { dir: delivery.directory.clone(), reason };
+        if !delivery.directory.is_absolute() {
+            return Err(delivery_error("the path is not absolute".to_owned()));
         }
-        let account = Account::find(&delivery.user).map_err(unusable)?;
-        let after = After::of(&delivery).map_err(unusable)?;
-        folder::open_to_the_root(&delivery.folder).map_err(|error| unusable(error.to_string()))?;
-        Ok(Self { delivery, account, after })
+        let account = Account::lookup(&delivery.user).map_err(delivery_error)?;
+        let reload = ReloadAction::from_delivery(&delivery).map_err(delivery_error)?;
+        safe_fs::ensure_dir_strict(&delivery.directory).map_err(|error| delivery_error(error.to_string()))?;
+        Ok(Self { delivery, account, reload })
     }
 
-    /// Brings the files to what the program is by that view; none while its certificate is on the way.
-    async fn bring(self: &Arc<Self>, hub: &Hub, views: &mut Reader, view: &View) -> Result<Option<Taken>, String> {
-        views.has_read(view, []);
+    /// Updates the files to match `view` and notifies the program. Returns `None` if the SVID is not available yet.
+    async fn sync_files(
+        self: &Arc<Self>,
+        context: &WorkloadContext,
+        views: &mut ViewReader,
+        view: &View,
+    ) -> Result<Option<BundleProgress>, String> {
+        views.mark_read(view, []);
         let Some(snapshot) = &view.snapshot else { return Ok(None) };
-        let mut facts = self.account.facts();
-        facts.extend(snapshot.node().iter().cloned());
-        let matched = matching(snapshot, &facts).unwrap_or_default();
-        let Some(chosen) = matched.iter().find(|one| self.is_wanted(one)) else {
-            self.redact()?;
-            return Ok(Some(Taken { sequence: snapshot.bundle().sequence, replaced: true }));
+        let mut selectors = self.account.selectors();
+        selectors.extend(snapshot.node_selectors().iter().cloned());
+        let matched = match_entries(snapshot, &selectors).unwrap_or_default();
+        let Some(selected) = matched.iter().find(|entry_match| self.is_selected(entry_match)) else {
+            self.remove_files()?;
+            return Ok(Some(BundleProgress { sequence: snapshot.bundle().sequence, replaced: true }));
         };
-        views.has_read(view, [&chosen.workload]);
-        // When the agent stops nobody takes it any more.
-        let _ = hub.wanted.send([chosen.workload.clone()].into()).await;
-        let (svid, replaced) = match view.certificate(&chosen.workload) {
-            Certificate::Ready(svid) => (svid, true),
-            Certificate::Replacing(svid) => (svid, false),
-            // The files that are there last as long as their certificate.
-            Certificate::Pending | Certificate::Failed(_) => return Ok(None),
+        views.mark_read(view, [&selected.workload]);
+        // Sending fails only while the agent is stopping.
+        let _ = context.svid_requests.send([selected.workload.clone()].into()).await;
+        let (svid, replaced) = match view.svid_status(&selected.workload) {
+            SvidStatus::Ready(svid) => (svid, true),
+            SvidStatus::Replacing(svid) => (svid, false),
+            // Keep the existing files, which stay usable until their certificate expires.
+            SvidStatus::Pending | SvidStatus::Failed(_) => return Ok(None),
         };
-        let content = self.content(svid, &matched, snapshot)?;
+        let content = self.build_file_set(svid, &matched, snapshot)?;
         let this = Arc::clone(self);
-        let written = tokio::task::spawn_blocking(move || this.write(content)).await;
-        written.map_err(|broken| broken.to_string())??;
-        if self.owes() {
-            let (folder, id) = (self.delivery.folder.display(), &chosen.identity.spiffe_id);
-            tracing::info!(%folder, spiffe_id = %id, "new files are there");
-            self.after.tell(&self.delivery.folder).await?;
-            fs::remove_file(self.delivery.folder.join(OWED)).map_err(|error| format!("`{folder}`: {error}"))?;
+        let result = tokio::task::spawn_blocking(move || this.write(content)).await;
+        result.map_err(|join_error| join_error.to_string())??;
+        if self.is_reload_pending() {
+            let (dir, id) = (self.delivery.directory.display(), &selected.identity.spiffe_id);
+            tracing::info!(%dir, spiffe_id = %id, "updated the SVID files");
+            self.reload.notify(&self.delivery.directory).await?;
+            fs::remove_file(self.delivery.directory.join(RELOAD_MARKER_FILE))
+                .map_err(|error| format!("`{dir}`: {error}"))?;
         }
-        Ok(Some(Taken { sequence: snapshot.bundle().sequence, replaced }))
+        Ok(Some(BundleProgress { sequence: snapshot.bundle().sequence, replaced }))
     }
 
-    fn owes(&self) -> bool {
-        self.delivery.folder.join(OWED).exists()
+    fn is_reload_pending(&self) -> bool {
+        self.delivery.directory.join(RELOAD_MARKER_FILE).exists()
     }
 
-    fn is_wanted(&self, one: &Matched<'_>) -> bool {
-        let Delivery { spiffe_id, hint, .. } = &self.delivery;
-        spiffe_id.as_ref().is_none_or(|id| *id == one.identity.spiffe_id)
-            && hint.as_ref().is_none_or(|hint| *hint == one.entry.spec.hint)
+    fn is_selected(&self, entry_match: &MatchedEntry<'_>) -> bool {
+        let FileDelivery { spiffe_id, hint, .. } = &self.delivery;
+        spiffe_id.as_ref().is_none_or(|id| *id == entry_match.identity.spiffe_id)
+            && hint.as_ref().is_none_or(|hint| *hint == entry_match.entry.spec.hint)
     }
 
-    fn content(&self, svid: &Arc<Svid>, matched: &[Matched<'_>], snapshot: &Snapshot) -> Result<Content, String> {
-        let (chain, key, own) = (svid.chain_pem(), svid.key_pem(), snapshot.bundle());
-        let bundles = std::iter::once(own).chain(foreign(matched, snapshot));
+    fn build_file_set(
+        &self,
+        svid: &Arc<Svid>,
+        matched: &[MatchedEntry<'_>],
+        snapshot: &Snapshot,
+    ) -> Result<FileSet, String> {
+        let (chain, key, local_bundle) = (svid.chain_pem(), svid.key_pem(), snapshot.bundle());
+        let bundles = std::iter::once(local_bundle).chain(federated_bundles(matched, snapshot));
         let bytes = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
-        let both = Zeroizing::new([key.as_bytes(), chain.as_bytes()].concat());
+        let key_and_chain = Zeroizing::new([key.as_bytes(), chain.as_bytes()].concat());
         let password = self.delivery.pkcs12_password_file.as_deref().map(read_password).transpose()?;
-        Ok(Content {
-            // The key first: whoever sees the new certificate finds its key.
+        Ok(FileSet {
+            // Write the key first, so that it is in place when a reader sees the new certificate.
             files: vec![
-                (KEY, bytes(&key), false),
-                (CHAIN, bytes(&chain), true),
-                (BOTH, both, false),
-                (BUNDLE, bytes(&own.roots_pem()), true),
-                (BUNDLES, bytes(&ca::Bundle::map_json(bundles)), true),
+                (KEY_FILE, bytes(&key), false),
+                (CHAIN_FILE, bytes(&chain), true),
+                (IDENTITY_FILE, key_and_chain, false),
+                (BUNDLE_FILE, bytes(&local_bundle.roots_pem()), true),
+                (BUNDLE_MAP_FILE, bytes(&ca::Bundle::map_json(bundles)), true),
             ],
-            keystore: password.map(|password| Keystore { svid: Arc::clone(svid), roots: own.roots.clone(), password }),
+            keystore: password.map(|password| KeystoreInput {
+                svid: Arc::clone(svid),
+                roots: local_bundle.roots.clone(),
+                password,
+            }),
         })
     }
 
-    /// Replaces what is not as it should be. From the first file on the program is owed a word, whatever becomes of the others.
-    fn write(&self, content: Content) -> Result<(), String> {
-        let failed = |error: io::Error| format!("`{}`: {error}", self.delivery.folder.display());
-        folder::open_to_the_root(&self.delivery.folder).map_err(failed)?;
-        if self.owes() {
-            self.sweep().map_err(failed)?;
+    /// Replaces the files that are out of date. A reload is pending from the first write on, even if later writes fail.
+    fn write(&self, content: FileSet) -> Result<(), String> {
+        let describe = |error: io::Error| format!("`{}`: {error}", self.delivery.directory.display());
+        safe_fs::ensure_dir_strict(&self.delivery.directory).map_err(describe)?;
+        if self.is_reload_pending() {
+            self.remove_temp_files().map_err(describe)?;
         }
-        for (name, content, public) in &content.files {
-            if !self.holds(name, content) {
-                self.put(name, content, *public).map_err(failed)?;
+        for (name, content, is_public) in &content.files {
+            if !self.is_up_to_date(name, content) {
+                self.write_file(name, content, *is_public).map_err(describe)?;
             }
         }
-        let is_due = self.owes() || !self.delivery.folder.join(KEYSTORE).exists();
-        match content.keystore.filter(|_| is_due) {
-            Some(keystore) => self.put(KEYSTORE, &keystore.make()?, false).map_err(failed),
+        let needs_keystore = self.is_reload_pending() || !self.delivery.directory.join(KEYSTORE_FILE).exists();
+        match content.keystore.filter(|_| needs_keystore) {
+            Some(keystore) => self.write_file(KEYSTORE_FILE, &keystore.encode()?, false).map_err(describe),
             None => Ok(()),
         }
     }
 
-    /// Whether a file says that already. It is the program's, which may have put anything there.
-    fn holds(&self, name: &str, content: &[u8]) -> bool {
+    /// Returns whether the file already has the right owner and content. The program's user owns it and may have
+    /// modified it.
+    fn is_up_to_date(&self, name: &str, content: &[u8]) -> bool {
         let read = || {
-            let file = folder::open_file(&self.delivery.folder.join(name))?;
+            let file = safe_fs::open_regular_file(&self.delivery.directory.join(name))?;
             let metadata = file.metadata()?;
-            let is_theirs = (metadata.uid(), metadata.gid()) == (self.account.uid, self.account.gid);
-            let mut held = Zeroizing::new(Vec::with_capacity(content.len() + 1));
-            file.take(content.len() as u64 + 1).read_to_end(&mut held)?;
-            Ok::<_, io::Error>(is_theirs && held.as_slice() == content)
+            let has_expected_owner = (metadata.uid(), metadata.gid()) == (self.account.uid, self.account.gid);
+            let mut existing = Zeroizing::new(Vec::with_capacity(content.len() + 1));
+            file.take(content.len() as u64 + 1).read_to_end(&mut existing)?;
+            Ok::<_, io::Error>(has_expected_owner && existing.as_slice() == content)
         };
         read().unwrap_or(false)
     }
 
-    /// Replaces a file in one step.
-    fn put(&self, name: &str, content: &[u8], public: bool) -> io::Result<()> {
-        fs::write(self.delivery.folder.join(OWED), [])?;
-        let mut temporary = tempfile::Builder::new().prefix(UNFINISHED).tempfile_in(&self.delivery.folder)?;
+    /// Marks a reload as pending and replaces one file atomically.
+    fn write_file(&self, name: &str, content: &[u8], is_public: bool) -> io::Result<()> {
+        fs::write(self.delivery.directory.join(RELOAD_MARKER_FILE), [])?;
+        let mut temporary = tempfile::Builder::new().prefix(TEMP_FILE_PREFIX).tempfile_in(&self.delivery.directory)?;
         temporary.write_all(content)?;
         std::os::unix::fs::fchown(temporary.as_file(), Some(self.account.uid), Some(self.account.gid))?;
-        temporary.as_file().set_permissions(Permissions::from_mode(if public { 0o644 } else { 0o600 }))?;
+        temporary.as_file().set_permissions(Permissions::from_mode(if is_public { 0o644 } else { 0o600 }))?;
         temporary.as_file().sync_all()?;
-        temporary.persist(self.delivery.folder.join(name))?;
+        temporary.persist(self.delivery.directory.join(name))?;
         Ok(())
     }
 
-    /// Removes what an agent that was killed had begun to write.
-    fn sweep(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.delivery.folder)? {
+    /// Removes temporary files left behind by a crash.
+    fn remove_temp_files(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.delivery.directory)? {
             let entry = entry?;
-            if entry.file_name().as_encoded_bytes().starts_with(UNFINISHED.as_bytes()) {
+            if entry.file_name().as_encoded_bytes().starts_with(TEMP_FILE_PREFIX.as_bytes()) {
                 fs::remove_file(entry.path())?;
             }
         }
         Ok(())
     }
 
-    /// Absence revokes: a program without an identity keeps no files of one.
-    fn redact(&self) -> Result<(), String> {
+    /// Removes all delivered files, because the program no longer has an identity.
+    fn remove_files(&self) -> Result<(), String> {
         let mut removed = false;
-        match self.sweep() {
+        match self.remove_temp_files() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(format!("`{}`: {error}", self.delivery.folder.display()));
+                return Err(format!("`{}`: {error}", self.delivery.directory.display()));
             }
             _ => {}
         }
-        for name in [KEY, BOTH, KEYSTORE, CHAIN, BUNDLES, OWED, BUNDLE] {
-            match fs::remove_file(self.delivery.folder.join(name)) {
+        for name in
+            [KEY_FILE, IDENTITY_FILE, KEYSTORE_FILE, CHAIN_FILE, BUNDLE_MAP_FILE, RELOAD_MARKER_FILE, BUNDLE_FILE]
+        {
+            match fs::remove_file(self.delivery.directory.join(name)) {
                 Ok(()) => removed = true,
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => return Err(format!("`{}`: {error}", self.delivery.folder.join(name).display())),
+                Err(error) => return Err(format!("`{}`: {error}", self.delivery.directory.join(name).display())),
             }
         }
         if removed {
-            tracing::warn!(folder = %self.delivery.folder.display(), "no entry is for this user any more: its files are gone");
+            tracing::warn!(folder = %self.delivery.directory.display(), "removed the SVID files because no entry matches their user anymore");
         }
         Ok(())
     }
 }
 
-/// Keeps the files of a program as they should be, for as long as the agent runs. Bundles count as taken once they are written and the program was told.
-pub(crate) async fn deliver(hub: Hub, delivery: Prepared) {
-    let delivery = Arc::new(delivery);
-    let (mut views, mut attachment) = (Reader::new(hub.view.clone()), hub.attachments.attach());
-    let mut pause = Pause::new();
+/// Keeps the files of one program up to date until the agent stops. A bundle counts as delivered once it is written and
+/// the program has been notified.
+pub(crate) async fn run_delivery(context: WorkloadContext, writer: FileWriter) {
+    let writer = Arc::new(writer);
+    let (mut views, mut subscription) = (ViewReader::new(context.view.clone()), context.subscribers.subscribe());
+    let mut backoff = Backoff::new();
     loop {
-        let newest = tokio::select! {
-            // The files could not be written in time, and the others went on without them.
-            () = attachment.evicted() => {
-                attachment = hub.attachments.attach();
-                views.start_over();
+        let latest = tokio::select! {
+            // The files were not written in time, so the bundle is acknowledged without this subscriber.
+            () = subscription.evicted() => {
+                subscription = context.subscribers.subscribe();
+                views.reset();
                 continue;
             }
-            newest = views.next() => newest,
+            latest = views.next() => latest,
         };
-        let Ok(newest) = newest else { return };
-        match delivery.bring(&hub, &mut views, &newest).await {
-            Ok(taken) => {
-                pause.reset();
-                if let Some(taken) = taken {
-                    attachment.has_taken(taken);
+        let Ok(latest) = latest else { return };
+        match writer.sync_files(&context, &mut views, &latest).await {
+            Ok(progress) => {
+                backoff.reset();
+                if let Some(progress) = progress {
+                    subscription.mark_delivered(progress);
                 }
             }
             Err(error) => {
-                tracing::warn!(error, folder = %delivery.delivery.folder.display(), "trying again");
-                pause.wait().await;
-                views.start_over();
+                tracing::warn!(error, folder = %writer.delivery.directory.display(), "file delivery failed; retrying");
+                backoff.wait().await;
+                views.reset();
             }
         }
     }
@@ -279,24 +301,28 @@ pub(crate) async fn deliver(hub: Hub, delivery: Prepared) {
 
 fn read_password(path: &Path) -> Result<Zeroizing<String>, String> {
     let content = Zeroizing::new(private_file::read_secret(path).map_err(|error| error.to_string())?);
-    let text = std::str::from_utf8(&content).map_err(|_| format!("`{}` holds no text", path.display()))?;
+    let text = std::str::from_utf8(&content).map_err(|_| format!("`{}` is not valid UTF-8", path.display()))?;
     Ok(Zeroizing::new(text.trim_end_matches(['\r', '\n']).to_owned()))
 }
 
-impl Keystore {
-    /// Key and chain, and the roots as trusted certificates: what Java wants of a keystore and of a truststore.
-    fn make(&self) -> Result<Vec<u8>, String> {
+impl KeystoreInput {
+    /// Encodes the key and chain, plus the roots as trusted certificates, so that Java can use the file as both
+    /// keystore and truststore.
+    fn encode(&self) -> Result<Vec<u8>, String> {
         let Self { svid, roots, password } = self;
-        let failed = |error: p12_keystore::error::Error| format!("the keystore could not be made: {error}");
+        let describe = |error: p12_keystore::error::Error| format!("cannot encode the keystore: {error}");
         let certificate = |der: &Vec<u8>| P12Certificate::from_der(der);
-        let chain: Vec<_> = svid.chain().iter().map(certificate).collect::<Result<_, _>>().map_err(failed)?;
-        let key = PrivateKey::from_der(svid.key().expose()).map_err(failed)?;
+        let chain: Vec<_> = svid.chain().iter().map(certificate).collect::<Result<_, _>>().map_err(describe)?;
+        let key = PrivateKey::from_der(svid.key().expose()).map_err(describe)?;
         let mut store = KeyStore::new();
-        store.add_entry(ALIAS, KeyStoreEntry::PrivateKeyChain(PrivateKeyChain::new(ALIAS, key, chain)));
-        for (place, root) in roots.iter().enumerate() {
-            let root = certificate(root).map_err(failed)?;
-            store.add_entry(&format!("authority-{place}"), KeyStoreEntry::Certificate(root));
+        store.add_entry(
+            KEYSTORE_ALIAS,
+            KeyStoreEntry::PrivateKeyChain(PrivateKeyChain::new(KEYSTORE_ALIAS, key, chain)),
+        );
+        for (index, root) in roots.iter().enumerate() {
+            let root = certificate(root).map_err(describe)?;
+            store.add_entry(&format!("authority-{index}"), KeyStoreEntry::Certificate(root));
         }
-        store.writer(password).write().map_err(failed)
+        store.writer(password).write().map_err(describe)
     }
 }

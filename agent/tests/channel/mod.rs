@@ -1,9 +1,9 @@
-//! How a workload opens the agent's socket.
+//! Test helper for connecting to the agent's socket.
 #![allow(clippy::expect_used, unreachable_pub, reason = "a test fails by panicking")]
 
 use std::path::Path;
 
-/// The channel that a workload opens; the process that calls this is the workload.
+/// Opens a gRPC channel to `socket`. The agent attests the calling process as the workload.
 pub async fn channel(socket: &Path) -> tonic::transport::Channel {
     let socket = socket.to_owned();
     tonic::transport::Endpoint::from_static("http://localhost")

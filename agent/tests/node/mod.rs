@@ -1,5 +1,5 @@
-//! A node of the test cluster on a real TLS port: the services an agent calls, its pinned key, its trust document. It
-//! keeps enrolled keys and spent tokens as the state machine does, in memory.
+//! A fake node that serves the agent's RPCs and a signed trust document on a real TLS port. It tracks enrolled keys and
+//! used join tokens in memory.
 #![allow(clippy::expect_used, unreachable_pub, missing_docs, reason = "a test fails by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use agent::Upstream;
-use agent::upstream::{Taken, Workload};
+use agent::upstream::{BundleProgress, Workload};
 use chancery_client::Address;
-use chancery_client::tls::{AnySelfSigned, CertificateSlot, Identity, server_config, spki_of_peer};
+use chancery_client::tls::{AnyKeyClientVerifier, CertificateSlot, Identity, peer_spki_hash, server_config};
 use chancery_client::token::{JoinToken, TokenKind};
-use chancery_client::trust::{Statement, TrustedNode, sign};
+use chancery_client::trust::{TrustStatement, TrustedNode, sign};
 use crypto::jws::PublicKey;
 use crypto::sign::P256Signer;
 use futures::StreamExt;
@@ -33,7 +33,7 @@ use types::{AgentName, ClusterId, NodeId, SpkiHash, TokenId};
 
 use crate::support::{Cluster, now};
 
-/// The node. Clones are the same one.
+/// The fake node. Clones share state.
 #[derive(Clone)]
 pub struct Node {
     pub cluster: Cluster,
@@ -41,26 +41,27 @@ pub struct Node {
     identity: Identity,
     address: Address,
     enrolled: Arc<Mutex<BTreeSet<SpkiHash>>>,
-    spent: Arc<Mutex<BTreeSet<TokenId>>>,
-    /// Takes connections, until it is stopped.
-    listening: Arc<Mutex<Option<JoinHandle<()>>>>,
+    used_tokens: Arc<Mutex<BTreeSet<TokenId>>>,
+    /// The task that accepts connections.
+    accept_task: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
 
 impl Node {
     pub async fn start(cluster: Cluster) -> Self {
-        let identity = Identity::self_signed(&P256Signer::generate(), "nodes/1", now()).expect("an identity");
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = Address::parse(&listener.local_addr().expect("an address").to_string()).expect("an address");
+        let identity = Identity::self_signed(&P256Signer::generate(), "nodes/1", now()).expect("create TLS identity");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind listener");
+        let address =
+            Address::parse(&listener.local_addr().expect("get local address").to_string()).expect("parse address");
         let node = Self {
             cluster,
             key: Arc::new(P256Signer::generate()),
             identity,
             address,
             enrolled: Arc::default(),
-            spent: Arc::default(),
-            listening: Arc::default(),
+            used_tokens: Arc::default(),
+            accept_task: Arc::default(),
         };
-        let tls = server_config(CertificateSlot::new(&node.identity), AnySelfSigned::required()).expect("TLS");
+        let tls = server_config(CertificateSlot::new(&node.identity), AnyKeyClientVerifier::required()).expect("TLS");
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         let connections = futures::stream::unfold((listener, acceptor), |(listener, acceptor)| async move {
             let (tcp, _) = listener.accept().await.ok()?;
@@ -71,23 +72,23 @@ impl Node {
             .add_service(ClusterServiceServer::new(node.clone()))
             .add_service(AgentServiceServer::new(node.clone()))
             .add_service(SvidServiceServer::new(node.clone()));
-        let serving = router.serve_with_incoming(Box::pin(connections));
-        let listening = tokio::spawn(async move { serving.await.expect("serves") });
-        *node.listening.lock().expect("not poisoned") = Some(listening);
+        let server = router.serve_with_incoming(Box::pin(connections));
+        let accept_task = tokio::spawn(async move { server.await.expect("serves") });
+        *node.accept_task.lock().expect("not poisoned") = Some(accept_task);
         node
     }
 
-    /// From now on nobody can connect; who is connected already stays so.
+    /// Stops accepting connections. Existing connections stay open.
     pub async fn stop(&self) {
-        let listening = self.listening.lock().expect("not poisoned").take().expect("listens");
-        listening.abort();
-        listening.await.expect_err("it was ended");
+        let accept_task = self.accept_task.lock().expect("not poisoned").take().expect("listens");
+        accept_task.abort();
+        accept_task.await.expect_err("the task should be canceled");
     }
 
     pub fn token(&self) -> JoinToken {
         JoinToken {
             cluster_id: ClusterId([7; 16]),
-            kind: TokenKind::Agent(AgentName::parse("dev").expect("a name")),
+            kind: TokenKind::Agent(AgentName::parse("dev").expect("valid name")),
             endpoints: vec![self.address.clone()],
             cluster_key_hash: ca::spki_hash(&self.key.spki_der()),
             id: TokenId(crypto::entropy::array()),
@@ -96,10 +97,10 @@ impl Node {
         }
     }
 
-    /// How an agent joins that shows the content of a file: [`Node::evidence`] is believed.
+    /// Returns attestation settings that present the content of `file`. The node accepts only [`Node::evidence`].
     pub fn attestation(&self, file: &std::path::Path) -> agent::Attestation {
         agent::Attestation {
-            attestor: types::AttestorName::parse("platform").expect("a name"),
+            attestor: types::AttestorName::parse("platform").expect("valid name"),
             cluster_id: ClusterId([7; 16]),
             cluster_key_hash: ca::spki_hash(&self.key.spki_der()),
             evidence: agent::Evidence::Token(file.to_owned()),
@@ -114,19 +115,19 @@ impl Node {
         self.address.clone()
     }
 
-    /// Knows no agent any more.
-    pub fn forget(&self) {
+    /// Removes all enrolled agents.
+    pub fn remove_agents(&self) {
         self.enrolled.lock().expect("not poisoned").clear();
     }
 
-    pub fn has_seen(&self, token: TokenId) -> bool {
-        self.spent.lock().expect("not poisoned").contains(&token)
+    pub fn is_token_used(&self, token: TokenId) -> bool {
+        self.used_tokens.lock().expect("not poisoned").contains(&token)
     }
 
     fn caller<T>(&self, request: &Request<T>) -> Result<SpkiHash, Status> {
-        let key = *request.extensions().get::<SpkiHash>().expect("TLS asks every caller for a certificate");
-        let known = self.enrolled.lock().expect("not poisoned").contains(&key);
-        if known { Ok(key) } else { Err(refusal("CREDENTIAL_REJECTED")) }
+        let key = *request.extensions().get::<SpkiHash>().expect("TLS should require a client certificate");
+        let is_enrolled = self.enrolled.lock().expect("not poisoned").contains(&key);
+        if is_enrolled { Ok(key) } else { Err(refusal("CREDENTIAL_REJECTED")) }
     }
 
     fn state(&self) -> ca_wire::WatchResponse {
@@ -154,12 +155,12 @@ fn refusal(reason: &str) -> Status {
 }
 
 fn timestamp(time: types::Time) -> Option<prost_types::Timestamp> {
-    let nanos = i32::try_from(time.0 % 1_000 * 1_000_000).expect("below a second");
-    Some(prost_types::Timestamp { seconds: i64::try_from(time.0 / 1_000).expect("this age"), nanos })
+    let nanos = i32::try_from(time.0 % 1_000 * 1_000_000).expect("nanoseconds should fit in i32");
+    Some(prost_types::Timestamp { seconds: i64::try_from(time.0 / 1_000).expect("seconds should fit in i64"), nanos })
 }
 
 fn workload(entry: String, values: BTreeMap<String, String>) -> Workload {
-    Workload { entry: entry.into(), values: ca::Values::new(values).expect("values") }
+    Workload { entry: entry.into(), values: ca::TemplateValues::new(values).expect("values") }
 }
 
 fn wire_entry(name: &str, entry: &ca::Entry) -> ca_wire::Entry {
@@ -180,12 +181,15 @@ impl AgentService for Node {
 
     async fn redeem_token(
         &self,
-        request: Request<ca_wire::RedeemAgentTokenRequest>,
+        request: Request<ca_wire::RedeemTokenRequest>,
     ) -> Result<Response<ca_wire::Agent>, Status> {
-        let key = *request.extensions().get::<SpkiHash>().expect("a key");
+        let key = *request.extensions().get::<SpkiHash>().expect("TLS should require a client certificate");
         let token = JoinToken::parse(&request.get_ref().token).map_err(|_| refusal("TOKEN_REJECTED"))?;
-        assert!(types::RequestId::parse(&request.get_ref().request_id).is_some(), "a mutation has a request id");
-        if !self.spent.lock().expect("not poisoned").insert(token.id) {
+        assert!(
+            types::RequestId::parse(&request.get_ref().request_id).is_some(),
+            "a mutation should have a request ID"
+        );
+        if !self.used_tokens.lock().expect("not poisoned").insert(token.id) {
             return Err(refusal("TOKEN_REJECTED"));
         }
         self.enrolled.lock().expect("not poisoned").insert(key);
@@ -197,7 +201,7 @@ impl AgentService for Node {
         let states =
             futures::stream::unfold((self.clone(), self.cluster.changes()), |(node, mut changes)| async move {
                 changes.changed().await.ok()?;
-                Some((futures::stream::iter(parts(node.state()).into_iter().map(Ok)), (node, changes)))
+                Some((futures::stream::iter(split_snapshot(node.state()).into_iter().map(Ok)), (node, changes)))
             });
         Ok(Response::new(states.flatten().boxed()))
     }
@@ -207,9 +211,13 @@ impl AgentService for Node {
         request: Request<ca_wire::AckBundleRequest>,
     ) -> Result<Response<ca_wire::AckBundleResponse>, Status> {
         self.caller(&request)?;
-        assert!(types::RequestId::parse(&request.get_ref().request_id).is_some(), "a mutation has a request id");
-        let taken = Taken { sequence: request.get_ref().sequence, replaced: !request.get_ref().replacing };
-        self.cluster.acknowledge(taken).await.expect("noted");
+        assert!(
+            types::RequestId::parse(&request.get_ref().request_id).is_some(),
+            "a mutation should have a request ID"
+        );
+        let progress =
+            BundleProgress { sequence: request.get_ref().sequence, replaced: !request.get_ref().replacement_pending };
+        self.cluster.acknowledge(progress).await.expect("noted");
         Ok(Response::new(ca_wire::AckBundleResponse {}))
     }
 
@@ -217,11 +225,11 @@ impl AgentService for Node {
         &self,
         _request: Request<ca_wire::ListAgentsRequest>,
     ) -> Result<Response<ca_wire::ListAgentsResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn attest(&self, request: Request<ca_wire::AttestRequest>) -> Result<Response<ca_wire::Agent>, Status> {
-        let key = *request.extensions().get::<SpkiHash>().expect("a key");
+        let key = *request.extensions().get::<SpkiHash>().expect("TLS should require a client certificate");
         if request.get_ref().token != self.evidence() {
             return Err(refusal("TOKEN_REJECTED"));
         }
@@ -233,35 +241,35 @@ impl AgentService for Node {
         &self,
         _request: Request<ca_wire::SetAttestorRequest>,
     ) -> Result<Response<ca_wire::Attestor>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn delete_attestor(
         &self,
         _request: Request<ca_wire::DeleteAttestorRequest>,
     ) -> Result<Response<ca_wire::DeleteAttestorResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn list_attestors(
         &self,
         _request: Request<ca_wire::ListAttestorsRequest>,
     ) -> Result<Response<ca_wire::ListAttestorsResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn revoke_agent(
         &self,
         _request: Request<ca_wire::RevokeAgentRequest>,
     ) -> Result<Response<ca_wire::Agent>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn delete_agent(
         &self,
         _request: Request<ca_wire::DeleteAgentRequest>,
     ) -> Result<Response<ca_wire::DeleteAgentResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 }
 
@@ -272,8 +280,8 @@ impl SvidService for Node {
         request: Request<ca_wire::IssueX509SvidRequest>,
     ) -> Result<Response<ca_wire::IssueX509SvidResponse>, Status> {
         self.caller(&request)?;
-        let ca_wire::IssueX509SvidRequest { entry, csr, values } = request.into_inner();
-        let issued = self.cluster.issue(&workload(entry, values), csr).await;
+        let ca_wire::IssueX509SvidRequest { entry, csr, variables: values } = request.into_inner();
+        let issued = self.cluster.issue_x509(&workload(entry, values), csr).await;
         let issued = issued.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(Response::new(ca_wire::IssueX509SvidResponse {
             chain: issued.chain,
@@ -286,7 +294,7 @@ impl SvidService for Node {
         &self,
         _: Request<ca_wire::IssueCertificateRequest>,
     ) -> Result<Response<ca_wire::IssueCertificateResponse>, Status> {
-        Err(Status::unimplemented("no agent asks for one"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn issue_jwt_svid(
@@ -294,8 +302,8 @@ impl SvidService for Node {
         request: Request<ca_wire::IssueJwtSvidRequest>,
     ) -> Result<Response<ca_wire::IssueJwtSvidResponse>, Status> {
         self.caller(&request)?;
-        let ca_wire::IssueJwtSvidRequest { entry, audience, values } = request.into_inner();
-        let issued = self.cluster.issue_token(&workload(entry, values), &audience).await;
+        let ca_wire::IssueJwtSvidRequest { entry, audience, variables: values } = request.into_inner();
+        let issued = self.cluster.issue_jwt(&workload(entry, values), &audience).await;
         let issued = issued.map_err(|error| Status::failed_precondition(error.to_string()))?;
         let expire_time = timestamp(issued.expires);
         Ok(Response::new(ca_wire::IssueJwtSvidResponse { token: issued.token, expire_time, ..Default::default() }))
@@ -308,7 +316,7 @@ impl ClusterService for Node {
         &self,
         _request: Request<wire::GetTrustDocumentRequest>,
     ) -> Result<Response<wire::TrustDocument>, Status> {
-        let statement = Statement {
+        let statement = TrustStatement {
             cluster_id: ClusterId([7; 16]),
             generation: 0,
             sequence: 1,
@@ -326,109 +334,109 @@ impl ClusterService for Node {
     }
 
     async fn init(&self, _request: Request<wire::InitRequest>) -> Result<Response<wire::InitResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn get_status(
         &self,
         _request: Request<wire::GetStatusRequest>,
     ) -> Result<Response<wire::ClusterStatus>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn create_join_token(
         &self,
         _request: Request<wire::CreateJoinTokenRequest>,
     ) -> Result<Response<wire::CreateJoinTokenResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn list_join_tokens(
         &self,
         _request: Request<wire::ListJoinTokensRequest>,
     ) -> Result<Response<wire::ListJoinTokensResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn revoke_join_token(
         &self,
         _request: Request<wire::RevokeJoinTokenRequest>,
     ) -> Result<Response<wire::RevokeJoinTokenResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn redeem_node_token(
         &self,
         _request: Request<wire::RedeemNodeTokenRequest>,
     ) -> Result<Response<wire::RedeemNodeTokenResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn transfer_leader(
         &self,
         _request: Request<wire::TransferLeaderRequest>,
     ) -> Result<Response<wire::TransferLeaderResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn drain_node(
         &self,
         _request: Request<wire::DrainNodeRequest>,
     ) -> Result<Response<wire::DrainNodeResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn remove_node(
         &self,
         _request: Request<wire::RemoveNodeRequest>,
     ) -> Result<Response<wire::RemoveNodeResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn promote_node(
         &self,
         _request: Request<wire::PromoteNodeRequest>,
     ) -> Result<Response<wire::PromoteNodeResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn set_lease(
         &self,
         _request: Request<wire::SetLeaseRequest>,
     ) -> Result<Response<wire::SetLeaseResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn reset_time(
         &self,
         _request: Request<wire::ResetTimeRequest>,
     ) -> Result<Response<wire::ResetTimeResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn confirm_time(
         &self,
         _request: Request<wire::ConfirmTimeRequest>,
     ) -> Result<Response<wire::ConfirmTimeResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 
     async fn upgrade(
         &self,
         _request: Request<wire::UpgradeRequest>,
     ) -> Result<Response<wire::UpgradeResponse>, Status> {
-        Err(Status::unimplemented("no agent asks this"))
+        Err(Status::unimplemented("not used by the agent"))
     }
 }
 
-/// A TLS connection that knows whose key is at its other end.
+/// A TLS connection that exposes the hash of the client's public key.
 struct Connection(TlsStream<TcpStream>);
 
 impl Connected for Connection {
     type ConnectInfo = SpkiHash;
 
     fn connect_info(&self) -> SpkiHash {
-        spki_of_peer(self.0.get_ref().1).expect("a certificate was demanded")
+        peer_spki_hash(self.0.get_ref().1).expect("TLS should require a client certificate")
     }
 }
 
@@ -452,11 +460,11 @@ impl AsyncWrite for Connection {
     }
 }
 
-/// A state as a cluster sends a large one: here each entry is a message of its own.
-fn parts(mut state: ca_wire::WatchResponse) -> Vec<ca_wire::WatchResponse> {
+/// Splits a snapshot into one message per entry, as the cluster splits large snapshots.
+fn split_snapshot(mut state: ca_wire::WatchResponse) -> Vec<ca_wire::WatchResponse> {
     let entries = std::mem::take(&mut state.entries).into_iter();
     let entries =
-        entries.map(|entry| ca_wire::WatchResponse { entries: vec![entry], more: true, ..Default::default() });
+        entries.map(|entry| ca_wire::WatchResponse { entries: vec![entry], has_more: true, ..Default::default() });
     entries.chain([state]).collect()
 }
 

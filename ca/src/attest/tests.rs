@@ -1,4 +1,4 @@
-//! Applicants with the right and with the wrong things to show.
+//! Tests attestation with valid and invalid evidence.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -7,30 +7,30 @@ use crypto::sign::P256Signer;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::keys::Signing;
+use crate::keys::RcgenKey;
 use crate::testkit::NOW;
 
-const APPLICANT: Applicant = Applicant { cluster: ClusterId([7; 16]), spki: SpkiHash([9; 32]) };
+const CANDIDATE: AgentCandidate = AgentCandidate { cluster: ClusterId([7; 16]), spki: SpkiHash([9; 32]) };
 const KUBERNETES: &[&str] = &["sub=system:serviceaccount:chancery:agent", "kubernetes.io/node/uid={node}"];
 
-fn attestor(trusted: Trusted, conditions: &[&str], agent: &str) -> Attestor {
+fn attestor(trust_source: TrustSource, conditions: &[&str], agent: &str) -> Attestor {
     Attestor {
-        trusted,
-        conditions: conditions.iter().map(|one| (*one).to_owned()).collect(),
-        agent: Template::parse(agent).expect("a name"),
-        delivers: BTreeSet::new(),
+        trust_source,
+        conditions: conditions.iter().map(|condition| (*condition).to_owned()).collect(),
+        agent: Template::parse(agent).expect("valid template"),
+        allowed_namespaces: BTreeSet::new(),
     }
 }
 
-fn issuer(signer: &P256Signer) -> Trusted {
+fn issuer(signer: &P256Signer) -> TrustSource {
     let (x, y) = crate::jwt::coordinates(&signer.public_point());
     let keys =
         json!({"keys": [{"kty": "EC", "use": "sig", "crv": "P-256", "kid": "k1", "x": x, "y": y}, {"kty": "oct"}]});
-    Trusted::Issuer(TokenIssuer {
+    TrustSource::Issuer(TokenIssuer {
         issuer: "https://k8s".to_owned(),
         audience: "chancery".to_owned(),
         keys: keys.to_string(),
-        discovered: false,
+        uses_discovery: false,
     })
 }
 
@@ -49,12 +49,12 @@ fn token(signer: &P256Signer, claims: &Value) -> String {
 }
 
 #[test]
-fn a_token_of_the_platform_makes_an_agent_with_its_nodes_name() {
+fn platform_token_enrolls_agent_named_after_node() {
     let signer = P256Signer::generate();
     let attestor = attestor(issuer(&signer), KUBERNETES, "k8s-{node}");
-    attestor.check().expect("sound");
-    let attest = |token: &str| attestor.attest(&Evidence::Token(token), &APPLICANT, NOW);
-    let attested = attest(&token(&signer, &claims())).expect("believed");
+    attestor.check().expect("valid");
+    let attest = |token: &str| attestor.attest(&Evidence::Token(token), &CANDIDATE, NOW);
+    let attested = attest(&token(&signer, &claims())).expect("attestation succeeds");
     assert_eq!(attested.agent.as_str(), "k8s-3f-9a");
     assert_eq!(attested.values.as_map().get("node").map(String::as_str), Some("3f-9a"));
 
@@ -71,33 +71,33 @@ fn a_token_of_the_platform_makes_an_agent_with_its_nodes_name() {
         changed[path] = value;
         assert!(attest(&token(&signer, &changed)).is_err(), "{changed}");
     }
-    assert!(attest(&token(&P256Signer::generate(), &claims())).is_err(), "signed by somebody else");
+    assert!(attest(&token(&P256Signer::generate(), &claims())).is_err(), "signed by an unknown key");
     assert!(attest("a.b.c").is_err());
     let machine = Evidence::Machine { chain: &[], signature: &[] };
-    assert!(attestor.attest(&machine, &APPLICANT, NOW).is_err(), "another kind of evidence");
+    assert!(attestor.attest(&machine, &CANDIDATE, NOW).is_err(), "wrong kind of evidence");
 }
 
-/// Whether an issuer with these JWKs accepts a token with this header.
+/// Returns true if an issuer with these JWKs accepts a token with this header.
 fn accepts(keys: &[Value], header: &Value, sign: &dyn Fn(&[u8]) -> Vec<u8>) -> bool {
     let (issuer, audience, keys) = ("https://k8s".to_owned(), "chancery".to_owned(), json!({"keys": keys}).to_string());
-    let trusted = Trusted::Issuer(TokenIssuer { issuer, audience, keys, discovered: false });
+    let trusted = TrustSource::Issuer(TokenIssuer { issuer, audience, keys, uses_discovery: false });
     let signed = [header, &claims()].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(sign(signed.as_bytes())));
-    attestor(trusted, KUBERNETES, "k8s-{node}").attest(&Evidence::Token(&token), &APPLICANT, NOW).is_ok()
+    attestor(trusted, KUBERNETES, "k8s-{node}").attest(&Evidence::Token(&token), &CANDIDATE, NOW).is_ok()
 }
 
 #[test]
-fn oidc_tokens_are_not_held_to_the_jwt_svid_rules() {
+fn oidc_tokens_are_exempt_from_jwt_svid_rules() {
     use base64::engine::general_purpose::STANDARD;
-    use crypto::asymmetric::{KeyType, SignatureScheme, Signed, rsa_numbers};
+    use crypto::asymmetric::{KeyType, SignatureInput, SignatureScheme, rsa_components};
 
     let [rsa, other, ed25519] =
         [KeyType::Rsa2048, KeyType::Rsa2048, KeyType::Ed25519].map(|kind| kind.generate().expect("generates"));
     let rs256 = |message: &[u8]| {
         let scheme = SignatureScheme::RsaPkcs1(crypto::hash::HashFunction::Sha256);
-        scheme.sign(rsa.private.expose(), Signed::Message(message)).expect("signs")
+        scheme.sign(rsa.private.expose(), SignatureInput::Message(message)).expect("signs")
     };
-    let [modulus, other] = [&rsa, &other].map(|pair| rsa_numbers(&pair.public).expect("RSA").0);
+    let [modulus, other] = [&rsa, &other].map(|pair| rsa_components(&pair.public).expect("RSA").0);
     let jwk = |kid: Option<&str>, n: String| json!({"kty": "RSA", "kid": kid, "n": n, "e": "AQAB"});
     let [own, other] = [&modulus, &other].map(|n| jwk(Some("k1"), URL_SAFE_NO_PAD.encode(n)));
     let header = json!({"alg": "RS256", "kid": "k1"});
@@ -132,60 +132,61 @@ fn oidc_tokens_are_not_held_to_the_jwt_svid_rules() {
 
     let keys = [json!({"kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(&ed25519.public[12..])})];
     let eddsa = |message: &[u8]| {
-        SignatureScheme::Ed25519.sign(ed25519.private.expose(), Signed::Message(message)).expect("signs")
+        SignatureScheme::Ed25519.sign(ed25519.private.expose(), SignatureInput::Message(message)).expect("signs")
     };
     assert!(accepts(&keys, &json!({"alg": "EdDSA"}), &eddsa));
     assert!(!accepts(&keys, &json!({"alg": "EdDSA"}), &|_| eddsa(b"another message")));
 }
 
 #[test]
-fn a_short_rsa_key_is_not_counted_as_usable() {
+fn short_rsa_key_is_not_usable() {
     let keys = json!({"keys": [{"kty": "RSA", "kid": "k1", "n": URL_SAFE_NO_PAD.encode([0xff; 128]), "e": "AQAB"}]});
-    assert_eq!(TokenIssuer::read_keys(&keys.to_string()), Ok(0));
+    assert_eq!(TokenIssuer::count_usable_keys(&keys.to_string()), Ok(0));
 }
 
 #[test]
-fn a_machine_shows_its_certificate_and_that_it_has_the_key() {
+fn machine_needs_certificate_and_proof_of_possession() {
     let (root, signer) = (P256Signer::generate(), P256Signer::generate());
-    let [root, key] = [&root, &signer].map(Signing::new);
+    let [root, key] = [&root, &signer].map(RcgenKey::new);
     let parameters = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         let mut parameters = rcgen::CertificateParams::new(names).expect("parameters");
         parameters.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![1]);
         parameters.serial_number = Some(7.into());
-        (parameters.not_before, parameters.not_after) = (day(-1), day(1));
+        (parameters.not_before, parameters.not_after) = (days_from_now(-1), days_from_now(1));
         parameters
     };
     let mut authority = parameters(&[]);
     authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let root_der = authority.self_signed(&root).expect("a certificate").der().to_vec();
+    let root_der = authority.self_signed(&root).expect("certificate is signed").der().to_vec();
     let issuer = rcgen::Issuer::from_params(&authority, &root);
-    let leaf = parameters(&["WEB-1.dc.example"]).signed_by(&key, &issuer).expect("a certificate").der().to_vec();
+    let leaf =
+        parameters(&["WEB-1.dc.example"]).signed_by(&key, &issuer).expect("certificate is signed").der().to_vec();
 
-    let trusted = |roots| Trusted::Roots(MachineRoots { roots });
+    let trusted = |roots| TrustSource::Roots(MachineRoots { roots });
     let attestor = |roots| attestor(trusted(roots), &["dns={host}.DC.example"], "{host}");
     let own = attestor(vec![root_der]);
-    own.check().expect("sound");
+    own.check().expect("valid");
     let sign = |cluster, spki| signer.sign(&proof_bytes(cluster, spki));
     let attest = |attestor: &Attestor, signature: Vec<u8>| {
         let evidence = Evidence::Machine { chain: std::slice::from_ref(&leaf), signature: &signature };
-        attestor.attest(&evidence, &APPLICANT, NOW).map(|attested| attested.agent.to_string())
+        attestor.attest(&evidence, &CANDIDATE, NOW).map(|attested| attested.agent.to_string())
     };
-    assert_eq!(attest(&own, sign(APPLICANT.cluster, APPLICANT.spki)), Ok("web-1".to_owned()));
-    assert!(attest(&own, sign(APPLICANT.cluster, SpkiHash([8; 32]))).is_err(), "for another agent's key");
-    assert!(attest(&own, sign(ClusterId([8; 16]), APPLICANT.spki)).is_err(), "for another cluster");
+    assert_eq!(attest(&own, sign(CANDIDATE.cluster, CANDIDATE.spki)), Ok("web-1".to_owned()));
+    assert!(attest(&own, sign(CANDIDATE.cluster, SpkiHash([8; 32]))).is_err(), "proof for another agent's key");
+    assert!(attest(&own, sign(ClusterId([8; 16]), CANDIDATE.spki)).is_err(), "proof for another cluster");
     assert!(attest(&own, Vec::new()).is_err());
-    assert!(attest(&attestor(vec![leaf.clone()]), sign(APPLICANT.cluster, APPLICANT.spki)).is_err());
+    assert!(attest(&attestor(vec![leaf.clone()]), sign(CANDIDATE.cluster, CANDIDATE.spki)).is_err());
     assert!(attestor(Vec::new()).check().is_err());
 }
 
-fn day(from_now: i64) -> time::OffsetDateTime {
-    let now = i64::try_from(NOW.as_unix_seconds()).expect("this age");
-    time::OffsetDateTime::from_unix_timestamp(now).expect("a time") + time::Duration::days(from_now)
+fn days_from_now(days: i64) -> time::OffsetDateTime {
+    let now = i64::try_from(NOW.as_unix_seconds()).expect("timestamp fits in i64");
+    time::OffsetDateTime::from_unix_timestamp(now).expect("valid timestamp") + time::Duration::days(days)
 }
 
 #[test]
-fn an_attestor_says_who_may_join() {
+fn invalid_attestors_are_rejected() {
     let signer = P256Signer::generate();
     let check = |conditions: &[&str], agent: &str| attestor(issuer(&signer), conditions, agent).check().is_ok();
     assert!(check(&["sub=a"], "one"));
@@ -204,25 +205,29 @@ fn an_attestor_says_who_may_join() {
     }
     let keys = |keys: &str| {
         let (issuer, audience) = ("i".to_owned(), "a".to_owned());
-        let issuer = TokenIssuer { issuer, audience, keys: keys.to_owned(), discovered: false };
-        attestor(Trusted::Issuer(issuer), &["sub=a"], "one").check()
+        let issuer = TokenIssuer { issuer, audience, keys: keys.to_owned(), uses_discovery: false };
+        attestor(TrustSource::Issuer(issuer), &["sub=a"], "one").check()
     };
     assert!(keys("").is_err() && keys("{}").is_err() && keys(r#"{"keys":[]}"#).is_err());
 }
 
 #[test]
-fn an_issuer_is_asked_for_its_keys_where_it_says_and_nobody_else() {
+fn discovery_requires_https_and_matching_issuer() {
     let issuer = |url: &str| TokenIssuer {
         issuer: url.to_owned(),
         audience: "a".to_owned(),
         keys: String::new(),
-        discovered: true,
+        uses_discovery: true,
     };
-    let check = |url: &str| attestor(Trusted::Issuer(issuer(url)), &["sub=a"], "one").check().is_ok();
+    let check = |url: &str| attestor(TrustSource::Issuer(issuer(url)), &["sub=a"], "one").check().is_ok();
     assert!(check("https://ci.example/tenant/") && !check("http://ci.example") && !check("ci"));
     let ours = issuer("https://ci.example/tenant/");
     assert_eq!(ours.configuration_url(), "https://ci.example/tenant/.well-known/openid-configuration");
-    let says = |who: &str| json!({"issuer": who, "jwks_uri": "https://keys.example/1"}).to_string();
-    assert_eq!(ours.keys_url(&says("https://ci.example/tenant/")).as_deref(), Ok("https://keys.example/1"));
-    assert!(ours.keys_url(&says("https://ci.example/other/")).is_err() && ours.keys_url("{}").is_err());
+    let discovery_document =
+        |issuer_url: &str| json!({"issuer": issuer_url, "jwks_uri": "https://keys.example/1"}).to_string();
+    assert_eq!(
+        ours.keys_url(&discovery_document("https://ci.example/tenant/")).as_deref(),
+        Ok("https://keys.example/1")
+    );
+    assert!(ours.keys_url(&discovery_document("https://ci.example/other/")).is_err() && ours.keys_url("{}").is_err());
 }

@@ -1,96 +1,97 @@
-//! Tokens of OpenID Connect issuers: projected service-account tokens of Kubernetes, the identity tokens of CI systems and clouds.
+//! Attestation with OpenID Connect tokens, such as Kubernetes projected service account tokens and the identity tokens
+//! of CI systems and cloud providers.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use types::{Reason, Refusal, Time};
 
-use super::{Applicant, Attest, Evidence, Facts, check_size};
+use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size};
 use crate::federation::{Endpoint, EndpointProfile};
 use crate::jwks;
-use crate::jwt::{Rules, Unverified};
+use crate::jwt::{HeaderRules, UnverifiedToken};
 
-/// How deep claims may lie in one another; nobody asks for deeper ones.
+/// Maximum nesting depth of claims. Deeper claims are ignored.
 const DEPTH_MAX: usize = 8;
 
-/// An issuer. Its keys are given, or the cluster asks it for them: then they are here once it has answered.
+/// An OpenID Connect issuer. Its keys are either configured or fetched by the cluster through discovery.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TokenIssuer {
-    /// The claim `iss`, exactly.
+    /// The exact value of the `iss` claim.
     pub issuer: String,
-    /// For whom the token must be: a name that is used for nothing else.
+    /// The required audience. It should not be used for any other purpose.
     pub audience: String,
-    /// Its keys: a JWK set, JSON. Empty until they are known.
+    /// The issuer's keys as a JWK set in JSON. Empty until discovery has fetched them.
     pub keys: String,
-    /// Whether the cluster asks it for them (OpenID Connect Discovery), and again from time to time.
-    pub discovered: bool,
+    /// Whether the cluster periodically fetches the keys through OpenID Connect Discovery.
+    pub uses_discovery: bool,
 }
 
 impl TokenIssuer {
-    /// Where it says where its keys are (OpenID Connect Discovery §4).
+    /// Returns the URL of the issuer's discovery document (OpenID Connect Discovery §4).
     #[must_use]
     pub fn configuration_url(&self) -> String {
         format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'))
     }
 
-    /// Where its keys are, by that document.
+    /// Returns the `jwks_uri` from a discovery document.
     ///
     /// # Errors
-    /// When it is none, or another issuer's.
+    /// Returns an error if the document is malformed or belongs to another issuer.
     pub fn keys_url(&self, configuration: &str) -> Result<String, String> {
         #[derive(Deserialize)]
         struct Configuration {
             issuer: String,
             jwks_uri: String,
         }
-        let found: Configuration = serde_json::from_str(configuration.trim_start_matches('\u{feff}'))
-            .map_err(|error| format!("its configuration cannot be read: {error}"))?;
-        if found.issuer != self.issuer {
-            return Err("its configuration is that of another issuer".to_owned());
+        let document: Configuration = serde_json::from_str(configuration.trim_start_matches('\u{feff}'))
+            .map_err(|error| format!("cannot parse the discovery document: {error}"))?;
+        if document.issuer != self.issuer {
+            return Err("the discovery document belongs to another issuer".to_owned());
         }
-        Ok(found.jwks_uri)
+        Ok(document.jwks_uri)
     }
 
     /// Returns the number of keys that can verify tokens, which is zero if the issuer has withdrawn them all.
     ///
     /// # Errors
-    /// `InvalidArgument` or `LimitExceeded` for what is no JWK set.
-    pub fn read_keys(keys: &str) -> Result<usize, Refusal> {
-        check_size("the keys of an issuer", keys.len())?;
-        let read = jwks::read_signers(keys);
-        let invalid = |fault| Refusal::new(Reason::InvalidArgument, format!("the keys are no JWK set: {fault}"));
-        read.map(|keys| keys.len()).map_err(invalid)
+    /// Returns `InvalidArgument` if `keys` is not a JWK set, or `LimitExceeded` if it is too large.
+    pub fn count_usable_keys(keys: &str) -> Result<usize, Refusal> {
+        check_size("an issuer's JWK set", keys.len())?;
+        let parsed = jwks::read_oidc(keys);
+        let invalid = |error| Refusal::new(Reason::InvalidArgument, format!("invalid JWK set: {error}"));
+        parsed.map(|keys| keys.len()).map_err(invalid)
     }
 }
 
-impl Attest for TokenIssuer {
-    fn facts(&self, evidence: &Evidence<'_>, _applicant: &Applicant, now: Time) -> Result<Facts, String> {
-        let Evidence::Token(token) = evidence else { return Err("it wants a token".to_owned()) };
+impl EvidenceVerifier for TokenIssuer {
+    fn verify(&self, evidence: &Evidence<'_>, _candidate: &AgentCandidate, now: Time) -> Result<Attributes, String> {
+        let Evidence::Token(token) = evidence else { return Err("this attestor requires a token".to_owned()) };
         if self.keys.is_empty() {
-            return Err("the issuer has not said yet what its keys are".to_owned());
+            return Err("the issuer's keys have not been fetched yet".to_owned());
         }
-        let keys = jwks::read_signers(&self.keys).map_err(|fault| fault.to_string())?;
-        let unverified = Unverified::read(token, Rules::Oidc).map_err(|why| why.to_string())?;
+        let keys = jwks::read_oidc(&self.keys).map_err(|error| error.to_string())?;
+        let unverified = UnverifiedToken::parse(token, HeaderRules::Oidc).map_err(|why| why.to_string())?;
         let (claims, _) = unverified.verify(&keys, &self.audience, now).map_err(|why| why.to_string())?;
         if claims.get("iss").and_then(Value::as_str) != Some(&self.issuer) {
-            return Err("another issuer has signed the token".to_owned());
+            return Err("the token is from another issuer".to_owned());
         }
-        let mut facts = Facts::new();
-        gather(&mut facts, "", &claims, DEPTH_MAX);
-        Ok(facts)
+        let mut attributes = Attributes::new();
+        flatten_claims(&mut attributes, "", &claims, DEPTH_MAX);
+        Ok(attributes)
     }
 
     fn check(&self) -> Result<(), Refusal> {
         let invalid = |message: String| Err(Refusal::new(Reason::InvalidArgument, message));
         if self.issuer.is_empty() || self.audience.is_empty() {
-            return invalid("name the issuer and an audience: tokens for others must not open this door".to_owned());
-        }
-        let endpoint = Endpoint { url: self.configuration_url(), profile: EndpointProfile::Web };
-        if self.discovered && endpoint.check().is_err() {
             return invalid(
-                "the issuer is not an https:// address that could be asked for its keys: give them".to_owned(),
+                "an issuer and an audience are required, so that tokens for other services are rejected".to_owned(),
             );
         }
-        if self.discovered && self.keys.is_empty() || Self::read_keys(&self.keys)? > 0 {
+        let endpoint = Endpoint { url: self.configuration_url(), profile: EndpointProfile::Web };
+        if self.uses_discovery && endpoint.check().is_err() {
+            return invalid("key discovery requires an https:// issuer URL; provide the keys instead".to_owned());
+        }
+        if self.uses_discovery && self.keys.is_empty() || Self::count_usable_keys(&self.keys)? > 0 {
             return Ok(());
         }
         invalid(
@@ -100,21 +101,22 @@ impl Attest for TokenIssuer {
     }
 }
 
-/// Claims by name, inner ones as `kubernetes.io/node/name`. In a name of a claim `~1` stands for `/` and `~0` for `~` (RFC 6901).
-fn gather(facts: &mut Facts, within: &str, claims: &Map<String, Value>, depth: usize) {
+/// Flattens claims into `attributes`. Nested claims get names like `kubernetes.io/node/name`. Within a claim name, `/`
+/// is escaped as `~1` and `~` as `~0` (RFC 6901).
+fn flatten_claims(attributes: &mut Attributes, prefix: &str, claims: &Map<String, Value>, depth: usize) {
     for (name, value) in claims {
-        let name = format!("{within}{}", name.replace('~', "~0").replace('/', "~1"));
+        let name = format!("{prefix}{}", name.replace('~', "~0").replace('/', "~1"));
         match value {
-            Value::Object(inner) if depth > 0 => gather(facts, &format!("{name}/"), inner, depth - 1),
-            Value::Array(all) => drop(facts.insert(name, all.iter().filter_map(text).collect())),
-            one => drop(facts.insert(name, text(one).into_iter().collect())),
+            Value::Object(inner) if depth > 0 => flatten_claims(attributes, &format!("{name}/"), inner, depth - 1),
+            Value::Array(items) => drop(attributes.insert(name, items.iter().filter_map(scalar_to_string).collect())),
+            scalar => drop(attributes.insert(name, scalar_to_string(scalar).into_iter().collect())),
         }
     }
 }
 
-fn text(value: &Value) -> Option<String> {
+fn scalar_to_string(value: &Value) -> Option<String> {
     match value {
-        Value::String(text) => Some(text.clone()),
+        Value::String(string) => Some(string.clone()),
         Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
         _ => None,
     }

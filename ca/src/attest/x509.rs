@@ -1,4 +1,5 @@
-//! Certificates that machines have already: of a company's own authority, of a configuration management, of a TPM's enrolment.
+//! Attestation with existing machine certificates, such as those from a corporate CA, a configuration management system
+//! or TPM enrollment.
 
 use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use serde::{Deserialize, Serialize};
@@ -7,75 +8,87 @@ use types::{ClusterId, Reason, Refusal, SpkiHash, Time};
 use webpki::{EndEntityCert, KeyUsage};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{Applicant, Attest, Evidence, Facts, check_size};
-use crate::parsed::Facts as Certificate;
+use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size};
+use crate::parsed::ParsedCertificate as Certificate;
 
-/// Roots under which the certificates of machines are.
+/// The root CAs to which machine certificates must chain.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MachineRoots {
-    /// DER certificates.
+    /// The root certificates in DER.
     pub roots: Vec<Vec<u8>>,
 }
 
-/// What a machine signs with the key of its certificate: it vouches for the key of one agent in one cluster, and for nothing else.
+/// Returns the message that a machine signs with its certificate's key. It binds the signature to one agent key in one
+/// cluster.
 #[must_use]
 pub fn proof_bytes(cluster: ClusterId, spki: SpkiHash) -> Vec<u8> {
     [b"chancery agent attestation v1\0".as_slice(), &cluster.0, &spki.0].concat()
 }
 
-impl Attest for MachineRoots {
-    fn facts(&self, evidence: &Evidence<'_>, applicant: &Applicant, now: Time) -> Result<Facts, String> {
-        let Evidence::Machine { chain, signature } = evidence else { return Err("it wants a certificate".to_owned()) };
+impl EvidenceVerifier for MachineRoots {
+    fn verify(&self, evidence: &Evidence<'_>, candidate: &AgentCandidate, now: Time) -> Result<Attributes, String> {
+        let Evidence::Machine { chain, signature } = evidence else {
+            return Err("this attestor requires a certificate".to_owned());
+        };
         if chain.len() > PEER_CHAIN_MAX {
             return Err(format!("the chain has more than {PEER_CHAIN_MAX} certificates"));
         }
         let chain: Vec<_> = chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
-        let (leaf_der, intermediates) = chain.split_first().ok_or("there is no certificate")?;
+        let (leaf_der, intermediates) = chain.split_first().ok_or("the certificate chain is empty")?;
         let leaf = EndEntityCert::try_from(leaf_der).map_err(|error| error.to_string())?;
         let roots: Vec<_> = self.roots.iter().map(|root| CertificateDer::from(root.as_slice())).collect();
         let anchors: Vec<TrustAnchor<'_>> =
             roots.iter().filter_map(|root| webpki::anchor_from_trusted_cert(root).ok()).collect();
-        let at = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now.as_unix_seconds()));
-        let client = KeyUsage::client_auth();
-        leaf.verify_for_usage(webpki::ALL_VERIFICATION_ALGS, &anchors, intermediates, at, client, None, None)
-            .map_err(|error| format!("its certificate is not under the roots: {error}"))?;
-        let proof = proof_bytes(applicant.cluster, applicant.spki);
-        let signed = |algorithm: &&dyn rustls::pki_types::SignatureVerificationAlgorithm| {
+        let verify_time = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now.as_unix_seconds()));
+        let client_auth = KeyUsage::client_auth();
+        leaf.verify_for_usage(
+            webpki::ALL_VERIFICATION_ALGS,
+            &anchors,
+            intermediates,
+            verify_time,
+            client_auth,
+            None,
+            None,
+        )
+        .map_err(|error| format!("the certificate does not chain to a trusted root: {error}"))?;
+        let proof = proof_bytes(candidate.cluster, candidate.spki);
+        let verifies = |algorithm: &&dyn rustls::pki_types::SignatureVerificationAlgorithm| {
             leaf.verify_signature(*algorithm, &proof, signature).is_ok()
         };
-        if !webpki::ALL_VERIFICATION_ALGS.iter().any(signed) {
-            return Err("it has not the key of the certificate".to_owned());
+        if !webpki::ALL_VERIFICATION_ALGS.iter().any(verifies) {
+            return Err("the proof of possession is not signed by the certificate's key".to_owned());
         }
-        facts(leaf_der)
+        leaf_attributes(leaf_der)
     }
 
     fn check(&self) -> Result<(), Refusal> {
-        check_size("the roots of machines", self.roots.iter().map(Vec::len).sum())?;
+        check_size("the machine root certificates", self.roots.iter().map(Vec::len).sum())?;
         let is_root = |root: &Vec<u8>| webpki::anchor_from_trusted_cert(&CertificateDer::from(root.as_slice())).is_ok();
         if !self.roots.is_empty() && self.roots.iter().all(is_root) {
             return Ok(());
         }
         Err(Refusal::new(
             Reason::InvalidArgument,
-            "give the certificates of the authorities that machines have theirs from",
+            "provide valid certificates for the CAs that issue the machine certificates",
         ))
     }
 }
 
-/// `cn`, `dns`, `uri`, `serial` and `sha256`.
-fn facts(leaf: &[u8]) -> Result<Facts, String> {
-    let read = Certificate::read(leaf)?;
+/// Extracts the `cn`, `dns`, `uri`, `serial` and `sha256` attributes from a leaf certificate.
+fn leaf_attributes(leaf: &[u8]) -> Result<Attributes, String> {
+    let parsed = Certificate::parse(leaf)?;
     let (_, certificate) = X509Certificate::from_der(leaf).map_err(|error| error.to_string())?;
-    let hexadecimal = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let common = certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok()).map(str::to_owned);
-    let mut facts = Facts::from([
-        ("cn".to_owned(), common.collect()),
-        ("serial".to_owned(), [hexadecimal(&read.serial)].into()),
-        ("sha256".to_owned(), [hexadecimal(&crypto::hash::sha256(leaf))].into()),
+    let to_hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let common_names =
+        certificate.subject().iter_common_name().filter_map(|name| name.as_str().ok()).map(str::to_owned);
+    let mut attributes = Attributes::from([
+        ("cn".to_owned(), common_names.collect()),
+        ("serial".to_owned(), [to_hex(&parsed.serial)].into()),
+        ("sha256".to_owned(), [to_hex(&crypto::hash::sha256(leaf))].into()),
     ]);
-    if let Some(names) = read.names {
-        facts.insert("dns".to_owned(), names.dns.iter().map(|name| name.to_ascii_lowercase()).collect());
-        facts.insert("uri".to_owned(), names.uris.into_iter().collect());
+    if let Some(names) = parsed.alt_names {
+        attributes.insert("dns".to_owned(), names.dns.iter().map(|name| name.to_ascii_lowercase()).collect());
+        attributes.insert("uri".to_owned(), names.uris.into_iter().collect());
     }
-    Ok(facts)
+    Ok(attributes)
 }

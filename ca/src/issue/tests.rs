@@ -1,4 +1,4 @@
-//! Profiles as reviewed text, and what others say about them.
+//! Snapshot tests of the certificate profiles, and verification of issued certificates with OpenSSL.
 
 use std::fmt::Write as _;
 use std::process::Command;
@@ -10,15 +10,15 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::*;
-use crate::testkit::{NOW, Office, dns, only, requested, serial};
+use crate::testkit::{NOW, TestCa, dns, requested_key, serial, sole_identity};
 use crate::{Entry, EntrySpec, Parent, Selector, Step};
 
 #[test]
-fn p18_p21_p22_p23_p24_the_profile_of_an_svid() {
-    let office = Office::new("example.org");
-    let entry = office.entry(&["api.pay.example", "pay.example"], SVID_TTL_DEFAULT);
+fn p18_p21_p22_p23_p24_svid_profile() {
+    let test_ca = TestCa::new("example.org");
+    let entry = test_ca.entry(&["api.pay.example", "pay.example"], SVID_TTL_DEFAULT);
     let workload = P256Signer::generate();
-    let issued = svid(&office, &entry, &workload, NOW).expect("issues");
+    let issued = issue_svid(&test_ca, &entry, &workload, NOW).expect("issues");
     check_profile(
         issued.certificate.der(),
         expect![[r#"
@@ -38,22 +38,22 @@ fn p18_p21_p22_p23_p24_the_profile_of_an_svid() {
 }
 
 #[test]
-fn an_svid_without_a_usable_common_name_has_an_empty_subject() {
-    let (office, key) = (Office::new("example.org"), &requested(&P256Signer::generate()));
+fn svid_without_common_name_has_empty_subject() {
+    let (test_ca, key) = (TestCa::new("example.org"), &requested_key(&P256Signer::generate()));
     let too_long = format!("{}.pay.example", "a".repeat(53));
     for dns_names in [&[][..], &[too_long.as_str(), "api.pay.example"]] {
-        let identity = &only(&office.entry(dns_names, SVID_TTL_MAX));
-        let order = SvidOrder { identity, grant: office.grant(), key, serial: serial(), now: NOW };
-        let issued = office.issuer(NOW).svid(&order).expect("issues");
-        let facts = Facts::read(issued.certificate.der()).expect("reads");
-        assert!(facts.subject_is_empty && facts.names.is_some_and(|names| names.critical));
+        let identity = &sole_identity(&test_ca.entry(dns_names, SVID_TTL_MAX));
+        let request = SvidSigningRequest { identity, grant: test_ca.grant(), key, serial: serial(), now: NOW };
+        let issued = test_ca.issuer(NOW).issue_svid(&request).expect("issues");
+        let parsed = ParsedCertificate::parse(issued.certificate.der()).expect("reads");
+        assert!(parsed.subject_is_empty && parsed.alt_names.is_some_and(|names| names.critical));
     }
 }
 
 #[test]
-fn p13_p19_p91_the_profile_of_an_authority() {
+fn p13_p19_p91_authority_profile() {
     check_profile(
-        &Office::new("example.org").authority.certificate,
+        &TestCa::new("example.org").authority.certificate,
         expect![[r#"
         issuer: O=Chancery, CN=node-1, serialNumber=(key id)
         subject: O=Chancery, CN=node-1, serialNumber=(key id)
@@ -69,11 +69,14 @@ fn p13_p19_p91_the_profile_of_an_authority() {
 }
 
 #[test]
-fn the_profile_of_a_node() {
-    let office = Office::new("example.org");
+fn node_profile() {
+    let test_ca = TestCa::new("example.org");
     let identity = P256Signer::generate();
     let (dns_names, addresses) = ([dns("node-1.example")], [IpAddr::from([127, 0, 0, 1])]);
-    let issued = office.issuer(NOW).node(&node_order(&requested(&identity), &dns_names, &addresses)).expect("issues");
+    let issued = test_ca
+        .issuer(NOW)
+        .issue_node(&node_request(&requested_key(&identity), &dns_names, &addresses))
+        .expect("issues");
     check_profile(
         issued.certificate.der(),
         expect![[r#"
@@ -96,95 +99,100 @@ fn the_profile_of_a_node() {
 }
 
 #[test]
-fn a_node_without_a_name_gets_no_certificate() {
-    let office = Office::new("example.org");
-    let refused = office.issuer(NOW).node(&node_order(&requested(&P256Signer::generate()), &[], &[]));
+fn node_certificate_requires_name() {
+    let test_ca = TestCa::new("example.org");
+    let refused = test_ca.issuer(NOW).issue_node(&node_request(&requested_key(&P256Signer::generate()), &[], &[]));
     assert!(matches!(refused, Err(IssueError::Refused(r)) if r.reason == Reason::InvalidArgument));
 }
 
 #[test]
-fn only_an_active_authority_with_its_own_key_issues() {
-    let mut office = Office::new("example.org");
-    let new = |office: &Office, now| Issuer::new(&office.authority, &office.signer, now).map(|_| ());
+fn issuing_requires_active_authority_and_matching_key() {
+    let mut test_ca = TestCa::new("example.org");
+    let new = |test_ca: &TestCa, now| Issuer::new(&test_ca.authority, &test_ca.signer, now).map(|_| ());
     let refused = |result| matches!(result, Err(IssueError::Refused(Refusal { reason: Reason::NoAuthority, .. })));
-    let last = office.authority.signs_until();
-    assert!(new(&office, last.before(Millis(1))).is_ok());
-    assert!(refused(new(&office, last)), "too old for its SVIDs to end in time");
-    assert!(new(&office, NOW.before(SVID_BACKDATE)).is_ok());
+    let last = test_ca.authority.signing_deadline();
+    assert!(new(&test_ca, last.before(Millis(1))).is_ok());
+    assert!(refused(new(&test_ca, last)), "past the signing deadline");
+    assert!(new(&test_ca, NOW.before(SVID_BACKDATE)).is_ok());
     let early = NOW.before(Millis(SVID_BACKDATE.0 + 1_000));
-    assert!(refused(new(&office, early)), "nobody believes what begins before its issuer");
+    assert!(refused(new(&test_ca, early)), "a certificate must not be valid before its issuer");
     let other = P256Signer::generate();
-    assert!(matches!(Issuer::new(&office.authority, &other, NOW), Err(IssueError::Fault(Fault::KeyMismatch))));
-    let mut drained = office.authority.clone();
+    assert!(matches!(Issuer::new(&test_ca.authority, &other, NOW), Err(IssueError::Internal(CaError::KeyMismatch))));
+    let mut drained = test_ca.authority.clone();
     drained.advance(Step::Drain, NOW, 2).expect("drains");
-    assert!(refused(office.issuer(NOW).check(&drained, NOW)), "nor one that was made before");
-    office.authority = drained;
-    assert!(refused(new(&office, NOW)));
+    assert!(refused(test_ca.issuer(NOW).check(&drained, NOW)), "a cached issuer also stops signing");
+    test_ca.authority = drained;
+    assert!(refused(new(&test_ca, NOW)));
 }
 
 #[test]
-fn invariant_8_the_longest_svid_still_ends_before_its_issuer() {
-    let office = Office::new("example.org");
-    let entry = office.entry(&[], SVID_TTL_MAX);
-    let last = office.authority.signs_until().before(Millis(1));
-    let issued = svid(&office, &entry, &P256Signer::generate(), last).expect("issues");
-    assert!(issued.not_after <= office.authority.not_after);
-    assert!(issued.not_after.since(last) > Millis(SVID_TTL_MAX.0 - 1_000), "and is not cut short either");
-    assert_eq!(SVID_TTL_MAX.0, AUTHORITY_LIFE.0 / 6);
+fn invariant_8_longest_svid_expires_before_issuer() {
+    let test_ca = TestCa::new("example.org");
+    let entry = test_ca.entry(&[], SVID_TTL_MAX);
+    let last = test_ca.authority.signing_deadline().before(Millis(1));
+    let issued = issue_svid(&test_ca, &entry, &P256Signer::generate(), last).expect("issues");
+    assert!(issued.not_after <= test_ca.authority.not_after);
+    assert!(issued.not_after.since(last) > Millis(SVID_TTL_MAX.0 - 1_000), "the SVID gets its full TTL");
+    assert_eq!(SVID_TTL_MAX.0, AUTHORITY_LIFETIME.0 / 6);
 }
 
 #[test]
-fn invariant_8_nothing_outlives_its_entry() {
-    let office = Office::new("example.org");
-    let entry = office.entry(&[], SVID_TTL_DEFAULT);
-    let ending = |expires| {
+fn invariant_8_svid_never_outlives_entry() {
+    let test_ca = TestCa::new("example.org");
+    let entry = test_ca.entry(&[], SVID_TTL_DEFAULT);
+    let issue_expiring_at = |expires| {
         let spec = EntrySpec { expires: Some(expires), ..entry.spec().clone() };
-        let entry = Entry::new(spec, office.grant(), NOW, Revision(1)).expect("an entry");
-        svid(&office, &entry, &P256Signer::generate(), NOW)
+        let entry = Entry::new(spec, test_ca.grant(), NOW, Revision(1)).expect("valid entry");
+        issue_svid(&test_ca, &entry, &P256Signer::generate(), NOW)
     };
-    let issued = ending(NOW.after(Millis(90_500))).expect("issues");
-    assert_eq!(issued.not_after.since(NOW), Millis::from_secs(90), "whole seconds, and not one more");
-    let refused = ending(NOW.after(Millis(1)));
-    assert!(matches!(refused, Err(IssueError::Refused(r)) if r.reason == Reason::NotFound), "no whole second is left");
+    let issued = issue_expiring_at(NOW.after(Millis(90_500))).expect("issues");
+    assert_eq!(issued.not_after.since(NOW), Millis::from_secs(90), "expiry is rounded down to whole seconds");
+    let refused = issue_expiring_at(NOW.after(Millis(1)));
+    assert!(
+        matches!(refused, Err(IssueError::Refused(r)) if r.reason == Reason::NotFound),
+        "less than a second is left"
+    );
 }
 
 #[test]
-fn invariant_13_a_grant_that_was_taken_back_counts_at_once() {
-    let mut office = Office::new("example.org");
-    let entry = office.entry(&["api.pay.example"], SVID_TTL_DEFAULT);
-    office.suffixes.clear();
-    let refused = svid(&office, &entry, &P256Signer::generate(), NOW);
+fn invariant_13_revoked_grant_applies_immediately() {
+    let mut test_ca = TestCa::new("example.org");
+    let entry = test_ca.entry(&["api.pay.example"], SVID_TTL_DEFAULT);
+    test_ca.suffixes.clear();
+    let refused = issue_svid(&test_ca, &entry, &P256Signer::generate(), NOW);
     assert!(matches!(refused, Err(IssueError::Refused(r)) if r.reason == Reason::OutsideNamespace));
 }
 
 #[test]
-fn p12_the_longest_id_is_issued_whole() {
-    let office = Office::new("example.org");
+fn p12_longest_id_is_not_truncated() {
+    let test_ca = TestCa::new("example.org");
     let path = format!("/ns/pay/{}", "a".repeat(2_048 - "spiffe://example.org/ns/pay/".len()));
-    let id = office.trust_domain.workload(&path).expect("an id");
-    let spec = EntrySpec::new(&id, Parent::Every, [Selector::UnixUid(0).into()]);
-    let entry = Entry::new(spec, office.grant(), NOW, Revision(1)).expect("an entry");
-    let issued = svid(&office, &entry, &P256Signer::generate(), NOW).expect("issues");
+    let id = test_ca.trust_domain.workload(&path).expect("valid SPIFFE ID");
+    let spec = EntrySpec::new(&id, Parent::AnyAgent, [Selector::UnixUid(0).into()]);
+    let entry = Entry::new(spec, test_ca.grant(), NOW, Revision(1)).expect("valid entry");
+    let issued = issue_svid(&test_ca, &entry, &P256Signer::generate(), NOW).expect("issues");
     let chain = [issued.certificate.der().into()];
-    let id = crate::verify_peer(&chain, &office.bundle().into(), NOW).expect("verifies");
+    let id = crate::verify_peer(&chain, &test_ca.bundle().into(), NOW).expect("verifies");
     assert_eq!(id.to_string().len(), 2_048);
 }
 
 #[test]
-fn openssl_verifies_what_we_issue() {
-    let office = Office::new("example.org");
-    let issued = office.issue(&P256Signer::generate());
+fn openssl_verifies_issued_certificates() {
+    let test_ca = TestCa::new("example.org");
+    let issued = test_ca.issue(&P256Signer::generate());
     let identity = P256Signer::generate();
     let addresses = [IpAddr::from([127, 0, 0, 1])];
-    let node =
-        office.issuer(NOW).node(&node_order(&requested(&identity), &[dns("localhost")], &addresses)).expect("issues");
-    let folder = tempfile::tempdir().expect("a folder");
+    let node = test_ca
+        .issuer(NOW)
+        .issue_node(&node_request(&requested_key(&identity), &[dns("localhost")], &addresses))
+        .expect("issues");
+    let dir = tempfile::tempdir().expect("temp directory is created");
     let write = |name: &str, der: &[u8]| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::write(&path, crate::bundle::certificate_pem(der)).expect("writes");
         path
     };
-    let root = write("root.pem", &office.authority.certificate);
+    let root = write("root.pem", &test_ca.authority.certificate);
     for (name, der) in [("svid.pem", issued.certificate.der()), ("node.pem", node.certificate.der())] {
         for purpose in ["sslserver", "sslclient"] {
             let leaf = write(name, der);
@@ -193,62 +201,71 @@ fn openssl_verifies_what_we_issue() {
             let Ok(output) =
                 openssl.arg(NOW.as_unix_seconds().to_string()).arg("-CAfile").arg(&root).arg(leaf).output()
             else {
-                return skipped();
+                return report_skipped();
             };
             assert!(output.status.success(), "{name} {purpose}: {}", String::from_utf8_lossy(&output.stderr));
         }
     }
 }
 
-#[expect(clippy::print_stderr, reason = "a test that cannot run says so")]
-fn skipped() {
-    eprintln!("SKIPPED: openssl is not installed, so nobody but us has looked at these certificates");
+#[expect(clippy::print_stderr, reason = "reports that the test was skipped")]
+fn report_skipped() {
+    eprintln!("SKIPPED: openssl is not installed, so these certificates were not verified independently");
 }
 
-fn svid(office: &Office, entry: &Entry, workload: &P256Signer, now: Time) -> Result<Issued, IssueError> {
-    let key = &requested(workload);
-    let identity = &only(entry);
-    let order = SvidOrder { identity, grant: office.grant(), key, serial: serial(), now };
-    Issuer::new(&office.authority, &office.signer, now)?.svid(&order)
+fn issue_svid(
+    test_ca: &TestCa,
+    entry: &Entry,
+    workload: &P256Signer,
+    now: Time,
+) -> Result<IssuedCertificate, IssueError> {
+    let key = &requested_key(workload);
+    let identity = &sole_identity(entry);
+    let request = SvidSigningRequest { identity, grant: test_ca.grant(), key, serial: serial(), now };
+    Issuer::new(&test_ca.authority, &test_ca.signer, now)?.issue_svid(&request)
 }
 
-fn node_order<'a>(key: &'a RequestedKey, dns_names: &'a [DnsName], addresses: &'a [IpAddr]) -> NodeOrder<'a> {
+fn node_request<'a>(
+    key: &'a RequestedKey,
+    dns_names: &'a [DnsName],
+    addresses: &'a [IpAddr],
+) -> NodeSigningRequest<'a> {
     let ttl = Millis::from_hours(24);
-    NodeOrder { node: NodeId(1), key, dns_names, addresses, spiffe_id: None, ttl, serial: serial(), now: NOW }
+    NodeSigningRequest { node: NodeId(1), key, dns_names, addresses, spiffe_id: None, ttl, serial: serial(), now: NOW }
 }
 
 #[test]
-fn p53_the_certificate_of_a_bundle_endpoint_is_an_svid_of_an_id_that_no_workload_has() {
-    let office = Office::new("example.org");
+fn p53_bundle_endpoint_svid_has_reserved_id() {
+    let test_ca = TestCa::new("example.org");
     let (signer, names) = (P256Signer::generate(), [dns("node-1.example.org")]);
-    let id = endpoint_id(&office.trust_domain).expect("an id");
-    let key = requested(&signer);
-    let order = NodeOrder { spiffe_id: Some(&id), ..node_order(&key, &names, &[]) };
-    let issued = office.issuer(NOW).node(&order).expect("issues");
+    let id = endpoint_id(&test_ca.trust_domain).expect("valid SPIFFE ID");
+    let key = requested_key(&signer);
+    let request = NodeSigningRequest { spiffe_id: Some(&id), ..node_request(&key, &names, &[]) };
+    let issued = test_ca.issuer(NOW).issue_node(&request).expect("issues");
     let chain = [rustls::pki_types::CertificateDer::from(issued.certificate.der())];
-    let read = crate::verify_peer(&chain, &crate::Bundles::from(office.bundle()), NOW);
-    assert_eq!(read.as_ref(), Ok(&id));
-    let workload = office.id();
-    let order = NodeOrder { spiffe_id: Some(&workload), ..order };
-    assert!(office.issuer(NOW).node(&order).is_err(), "a node is no workload");
+    let verified = crate::verify_peer(&chain, &crate::Bundles::from(test_ca.bundle()), NOW);
+    assert_eq!(verified.as_ref(), Ok(&id));
+    let workload = test_ca.id();
+    let request = NodeSigningRequest { spiffe_id: Some(&workload), ..request };
+    assert!(test_ca.issuer(NOW).issue_node(&request).is_err(), "a node cannot get a workload's ID");
 }
 
 #[test]
-fn a_certificate_without_a_spiffe_id_is_for_one_side_and_for_names_of_its_namespace() {
-    let office = Office::new("example.org");
+fn host_certificate_has_one_purpose_and_granted_names() {
+    let test_ca = TestCa::new("example.org");
     let (signer, names) = (P256Signer::generate(), [dns("db.pay.example")]);
-    let (key, address) = (requested(&signer), [IpAddr::from([10, 0, 0, 7])]);
-    let order = NamedOrder {
+    let (key, address) = (requested_key(&signer), [IpAddr::from([10, 0, 0, 7])]);
+    let request = HostSigningRequest {
         purpose: Purpose::Server,
         dns_names: &names,
         addresses: &address,
-        grant: office.grant(),
+        grant: test_ca.grant(),
         key: &key,
         ttl: Millis::from_hours(24),
         serial: serial(),
         now: NOW,
     };
-    let issued = office.issuer(NOW).named(&order).expect("issues");
+    let issued = test_ca.issuer(NOW).issue_host(&request).expect("issues");
     check_profile(
         issued.certificate.der(),
         expect![[r#"
@@ -264,29 +281,32 @@ fn a_certificate_without_a_spiffe_id_is_for_one_side_and_for_names_of_its_namesp
         basic constraints: CA false, path length None (critical)
     "#]],
     );
-    let client = NamedOrder { purpose: Purpose::Client, addresses: &[], ..order };
-    let issued = office.issuer(NOW).named(&client).expect("issues");
+    let client = HostSigningRequest { purpose: Purpose::Client, addresses: &[], ..request };
+    let issued = test_ca.issuer(NOW).issue_host(&client).expect("issues");
     let chain = [rustls::pki_types::CertificateDer::from(issued.certificate.der())];
-    assert!(crate::verify_peer(&chain, &crate::Bundles::from(office.bundle()), NOW).is_err(), "it is nobody's SVID");
+    assert!(
+        crate::verify_peer(&chain, &crate::Bundles::from(test_ca.bundle()), NOW).is_err(),
+        "a host certificate is not an SVID"
+    );
     let (foreign, many) = ([dns("db.other.example")], [address[0]; types::limits::DNS_NAMES_MAX]);
-    for (why, wrong) in [
-        ("too many names", NamedOrder { addresses: &many, ..order }),
-        ("another's name", NamedOrder { dns_names: &foreign, ..order }),
-        ("no name", NamedOrder { dns_names: &[], addresses: &[], ..order }),
-        ("too long", NamedOrder { ttl: Millis::from_days(30), ..order }),
+    for (case, invalid) in [
+        ("too many names", HostSigningRequest { addresses: &many, ..request }),
+        ("name outside the grant", HostSigningRequest { dns_names: &foreign, ..request }),
+        ("no name", HostSigningRequest { dns_names: &[], addresses: &[], ..request }),
+        ("TTL too long", HostSigningRequest { ttl: Millis::from_days(30), ..request }),
     ] {
-        assert!(matches!(office.issuer(NOW).named(&wrong), Err(IssueError::Refused(_))), "{why}");
+        assert!(matches!(test_ca.issuer(NOW).issue_host(&invalid), Err(IssueError::Refused(_))), "{case}");
     }
 }
 
-/// Compares what a certificate says, in words, with a text to be reviewed. Keys, serial numbers and signatures are left out.
+/// Compares a text description of the certificate with a snapshot. Keys, serial numbers and signatures are omitted.
 fn check_profile(der: &[u8], expected: Expect) {
     let (_, certificate) = X509Certificate::from_der(der).expect("parses");
     let seconds = i64::try_from(NOW.as_unix_seconds()).expect("fits");
-    let unique = certificate.issuer().to_string();
-    let unique = unique.rsplit('=').next().expect("a serialNumber");
+    let key_id = certificate.issuer().to_string();
+    let key_id = key_id.rsplit('=').next().expect("issuer has a serialNumber");
     let mut text = String::new();
-    let mut line = |words: String| writeln!(text, "{}", words.replace(unique, "(key id)")).expect("writes");
+    let mut line = |content: String| writeln!(text, "{}", content.replace(key_id, "(key id)")).expect("writes");
     line(format!("issuer: {}", certificate.issuer()));
     line(format!("subject: {}", certificate.subject()));
     line(format!("serial: {} bytes", certificate.tbs_certificate.raw_serial().len()));
@@ -295,12 +315,12 @@ fn check_profile(der: &[u8], expected: Expect) {
     line(format!("validity: {from} s to {until} s from now"));
     for extension in certificate.extensions() {
         let critical = if extension.critical { " (critical)" } else { "" };
-        line(format!("{}{critical}", words(extension.parsed_extension())));
+        line(format!("{}{critical}", describe_extension(extension.parsed_extension())));
     }
     expected.assert_eq(&text);
 }
 
-fn words(extension: &ParsedExtension<'_>) -> String {
+fn describe_extension(extension: &ParsedExtension<'_>) -> String {
     match extension {
         ParsedExtension::SubjectAlternativeName(names) => {
             let names: Vec<_> = names.general_names.iter().map(GeneralName::to_string).collect();

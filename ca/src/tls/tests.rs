@@ -1,4 +1,4 @@
-//! Real handshakes between two rustls ends in memory, both presenting SVIDs.
+//! Tests real in-memory rustls handshakes in which both sides present SVIDs.
 
 use crypto::sign::P256Signer;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
@@ -7,12 +7,12 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
 use super::*;
-use crate::testkit::{NOW, Office};
+use crate::testkit::{NOW, TestCa};
 
 #[derive(Debug)]
-struct Fixed(Time);
+struct FixedClock(Time);
 
-impl TimeProvider for Fixed {
+impl TimeProvider for FixedClock {
     fn current_time(&self) -> Option<UnixTime> {
         Some(UnixTime::since_unix_epoch(std::time::Duration::from_secs(self.0.as_unix_seconds())))
     }
@@ -20,44 +20,45 @@ impl TimeProvider for Fixed {
 
 type Identity = Arc<SingleCertAndKey>;
 
-fn identity(office: &Office) -> Identity {
+fn identity(test_ca: &TestCa) -> Identity {
     let key = P256Signer::generate();
-    joined(office.issue(&key).certificate.into_der(), &key)
+    unchecked_identity(test_ca.issue(&key).certificate.into_der(), &key)
 }
 
-/// A certificate with a key, which nobody checks to belong to it.
-fn joined(certificate: Vec<u8>, key: &P256Signer) -> Identity {
+/// Pairs a certificate with a key without checking that they match.
+fn unchecked_identity(certificate: Vec<u8>, key: &P256Signer) -> Identity {
     let pkcs8 = PrivatePkcs8KeyDer::from(key.to_pkcs8().expose().to_vec());
-    let key = crypto::tls::provider().key_provider.load_private_key(PrivateKeyDer::from(pkcs8)).expect("a key");
+    let key =
+        crypto::tls::provider().key_provider.load_private_key(PrivateKeyDer::from(pkcs8)).expect("valid private key");
     Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate.into()], key)))
 }
 
-fn bundles(office: &Office) -> Arc<Bundles> {
-    Arc::new(office.bundle().into())
+fn bundles(test_ca: &TestCa) -> Arc<Bundles> {
+    Arc::new(test_ca.bundle().into())
 }
 
-/// Shakes hands; the error is the one of the side that refused.
-fn shake(
+/// Performs a handshake and returns the client's SPIFFE ID, or the error of the side that rejected its peer.
+fn handshake(
     client: Identity,
     server: Identity,
-    of_client: Arc<SpiffeVerifier>,
-    of_server: Arc<SpiffeVerifier>,
+    client_side_verifier: Arc<SpiffeVerifier>,
+    server_side_verifier: Arc<SpiffeVerifier>,
     now: Time,
 ) -> Result<SpiffeId, rustls::Error> {
-    let config = ClientConfig::builder_with_details(crypto::tls::provider(), Arc::new(Fixed(now)))
+    let config = ClientConfig::builder_with_details(crypto::tls::provider(), Arc::new(FixedClock(now)))
         .with_safe_default_protocol_versions()
         .expect("versions")
         .dangerous()
-        .with_custom_certificate_verifier(of_client)
+        .with_custom_certificate_verifier(client_side_verifier)
         .with_client_cert_resolver(client);
-    let name = ServerName::try_from("not-looked-at.example").expect("a name");
-    let mut client = ClientConnection::new(Arc::new(config), name).expect("a client");
-    let config = ServerConfig::builder_with_details(crypto::tls::provider(), Arc::new(Fixed(now)))
+    let name = ServerName::try_from("not-looked-at.example").expect("valid server name");
+    let mut client = ClientConnection::new(Arc::new(config), name).expect("client is created");
+    let config = ServerConfig::builder_with_details(crypto::tls::provider(), Arc::new(FixedClock(now)))
         .with_safe_default_protocol_versions()
         .expect("versions")
-        .with_client_cert_verifier(of_server.clone())
+        .with_client_cert_verifier(server_side_verifier.clone())
         .with_cert_resolver(server);
-    let mut server = ServerConnection::new(Arc::new(config)).expect("a server");
+    let mut server = ServerConnection::new(Arc::new(config)).expect("server is created");
     while client.is_handshaking() || server.is_handshaking() {
         let mut wire = Vec::new();
         while client.wants_write() {
@@ -72,50 +73,50 @@ fn shake(
         client.read_tls(&mut wire.as_slice()).expect("memory");
         client.process_new_packets()?;
     }
-    of_server.verify(server.peer_certificates().expect("a chain"), now)
+    server_side_verifier.verify(server.peer_certificates().expect("client presented a chain"), now)
 }
 
 #[test]
-fn two_workloads_of_one_trust_domain_shake_hands() {
-    let office = Office::new("example.org");
-    let verifier = SpiffeVerifier::new(bundles(&office), Accept::Ids([office.id()].into()));
-    let id = shake(identity(&office), identity(&office), Arc::clone(&verifier), verifier, NOW);
-    assert_eq!(id, Ok(office.id()));
+fn handshake_succeeds_within_trust_domain() {
+    let test_ca = TestCa::new("example.org");
+    let verifier = SpiffeVerifier::new(bundles(&test_ca), AcceptedPeers::Ids([test_ca.id()].into()));
+    let id = handshake(identity(&test_ca), identity(&test_ca), Arc::clone(&verifier), verifier, NOW);
+    assert_eq!(id, Ok(test_ca.id()));
 }
 
 #[test]
-fn each_side_refuses_whom_it_does_not_accept() {
-    let office = Office::new("example.org");
-    let any = || SpiffeVerifier::new(bundles(&office), Accept::Any);
-    let other = office.trust_domain.workload("/ns/pay/other").expect("an id");
-    let picky = || SpiffeVerifier::new(bundles(&office), Accept::Ids([other.clone()].into()));
+fn either_side_rejects_unaccepted_peer() {
+    let test_ca = TestCa::new("example.org");
+    let any = || SpiffeVerifier::new(bundles(&test_ca), AcceptedPeers::Any);
+    let other = test_ca.trust_domain.workload("/ns/pay/other").expect("valid SPIFFE ID");
+    let only_other = || SpiffeVerifier::new(bundles(&test_ca), AcceptedPeers::Ids([other.clone()].into()));
     let refused = Err(CertificateError::ApplicationVerificationFailure.into());
-    assert_eq!(shake(identity(&office), identity(&office), picky(), any(), NOW), refused);
-    assert_eq!(shake(identity(&office), identity(&office), any(), picky(), NOW), refused);
-    let domain = TrustDomain::parse("partner.org").expect("a name");
-    let partners = SpiffeVerifier::new(bundles(&office), Accept::TrustDomain(domain));
-    assert_eq!(shake(identity(&office), identity(&office), any(), partners, NOW), refused);
+    assert_eq!(handshake(identity(&test_ca), identity(&test_ca), only_other(), any(), NOW), refused);
+    assert_eq!(handshake(identity(&test_ca), identity(&test_ca), any(), only_other(), NOW), refused);
+    let domain = TrustDomain::parse("partner.org").expect("valid trust domain");
+    let partners = SpiffeVerifier::new(bundles(&test_ca), AcceptedPeers::TrustDomain(domain));
+    assert_eq!(handshake(identity(&test_ca), identity(&test_ca), any(), partners, NOW), refused);
 }
 
 #[test]
-fn a_foreign_or_expired_peer_is_refused_by_either_side() {
-    let (office, foreign) = (Office::new("example.org"), Office::new("foreign.org"));
-    let any = || SpiffeVerifier::new(bundles(&office), Accept::Any);
+fn either_side_rejects_foreign_or_expired_peer() {
+    let (test_ca, foreign) = (TestCa::new("example.org"), TestCa::new("foreign.org"));
+    let any = || SpiffeVerifier::new(bundles(&test_ca), AcceptedPeers::Any);
     let unknown = Err(CertificateError::UnknownIssuer.into());
-    assert_eq!(shake(identity(&foreign), identity(&office), any(), any(), NOW), unknown);
-    assert_eq!(shake(identity(&office), identity(&foreign), any(), any(), NOW), unknown);
+    assert_eq!(handshake(identity(&foreign), identity(&test_ca), any(), any(), NOW), unknown);
+    assert_eq!(handshake(identity(&test_ca), identity(&foreign), any(), any(), NOW), unknown);
     let late = NOW.after(types::limits::SVID_TTL_DEFAULT).after(types::Millis(1_000));
     let expired = Err(CertificateError::Expired.into());
-    assert_eq!(shake(identity(&office), identity(&office), any(), any(), late), expired);
+    assert_eq!(handshake(identity(&test_ca), identity(&test_ca), any(), any(), late), expired);
 }
 
 #[test]
-fn a_stolen_certificate_without_its_key_is_refused() {
-    let office = Office::new("example.org");
-    let any = || SpiffeVerifier::new(bundles(&office), Accept::Any);
-    let stolen = || office.issue(&P256Signer::generate()).certificate.into_der();
-    let thief = || joined(stolen(), &P256Signer::generate());
+fn certificate_without_its_key_is_rejected() {
+    let test_ca = TestCa::new("example.org");
+    let any = || SpiffeVerifier::new(bundles(&test_ca), AcceptedPeers::Any);
+    let stolen = || test_ca.issue(&P256Signer::generate()).certificate.into_der();
+    let thief = || unchecked_identity(stolen(), &P256Signer::generate());
     let refused = Err(CertificateError::BadSignature.into());
-    assert_eq!(shake(thief(), identity(&office), any(), any(), NOW), refused);
-    assert_eq!(shake(identity(&office), thief(), any(), any(), NOW), refused);
+    assert_eq!(handshake(thief(), identity(&test_ca), any(), any(), NOW), refused);
+    assert_eq!(handshake(identity(&test_ca), thief(), any(), any(), NOW), refused);
 }

@@ -1,4 +1,5 @@
-//! Which global flags each command uses. Typing any other one is a usage error, so no flag is silently ignored.
+//! Lists the global flags that each command uses. Passing any other one is a usage error, so no flag is silently
+//! ignored.
 //!
 //! Values from environment variables are not checked: they are set once for many different commands.
 
@@ -18,14 +19,14 @@ const OUTPUT: Flags = &["output"];
 const NAMESPACE: Flags = &["namespace"];
 /// For a command that changes the cluster's state.
 const CHANGE: Flags = &["show-index"];
-/// For a command that a node answers from the state it has applied.
+/// For a read that a node serves from its local state.
 const LOCAL_READ: Flags = &["after", "show-index"];
 /// For a read that is linearizable unless `--stale` is given.
 const READ: Flags = &["stale", "after", "show-index"];
 const VALIDATE: Flags = &["validate-only"];
 
 /// Commands and their global flags. The longest name that is a prefix of the command wins. A name that ends with a flag
-/// matches only when that flag is typed.
+/// matches only when that flag is given.
 const RULES: &[(&[&str], &[Flags])] = &[
     (&["server", "dev", "dev-workload", "completions", "man", "svid"], &[]),
     (&["agent"], &[&["addr"]]),
@@ -130,10 +131,10 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString> + Cl
     let mut root = Cli::command();
     let matches = root.try_get_matches_from_mut(arguments)?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
-    let (path, typed) = typed_flags(&root, &matches);
-    let names: Vec<&str> = typed.iter().filter_map(|arg| arg.get_long()).collect();
+    let (path, explicit) = explicit_flags(&root, &matches);
+    let names: Vec<&str> = explicit.iter().filter_map(|arg| arg.get_long()).collect();
     let (rule, allowed) = find_rule(&path, &names).unwrap_or_default();
-    let mut globals = typed.iter().filter(|arg| arg.is_global_set()).filter_map(|arg| arg.get_long());
+    let mut globals = explicit.iter().filter(|arg| arg.is_global_set()).filter_map(|arg| arg.get_long());
     if let Some(flag) = globals.find(|flag| !allowed.iter().any(|flags| flags.contains(flag))) {
         let command = if rule.contains(" --") { rule } else { path.as_str() };
         let message = format!("`--{flag}` does not apply to `chancery {command}`: remove it\n");
@@ -143,8 +144,8 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString> + Cl
     Ok(cli)
 }
 
-/// Returns the subcommand's path, such as `key list`, and the arguments that were typed on the command line.
-fn typed_flags<'a>(mut command: &'a clap::Command, mut matches: &ArgMatches) -> (String, Vec<&'a Arg>) {
+/// Returns the subcommand's path, such as `key list`, and the arguments that were given on the command line.
+fn explicit_flags<'a>(mut command: &'a clap::Command, mut matches: &ArgMatches) -> (String, Vec<&'a Arg>) {
     let mut path = Vec::new();
     while let Some((name, inner)) = matches.subcommand()
         && let Some(subcommand) = command.find_subcommand(name)
@@ -152,14 +153,14 @@ fn typed_flags<'a>(mut command: &'a clap::Command, mut matches: &ArgMatches) -> 
         path.push(name);
         (command, matches) = (subcommand, inner);
     }
-    let typed: Vec<_> =
+    let explicit: Vec<_> =
         matches.ids().filter(|id| matches.value_source(id.as_str()) == Some(ValueSource::CommandLine)).collect();
-    (path.join(" "), command.get_arguments().filter(|arg| typed.contains(&arg.get_id())).collect())
+    (path.join(" "), command.get_arguments().filter(|arg| explicit.contains(&arg.get_id())).collect())
 }
 
-fn find_rule(path: &str, typed: &[&str]) -> Option<(&'static str, &'static [Flags])> {
+fn find_rule(path: &str, explicit: &[&str]) -> Option<(&'static str, &'static [Flags])> {
     let applies = |name: &str| match name.split_once(" --") {
-        Some((command, flag)) => command == path && typed.contains(&flag),
+        Some((command, flag)) => command == path && explicit.contains(&flag),
         None => path.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with(' ')),
     };
     let rules = RULES.iter().flat_map(|(names, flags)| names.iter().map(move |name| (*name, *flags)));
@@ -171,17 +172,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_has_a_rule_and_every_rule_a_command() {
+    fn rules_and_commands_match() {
         let root = Cli::command();
         for command in root.get_subcommands() {
             assert!(find_rule(command.get_name(), &[]).is_some(), "`{}` has no rule", command.get_name());
         }
         for name in RULES.iter().flat_map(|(names, _)| *names) {
-            let found = name.split(' ').try_fold(&root, |command, word| match word.strip_prefix("--") {
+            let resolved = name.split(' ').try_fold(&root, |command, word| match word.strip_prefix("--") {
                 Some(flag) => command.get_arguments().any(|arg| arg.get_long() == Some(flag)).then_some(command),
                 None => command.find_subcommand(word),
             });
-            assert!(found.is_some(), "`{name}` is not a command");
+            assert!(resolved.is_some(), "`{name}` is not a command");
         }
     }
 }

@@ -1,24 +1,24 @@
-//! The command line as users see it: changes to it are reviewed here.
+//! Tests of the user-visible command line, so that changes to it show up in review.
 
 use clap::{CommandFactory as _, Parser as _};
 
 use super::*;
-use crate::algorithms::{is_rsa, parse_algorithm};
 use crate::context::Context;
+use crate::input::algorithms::{is_rsa, parse_algorithm};
 
 #[test]
-fn the_definition_is_consistent() {
+fn clap_definition_is_consistent() {
     Cli::command().debug_assert();
 }
 
-/// `identity quarantine ID` ended in a panic: its argument had the name of an option that every command has.
+/// Regression test: `identity quarantine ID` panicked because its argument had the same name as a global option.
 #[test]
-fn no_argument_has_the_name_of_a_global_option() {
+fn no_argument_shadows_global_option() {
     fn check(command: &clap::Command, globals: &[clap::Id], path: &str) {
         for sub in command.get_subcommands() {
             let path = format!("{path} {}", sub.get_name());
-            let taken = sub.get_arguments().find(|arg| !arg.is_global_set() && globals.contains(arg.get_id()));
-            assert_eq!(taken.map(clap::Arg::get_id), None, "{path}");
+            let conflict = sub.get_arguments().find(|arg| !arg.is_global_set() && globals.contains(arg.get_id()));
+            assert_eq!(conflict.map(clap::Arg::get_id), None, "{path}");
             check(sub, globals, &path);
         }
     }
@@ -28,20 +28,20 @@ fn no_argument_has_the_name_of_a_global_option() {
 }
 
 #[test]
-fn an_rsa_key_is_waited_for_longer_unless_somebody_says_how_long() {
-    let waits = |given: &[&str]| {
-        let cli = Cli::try_parse_from([&["chancery"], given, &["key", "list"]].concat()).expect("parses");
+fn rsa_has_longer_default_timeout() {
+    let timeouts = |flags: &[&str]| {
+        let cli = Cli::try_parse_from([&["chancery"], flags, &["key", "list"]].concat()).expect("parses");
         let context = Context::new(cli.globals, false);
-        [context.timeout(), context.timeout_of_rsa()].map(|time| time.as_secs())
+        [context.timeout(), context.rsa_timeout()].map(|time| time.as_secs())
     };
-    assert_eq!(waits(&[]), [10, 60]);
-    assert_eq!(waits(&["--timeout", "3s"]), [3, 3]);
+    assert_eq!(timeouts(&[]), [10, 60]);
+    assert_eq!(timeouts(&["--timeout", "3s"]), [3, 3]);
     for (algorithm, slow) in [("rsa-oaep-3072-sha-256", true), ("rsa-pss-4096-sha-512", true), ("ed25519", false)] {
         assert_eq!(is_rsa(parse_algorithm(algorithm)), slow, "{algorithm}");
     }
 }
 
-/// Every command with its options, so that a renamed or lost one shows in review.
+/// Snapshots every command and its options, so that a renamed or removed one shows up in review.
 #[test]
 fn commands_and_options() {
     let mut command = Cli::command();
@@ -53,9 +53,9 @@ fn commands_and_options() {
 
 fn describe(command: &clap::Command, path: &str, lines: &mut Vec<String>) {
     let path = format!("{path} {}", command.get_name());
-    let own = command.get_arguments().filter(|arg| !arg.is_global_set() || command.get_name() == "chancery");
-    let own = own.filter(|arg| !matches!(arg.get_id().as_str(), "help" | "version"));
-    let words = own.map(|arg| match arg.get_long() {
+    let args = command.get_arguments().filter(|arg| !arg.is_global_set() || command.get_name() == "chancery");
+    let args = args.filter(|arg| !matches!(arg.get_id().as_str(), "help" | "version"));
+    let words = args.map(|arg| match arg.get_long() {
         Some(long) => format!("--{long}"),
         None => arg.get_value_names().into_iter().flatten().map(|name| name.as_str()).collect::<Vec<_>>().join(" "),
     });
@@ -66,22 +66,22 @@ fn describe(command: &clap::Command, path: &str, lines: &mut Vec<String>) {
 }
 
 #[test]
-fn an_agent_says_what_it_shows() {
+fn agent_requires_exactly_one_kind_of_evidence() {
     let (cluster, key) = ("0".repeat(32), "0".repeat(64));
     let line = format!("chancery agent --attestor k8s --cluster {cluster} --cluster-key {key}");
-    for (shows, is_right) in [
+    for (evidence, is_valid) in [
         ("--evidence-token t", true),
         ("--evidence-cert c --evidence-key k", true),
         ("--evidence-cert c", false),
         ("--evidence-cert c --evidence-key k --evidence-token t", false),
     ] {
-        let parsed = Cli::try_parse_from(format!("{line} {shows}").split(' '));
-        assert_eq!(parsed.is_ok(), is_right, "{shows}");
+        let parsed = Cli::try_parse_from(format!("{line} {evidence}").split(' '));
+        assert_eq!(parsed.is_ok(), is_valid, "{evidence}");
     }
 }
 
 #[test]
-fn what_is_typed_is_understood() {
+fn valid_command_lines_parse() {
     for line in [
         "chancery whoami",
         "chancery agent",
@@ -128,7 +128,7 @@ fn what_is_typed_is_understood() {
 }
 
 #[test]
-fn what_is_wrong_is_refused() {
+fn invalid_command_lines_are_rejected() {
     for line in [
         "chancery",
         "chancery key",

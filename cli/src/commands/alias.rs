@@ -1,4 +1,4 @@
-//! `chancery alias`: other names of keys, each of which can be given to another key.
+//! `chancery alias`: manages aliases, which are alternative key names that can be moved to another key.
 
 use chancery_client::proto::kms::v1::{
     Alias, CreateAliasRequest, DeleteAliasRequest, GetAliasRequest, ListAliasesRequest, UpdateAliasRequest,
@@ -8,37 +8,38 @@ use prost_types::Timestamp;
 use serde::Serialize;
 use types::{AliasName, Reason};
 
-use super::pages::{Filtered, PAGE_SIZE, all};
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{Format, Show, Table, line};
-use crate::values::{called, short};
-use crate::views::{List, Row, at, fields, rfc3339};
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{key_display_name, short_name};
+use crate::output::views::{List, Row, format_fields, rfc3339, table_time};
+use crate::output::{Format, Show, Table, print_line};
 
-/// The verbs of `alias`.
+/// Subcommands of `alias`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum AliasCommand {
-    /// Give a key another name: alias/NAME then stands for it wherever a key is used
+    /// Create an alias, so that alias/NAME can be used in place of the key's name
     Create(CreateArgs),
-    /// Give an alias to another key, atomically: when this has ended no node uses the key before it under that name
+    /// Point an alias at another key atomically
     ///
-    /// What was encrypted before still decrypts, since a ciphertext names its key itself. A signature or MAC does not: whoever verifies
-    /// it has to name the key and the version that `sign` told, not the alias.
+    /// When the command returns, no node resolves the alias to the previous key. Existing ciphertexts still decrypt,
+    /// because a ciphertext identifies its key. Signatures and MACs do not: verify them with the key and version that
+    /// `sign` reported, not with the alias.
     Move(MoveArgs),
-    /// List the aliases of the namespace
-    List(Filtered),
-    /// Say which key an alias stands for
-    Describe(Named),
-    /// Take an alias away; the key stays
-    Delete(Named),
+    /// List the aliases in the namespace
+    List(FilterArgs),
+    /// Show which key an alias points to
+    Describe(AliasNameArgs),
+    /// Delete an alias; the key is not affected
+    Delete(AliasNameArgs),
 }
 
 /// Arguments of `alias create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
-    /// Lowercase letters, digits and hyphens
+    /// Name of the alias: lowercase letters, digits and hyphens
     name: AliasName,
-    /// The key that it stands for, of the same namespace
+    /// Target key, in the same namespace
     #[arg(long, value_name = "KEY")]
     key: String,
 }
@@ -48,19 +49,19 @@ pub(crate) struct CreateArgs {
 pub(crate) struct MoveArgs {
     /// Short name, or namespaces/NAMESPACE/aliases/NAME
     name: String,
-    /// The key that it stands for from now on, of the same namespace
+    /// New target key, in the same namespace
     #[arg(long, value_name = "KEY")]
     key: String,
 }
 
-/// An alias by name.
+/// Arguments of the commands that take only an alias name.
 #[derive(Args, Debug)]
-pub(crate) struct Named {
+pub(crate) struct AliasNameArgs {
     /// Short name, or namespaces/NAMESPACE/aliases/NAME
     name: String,
 }
 
-/// `Alias`.
+/// Output form of an `Alias`.
 #[derive(Serialize, Debug)]
 struct AliasView {
     name: String,
@@ -83,35 +84,35 @@ impl Row for AliasView {
         Table::new(["ALIAS", "KEY", "CREATED"])
     }
 
-    fn add(&self, table: &mut Table) {
-        table.row([called(&self.name), short(&self.key).to_owned(), at(self.created.as_ref())]);
+    fn add_to(&self, table: &mut Table) {
+        table.row([key_display_name(&self.name), short_name(&self.key).to_owned(), table_time(self.created.as_ref())]);
     }
 }
 
 impl Show for AliasView {
     fn text(&self) -> String {
-        fields(&[
+        format_fields(&[
             ("name", self.name.clone()),
             ("key", self.key.clone()),
-            ("created", at(self.created.as_ref())),
+            ("created", table_time(self.created.as_ref())),
             ("etag", self.etag.clone()),
         ])
     }
 }
 
-/// Runs a verb.
+/// Runs an `alias` subcommand.
 pub(crate) async fn run(command: AliasCommand, context: &Context) -> Result<(), Failure> {
-    let done = match command {
+    let result = match command {
         AliasCommand::Create(args) => create(args, context).await,
-        AliasCommand::Move(args) => give(args, context).await,
+        AliasCommand::Move(args) => move_alias(args, context).await,
         AliasCommand::List(args) => list(args, context).await,
         AliasCommand::Describe(args) => describe(&args.name, context).await,
         AliasCommand::Delete(args) => delete(&args.name, context).await,
     };
-    done.map_err(|failure| {
+    result.map_err(|failure| {
         failure
             .hint_for(Reason::NotFound, "chancery alias list")
-            .hint_about(Reason::NotFound, "key `", "chancery key list")
+            .hint_if_mentions(Reason::NotFound, "key `", "chancery key list")
             .hint_for(Reason::AlreadyExists, "chancery alias move")
     })
 }
@@ -120,26 +121,26 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     let request = CreateAliasRequest {
         parent: context.parent(),
         alias_id: args.name.to_string(),
-        key: context.key(&args.key)?,
-        validate_only: context.only_checks(),
+        key: context.key_name(&args.key)?,
+        validate_only: context.dry_run(),
         ..CreateAliasRequest::default()
     };
-    let made = context.client().await?.keys().create_alias(request).await?;
-    say(context, "created", made)
+    let alias = context.client().await?.keys().create_alias(request).await?;
+    print_result(context, "created", alias)
 }
 
-async fn give(args: MoveArgs, context: &Context) -> Result<(), Failure> {
+async fn move_alias(args: MoveArgs, context: &Context) -> Result<(), Failure> {
     let request = UpdateAliasRequest {
-        name: context.alias(&args.name)?,
-        key: context.key(&args.key)?,
-        validate_only: context.only_checks(),
+        name: context.alias_name(&args.name)?,
+        key: context.key_name(&args.key)?,
+        validate_only: context.dry_run(),
         ..UpdateAliasRequest::default()
     };
     let moved = context.client().await?.keys().update_alias(request).await?;
-    say(context, "moved", moved)
+    print_result(context, "moved", moved)
 }
 
-async fn list(args: Filtered, context: &Context) -> Result<(), Failure> {
+async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let keys = context.client().await?.keys();
     let fetch = async |page_token| {
         let request = ListAliasesRequest {
@@ -150,31 +151,33 @@ async fn list(args: Filtered, context: &Context) -> Result<(), Failure> {
         };
         keys.list_aliases(request).await.map(|page| (page.aliases, page.next_page_token))
     };
-    context.print(&List(all(fetch).await?.into_iter().map(AliasView::from).collect()))
+    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(AliasView::from).collect()))
 }
 
 async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
-    let request = GetAliasRequest { name: context.alias(name)? };
+    let request = GetAliasRequest { name: context.alias_name(name)? };
     context.print(&AliasView::from(context.client().await?.keys().get_alias(request).await?))
 }
 
 async fn delete(name: &str, context: &Context) -> Result<(), Failure> {
-    let (name, keys) = (context.alias(name)?, context.client().await?.keys());
-    let seen = keys.get_alias(GetAliasRequest { name: name.clone() }).await?;
-    // What is taken away is what was seen.
+    let (name, keys) = (context.alias_name(name)?, context.client().await?.keys());
+    let current = keys.get_alias(GetAliasRequest { name: name.clone() }).await?;
+    // The etag makes the delete fail if the alias has changed since it was read.
     let request = DeleteAliasRequest {
         name,
-        etag: seen.etag.clone(),
-        validate_only: context.only_checks(),
+        etag: current.etag.clone(),
+        validate_only: context.dry_run(),
         ..DeleteAliasRequest::default()
     };
     keys.delete_alias(request).await?;
-    say(context, "deleted", seen)
+    print_result(context, "deleted", current)
 }
 
-fn say(context: &Context, did: &str, alias: Alias) -> Result<(), Failure> {
+fn print_result(context: &Context, action: &str, alias: Alias) -> Result<(), Failure> {
     match context.format() {
-        Format::Table => line(&format!("{did} {} → {}", called(&alias.name), short(&alias.key))),
+        Format::Table => {
+            print_line(&format!("{action} {} → {}", key_display_name(&alias.name), short_name(&alias.key)))
+        }
         _ => context.print(&AliasView::from(alias)),
     }
 }

@@ -1,5 +1,6 @@
-//! `chancery approval`: changes that one admin alone may not make (docs/spec/approvals.md). What is shown is read from the very bytes that
-//! are signed.
+//! `chancery approval`: manages changes that need the approval of several admins (docs/spec/approvals.md).
+//!
+//! The request shown to an approver is decoded from the same bytes that the approver signs.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
@@ -15,41 +16,43 @@ use prost_reflect::{DescriptorPool, DynamicMessage};
 use prost_types::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
-use types::approvals::{Guarded, change_bytes, signed_bytes};
+use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
 use types::{Action, Reason, Revision};
 
-use super::pages::{Filtered, PAGE_SIZE, all};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::{Format, Show, Table, line, note};
-use crate::values::short;
-use crate::views::{List, Row, at, fields, or_dash, rfc3339};
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::short_name;
+use crate::output::views::{List, Row, format_fields, or_dash, rfc3339, table_time};
+use crate::output::{Format, Show, Table, note, print_line};
 
-/// The verbs of `approval`.
+/// Subcommands of `approval`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ApprovalCommand {
-    /// List what waits for the word of other admins
-    List(Filtered),
-    /// Show who asks for what, word for word
-    Describe(Named),
-    /// Agree to somebody else's change, signed with your own key
+    /// List pending approval requests
+    List(FilterArgs),
+    /// Show an approval request in full, with its requester
+    Describe(ApprovalIdArgs),
+    /// Approve another admin's request by signing it with your key
     ///
-    /// Shows what you sign, and asks. It is carried out when whoever asked sends the same command again, once, within 24 hours.
+    /// Shows the request and asks for confirmation. The change is executed, once, when the requester repeats the
+    /// original command within 24 hours.
     Approve(ApproveArgs),
-    /// End one before its time, whoever asked for it
-    Delete(Named),
-    /// Show what needs approvals
+    /// Delete any admin's approval request before it expires
+    Delete(ApprovalIdArgs),
+    /// Show which operations need approval
     Rules,
-    /// Say how many other admins have to agree to what
+    /// Set how many approvals each kind of operation needs
     ///
-    /// Once there are rules, what they give no number nobody may do, and changing them takes approvals too.
+    /// Once rules are set, operations with no approval threshold are denied, and changing the rules also needs
+    /// approval.
     SetRules(SetRulesArgs),
 }
 
-/// An approval by number.
+/// Arguments of the commands that take only an approval number.
 #[derive(Args, Debug)]
-pub(crate) struct Named {
+pub(crate) struct ApprovalIdArgs {
     /// NUMBER, or approvals/NUMBER
     approval: String,
 }
@@ -58,8 +61,8 @@ pub(crate) struct Named {
 #[derive(Args, Debug)]
 pub(crate) struct ApproveArgs {
     #[command(flatten)]
-    what: Named,
-    /// Sign without being asked, if it is this change: the hash that `approval describe` shows
+    target: ApprovalIdArgs,
+    /// Sign without prompting if the request has this change hash, as shown by `approval describe`
     #[arg(long, value_name = "HEX")]
     change: Option<String>,
 }
@@ -68,26 +71,26 @@ pub(crate) struct ApproveArgs {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 pub(crate) struct SetRulesArgs {
-    /// So many others for every kind of change that --require does not name
+    /// Number of approvals for every kind of operation not listed with --require
     #[arg(long, value_name = "N")]
     all: Option<u32>,
     /// Number of approvals for one kind: destroy, export, loosen, release, reset-time, rekey, govern, import, seal or remove-node; may be repeated
-    #[arg(long, value_name = "KIND=N", value_parser = requirement)]
-    require: Vec<(Guarded, u32)>,
-    /// No rules: one admin may do everything
+    #[arg(long, value_name = "KIND=N", value_parser = parse_requirement)]
+    require: Vec<(ApprovalKind, u32)>,
+    /// Remove all rules, so that no operation needs approval
     #[arg(long, conflicts_with_all = ["all", "require"])]
     off: bool,
 }
 
-fn requirement(text: &str) -> Result<(Guarded, u32), String> {
-    let parsed = text.split_once('=').and_then(|(kind, count)| Some((Guarded::parse(kind)?, count.parse().ok()?)));
+fn parse_requirement(text: &str) -> Result<(ApprovalKind, u32), String> {
+    let parsed = text.split_once('=').and_then(|(kind, count)| Some((ApprovalKind::parse(kind)?, count.parse().ok()?)));
     parsed.ok_or_else(|| {
-        let all: Vec<_> = Guarded::ALL.into_iter().map(Guarded::as_str).collect();
-        format!("`{text}` is not KIND=N: the kinds are {}", all.join(", "))
+        let kinds: Vec<_> = ApprovalKind::ALL.into_iter().map(ApprovalKind::as_str).collect();
+        format!("invalid requirement `{text}`: expected KIND=N, where KIND is one of {}", kinds.join(", "))
     })
 }
 
-/// An approval, with its request in words.
+/// Output form of an `Approval`, with its request decoded to JSON.
 #[derive(Serialize, Debug)]
 struct ApprovalView {
     name: String,
@@ -98,13 +101,13 @@ struct ApprovalView {
     expire_time: Option<String>,
     required: u32,
     signatures: Vec<SignatureView>,
-    /// SHA-256, as in the audit log.
+    /// SHA-256 hash of the change, as it appears in the audit log.
     change: String,
     #[serde(skip)]
-    ends: Option<Timestamp>,
+    expires: Option<Timestamp>,
 }
 
-/// `Signature`, without what proves it.
+/// Output form of a `Signature`, without the signature bytes.
 #[derive(Serialize, Debug)]
 struct SignatureView {
     operator: String,
@@ -112,45 +115,54 @@ struct SignatureView {
 }
 
 impl ApprovalView {
-    /// What it is about, as far as one word can say it.
-    fn subject(&self) -> String {
+    /// Returns the name of the request's target resource, or a dash if there is none.
+    fn target(&self) -> String {
         let inner = self.request.get("namespace").and_then(|namespace| namespace.get("name"));
-        let named = ["name", "binding", "operatorId"].into_iter().find_map(|field| self.request.get(field)).or(inner);
-        or_dash(&named.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned)).unwrap_or_default())
+        let target = ["name", "binding", "operatorId"].into_iter().find_map(|field| self.request.get(field)).or(inner);
+        or_dash(
+            &target.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned)).unwrap_or_default(),
+        )
     }
 
-    fn so_far(&self) -> String {
+    fn progress(&self) -> String {
         format!("{} of {}", self.signatures.len(), self.required)
     }
 }
 
 impl Row for ApprovalView {
     fn table() -> Table {
-        Table::new(["APPROVAL", "CALL", "OF", "ASKED BY", "APPROVED", "ENDS"])
+        Table::new(["APPROVAL", "CALL", "OF", "REQUESTER", "APPROVED", "ENDS"])
     }
 
-    fn add(&self, table: &mut Table) {
-        let (name, by) = (short(&self.name).to_owned(), short(&self.requester).to_owned());
-        table.row([name, self.action.clone(), self.subject(), by, self.so_far(), at(self.ends.as_ref())]);
+    fn add_to(&self, table: &mut Table) {
+        let (name, requester) = (short_name(&self.name).to_owned(), short_name(&self.requester).to_owned());
+        table.row([
+            name,
+            self.action.clone(),
+            self.target(),
+            requester,
+            self.progress(),
+            table_time(self.expires.as_ref()),
+        ]);
     }
 }
 
 impl Show for ApprovalView {
     fn text(&self) -> String {
-        let by: Vec<_> = self.signatures.iter().map(|signature| signature.operator.as_str()).collect();
-        fields(&[
+        let approvers: Vec<_> = self.signatures.iter().map(|signature| signature.operator.as_str()).collect();
+        format_fields(&[
             ("name", self.name.clone()),
             ("call", self.action.clone()),
             ("request", self.request.to_string()),
-            ("asked by", self.requester.clone()),
-            ("approved", format!("{} {}", self.so_far(), by.join(" ")).trim_end().to_owned()),
-            ("ends", at(self.ends.as_ref())),
+            ("requester", self.requester.clone()),
+            ("approved", format!("{} {}", self.progress(), approvers.join(" ")).trim_end().to_owned()),
+            ("ends", table_time(self.expires.as_ref())),
             ("change", self.change.clone()),
         ])
     }
 }
 
-/// The rules, by kind.
+/// Output form of the approval rules: the threshold for each kind of operation.
 #[derive(Serialize, Debug)]
 struct RulesView {
     enabled: bool,
@@ -161,173 +173,182 @@ struct RulesView {
 impl Show for RulesView {
     fn text(&self) -> String {
         if !self.enabled {
-            return "there are no rules: one admin may do everything".to_owned();
+            return "no approval rules are set: no operation needs approval".to_owned();
         }
-        let words = |kind: Guarded| match self.required.get(kind.as_str()) {
+        let describe_rule = |kind: ApprovalKind| match self.required.get(kind.as_str()) {
             Some(1) => (kind.as_str(), "1 other admin".to_owned()),
             Some(count) => (kind.as_str(), format!("{count} other admins")),
-            None => (kind.as_str(), "nobody may".to_owned()),
+            None => (kind.as_str(), "denied".to_owned()),
         };
-        fields(&Guarded::ALL.map(words))
+        format_fields(&ApprovalKind::ALL.map(describe_rule))
     }
 }
 
 impl From<ApprovalRules> for RulesView {
-    fn from(ApprovalRules { enabled, required, etag }: ApprovalRules) -> Self {
+    fn from(ApprovalRules { enabled, thresholds: required, etag }: ApprovalRules) -> Self {
         Self { enabled, required, etag }
     }
 }
 
-/// Runs a verb.
+/// Runs an `approval` subcommand.
 pub(crate) async fn run(command: ApprovalCommand, context: &Context) -> Result<(), Failure> {
-    let done = match command {
+    let result = match command {
         ApprovalCommand::List(args) => list(args, context).await,
-        ApprovalCommand::Describe(args) => context.print(&read(get(&args, context).await?)?),
+        ApprovalCommand::Describe(args) => context.print(&to_view(get(&args, context).await?)?),
         ApprovalCommand::Approve(args) => approve(&args, context).await,
         ApprovalCommand::Delete(args) => delete(&args, context).await,
         ApprovalCommand::Rules => {
-            let rules = context.client().await?.approvals().rules(GetApprovalRulesRequest {}).await?;
+            let rules = context.client().await?.approvals().get_rules(GetApprovalRulesRequest {}).await?;
             context.print(&RulesView::from(rules))
         }
         ApprovalCommand::SetRules(args) => set_rules(args, context).await,
     };
-    done.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery approval list"))
+    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery approval list"))
 }
 
-async fn list(args: Filtered, context: &Context) -> Result<(), Failure> {
+async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let approvals = context.client().await?.approvals();
     let fetch = async |page_token| {
         let request = ListApprovalsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
         approvals.list(request).await.map(|page| (page.approvals, page.next_page_token))
     };
-    let found: Result<Vec<_>, _> = all(fetch).await?.into_iter().map(read).collect();
-    context.print(&List(found?))
+    let views: Result<Vec<_>, _> = fetch_all_pages(fetch).await?.into_iter().map(to_view).collect();
+    context.print(&List(views?))
 }
 
-async fn get(args: &Named, context: &Context) -> Result<Approval, Failure> {
-    let name = format!("approvals/{}", number(args)?.0);
+async fn get(args: &ApprovalIdArgs, context: &Context) -> Result<Approval, Failure> {
+    let name = format!("approvals/{}", parse_approval_number(args)?.0);
     Ok(context.client().await?.approvals().get(GetApprovalRequest { name }).await?)
 }
 
 async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
-    let asked = number(&args.what)?;
+    let revision = parse_approval_number(&args.target)?;
     let (client, signer) = context.client_and_key().await?;
-    let name = format!("approvals/{}", asked.0);
+    let name = format!("approvals/{}", revision.0);
     let approval = client.approvals().get(GetApprovalRequest { name: name.clone() }).await?;
-    // What is shown, compared and signed are the same bytes: whoever answers may be lying.
+    // The node may be malicious, so display, compare and sign the same bytes.
     let change = change(&approval)?;
-    let seen = read(approval)?;
-    if context.only_checks() {
-        return context.print(&seen);
+    let details = to_view(approval)?;
+    if context.dry_run() {
+        return context.print(&details);
     }
     match &args.change {
-        Some(expected) if *expected == seen.change => {}
+        Some(expected) if *expected == details.change => {}
         Some(_) => {
-            let message = format!("{name} is another change, {}: nothing was signed", seen.change);
-            return Err(Failure::new(Exit::Conflict, message).hint(format!("chancery approval describe {}", asked.0)));
+            let message = format!("{name} has a different change hash, {}; nothing was signed", details.change);
+            return Err(
+                Failure::new(Exit::Conflict, message).hint(format!("chancery approval describe {}", revision.0))
+            );
         }
-        None => ask(&seen)?,
+        None => confirm(&details)?,
     }
-    let signature = signer.sign(&signed_bytes(client.trust().statement().cluster_id, asked, &change));
+    let signature = signer.sign(&signed_bytes(client.trust_document().statement().cluster_id, revision, &change));
     let request = ApproveRequest { name, spki: signer.spki_der(), signature, ..ApproveRequest::default() };
-    let now = client.approvals().approve(request).await?;
-    let view = ApprovalView { signatures: signatures(&now), required: now.required, ..seen };
+    let updated = client.approvals().approve(request).await?;
+    let view = ApprovalView { signatures: signatures(&updated), required: updated.required_approvals, ..details };
     if context.format() != Format::Table {
         return context.print(&view);
     }
-    let (by, so_far) = (&view.requester, view.so_far());
-    line(&format!("agreed to {} of {}, asked by {by}: {so_far} approvals", view.action, view.subject()))
+    let (requester, progress) = (&view.requester, view.progress());
+    print_line(&format!(
+        "approved {} on {}, requested by {requester}: {progress} approvals",
+        view.action,
+        view.target()
+    ))
 }
 
-/// Asks on the terminal whether that is what is to be signed.
-fn ask(seen: &ApprovalView) -> Result<(), Failure> {
+/// Shows the request on the terminal and asks the user to confirm it.
+fn confirm(details: &ApprovalView) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
-        let message = "there is nobody here to read what would be signed";
-        return Err(Failure::new(Exit::Usage, message).hint(format!("--change {}", seen.change)));
+        let message = "cannot ask for confirmation: stdin is not a terminal";
+        return Err(Failure::new(Exit::Usage, message).hint(format!("--change {}", details.change)));
     }
-    note(&format!("{}\nAgree to this? Type yes:", seen.text()));
-    let mut answer = String::new();
-    let read = std::io::stdin().read_line(&mut answer);
-    match read.is_ok() && answer.trim() == "yes" {
+    note(&format!("{}\nApprove this request? Type yes:", details.text()));
+    let mut input = String::new();
+    let read_result = std::io::stdin().read_line(&mut input);
+    match read_result.is_ok() && input.trim() == "yes" {
         true => Ok(()),
-        false => Err(Failure::new(Exit::Failed, "nothing was signed")),
+        false => Err(Failure::new(Exit::Failed, "not confirmed; nothing was signed")),
     }
 }
 
-async fn delete(args: &Named, context: &Context) -> Result<(), Failure> {
-    let seen = read(get(args, context).await?)?;
-    let (name, validate_only) = (seen.name.clone(), context.only_checks());
+async fn delete(args: &ApprovalIdArgs, context: &Context) -> Result<(), Failure> {
+    let details = to_view(get(args, context).await?)?;
+    let (name, validate_only) = (details.name.clone(), context.dry_run());
     let request = DeleteApprovalRequest { name, validate_only, ..DeleteApprovalRequest::default() };
     context.client().await?.approvals().delete(request).await?;
     match context.format() {
-        Format::Table => line(&format!("ended {}: {} of {}", seen.name, seen.action, seen.subject())),
-        _ => context.print(&seen),
+        Format::Table => print_line(&format!("deleted {}: {} on {}", details.name, details.action, details.target())),
+        _ => context.print(&details),
     }
 }
 
 async fn set_rules(args: SetRulesArgs, context: &Context) -> Result<(), Failure> {
-    let every = args.all.into_iter().flat_map(|count| Guarded::ALL.map(|kind| (kind, count)));
-    let required: BTreeMap<_, _> = every.chain(args.require).map(|(kind, n)| (kind.as_str().to_owned(), n)).collect();
-    let rules = Some(ApprovalRules { enabled: !args.off, required, ..ApprovalRules::default() });
+    let defaults = args.all.into_iter().flat_map(|count| ApprovalKind::ALL.map(|kind| (kind, count)));
+    let required: BTreeMap<_, _> =
+        defaults.chain(args.require).map(|(kind, n)| (kind.as_str().to_owned(), n)).collect();
+    let rules = Some(ApprovalRules { enabled: !args.off, thresholds: required, ..ApprovalRules::default() });
     let request =
-        SetApprovalRulesRequest { rules, validate_only: context.only_checks(), ..SetApprovalRulesRequest::default() };
+        SetApprovalRulesRequest { rules, validate_only: context.dry_run(), ..SetApprovalRulesRequest::default() };
     context.print(&RulesView::from(context.client().await?.approvals().set_rules(request).await?))
 }
 
-fn number(Named { approval }: &Named) -> Result<Revision, Failure> {
-    let number = approval.strip_prefix("approvals/").unwrap_or(approval).parse().map(Revision);
-    number.map_err(|_| {
-        let message = format!("`{approval}` is not the number of an approval");
+fn parse_approval_number(ApprovalIdArgs { approval }: &ApprovalIdArgs) -> Result<Revision, Failure> {
+    let parsed = approval.strip_prefix("approvals/").unwrap_or(approval).parse().map(Revision);
+    parsed.map_err(|_| {
+        let message = format!("`{approval}` is not a valid approval number");
         Failure::new(Exit::Invalid, message).hint("chancery approval list")
     })
 }
 
-/// What is signed, from what is shown.
+/// Returns the hash that an approver signs, computed from the action and the request bytes.
 fn change(approval: &Approval) -> Result<[u8; 32], Failure> {
-    let action = Action::parse(&approval.action).ok_or_else(|| unknown(approval))?;
+    let action = Action::parse(&approval.action).ok_or_else(|| undecodable_request(approval))?;
     Ok(crypto::hash::sha256(&change_bytes(action, &approval.request)))
 }
 
-fn read(approval: Approval) -> Result<ApprovalView, Failure> {
+fn to_view(approval: Approval) -> Result<ApprovalView, Failure> {
     Ok(ApprovalView {
         change: hex::encode(change(&approval)?),
-        request: words(&approval.action, &approval.request).ok_or_else(|| unknown(&approval))?,
+        request: request_to_json(&approval.action, &approval.request).ok_or_else(|| undecodable_request(&approval))?,
         signatures: signatures(&approval),
         name: approval.name,
         action: approval.action,
         requester: approval.requester,
         create_time: rfc3339(approval.create_time.as_ref()),
         expire_time: rfc3339(approval.expire_time.as_ref()),
-        required: approval.required,
-        ends: approval.expire_time,
+        required: approval.required_approvals,
+        expires: approval.expire_time,
     })
 }
 
 fn signatures(approval: &Approval) -> Vec<SignatureView> {
-    let one = |signature: &Signature| SignatureView {
+    let to_signature_view = |signature: &Signature| SignatureView {
         operator: signature.operator.clone(),
         sign_time: rfc3339(signature.sign_time.as_ref()),
     };
-    approval.signatures.iter().map(one).collect()
+    approval.signatures.iter().map(to_signature_view).collect()
 }
 
-fn unknown(approval: &Approval) -> Failure {
-    let message = format!("{} holds a request that this build cannot show whole, so it signs nothing", approval.name);
-    Failure::new(Exit::Failed, message).hint("use a build as new as the cluster's")
+fn undecodable_request(approval: &Approval) -> Failure {
+    let message =
+        format!("cannot show or sign {}: this version of the CLI cannot fully decode its request", approval.name);
+    Failure::new(Exit::Failed, message).hint("upgrade the CLI to the cluster's version")
 }
 
-/// A request as JSON; none when that would leave anything out.
-fn words(action: &str, request: &[u8]) -> Option<Value> {
+/// Decodes a request to JSON. Returns `None` if the action is unknown or the JSON would omit part of the request.
+fn request_to_json(action: &str, request: &[u8]) -> Option<Value> {
     let (service, method) = action.split_once('.')?;
     let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).ok()?;
-    let services =
-        pool.services().filter(|found| found.name() == service && found.package_name().starts_with("chancery."));
+    let services = pool
+        .services()
+        .filter(|descriptor| descriptor.name() == service && descriptor.package_name().starts_with("chancery."));
     let methods = services.flat_map(|service| service.methods().collect::<Vec<_>>());
-    let message = methods.into_iter().find(|found| found.name() == method)?.input();
-    let sent = DynamicMessage::decode(message.clone(), request).ok()?;
-    let words = serde_json::to_value(&sent).ok()?;
-    let again = DynamicMessage::deserialize(message, &words).ok()?;
-    (again == sent).then_some(words)
+    let message = methods.into_iter().find(|descriptor| descriptor.name() == method)?.input();
+    let decoded = DynamicMessage::decode(message.clone(), request).ok()?;
+    let json = serde_json::to_value(&decoded).ok()?;
+    let round_tripped = DynamicMessage::deserialize(message, &json).ok()?;
+    (round_tripped == decoded).then_some(json)
 }
 
 #[cfg(test)]
@@ -340,27 +361,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_signed_is_shown_whole() {
+    fn request_is_shown_completely_or_not_at_all() {
         let name = "namespaces/pay/keys/cards".to_owned();
         let mut request = DestroyKeyRequest { name, version: 3, force: true, ..Default::default() }.encode_to_vec();
-        let shown = json!({ "name": "namespaces/pay/keys/cards", "version": 3, "force": true });
-        assert_eq!(words("KeyService.DestroyKey", &request), Some(shown));
-        // Something that only a newer build knows.
+        let json = json!({ "name": "namespaces/pay/keys/cards", "version": 3, "force": true });
+        assert_eq!(request_to_json("KeyService.DestroyKey", &request), Some(json));
+        // Append a field that this build does not know.
         request.extend([0xf8, 0x07, 1]);
-        assert_eq!(words("KeyService.DestroyKey", &request), None);
-        assert_eq!(words("KeyService.Explode", &[]), None);
+        assert_eq!(request_to_json("KeyService.DestroyKey", &request), None);
+        assert_eq!(request_to_json("KeyService.Explode", &[]), None);
 
-        let required = Guarded::ALL.map(|kind| (kind.as_str().to_owned(), 2)).into();
-        let rules = Some(ApprovalRules { enabled: true, required, ..ApprovalRules::default() });
+        let required = ApprovalKind::ALL.map(|kind| (kind.as_str().to_owned(), 2)).into();
+        let rules = Some(ApprovalRules { enabled: true, thresholds: required, ..ApprovalRules::default() });
         let request = SetApprovalRulesRequest { rules, ..Default::default() }.encode_to_vec();
-        let shown = words("ApprovalService.SetApprovalRules", &request).expect("is shown");
-        assert_eq!(shown["rules"]["required"]["govern"], 2);
+        let json = request_to_json("ApprovalService.SetApprovalRules", &request).expect("request decodes");
+        assert_eq!(json["rules"]["required"]["govern"], 2);
     }
 
     #[test]
-    fn approvals_can_be_filtered_by_what_is_shown() {
+    fn approval_output_fields_are_filterable() {
         let action = "KeyService.DestroyKey".to_owned();
-        let shown = read(Approval { action, ..Approval::default() }).expect("can be shown");
-        crate::commands::pages::tests::can_be_filtered_by("chancery.cluster.v1.Approval", &shown);
+        let view = to_view(Approval { action, ..Approval::default() }).expect("approval converts to a view");
+        crate::input::pagination::tests::assert_fields_filterable("chancery.cluster.v1.Approval", &view);
     }
 }

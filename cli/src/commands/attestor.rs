@@ -1,34 +1,34 @@
-//! `chancery agents attestor`: who may become an agent without a join token.
+//! `chancery agents attestor`: manages attestors, which let agents join without a join token.
 
 use std::path::PathBuf;
 
 use chancery_client::pki_file::PkiFile;
-use chancery_client::proto::ca::v1::attestor::Trusted;
+use chancery_client::proto::ca::v1::attestor::TrustSource;
 use chancery_client::proto::ca::v1::{
-    Attestor, DeleteAttestorRequest, ListAttestorsRequest, MachineRoots, SetAttestorRequest, TokenIssuer,
+    Attestor, DeleteAttestorRequest, ListAttestorsRequest, SetAttestorRequest, TokenIssuer, X509PopRoots,
 };
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use types::{AttestorName, NamespaceName, Reason, SpkiHash};
 
-use super::pages::{Filtered, PAGE_SIZE, all};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::{Format, Table, line, note};
-use crate::values::short;
-use crate::views::{List, Row, fetch_status, rfc3339};
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::short_name;
+use crate::output::views::{List, Row, fetch_status, rfc3339};
+use crate::output::{Format, Table, note, print_line};
 
-/// The verbs of `agents attestor`.
+/// Subcommands of `agents attestor`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum AttestorCommand {
-    /// Make an attestor, or put another in its place
+    /// Create or replace an attestor
     Set(SetArgs),
     /// List the attestors
-    List(Filtered),
-    /// Remove an attestor; the agents that have joined by it stay
+    List(FilterArgs),
+    /// Delete an attestor; agents that joined through it stay enrolled
     Delete {
-        /// Its name
+        /// Name of the attestor
         attestor: AttestorName,
     },
 }
@@ -36,40 +36,41 @@ pub(crate) enum AttestorCommand {
 /// Arguments of `agents attestor set`.
 #[derive(Args, Debug)]
 pub(crate) struct SetArgs {
-    /// Its name
+    /// Name of the attestor
     attestor: AttestorName,
-    /// Believe tokens of this OpenID Connect issuer: the claim iss, exactly
+    /// Trust JWTs from this OpenID Connect issuer; must match the iss claim exactly
     #[arg(long, value_name = "URL", requires = "audience", conflicts_with = "roots")]
     issuer: Option<String>,
-    /// For whom the tokens are: a name that nothing else goes by
+    /// Audience that the JWTs must have; choose a value that no other service uses
     #[arg(long, value_name = "NAME", requires = "issuer")]
     audience: Option<String>,
-    /// File with the issuer's keys, a JWK set; left out, the cluster asks the issuer for them, and again every five minutes
+    /// File with the issuer's JWK set; if omitted, the cluster fetches the keys from the issuer every five minutes
     #[arg(long, value_name = "FILE", requires = "issuer")]
     jwks: Option<PathBuf>,
     /// Trust machine certificates issued by the CAs in this file (PEM or DER)
     #[arg(long, value_name = "FILE", required_unless_present = "issuer")]
     roots: Option<PathBuf>,
-    /// What must be true of an applicant, NAME=VALUE, with one {variable} where machines differ; may be repeated, all must hold
+    /// Condition that an agent must meet: NAME=VALUE, with one {variable} for the part that differs between machines;
+    /// may be repeated, and all must match
     #[arg(long = "condition", value_name = "CONDITION", required = true)]
     conditions: Vec<String>,
-    /// Name of the agent, with variables of the conditions: k8s-{node}
+    /// Template for the agent's name, using variables from the conditions: k8s-{node}
     #[arg(long, value_name = "NAME")]
     agent: String,
-    /// Namespace whose identities these agents deliver; may be repeated. The one of --namespace when left out
+    /// Namespace whose identities these agents may serve; may be repeated [default: the value of --namespace]
     #[arg(long, value_name = "NAMESPACE")]
     delivers: Vec<NamespaceName>,
 }
 
-/// `Attestor`.
+/// Output form of an `Attestor`.
 #[derive(Serialize)]
-pub(super) struct AttestorView {
+pub(crate) struct AttestorView {
     name: String,
     status: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     fetch_error: String,
     issuer: Option<IssuerView>,
-    /// How many.
+    /// Number of trusted root certificates.
     roots: usize,
     conditions: Vec<String>,
     agent_id: String,
@@ -78,7 +79,7 @@ pub(super) struct AttestorView {
     etag: String,
 }
 
-/// `TokenIssuer`, without its keys.
+/// Output form of a `TokenIssuer`, without its keys.
 #[derive(Serialize)]
 struct IssuerView {
     issuer: String,
@@ -87,7 +88,7 @@ struct IssuerView {
 }
 
 impl From<TokenIssuer> for IssuerView {
-    fn from(TokenIssuer { issuer, audience, jwks: _, discovered }: TokenIssuer) -> Self {
+    fn from(TokenIssuer { issuer, audience, jwks: _, use_discovery: discovered }: TokenIssuer) -> Self {
         Self { issuer, audience, discovered }
     }
 }
@@ -96,9 +97,9 @@ impl From<Attestor> for AttestorView {
     fn from(wire: Attestor) -> Self {
         let status =
             wire.status().as_str_name().trim_start_matches("ATTESTOR_STATUS_").to_lowercase().replace('_', "-");
-        let (issuer, roots) = match wire.trusted {
-            Some(Trusted::Issuer(trusted)) => (Some(IssuerView::from(trusted)), 0),
-            Some(Trusted::Roots(trusted)) => (None, trusted.certificates.len()),
+        let (issuer, roots) = match wire.trust_source {
+            Some(TrustSource::Issuer(source)) => (Some(IssuerView::from(source)), 0),
+            Some(TrustSource::Roots(source)) => (None, source.certificates.len()),
             None => (None, 0),
         };
         Self {
@@ -109,7 +110,7 @@ impl From<Attestor> for AttestorView {
             roots,
             conditions: wire.conditions,
             agent_id: wire.agent_id,
-            delivers: wire.delivers,
+            delivers: wire.allowed_namespaces,
             update_time: rfc3339(wire.update_time.as_ref()),
             etag: wire.etag,
         }
@@ -118,24 +119,24 @@ impl From<Attestor> for AttestorView {
 
 impl Row for AttestorView {
     fn table() -> Table {
-        Table::new(["NAME", "BELIEVES", "AGENT", "DELIVERS", "CONDITIONS", "STATUS"])
+        Table::new(["NAME", "TRUSTS", "AGENT", "DELIVERS", "CONDITIONS", "STATUS"])
     }
 
-    fn add(&self, table: &mut Table) {
-        let delivers: Vec<_> = self.delivers.iter().map(|name| short(name)).collect();
-        let believes = self.issuer.as_ref().map(|trusted| trusted.issuer.clone());
+    fn add_to(&self, table: &mut Table) {
+        let namespaces: Vec<_> = self.delivers.iter().map(|name| short_name(name)).collect();
+        let issuer_url = self.issuer.as_ref().map(|issuer| issuer.issuer.clone());
         table.row([
-            short(&self.name).to_owned(),
-            believes.unwrap_or_else(|| format!("{} roots of machines", self.roots)),
+            short_name(&self.name).to_owned(),
+            issuer_url.unwrap_or_else(|| format!("{} machine root CAs", self.roots)),
             self.agent_id.clone(),
-            delivers.join(" "),
+            namespaces.join(" "),
             self.conditions.join(" "),
             fetch_status(&self.status, &self.fetch_error),
         ]);
     }
 }
 
-pub(super) async fn run(command: AttestorCommand, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(), Failure> {
     let agents = context.client().await?.agents();
     match command {
         AttestorCommand::Set(args) => set(args, context).await,
@@ -144,41 +145,43 @@ pub(super) async fn run(command: AttestorCommand, context: &Context) -> Result<(
                 let request = ListAttestorsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
                 agents.list_attestors(request).await.map(|page| (page.attestors, page.next_page_token))
             };
-            context.print(&List(all(fetch).await?.into_iter().map(AttestorView::from).collect()))
+            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(AttestorView::from).collect()))
         }
         AttestorCommand::Delete { attestor } => {
             let name = format!("attestors/{attestor}");
             let request = DeleteAttestorRequest { name: name.clone(), ..DeleteAttestorRequest::default() };
             let deleted = agents.delete_attestor(request).await.map_err(Failure::from);
             deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agents attestor list"))?;
-            line(&format!("deleted {name}"))
+            print_line(&format!("deleted {name}"))
         }
     }
 }
 
 async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
-    let shows = if args.roots.is_some() { "--evidence-cert FILE --evidence-key FILE" } else { "--evidence-token FILE" };
-    let delivers = if args.delivers.is_empty() { vec![context.namespace().clone()] } else { args.delivers };
+    let evidence_flags =
+        if args.roots.is_some() { "--evidence-cert FILE --evidence-key FILE" } else { "--evidence-token FILE" };
+    let namespaces = if args.delivers.is_empty() { vec![context.namespace().clone()] } else { args.delivers };
     let attestor = Attestor {
         name: format!("attestors/{}", args.attestor),
         conditions: args.conditions,
         agent_id: args.agent,
-        delivers: delivers.iter().map(|name| format!("namespaces/{name}")).collect(),
-        trusted: Some(trusted(args.issuer, args.audience, args.jwks, args.roots)?),
+        allowed_namespaces: namespaces.iter().map(|name| format!("namespaces/{name}")).collect(),
+        trust_source: Some(load_trust_source(args.issuer, args.audience, args.jwks, args.roots)?),
         ..Attestor::default()
     };
     let request = SetAttestorRequest { attestor: Some(attestor), ..SetAttestorRequest::default() };
     let client = context.client().await?;
-    let set = client.agents().set_attestor(request).await?;
+    let stored = client.agents().set_attestor(request).await?;
     if context.format() != Format::Table {
-        return context.print(&List(vec![AttestorView::from(set)]));
+        return context.print(&List(vec![AttestorView::from(stored)]));
     }
-    line(&format!("set {}", set.name))?;
-    let trust = client.trust();
-    // Not those that were typed: they may lead through a tunnel that only this machine has.
+    print_line(&format!("set {}", stored.name))?;
+    let trust = client.trust_document();
+    // Print the advertised addresses, not those of `--addr`, which may be reachable only from this machine (through a
+    // tunnel).
     let addresses: Vec<String> = trust.statement().nodes.iter().map(|node| node.api_address.to_string()).collect();
     note(&format!(
-        "on each machine: chancery agent --attestor {} --cluster {} --cluster-key {} --addr {} {shows}",
+        "on each machine, run: chancery agent --attestor {} --cluster {} --cluster-key {} --addr {} {evidence_flags}",
         args.attestor,
         trust.statement().cluster_id,
         SpkiHash(crypto::hash::sha256(&trust.wire().cluster_spki)),
@@ -187,22 +190,23 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-fn trusted(
+fn load_trust_source(
     issuer: Option<String>,
     audience: Option<String>,
     jwks: Option<PathBuf>,
     roots: Option<PathBuf>,
-) -> Result<Trusted, Failure> {
+) -> Result<TrustSource, Failure> {
     match (issuer, audience, jwks, roots) {
         (Some(issuer), Some(audience), jwks, _) => {
             let discovered = jwks.is_none();
-            let jwks = jwks.as_deref().map(crate::jwks_file::read).transpose()?.unwrap_or_default();
-            Ok(Trusted::Issuer(TokenIssuer { issuer, audience, jwks, discovered }))
+            let jwks = jwks.as_deref().map(crate::input::jwks_file::read).transpose()?.unwrap_or_default();
+            Ok(TrustSource::Issuer(TokenIssuer { issuer, audience, jwks, use_discovery: discovered }))
         }
         (_, _, _, Some(path)) => {
             let certificates = PkiFile::open(&path)?.parse(crypto::pki_file::certificates)?;
-            Ok(Trusted::Roots(MachineRoots { certificates }))
+            Ok(TrustSource::Roots(X509PopRoots { certificates }))
         }
-        _ => Err(Failure::new(Exit::Usage, "say whom it believes").hint("--issuer URL, or --roots FILE")),
+        _ => Err(Failure::new(Exit::Usage, "the attestor needs a JWT issuer or root certificates to trust")
+            .hint("--issuer URL, or --roots FILE")),
     }
 }

@@ -1,4 +1,4 @@
-//! `chancery completions`.
+//! `chancery completions`: prints a shell completion script.
 
 use clap::{Args, CommandFactory as _};
 
@@ -9,7 +9,7 @@ use crate::output;
 /// Arguments of `completions`.
 #[derive(Args, Debug)]
 pub(crate) struct CompletionsArgs {
-    /// For which shell
+    /// Shell to generate completions for
     shell: clap_complete::Shell,
 }
 
@@ -17,5 +17,5 @@ pub(crate) struct CompletionsArgs {
 pub(crate) fn run(args: &CompletionsArgs) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "chancery", &mut script);
-    output::line(String::from_utf8_lossy(&script).trim_end())
+    output::print_line(String::from_utf8_lossy(&script).trim_end())
 }

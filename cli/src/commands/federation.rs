@@ -1,4 +1,4 @@
-//! `chancery federation`: other trust domains, whose workloads ours may know.
+//! `chancery federation`: manages SPIFFE federation with other trust domains.
 
 use std::path::PathBuf;
 
@@ -11,31 +11,31 @@ use prost_types::Timestamp;
 use serde::Serialize;
 use types::{Reason, SpiffeId, TrustDomain};
 
-use super::pages::{Filtered, PAGE_SIZE, all};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::{Format, Table, line, note};
-use crate::views::{List, Row, at, fetch_status, or_dash, rfc3339};
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::output::views::{List, Row, fetch_status, or_dash, rfc3339, table_time};
+use crate::output::{Format, Table, note, print_line};
 
-/// The verbs of `federation`.
+/// Subcommands of `federation`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum FederationCommand {
-    /// Federate with another trust domain, or change how
+    /// Create or update a federation relationship with another trust domain
     ///
-    /// An entry says which of them its workloads know: entry create --federates-with.
+    /// Workloads receive the bundle only if their entry lists the trust domain: entry create --federates-with.
     Set(SetArgs),
-    /// List the other trust domains
-    List(Filtered),
-    /// Print the bundle of one, a SPIFFE bundle document
+    /// List the federated trust domains
+    List(FilterArgs),
+    /// Print a federated trust domain's SPIFFE bundle document
     Bundle {
-        /// Its name, without spiffe://
+        /// Trust domain name, without spiffe://
         #[arg(value_parser = TrustDomain::parse)]
         trust_domain: TrustDomain,
     },
-    /// Federate with one no more: its bundle leaves every workload
+    /// Delete a federation relationship and remove its bundle from all workloads
     Delete {
-        /// Its name, without spiffe://
+        /// Trust domain name, without spiffe://
         #[arg(value_parser = TrustDomain::parse)]
         trust_domain: TrustDomain,
     },
@@ -44,23 +44,24 @@ pub(crate) enum FederationCommand {
 /// Arguments of `federation set`.
 #[derive(Args, Debug)]
 pub(crate) struct SetArgs {
-    /// Its name, without spiffe://
+    /// Trust domain name, without spiffe://
     #[arg(value_parser = TrustDomain::parse)]
     trust_domain: TrustDomain,
-    /// Where it publishes its bundle, https://HOST/PATH; without, the bundle is what --bundle says
+    /// Bundle endpoint URL, https://HOST/PATH; if omitted, the static bundle from --bundle is used
     #[arg(long, value_name = "URL", required_unless_present = "bundle")]
     url: Option<String>,
-    /// The server there shows an X.509-SVID of this id (https_spiffe); without, a certificate that browsers believe (https_web)
+    /// SPIFFE ID of the endpoint server (https_spiffe profile); if omitted, the server needs a Web PKI certificate
+    /// (https_web)
     #[arg(long, value_name = "SPIFFE_ID", value_parser = SpiffeId::parse, requires = "url")]
     endpoint_id: Option<SpiffeId>,
-    /// File with its bundle, a SPIFFE bundle document; needed at first with --endpoint-id
+    /// File with the trust domain's SPIFFE bundle document; required initially with --endpoint-id
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
 }
 
-/// `Relationship`, without the bundle.
+/// Output form of a `Relationship`, without the bundle.
 #[derive(Serialize)]
-pub(super) struct RelationshipView {
+pub(crate) struct RelationshipView {
     trust_domain: String,
     endpoint_profile: &'static str,
     endpoint_url: String,
@@ -102,11 +103,12 @@ impl From<Relationship> for RelationshipView {
 
 impl Row for RelationshipView {
     fn table() -> Table {
-        Table::new(["TRUST DOMAIN", "PROFILE", "ENDPOINT", "BUNDLE OF", "STATUS"])
+        Table::new(["TRUST DOMAIN", "PROFILE", "ENDPOINT", "BUNDLE UPDATED", "STATUS"])
     }
 
-    fn add(&self, table: &mut Table) {
-        let updated = if self.update_time.is_none() { "none yet".to_owned() } else { at(self.updated.as_ref()) };
+    fn add_to(&self, table: &mut Table) {
+        let updated =
+            if self.update_time.is_none() { "none yet".to_owned() } else { table_time(self.updated.as_ref()) };
         let url = or_dash(&self.endpoint_url);
         table.row([
             self.trust_domain.clone(),
@@ -118,63 +120,63 @@ impl Row for RelationshipView {
     }
 }
 
-/// Runs a verb.
+/// Runs a `federation` subcommand.
 pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result<(), Failure> {
     let federations = context.client().await?.federations();
-    let hinted = |failure: Failure| failure.hint_for(Reason::NotFound, "chancery federation list");
+    let add_hint = |failure: Failure| failure.hint_for(Reason::NotFound, "chancery federation list");
     match command {
         FederationCommand::Set(args) => {
             let request = SetRelationshipRequest {
-                relationship: Some(relationship(args)?),
-                validate_only: context.only_checks(),
+                relationship: Some(build_relationship(args)?),
+                validate_only: context.dry_run(),
                 ..SetRelationshipRequest::default()
             };
             let view = RelationshipView::from(federations.set(request).await?);
             match context.format() {
-                Format::Table => line(&format!("federates with {}", view.trust_domain)),
+                Format::Table => print_line(&format!("federated with {}", view.trust_domain)),
                 _ => context.print(&List(vec![view])),
             }
         }
         FederationCommand::List(args) => {
-            let all = listed(&federations, &args).await?;
-            let without = all.iter().find(|one| !one.endpoint_url.is_empty() && one.bundle.is_empty());
-            let why = without.map(|Relationship { trust_domain, .. }| {
+            let relationships = fetch_relationships(&federations, &args).await?;
+            let unfetched = relationships.iter().find(|item| !item.endpoint_url.is_empty() && item.bundle.is_empty());
+            let warning = unfetched.map(|Relationship { trust_domain, .. }| {
                 let search =
                     format!("chancery audit search --resource trust-domains/{trust_domain} --outcome fail -o json");
-                format!("no bundle of `{trust_domain}` could be fetched yet: `{search}` says why")
+                format!("the bundle of `{trust_domain}` has not been fetched yet; for the reason, run `{search}`")
             });
-            context.print(&List(all.into_iter().map(RelationshipView::from).collect()))?;
-            why.iter().for_each(|why| note(why));
+            context.print(&List(relationships.into_iter().map(RelationshipView::from).collect()))?;
+            warning.iter().for_each(|warning| note(warning));
             Ok(())
         }
         FederationCommand::Bundle { trust_domain } => {
-            let only = Filtered { filter: format!("trust_domain = '{trust_domain}'") };
-            let found = listed(&federations, &only).await?.into_iter().next();
-            let bundle = found.map(|one| one.bundle).filter(|bundle| !bundle.is_empty());
-            let missing = || Failure::new(Exit::NotFound, format!("there is no bundle of `{trust_domain}`"));
-            line(&bundle.ok_or_else(missing).map_err(|failure| failure.hint("chancery federation list"))?)
+            let filter = FilterArgs { filter: format!("trust_domain = '{trust_domain}'") };
+            let first_match = fetch_relationships(&federations, &filter).await?.into_iter().next();
+            let bundle = first_match.map(|item| item.bundle).filter(|bundle| !bundle.is_empty());
+            let missing = || Failure::new(Exit::NotFound, format!("no bundle is stored for `{trust_domain}`"));
+            print_line(&bundle.ok_or_else(missing).map_err(|failure| failure.hint("chancery federation list"))?)
         }
         FederationCommand::Delete { trust_domain } => {
             let request = DeleteRelationshipRequest {
                 trust_domain: trust_domain.to_string(),
-                validate_only: context.only_checks(),
+                validate_only: context.dry_run(),
                 ..DeleteRelationshipRequest::default()
             };
-            federations.delete(request).await.map_err(Failure::from).map_err(hinted)?;
-            line(&format!("federates with {trust_domain} no more"))
+            federations.delete(request).await.map_err(Failure::from).map_err(add_hint)?;
+            print_line(&format!("deleted federation with {trust_domain}"))
         }
     }
 }
 
-async fn listed(federations: &Federations, args: &Filtered) -> Result<Vec<Relationship>, Failure> {
+async fn fetch_relationships(federations: &Federations, args: &FilterArgs) -> Result<Vec<Relationship>, Failure> {
     let fetch = async |page_token| {
         let request = ListRelationshipsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
         federations.list(request).await.map(|page| (page.relationships, page.next_page_token))
     };
-    Ok(all(fetch).await?)
+    Ok(fetch_all_pages(fetch).await?)
 }
 
-fn relationship(args: SetArgs) -> Result<Relationship, Failure> {
+fn build_relationship(args: SetArgs) -> Result<Relationship, Failure> {
     let profile = match (&args.url, &args.endpoint_id) {
         (None, _) => EndpointProfile::Unspecified,
         (Some(_), None) => EndpointProfile::HttpsWeb,
@@ -185,7 +187,7 @@ fn relationship(args: SetArgs) -> Result<Relationship, Failure> {
         endpoint_profile: profile.into(),
         endpoint_url: args.url.unwrap_or_default(),
         endpoint_spiffe_id: args.endpoint_id.map(|id| id.to_string()).unwrap_or_default(),
-        bundle: args.bundle.as_deref().map(crate::jwks_file::read).transpose()?.unwrap_or_default(),
+        bundle: args.bundle.as_deref().map(crate::input::jwks_file::read).transpose()?.unwrap_or_default(),
         ..Relationship::default()
     })
 }

@@ -1,4 +1,5 @@
-//! Doors for `fuzz/` to the files of `key apply` and `entry apply`. Only with `--cfg fuzzing`.
+//! Entry points for `fuzz/` into the manifest handling of `key apply` and `entry apply`. Built only with `--cfg
+//! fuzzing`.
 
 use std::path::Path;
 
@@ -6,21 +7,26 @@ use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry};
 use chancery_client::proto::kms::v1::{CreateKeyRequest, Key};
 use types::NamespaceName;
 
-use super::applied::read;
-use crate::declared;
+use super::apply::read_manifest;
+use crate::input::manifest;
 
-/// The steps of `key apply --prune`, each with its request if it makes a key; none when the file is refused.
+/// Plans `key apply --prune` and returns one item per step, which is `Some` for a create. Returns `None` if the file is
+/// invalid.
 #[must_use]
-pub fn keys(file: &Path, parent: &str, held: Vec<Key>) -> Option<Vec<Option<CreateKeyRequest>>> {
-    use declared::keys::{Declared, Step, plan};
-    let steps = plan(&read::<Declared>(file).ok()?, parent, held, true).ok()?;
+pub fn keys(file: &Path, parent: &str, existing: Vec<Key>) -> Option<Vec<Option<CreateKeyRequest>>> {
+    use manifest::keys::{Manifest, Step, plan};
+    let steps = plan(&read_manifest::<Manifest>(file).ok()?, parent, existing, true).ok()?;
     Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
 }
 
-/// The same of `entry apply --prune`.
+/// Plans `entry apply --prune`, with the same result shape as [`keys`].
 #[must_use]
-pub fn entries(file: &Path, namespace: &NamespaceName, held: Vec<Entry>) -> Option<Vec<Option<CreateEntryRequest>>> {
-    use declared::entries::{Declared, Step, plan};
-    let steps = plan(&read::<Declared>(file).ok()?, namespace, held, true).ok()?;
+pub fn entries(
+    file: &Path,
+    namespace: &NamespaceName,
+    existing: Vec<Entry>,
+) -> Option<Vec<Option<CreateEntryRequest>>> {
+    use manifest::entries::{Manifest, Step, plan};
+    let steps = plan(&read_manifest::<Manifest>(file).ok()?, namespace, existing, true).ok()?;
     Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
 }

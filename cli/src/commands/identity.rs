@@ -1,51 +1,52 @@
-//! `chancery identity`: what is not to be believed although an authority vouches for it.
+//! `chancery identity`: quarantines workload identities and revokes their SVIDs.
 
 use chancery_client::proto::ca::v1::{
-    Distrust, GetBundleRequest, GetEntryRequest, ListDistrustedRequest, QuarantineIdentityRequest,
-    ReleaseIdentityRequest, RevokeSvidsRequest,
+    GetBundleRequest, GetEntryRequest, ListRevocationsRequest, QuarantineIdentityRequest, ReleaseIdentityRequest,
+    Revocation, RevokeSvidsRequest,
 };
 use clap::{Args, Subcommand};
 use prost_types::Timestamp;
 use serde::Serialize;
 use types::Reason;
 
-use super::entry::all_entries;
-use super::pages::{Filtered, PAGE_SIZE, all};
+use super::entry::fetch_entries;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::{Format, Table, line, note};
-use crate::views::{List, Row, at, rfc3339};
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::output::views::{List, Row, rfc3339, table_time};
+use crate::output::{Format, Table, note, print_line};
 
-/// The verbs of `identity`.
+/// Subcommands of `identity`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum IdentityCommand {
-    /// Believe nothing of an identity and sign nothing for it, until it is released
+    /// Quarantine an identity: reject its SVIDs and issue no new ones until it is released
     ///
-    /// Its workloads lose it at once, and nodes refuse them.
-    Quarantine(Which),
-    /// Take a quarantine back
+    /// Its workloads lose the identity immediately, and nodes refuse their requests.
+    Quarantine(IdentityArgs),
+    /// Release an identity from quarantine
     ///
-    /// The workloads get new certificates; what they had before is not believed again.
-    Release(Which),
-    /// Have every certificate and token replaced that was signed until now
+    /// The workloads get new certificates. Their previous certificates remain untrusted.
+    Release(IdentityArgs),
+    /// Revoke and replace all certificates and JWTs issued to an identity so far
     ///
-    /// For when somebody else may have a workload's key: the workloads go on with new ones, and nodes refuse the old.
+    /// Use this if a workload's key may be compromised. The workloads continue with new SVIDs, and nodes reject the old
+    /// ones.
     Revoke(RevokeArgs),
-    /// List what is in quarantine or revoked in the namespace
-    List(Filtered),
+    /// List the quarantines and revocations in the namespace
+    List(FilterArgs),
 }
 
-/// An identity, and why.
+/// Arguments of `identity quarantine` and `identity release`.
 #[derive(Args, Debug)]
-pub(crate) struct Which {
-    /// spiffe://…, the path /ns/NAMESPACE/…, or a name for /ns/NAMESPACE/NAME; {variables} may stand in it
+pub(crate) struct IdentityArgs {
+    /// SPIFFE ID, its path (/ns/NAMESPACE/…), or NAME as short for /ns/NAMESPACE/NAME; may contain {variables}
     #[arg(value_name = "IDENTITY", required_unless_present = "entry")]
     whose: Option<String>,
-    /// Every identity of this entry
-    #[arg(long, value_name = "ENTRY", conflicts_with = "whose")]
+    /// Select all identities of this entry
+    #[arg(long, value_name = "ENTRY", conflicts_with = "subject")]
     entry: Option<String>,
-    /// Why, for those who come later
+    /// Reason to record with the change
     #[arg(long, value_name = "TEXT", default_value = "")]
     reason: String,
 }
@@ -53,23 +54,23 @@ pub(crate) struct Which {
 /// Arguments of `identity revoke`.
 #[derive(Args, Debug)]
 pub(crate) struct RevokeArgs {
-    /// spiffe://…, the path /ns/NAMESPACE/…, or a name for /ns/NAMESPACE/NAME; {variables} may stand in it
+    /// SPIFFE ID, its path (/ns/NAMESPACE/…), or NAME as short for /ns/NAMESPACE/NAME; may contain {variables}
     #[arg(value_name = "IDENTITY", required_unless_present_any = ["entry", "serial"])]
     whose: Option<String>,
-    /// Every identity of this entry
+    /// Select all identities of this entry
     #[arg(long, value_name = "ENTRY", conflicts_with_all = ["whose", "serial"])]
     entry: Option<String>,
-    /// The certificate with this serial number alone, 40 hexadecimal digits; the audit log has it
-    #[arg(long, value_name = "HEX", conflicts_with = "whose")]
+    /// Revoke only the certificate with this serial number (40 hexadecimal digits, as in the audit log)
+    #[arg(long, value_name = "HEX", conflicts_with = "subject")]
     serial: Option<String>,
-    /// Why, for those who come later
+    /// Reason to record with the change
     #[arg(long, value_name = "TEXT", default_value = "")]
     reason: String,
 }
 
-/// `Distrust`.
+/// Output form of a quarantine or revocation.
 #[derive(Serialize)]
-pub(super) struct DistrustView {
+pub(crate) struct RevocationView {
     #[serde(skip_serializing_if = "String::is_empty")]
     spiffe_id: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -84,8 +85,8 @@ pub(super) struct DistrustView {
     since: Option<Timestamp>,
 }
 
-impl From<Distrust> for DistrustView {
-    fn from(wire: Distrust) -> Self {
+impl From<Revocation> for RevocationView {
+    fn from(wire: Revocation) -> Self {
         Self {
             create_time: rfc3339(wire.create_time.as_ref()),
             expire_time: rfc3339(wire.expire_time.as_ref()),
@@ -99,112 +100,112 @@ impl From<Distrust> for DistrustView {
     }
 }
 
-impl DistrustView {
-    fn whose(&self) -> String {
+impl RevocationView {
+    fn subject(&self) -> String {
         if self.serial.is_empty() { self.spiffe_id.clone() } else { format!("serial {}", self.serial) }
     }
 }
 
-impl Row for DistrustView {
+impl Row for RevocationView {
     fn table() -> Table {
         Table::new(["IDENTITY", "STATE", "SINCE", "BY", "REASON"])
     }
 
-    fn add(&self, table: &mut Table) {
-        let state = if self.quarantined { "quarantined" } else { "revoked until then" };
-        let (since, by) = (at(self.since.as_ref()), self.principal.clone());
-        table.row([self.whose(), state.to_owned(), since, by, self.reason.clone()]);
+    fn add_to(&self, table: &mut Table) {
+        let state = if self.quarantined { "quarantined" } else { "earlier SVIDs revoked" };
+        let (since, by) = (table_time(self.since.as_ref()), self.principal.clone());
+        table.row([self.subject(), state.to_owned(), since, by, self.reason.clone()]);
     }
 }
 
-/// Runs a verb.
+/// Runs an `identity` subcommand.
 pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let (parent, validate_only) = (context.parent(), context.only_checks());
-    let (did, answer) = match command {
+    let (parent, validate_only) = (context.parent(), context.dry_run());
+    let (action, response) = match command {
         IdentityCommand::List(args) => {
             let identities = client.identities();
             let fetch = async |page_token| {
                 let (parent, filter) = (parent.clone(), args.filter.clone());
-                let request = ListDistrustedRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-                identities.list(request).await.map(|page| (page.distrusted, page.next_page_token))
+                let request = ListRevocationsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
+                identities.list(request).await.map(|page| (page.revocations, page.next_page_token))
             };
-            return context.print(&List(all(fetch).await?.into_iter().map(DistrustView::from).collect()));
+            return context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(RevocationView::from).collect()));
         }
-        IdentityCommand::Quarantine(Which { whose, entry, reason }) => {
-            let spiffe_id = spiffe_id(whose, entry, context).await?;
+        IdentityCommand::Quarantine(IdentityArgs { whose: identity, entry, reason }) => {
+            let spiffe_id = spiffe_id(identity, entry, context).await?;
             let request =
                 QuarantineIdentityRequest { parent, spiffe_id, reason, validate_only, request_id: String::new() };
             ("quarantined", client.identities().quarantine(request).await)
         }
-        IdentityCommand::Release(Which { whose, entry, reason }) => {
-            let spiffe_id = spiffe_id(whose, entry, context).await?;
+        IdentityCommand::Release(IdentityArgs { whose: identity, entry, reason }) => {
+            let spiffe_id = spiffe_id(identity, entry, context).await?;
             let request =
                 ReleaseIdentityRequest { parent, spiffe_id, reason, validate_only, request_id: String::new() };
             ("released", client.identities().release(request).await)
         }
-        IdentityCommand::Revoke(RevokeArgs { whose, entry, serial, reason }) => {
-            let spiffe_id = if serial.is_some() { String::new() } else { spiffe_id(whose, entry, context).await? };
+        IdentityCommand::Revoke(RevokeArgs { whose: identity, entry, serial, reason }) => {
+            let spiffe_id = if serial.is_some() { String::new() } else { spiffe_id(identity, entry, context).await? };
             let serial = serial.unwrap_or_default();
             let request =
                 RevokeSvidsRequest { parent, spiffe_id, serial, reason, validate_only, request_id: String::new() };
             ("revoked", client.identities().revoke(request).await)
         }
     };
-    let hinted = |failure: Failure| failure.hint_for(Reason::PreconditionFailed, "chancery identity list");
-    let view = DistrustView::from(answer.map_err(Failure::from).map_err(hinted)?);
+    let add_hint = |failure: Failure| failure.hint_for(Reason::PreconditionFailed, "chancery identity list");
+    let view = RevocationView::from(response.map_err(Failure::from).map_err(add_hint)?);
     let spiffe_id = view.spiffe_id.clone();
     match context.format() {
-        Format::Table => line(&format!("{did} {}", view.whose())),
+        Format::Table => print_line(&format!("{action} {}", view.subject())),
         _ => context.print(&List(vec![view])),
     }?;
-    if did != "released" && !spiffe_id.is_empty() {
-        doubt(&spiffe_id, context).await;
+    if action != "released" && !spiffe_id.is_empty() {
+        warn_if_unregistered(&spiffe_id, context).await;
     }
     Ok(())
 }
 
-/// Says so when nobody has that identity: after a slip of the keyboard the one that was meant is still believed.
-async fn doubt(spiffe_id: &str, context: &Context) {
-    // Whatever its variables can stand for, and entries with variables of their own.
-    let plain = spiffe_id.split('{').map(|part| part.split_once('}').map_or(part, |(_, rest)| rest));
-    let filter = format!("spiffe_id = \"{}\" OR spiffe_id:\"{{\"", plain.collect::<Vec<_>>().join("*"));
-    // What was asked for is done. Whoever may not list entries is told no more than that.
-    let Ok(entries) = all_entries(&Filtered { filter }, context).await else { return };
-    if !entries.iter().any(|entry| can_meet(&entry.spiffe_id, spiffe_id)) {
+/// Prints a note if no entry can produce this identity. After a typo, the intended identity would still be trusted.
+async fn warn_if_unregistered(spiffe_id: &str, context: &Context) {
+    // Match the ID with its variables replaced by wildcards, and also all entries that have variables of their own.
+    let literals = spiffe_id.split('{').map(|segment| segment.split_once('}').map_or(segment, |(_, rest)| rest));
+    let filter = format!("spiffe_id = \"{}\" OR spiffe_id:\"{{\"", literals.collect::<Vec<_>>().join("*"));
+    // The command has already succeeded, so skip the note if the entries cannot be listed.
+    let Ok(entries) = fetch_entries(&FilterArgs { filter }, context).await else { return };
+    if !entries.iter().any(|entry| may_overlap(&entry.spiffe_id, spiffe_id)) {
         let namespace = context.namespace();
-        note(&format!("note: no entry of namespace `{namespace}` gives anybody this identity: chancery entry list"));
+        note(&format!("note: no entry in namespace `{namespace}` matches this identity; check `chancery entry list`"));
     }
 }
 
-/// Whether two ids, with variables or without, can be the same one. Where that is not certain they can.
-fn can_meet(one: &str, other: &str) -> bool {
-    let meet = |(one, other): (&str, &str)| match (ends(one), ends(other)) {
-        (None, None) => one == other,
-        (Some((head, tail)), None) => other.starts_with(head) && other.ends_with(tail),
-        (None, Some((head, tail))) => one.starts_with(head) && one.ends_with(tail),
+/// Returns true if two SPIFFE IDs, which may contain variables, could be equal. Errs on the side of true.
+fn may_overlap(left: &str, right: &str) -> bool {
+    let segments_overlap = |(left, right): (&str, &str)| match (prefix_and_suffix(left), prefix_and_suffix(right)) {
+        (None, None) => left == right,
+        (Some((head, tail)), None) => right.starts_with(head) && right.ends_with(tail),
+        (None, Some((head, tail))) => left.starts_with(head) && left.ends_with(tail),
         (Some(_), Some(_)) => true,
     };
-    one.split('/').count() == other.split('/').count() && one.split('/').zip(other.split('/')).all(meet)
+    left.split('/').count() == right.split('/').count() && left.split('/').zip(right.split('/')).all(segments_overlap)
 }
 
-/// What stands before and after the variables in a part of a path; none when it has no variable.
-fn ends(part: &str) -> Option<(&str, &str)> {
-    let ((head, _), (_, tail)) = part.split_once('{').zip(part.rsplit_once('}'))?;
+/// Returns the text before and after the variables in a path segment, or `None` if it has no variables.
+fn prefix_and_suffix(segment: &str) -> Option<(&str, &str)> {
+    let ((head, _), (_, tail)) = segment.split_once('{').zip(segment.rsplit_once('}'))?;
     Some((head, tail))
 }
 
-/// The identity that was typed, or those of an entry, as the cluster writes them.
+/// Returns the full SPIFFE ID for the identity argument, or the SPIFFE ID of `entry` if one is given.
 async fn spiffe_id(identity: Option<String>, entry: Option<String>, context: &Context) -> Result<String, Failure> {
     if let Some(entry) = entry {
-        let request = GetEntryRequest { name: context.entry(&entry)? };
+        let request = GetEntryRequest { name: context.entry_name(&entry)? };
         return Ok(context.client().await?.entries().get(request).await?.spiffe_id);
     }
-    let typed = identity.ok_or_else(|| Failure::new(Exit::Usage, "say which identity"))?;
-    if typed.starts_with("spiffe://") {
-        return Ok(typed);
+    let input = identity.ok_or_else(|| Failure::new(Exit::Usage, "specify an identity or --entry"))?;
+    if input.starts_with("spiffe://") {
+        return Ok(input);
     }
-    let path = if typed.starts_with('/') { typed } else { format!("/ns/{}/{typed}", context.namespace()) };
+    let path = if input.starts_with('/') { input } else { format!("/ns/{}/{input}", context.namespace()) };
     let bundle = context.client().await?.bundles().get(GetBundleRequest {}).await?;
     Ok(format!("spiffe://{}{path}", bundle.trust_domain))
 }
@@ -214,8 +215,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_that_an_entry_can_give_is_never_doubted() {
-        for (entry, typed, can) in [
+    fn detects_overlap_between_ids_with_variables() {
+        for (entry, input, expected) in [
             ("billing", "billing", true),
             ("billing", "biling", false),
             ("billing", "bill", false),
@@ -229,8 +230,8 @@ mod tests {
             ("jobs/nightly", "{service}", false),
             ("{team}-web", "{service}", true),
         ] {
-            let [entry, typed] = [entry, typed].map(|path| format!("spiffe://example.org/ns/pay/{path}"));
-            assert_eq!(can_meet(&entry, &typed), can, "{entry} {typed}");
+            let [entry, input] = [entry, input].map(|path| format!("spiffe://example.org/ns/pay/{path}"));
+            assert_eq!(may_overlap(&entry, &input), expected, "{entry} {input}");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! `chancery init`: forms a cluster on its first node, over the admin socket in its data folder.
+//! `chancery init`: initializes a cluster on its first node, through the admin socket in the node's data directory.
 
 use std::path::{Path, PathBuf};
 
-use chancery_client::identity::{Folder, Profile, Protection};
+use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use chancery_client::private_file;
 use chancery_client::proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use chancery_client::proto::cluster::v1::{GetTrustDocumentRequest, InitRequest};
@@ -19,59 +19,60 @@ use types::{ClusterId, OperatorName, Reason, SpkiHash, TrustDomain};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::passphrase;
+use crate::input::values::{format_date, from_wire_time};
+use crate::output::views::rfc3339;
 use crate::output::{Show, note};
-use crate::passphrase;
-use crate::values::{day, from_wire_time};
-use crate::views::rfc3339;
 
 /// Arguments of `init`.
 #[derive(Args, Debug)]
 pub(crate) struct InitArgs {
-    /// Data folder of the first node, whose admin.sock is used
+    /// Data directory of the first node, which contains its admin.sock
     #[arg(long, value_name = "DIR", required_unless_present = "socket")]
     dir: Option<PathBuf>,
-    /// The admin socket itself
+    /// Path of the admin socket, instead of --dir
     #[arg(long, value_name = "PATH", conflicts_with = "dir")]
     socket: Option<PathBuf>,
-    /// Where SPIFFE IDs are made, for example example.org; it never changes
+    /// SPIFFE trust domain, for example example.org; cannot be changed later
     #[arg(long, value_name = "NAME", value_parser = TrustDomain::parse)]
     trust_domain: TrustDomain,
     /// Name of the first operator, who gets the admin role
     #[arg(long, value_name = "NAME", default_value = "root")]
     operator: OperatorName,
-    /// File of mode 0600 with the passphrase of the seal, if the first node's seal is one of passphrase
+    /// File (mode 0600) with the seal passphrase, if the first node uses a passphrase seal
     #[arg(long, value_name = "FILE")]
     seal_passphrase_file: Option<PathBuf>,
     #[command(flatten)]
     shares: ShareArgs,
     #[command(flatten)]
-    key: KeyProtection,
+    key: KeyProtectionArgs,
 }
 
-/// The shares of a shamir seal.
+/// Options for generating the shares of a Shamir seal.
 #[derive(Args, Debug)]
 pub(crate) struct ShareArgs {
-    /// New folder for the shares of a shamir seal, one file each: give every file to somebody else and delete it here
+    /// New directory for the Shamir shares, one per file; give each file to a different person, then delete the
+    /// directory
     #[arg(long, value_name = "DIR")]
-    pub(super) seal_shares_dir: Option<PathBuf>,
-    /// Into how many shares the seal's key is split
+    pub(crate) seal_shares_dir: Option<PathBuf>,
+    /// Number of shares to generate
     #[arg(long, value_name = "N", default_value_t = 5, requires = "seal_shares_dir", value_parser = clap::value_parser!(u8).range(2..=i64::from(types::limits::SEAL_SHARES_MAX)))]
-    pub(super) seal_shares: u8,
-    /// How many of the shares open a node
+    pub(crate) seal_shares: u8,
+    /// Number of shares needed to unseal a node
     #[arg(long, value_name = "N", default_value_t = 3, requires = "seal_shares_dir", value_parser = clap::value_parser!(u8).range(2..=i64::from(types::limits::SEAL_SHARES_MAX)))]
-    pub(super) seal_threshold: u8,
+    pub(crate) seal_threshold: u8,
 }
 
-/// How a new private key rests on disk.
+/// Options for protecting a new private key on disk.
 #[derive(Args, Debug)]
-pub(crate) struct KeyProtection {
-    /// Keep the operator's key in clear, guarded by its file mode alone
+pub(crate) struct KeyProtectionArgs {
+    /// Store the operator's key unencrypted, protected only by file permissions
     #[arg(long)]
     dangerous_unencrypted_key: bool,
 }
 
 #[derive(Serialize)]
-struct Formed {
+struct InitView {
     cluster_id: String,
     cluster_key_hash: String,
     operator: String,
@@ -80,169 +81,186 @@ struct Formed {
     #[serde(skip_serializing_if = "Option::is_none")]
     seal_shares_dir: Option<PathBuf>,
     #[serde(skip)]
-    until: String,
+    expires: String,
 }
 
-impl Show for Formed {
+impl Show for InitView {
     fn text(&self) -> String {
-        let Self { cluster_id, cluster_key_hash, operator, until, .. } = self;
+        let Self { cluster_id, cluster_key_hash, operator, expires, .. } = self;
         let shares = self.seal_shares_dir.as_ref().map(|dir| {
-            format!("\nshares of the seal → {}: hand each to somebody else, then delete the folder", dir.display())
+            format!("\nseal shares → {}: give each to a different person, then delete the directory", dir.display())
         });
         let identity = self.identity.display();
         format!(
-            "formed cluster {cluster_id}\n{operator} enrolled until {until} → {identity}\nwrite down the hash of the cluster key, a restore \
-             compares it: {cluster_key_hash}{}",
+            "initialized cluster {cluster_id}\n{operator} enrolled until {expires} → {identity}\nsave the cluster key hash, \
+             which a restore needs to verify backups: {cluster_key_hash}{}",
             shares.unwrap_or_default()
         )
     }
 }
 
-/// Forms the cluster. The operator's key is made here and only its public half is sent.
+/// Initializes the cluster. The operator's key is generated locally, and only the public key is sent.
 pub(crate) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure> {
     let socket = args.socket.clone().or_else(|| args.dir.as_ref().map(|dir| dir.join("admin.sock")));
     let socket = socket.unwrap_or_default();
     let channel = admin_channel(&socket).await?;
-    let folder = Folder::create(context.identity_folder()?)?;
-    if let Some(profile) = folder.profile()? {
-        let message = format!("`{}` holds {} of another cluster already", folder.path().display(), profile.name);
-        return Err(Failure::new(Exit::Conflict, message).hint("--identity with another folder"));
+    let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
+    if let Some(profile) = credentials_dir.profile()? {
+        let message = format!(
+            "`{}` already holds the credentials of {} for another cluster",
+            credentials_dir.path().display(),
+            profile.name
+        );
+        return Err(Failure::new(Exit::Conflict, message).hint("pass a different directory with --identity"));
     }
-    let signer = args.key.key_in(&folder, context)?;
+    let signer = args.key.load_or_generate_key(&credentials_dir, context)?;
     let seal_passphrase = match &args.seal_passphrase_file {
-        Some(path) => passphrase::existing(Some(path), "").map_err(|why| Failure::new(Exit::Denied, why))?,
+        Some(path) => passphrase::read_existing(Some(path), "").map_err(|reason| Failure::new(Exit::Denied, reason))?,
         None => SecretBytes::from_vec(Vec::new()),
     };
     let seal_passphrase = seal_passphrase.expose().to_vec();
-    args.shares.make_folder()?;
-    let split = args.shares.seal_shares_dir.is_some();
+    args.shares.create_dir()?;
+    let use_shares = args.shares.seal_shares_dir.is_some();
     let mut node = ClusterServiceClient::new(channel);
     let request = InitRequest {
         trust_domain: args.trust_domain.to_string(),
         operator_name: args.operator.to_string(),
         operator_spki: signer.spki_der(),
         seal_passphrase,
-        seal_shares: if split { args.shares.seal_shares.into() } else { 0 },
-        seal_threshold: if split { args.shares.seal_threshold.into() } else { 0 },
+        seal_shares: if use_shares { args.shares.seal_shares.into() } else { 0 },
+        seal_threshold: if use_shares { args.shares.seal_threshold.into() } else { 0 },
     };
-    let answer = node.init(request).await.map_err(|status| refused(&status, args.seal_passphrase_file.is_some()))?;
-    let mut answer = answer.into_inner();
-    let shares = std::mem::take(&mut answer.seal_shares);
+    let response =
+        node.init(request).await.map_err(|status| init_failure(&status, args.seal_passphrase_file.is_some()))?;
+    let mut response = response.into_inner();
+    let shares = std::mem::take(&mut response.seal_shares);
     let shares = shares.into_iter().map(|share| SecretBytes::from_vec(share.into_bytes()));
-    keep_shares(args.shares.seal_shares_dir.as_deref(), shares);
-    let formed = FormedBy {
-        cluster_id: answer.cluster_id.clone(),
-        cluster_key_hash: answer.cluster_key_hash.clone(),
-        operator: answer.operator.clone(),
+    save_shares(args.shares.seal_shares_dir.as_deref(), shares);
+    let enrollment = Enrollment {
+        cluster_id: response.cluster_id.clone(),
+        cluster_key_hash: response.cluster_key_hash.clone(),
+        operator: response.operator.clone(),
     };
-    let profile = keep(&folder, &formed, context, &mut node).await?;
-    context.print(&Formed {
-        cluster_id: answer.cluster_id,
-        cluster_key_hash: answer.cluster_key_hash,
+    let profile = save_profile(&credentials_dir, &enrollment, context, &mut node).await?;
+    context.print(&InitView {
+        cluster_id: response.cluster_id,
+        cluster_key_hash: response.cluster_key_hash,
         operator: profile.name,
-        operator_expire_time: rfc3339(answer.operator_expire_time.as_ref()),
-        identity: folder.path().to_owned(),
+        operator_expire_time: rfc3339(response.operator_expire_time.as_ref()),
+        identity: credentials_dir.path().to_owned(),
         seal_shares_dir: args.shares.seal_shares_dir,
-        until: answer.operator_expire_time.as_ref().map(|time| day(from_wire_time(time))).unwrap_or_default(),
+        expires: response
+            .operator_expire_time
+            .as_ref()
+            .map(|time| format_date(from_wire_time(time)))
+            .unwrap_or_default(),
     })
 }
 
 impl ShareArgs {
-    /// Made before the cluster is: the shares are handed out once.
-    pub(super) fn make_folder(&self) -> Result<(), Failure> {
+    /// Creates the share directory and checks that it is empty. Call this first, because the shares are returned only
+    /// once.
+    pub(crate) fn create_dir(&self) -> Result<(), Failure> {
         let Some(dir) = &self.seal_shares_dir else { return Ok(()) };
-        let refused = |error: &dyn std::fmt::Display| Failure::new(Exit::Denied, error.to_string());
-        private_file::create_folder(dir).map_err(|error| refused(&error))?;
-        if dir.read_dir().map_err(|error| refused(&error))?.next().is_none() {
+        let denied = |error: &dyn std::fmt::Display| Failure::new(Exit::Denied, error.to_string());
+        private_file::create_dir(dir).map_err(|error| denied(&error))?;
+        if dir.read_dir().map_err(|error| denied(&error))?.next().is_none() {
             return Ok(());
         }
         Err(Failure::new(Exit::Conflict, format!("`{}` is not empty", dir.display()))
-            .hint("--seal-shares-dir with a folder that is not there yet"))
+            .hint("pass a new directory with --seal-shares-dir"))
     }
 }
 
-/// Writes each share to a file of its own. One that cannot be written is printed: it exists nowhere else.
-pub(super) fn keep_shares(dir: Option<&Path>, shares: impl IntoIterator<Item = SecretBytes>) {
+/// Writes each share to its own file. A share that cannot be written is printed instead, because there is no other
+/// copy.
+pub(crate) fn save_shares(dir: Option<&Path>, shares: impl IntoIterator<Item = SecretBytes>) {
     for (number, share) in (1..).zip(shares) {
         let path = dir.unwrap_or_else(|| Path::new(".")).join(format!("share-{number}.txt"));
         let line = SecretBytes::from_vec([share.expose(), b"\n"].concat());
         if let Err(error) = private_file::write_new(&path, line.expose()) {
-            note(&format!("{error}; share {number}, which is kept nowhere else:"));
+            note(&format!("{error}; this is the only copy of share {number}:"));
             note(&String::from_utf8_lossy(share.expose()));
         }
     }
 }
 
-/// Why no cluster was formed; a passphrase that the node has no use for is the likeliest mistake.
-fn refused(status: &tonic::Status, has_passphrase: bool) -> Failure {
+/// Converts an init error to a failure, with a hint if a passphrase was given for a node that does not use one.
+fn init_failure(status: &tonic::Status, has_passphrase: bool) -> Failure {
     let failure = Failure::from(Error::from_status(status));
     if has_passphrase {
-        failure.hint_about(Reason::InvalidArgument, "file seal", "start the server with `--seal passphrase`")
+        failure.hint_if_mentions(Reason::InvalidArgument, "file seal", "start the server with `--seal passphrase`")
     } else {
         failure
     }
 }
 
-/// A channel to a node's admin socket, which only its owner may open.
+/// Connects to a node's admin socket, which only the node's user can open.
 pub(crate) async fn admin_channel(socket: &Path) -> Result<Channel, Failure> {
     tls::unix_channel(socket).await.map_err(|error| {
-        Failure::new(Exit::Unavailable, format!("no node listens on `{}`: {error}", socket.display()))
-            .hint("check `--dir`, that `chancery server` runs, and that you are its user")
+        Failure::new(Exit::Unavailable, format!("cannot connect to the admin socket `{}`: {error}", socket.display()))
+            .hint("check `--dir`, that `chancery server` is running, and that you are the user it runs as")
     })
 }
 
-impl KeyProtection {
-    /// The key in the folder; a new one when there is none.
-    pub(crate) fn key_in(&self, folder: &Folder, context: &Context) -> Result<P256Signer, Failure> {
-        if folder.has_key() {
-            return Ok(folder.read_key(&|| context.identity_passphrase())?);
+impl KeyProtectionArgs {
+    /// Reads the key in the credentials directory, or generates one if there is none.
+    pub(crate) fn load_or_generate_key(
+        &self,
+        credentials_dir: &CredentialsDir,
+        context: &Context,
+    ) -> Result<P256Signer, Failure> {
+        if credentials_dir.has_key() {
+            return Ok(credentials_dir.read_key(&|| context.key_passphrase())?);
         }
         if self.dangerous_unencrypted_key {
-            return Ok(folder.create_key(&Protection::DangerousUnencrypted)?);
+            return Ok(credentials_dir.create_key(&Protection::DangerousUnencrypted)?);
         }
-        let passphrase = passphrase::new(context.passphrase_file(), "new passphrase for the operator's key: ")
-            .map_err(|why| Failure::new(Exit::Denied, why))?;
-        Ok(folder.create_key(&Protection::Passphrase(&passphrase, Params::RECOMMENDED))?)
+        let passphrase = passphrase::read_new(context.passphrase_file(), "new passphrase for the operator's key: ")
+            .map_err(|reason| Failure::new(Exit::Denied, reason))?;
+        Ok(credentials_dir.create_key(&Protection::Encrypted(&passphrase, Params::RECOMMENDED))?)
     }
 }
 
-/// What a node says of the cluster that it has formed or enrolled somebody in.
-pub(super) struct FormedBy {
-    pub(super) cluster_id: String,
-    pub(super) cluster_key_hash: String,
-    pub(super) operator: String,
+/// The cluster and operator that a node reports after initialization or operator recovery.
+pub(crate) struct Enrollment {
+    pub(crate) cluster_id: String,
+    pub(crate) cluster_key_hash: String,
+    pub(crate) operator: String,
 }
 
-/// Writes down which cluster it is, and whom it vouches for.
-pub(super) async fn keep(
-    folder: &Folder,
-    answer: &FormedBy,
+/// Saves the operator's profile and the cluster's trust document in the credentials directory.
+pub(crate) async fn save_profile(
+    credentials_dir: &CredentialsDir,
+    enrollment: &Enrollment,
     context: &Context,
     node: &mut ClusterServiceClient<Channel>,
 ) -> Result<Profile, Failure> {
-    let malformed = || Failure::new(Exit::Failed, "the node's answer is malformed");
-    let cluster_id = ClusterId::from_hex(&answer.cluster_id).ok_or_else(malformed)?;
-    let cluster_key_hash = SpkiHash::from_hex(&answer.cluster_key_hash).ok_or_else(malformed)?;
-    // The trust document only saves the first call a fetch, and says where the node is reached.
+    let malformed = || Failure::new(Exit::Failed, "the node's response is malformed");
+    let cluster_id = ClusterId::from_hex(&enrollment.cluster_id).ok_or_else(malformed)?;
+    let cluster_key_hash = SpkiHash::from_hex(&enrollment.cluster_key_hash).ok_or_else(malformed)?;
+    // The trust document is optional here: it provides the node addresses and saves the next command a fetch.
     let document = match node.get_trust_document(GetTrustDocumentRequest {}).await {
         Ok(wire) => TrustDocument::verify(wire.into_inner(), cluster_key_hash).map_err(|error| error.to_string()),
         Err(status) => Err(Error::from_status(&status).to_string()),
     };
-    if let Err(why) = &document {
-        note(&format!("note: the node did not say where it is reached ({why}); give `--addr` if it is elsewhere"));
+    if let Err(reason) = &document {
+        note(&format!(
+            "note: cannot get the node's address ({reason}); pass `--addr` if later commands cannot reach it"
+        ));
     }
     let mut endpoints = Vec::new();
     if let Ok(document) = &document {
-        folder.trust_cache().store(document, cluster_key_hash).map_err(Error::from)?;
+        credentials_dir.trust_cache().store(document, cluster_key_hash).map_err(Error::from)?;
         endpoints.extend(document.statement().nodes.iter().map(|node| node.api_address.clone()));
     }
-    // After those: what the environment says may still be about another cluster.
+    // Put the configured addresses last, because the environment may still point to another cluster.
     endpoints
         .extend(context.addresses().iter().filter(|address| !endpoints.contains(address)).cloned().collect::<Vec<_>>());
     if endpoints.is_empty() {
         endpoints.extend(Address::parse(&format!("127.0.0.1:{API_PORT}")));
     }
-    let profile = Profile { name: answer.operator.clone(), cluster_id, cluster_key_hash, endpoints };
-    folder.write_profile(&profile)?;
+    let profile = Profile { name: enrollment.operator.clone(), cluster_id, cluster_key_hash, endpoints };
+    credentials_dir.write_profile(&profile)?;
     Ok(profile)
 }

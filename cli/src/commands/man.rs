@@ -1,4 +1,4 @@
-//! `chancery man`: the man pages, from the same definition as the help.
+//! `chancery man`: generates man pages from the command-line definitions.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::output;
 /// Arguments of `man`.
 #[derive(Args, Debug)]
 pub(crate) struct ManArgs {
-    /// Folder to write them to, one page a command
+    /// Output directory; one page is written per command
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 }
@@ -20,7 +20,7 @@ pub(crate) struct ManArgs {
 /// Writes the man pages.
 pub(crate) fn run(args: &ManArgs) -> Result<(), Failure> {
     let failed = |error: std::io::Error| {
-        Failure::new(Exit::Failed, format!("`{}` could not be written: {error}", args.dir.display()))
+        Failure::new(Exit::Failed, format!("cannot write to `{}`: {error}", args.dir.display()))
     };
     std::fs::create_dir_all(&args.dir).map_err(failed)?;
     clap_mangen::generate_to(Cli::command(), &args.dir).map_err(failed)?;

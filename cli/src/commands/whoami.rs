@@ -1,44 +1,45 @@
-//! `chancery whoami`: who the cluster takes the caller for, and which roles that has.
+//! `chancery whoami`: shows the caller's principal and roles.
 
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::input::values::{format_date, from_wire_time};
 use crate::output::Show;
-use crate::values::{day, from_wire_time};
-use crate::views::{BindingView, rfc3339};
+use crate::output::views::{BindingView, rfc3339};
 
 #[derive(Serialize)]
-struct WhoAmI {
+struct WhoAmIView {
     principal: String,
     bindings: Vec<BindingView>,
     expire_time: Option<String>,
     #[serde(skip)]
-    until: String,
+    expires: String,
 }
 
-impl Show for WhoAmI {
+impl Show for WhoAmIView {
     fn text(&self) -> String {
-        let roles: Vec<String> = self.bindings.iter().map(role).collect();
+        let roles: Vec<String> = self.bindings.iter().map(format_role).collect();
         let roles = if roles.is_empty() { "none".to_owned() } else { roles.join(", ") };
-        let until = if self.until.is_empty() { String::new() } else { format!("   enrolled until {}", self.until) };
-        format!("{}   role {roles}{until}", self.principal)
+        let expires =
+            if self.expires.is_empty() { String::new() } else { format!("   enrolled until {}", self.expires) };
+        format!("{}   role {roles}{expires}", self.principal)
     }
 }
 
-/// Says who is calling.
+/// Prints the caller's principal, roles and enrollment expiry.
 pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
-    let answer = context.client().await?.cluster().who_am_i(WhoAmIRequest {}).await?;
-    context.print(&WhoAmI {
-        principal: answer.principal,
-        bindings: answer.bindings.into_iter().map(BindingView::from).collect(),
-        expire_time: rfc3339(answer.expire_time.as_ref()),
-        until: answer.expire_time.as_ref().map(|time| day(from_wire_time(time))).unwrap_or_default(),
+    let response = context.client().await?.cluster().who_am_i(WhoAmIRequest {}).await?;
+    context.print(&WhoAmIView {
+        principal: response.principal,
+        bindings: response.bindings.into_iter().map(BindingView::from).collect(),
+        expire_time: rfc3339(response.expire_time.as_ref()),
+        expires: response.expire_time.as_ref().map(|time| format_date(from_wire_time(time))).unwrap_or_default(),
     })
 }
 
-fn role(binding: &BindingView) -> String {
+fn format_role(binding: &BindingView) -> String {
     match binding.scope.as_str() {
         "cluster" => binding.role.clone(),
         scope => format!("{} in {scope}", binding.role),

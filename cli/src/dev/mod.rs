@@ -1,22 +1,22 @@
-//! `chancery dev`: a cluster of real processes in one folder, and a tour of what it does.
+//! `chancery dev`: runs a cluster of real processes in one directory, and a tour of its features.
 //!
-//! It has no door of its own: it starts this binary as nodes, agent and workloads, and speaks to them as any client
-//! would. What weakens safety is the choice of its keys (unencrypted) and seal (file): for development only.
+//! The command starts this binary as nodes, an agent and workloads, and uses the same APIs as any other client. It is
+//! for development only, because it uses unencrypted keys and the file seal.
 
-mod fault;
-mod launch;
+mod dev_cluster;
 mod layout;
 mod ports;
 mod process;
 mod records;
 mod report;
 mod sample;
-mod stage;
 mod status;
+mod step_error;
 mod steps;
 mod tour;
 mod wait;
 pub(crate) mod workload;
+mod workload_process;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,179 +25,186 @@ use std::time::Duration;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::layout::{Layout, Memory};
+use self::dev_cluster::{DevCluster, DevPrincipal};
+use self::layout::{Layout, SavedState};
 use self::ports::Ports;
-use self::report::{Reporter, Shape, Tour, say};
-use self::stage::{Stage, Who};
+use self::report::{ReportFormat, Reporter, TourReport, print_line};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::note;
 
-/// How many nodes there are when nothing is said.
-const NODES: u8 = 3;
-/// How often it is checked, after the tour, that every process still runs.
+/// Default number of nodes.
+const DEFAULT_NODES: u8 = 3;
+/// Interval between checks, after the tour, that every process is still running.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Arguments of `dev`.
 #[derive(Args, Debug)]
 pub(crate) struct DevArgs {
-    /// Keep everything in this folder, and find it again the next time; otherwise a temporary one
+    /// Store the cluster in this directory and reuse it on later runs [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Do not remove the temporary folder at the end
+    /// Keep the temporary directory on exit
     #[arg(long, conflicts_with = "dir")]
     keep: bool,
-    /// End after the tour, with code 0 only if every step held
+    /// Exit after the tour, with code 0 only if no step failed
     #[arg(long)]
     once: bool,
-    /// Print the tour as one JSON document
+    /// Print the tour's results as one JSON document
     #[arg(long)]
     json: bool,
-    /// How many nodes: 1, 3 or 5; with 1 there is no fail-over [default: 3]
-    #[arg(long, value_name = "N", value_parser = node_count)]
+    /// Number of nodes: 1, 3 or 5; with 1, the failover step is skipped [default: 3]
+    #[arg(long, value_name = "N", value_parser = parse_node_count)]
     nodes: Option<u8>,
-    /// What is encrypted, instead of README.md
+    /// File to encrypt during the tour [default: README.md]
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 }
 
-/// Runs the tour, then waits until it is told to end. Every process has ended when this returns.
+/// Runs the tour, then waits for a signal unless `--once` is given. All child processes have exited when this returns.
 pub(crate) async fn run(args: DevArgs) -> Result<(), Failure> {
-    let ended = end_signal().map_err(|error| Failure::new(Exit::Failed, format!("no signals: {error}")))?;
-    tokio::pin!(ended);
+    let shutdown = shutdown_signal()
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot install signal handlers: {error}")))?;
+    tokio::pin!(shutdown);
     if let Some(file) = &args.file {
-        readable(file)?;
+        check_readable(file)?;
     }
-    let mut stage = open(&args)?;
-    let shape = if args.json { Shape::Json } else { Shape::Lines };
-    introduce(&stage, &args);
-    let mut reporter = Reporter::new(shape);
-    let toured = tokio::select! {
-        () = tour::run(&mut stage, &mut reporter, args.file.as_deref()) => true,
-        () = &mut ended => false,
+    let mut cluster = open_cluster(&args)?;
+    let report_format = if args.json { ReportFormat::Json } else { ReportFormat::Lines };
+    print_banner(&cluster, &args);
+    let mut reporter = Reporter::new(report_format);
+    let finished = tokio::select! {
+        () = tour::run(&mut cluster, &mut reporter, args.file.as_deref()) => true,
+        () = &mut shutdown => false,
     };
-    let outcome = match (toured, args.once) {
-        (false, _) => Err(Failure::new(Exit::Failed, "ended before the tour was over")),
-        (true, true) => judge(&reporter.finish(), &stage),
+    let outcome = match (finished, args.once) {
+        (false, _) => Err(Failure::new(Exit::Failed, "interrupted before the tour finished")),
+        (true, true) => check_tour(&reporter.finish(), &cluster),
         (true, false) => {
             let tour = reporter.finish();
-            match stage.client() {
-                Ok(_) => stay(&mut stage, shape, &mut ended).await.and_then(|()| judge(&tour, &stage)),
-                Err(_) => judge(&tour, &stage),
+            match cluster.client() {
+                Ok(_) => run_until_shutdown(&mut cluster, report_format, &mut shutdown)
+                    .await
+                    .and_then(|()| check_tour(&tour, &cluster)),
+                Err(_) => check_tour(&tour, &cluster),
             }
         }
     };
-    stage.stop().await;
+    cluster.stop().await;
     outcome
 }
 
-fn node_count(text: &str) -> Result<u8, String> {
+fn parse_node_count(text: &str) -> Result<u8, String> {
     match text {
         "1" => Ok(1),
         "3" => Ok(3),
         "5" => Ok(5),
-        _ => Err("a cluster of this kind has 1, 3 or 5 nodes".to_owned()),
+        _ => Err("a development cluster must have 1, 3 or 5 nodes".to_owned()),
     }
 }
 
-/// A file that cannot be read is said before anything is started.
-fn readable(file: &Path) -> Result<(), Failure> {
-    let cannot = |why: &dyn std::fmt::Display| {
-        Failure::new(Exit::Usage, format!("`{}` cannot be read: {why}", file.display()))
+/// Checks that the file is readable, so that the error is reported before any process starts.
+fn check_readable(file: &Path) -> Result<(), Failure> {
+    let unreadable = |reason: &dyn std::fmt::Display| {
+        Failure::new(Exit::Usage, format!("cannot read `{}`: {reason}", file.display()))
             .hint("--file with another file")
     };
-    let metadata = std::fs::File::open(file).and_then(|file| file.metadata()).map_err(|error| cannot(&error))?;
-    if metadata.is_file() { Ok(()) } else { Err(cannot(&"it is not a file")) }
+    let metadata = std::fs::File::open(file).and_then(|file| file.metadata()).map_err(|error| unreadable(&error))?;
+    if metadata.is_file() { Ok(()) } else { Err(unreadable(&"it is not a file")) }
 }
 
-/// The folder, and what an earlier run left in it.
-fn open(args: &DevArgs) -> Result<Stage, Failure> {
+/// Opens the cluster's directory and loads the state of an earlier run, if there is one.
+fn open_cluster(args: &DevArgs) -> Result<DevCluster, Failure> {
     let layout = Layout::open(args.dir.as_deref(), args.keep)?;
-    let memory = match layout.memory()? {
-        Some(memory) => check_count(memory, args.nodes)?,
+    let saved_state = match layout.load_state()? {
+        Some(saved_state) => check_node_count(saved_state, args.nodes)?,
         None => {
-            let ports = Ports::choose(args.nodes.unwrap_or(NODES))
-                .map_err(|error| Failure::new(Exit::Failed, format!("no ports to listen on: {error}")))?;
-            let memory = Memory::new(ports);
-            layout.remember(&memory)?;
-            memory
+            let ports = Ports::choose(args.nodes.unwrap_or(DEFAULT_NODES))
+                .map_err(|error| Failure::new(Exit::Failed, format!("cannot find free ports: {error}")))?;
+            let saved_state = SavedState::new(ports);
+            layout.save_state(&saved_state)?;
+            saved_state
         }
     };
     let program = std::env::current_exe()
-        .map_err(|error| Failure::new(Exit::Failed, format!("this program cannot be found: {error}")))?;
-    Ok(Stage::new(layout, memory, program))
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot locate the current executable: {error}")))?;
+    Ok(DevCluster::new(layout, saved_state, program))
 }
 
-fn check_count(memory: Memory, wanted: Option<u8>) -> Result<Memory, Failure> {
-    let there = memory.ports.len();
-    match wanted {
-        Some(wanted) if usize::from(wanted) != there => {
-            let message = format!("the cluster in this folder has {there} nodes, not {wanted}");
-            Err(Failure::new(Exit::Conflict, message).hint("leave `--nodes` out, or name another --dir"))
+fn check_node_count(saved_state: SavedState, requested: Option<u8>) -> Result<SavedState, Failure> {
+    let existing = saved_state.ports.len();
+    match requested {
+        Some(requested) if usize::from(requested) != existing => {
+            let message = format!("the cluster in this directory has {existing} nodes, not {requested}");
+            Err(Failure::new(Exit::Conflict, message).hint("omit `--nodes`, or use another --dir"))
         }
-        _ => Ok(memory),
+        _ => Ok(saved_state),
     }
 }
 
-fn introduce(stage: &Stage, args: &DevArgs) {
+fn print_banner(cluster: &DevCluster, args: &DevArgs) {
     if args.json {
         return;
     }
-    let root = stage.layout.root().display();
-    match (stage.layout.is_temporary(), args.dir.is_some()) {
-        (true, _) => say("chancery dev   data in a temporary folder (removed on exit; keep: --dir)"),
-        (false, true) => say(&format!("chancery dev   data in {root}")),
-        (false, false) => say(&format!("chancery dev   data in {root} (kept)")),
+    let root = cluster.layout.root().display();
+    match (cluster.layout.is_temporary(), args.dir.is_some()) {
+        (true, _) => print_line("chancery dev   data in a temporary directory (removed on exit; use --dir to keep it)"),
+        (false, true) => print_line(&format!("chancery dev   data in {root}")),
+        (false, false) => print_line(&format!("chancery dev   data in {root} (kept)")),
     }
 }
 
-/// What the steps came to, as an exit code.
-fn judge(tour: &Tour, stage: &Stage) -> Result<(), Failure> {
+/// Returns a failure that names the failed steps, if there are any.
+fn check_tour(tour: &TourReport, cluster: &DevCluster) -> Result<(), Failure> {
     if tour.ok {
         return Ok(());
     }
     let failed = tour.steps.iter().filter(|step| step.ok == Some(false)).map(|step| format!("`{}`", step.name));
-    let message = format!("{} did not hold", failed.collect::<Vec<_>>().join(", "));
-    let hint = if stage.layout.is_temporary() {
-        "the same with --keep, and read the logs in its folder".to_owned()
+    let message = format!("failed steps: {}", failed.collect::<Vec<_>>().join(", "));
+    let hint = if cluster.layout.is_temporary() {
+        "run again with --keep, and read the logs in its directory".to_owned()
     } else {
-        format!("read the logs in {}", stage.layout.path("logs").display())
+        format!("read the logs in {}", cluster.layout.path("logs").display())
     };
     Err(Failure::new(Exit::Failed, message).hint(hint))
 }
 
-/// Leaves the cluster to the user until a signal comes, or a process ends that should not.
-async fn stay(stage: &mut Stage, shape: Shape, ended: &mut (impl Future<Output = ()> + Unpin)) -> Result<(), Failure> {
-    let text = exports(stage);
-    match shape {
-        Shape::Lines => say(&text),
-        Shape::Json => note(&text), // stdout holds the document alone
+/// Keeps the cluster running until a signal arrives or a child process exits unexpectedly.
+async fn run_until_shutdown(
+    cluster: &mut DevCluster,
+    report_format: ReportFormat,
+    shutdown: &mut (impl Future<Output = ()> + Unpin),
+) -> Result<(), Failure> {
+    let text = shell_instructions(cluster);
+    match report_format {
+        ReportFormat::Lines => print_line(&text),
+        ReportFormat::Json => note(&text), // keep stdout for the JSON document
     }
     let mut tick = tokio::time::interval(CHECK_INTERVAL);
     loop {
         tokio::select! {
-            () = &mut *ended => return Ok(()),
-            _ = tick.tick() => stage.check().map_err(|fault| Failure::new(Exit::Failed, fault.to_string()))?,
+            () = &mut *shutdown => return Ok(()),
+            _ = tick.tick() => cluster.check_running().map_err(|error| Failure::new(Exit::Failed, error.to_string()))?,
         }
     }
 }
 
-/// What a second terminal needs.
-fn exports(stage: &Stage) -> String {
-    let bin = stage.program().parent().map(|folder| folder.display().to_string()).unwrap_or_default();
-    let nodes: Vec<_> = stage.nodes.iter().map(|node| node.ports.api.to_string()).collect();
-    let admin = stage.layout.path(Who::Operator.folder());
+/// Returns the instructions for using the cluster from another terminal.
+fn shell_instructions(cluster: &DevCluster) -> String {
+    let bin = cluster.program().parent().map(|directory| directory.display().to_string()).unwrap_or_default();
+    let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.to_string()).collect();
+    let admin = cluster.layout.path(DevPrincipal::Operator.dir_name());
     format!(
         "In another terminal:\n  export PATH=\"{bin}:$PATH\"\n  export CHANCERY_ADDR={} CHANCERY_IDENTITY={}\n  \
          export SPIFFE_ENDPOINT_SOCKET=unix://{}\nCtrl-C stops everything.",
         nodes.join(","),
         admin.display(),
-        stage.agent_socket().display()
+        cluster.agent_socket().display()
     )
 }
 
-/// Resolves on the first signal that asks us to end.
-fn end_signal() -> io::Result<impl Future<Output = ()>> {
+/// Returns a future that resolves on SIGINT, SIGTERM or SIGHUP.
+fn shutdown_signal() -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -215,28 +222,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_have_odd_counts() {
-        assert_eq!([node_count("1"), node_count("3"), node_count("5")], [Ok(1), Ok(3), Ok(5)]);
-        for wrong in ["0", "2", "4", "7", "three", ""] {
-            assert!(node_count(wrong).is_err(), "{wrong}");
+    fn node_count_is_one_three_or_five() {
+        assert_eq!([parse_node_count("1"), parse_node_count("3"), parse_node_count("5")], [Ok(1), Ok(3), Ok(5)]);
+        for invalid in ["0", "2", "4", "7", "three", ""] {
+            assert!(parse_node_count(invalid).is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn only_files_are_encrypted() {
-        let folder = tempfile::tempdir().expect("a folder");
-        assert!(readable(&folder.path().join("none")).is_err());
-        assert!(readable(folder.path()).expect_err("a folder").to_string().contains("is not a file"));
-        std::fs::write(folder.path().join("a"), "a").expect("writes");
-        assert!(readable(&folder.path().join("a")).is_ok());
+    fn sample_must_be_regular_file() {
+        let directory = tempfile::tempdir().expect("temp dir");
+        assert!(check_readable(&directory.path().join("none")).is_err());
+        assert!(
+            check_readable(directory.path())
+                .expect_err("a directory is rejected")
+                .to_string()
+                .contains("is not a file")
+        );
+        std::fs::write(directory.path().join("a"), "a").expect("writes");
+        assert!(check_readable(&directory.path().join("a")).is_ok());
     }
 
     #[test]
-    fn a_kept_cluster_keeps_its_count() {
-        let memory = Memory::new(Ports::choose(1).expect("chooses"));
-        assert!(check_count(memory.clone(), None).is_ok());
-        assert!(check_count(memory.clone(), Some(1)).is_ok());
-        let refused = check_count(memory, Some(3)).expect_err("another count").to_string();
-        assert!(refused.contains("has 1 nodes, not 3"), "{refused}");
+    fn saved_cluster_rejects_different_node_count() {
+        let saved_state = SavedState::new(Ports::choose(1).expect("chooses"));
+        assert!(check_node_count(saved_state.clone(), None).is_ok());
+        assert!(check_node_count(saved_state.clone(), Some(1)).is_ok());
+        let message = check_node_count(saved_state, Some(3)).expect_err("node count differs").to_string();
+        assert!(message.contains("has 1 nodes, not 3"), "{message}");
     }
 }

@@ -1,7 +1,7 @@
-//! The processes of a development cluster: real servers and a real agent, each the same binary.
+//! Child processes of a development cluster: the servers and the agent, all running this binary.
 //!
-//! A child ends when its standard input closes, so none outlives `dev`, however `dev` ends. It stands in a process group
-//! of its own: Ctrl-C reaches `dev` alone, which then ends its children in order.
+//! A child exits when its stdin closes, so none outlives `dev`, even if `dev` is killed. Each child has its own process
+//! group, so Ctrl-C reaches only `dev`, which then stops the children in order.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 
-use super::fault::Fault;
+use super::step_error::StepError;
 
-/// How long a child may take to end in good order.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Time that a child has to shut down gracefully.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One child.
+/// A child process and its log file.
 #[derive(Debug)]
 pub(crate) struct Process {
     name: String,
@@ -25,7 +25,7 @@ pub(crate) struct Process {
     log: PathBuf,
 }
 
-/// A command of this binary for a child: without the user's own settings, which are for another cluster.
+/// Builds the command for a child process. Removes the user's environment settings, which refer to another cluster.
 pub(crate) fn command(program: &Path, arguments: &[OsString]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).kill_on_drop(true).process_group(0);
@@ -39,44 +39,46 @@ pub(crate) fn command(program: &Path, arguments: &[OsString]) -> Command {
 }
 
 impl Process {
-    /// Starts `program` with its output in `log`.
+    /// Starts `program`, appending its stdout and stderr to `log`.
     pub(crate) fn start(name: &str, program: &Path, arguments: &[OsString], log: &Path) -> io::Result<Self> {
-        let named =
+        let with_path =
             |path: &Path, error: io::Error| io::Error::new(error.kind(), format!("`{}`: {error}", path.display()));
-        let output = File::options().create(true).append(true).open(log).map_err(|error| named(log, error))?;
+        let output = File::options().create(true).append(true).open(log).map_err(|error| with_path(log, error))?;
         let child = command(program, arguments)
             .stdout(Stdio::from(output.try_clone()?))
             .stderr(Stdio::from(output))
             .spawn()
-            .map_err(|error| named(program, error))?;
+            .map_err(|error| with_path(program, error))?;
         Ok(Self { name: name.to_owned(), child, log: log.to_owned() })
     }
 
-    /// SIGKILL: no time to say goodbye.
+    /// Kills the process with SIGKILL.
     pub(crate) async fn kill(&mut self) -> io::Result<()> {
         self.child.kill().await
     }
 
-    /// Asks it to end by closing its standard input, and kills it if it does not within five seconds.
+    /// Closes the process's stdin to make it shut down, and kills it if it is still running after five seconds.
     pub(crate) async fn stop(mut self) {
         drop(self.child.stdin.take());
-        if tokio::time::timeout(PATIENCE, self.child.wait()).await.is_err() {
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, self.child.wait()).await.is_err() {
             let _ = self.child.kill().await;
         }
     }
 
-    /// An error that names the process and the end of its log when it has ended, which none should by itself.
-    pub(crate) fn check(&mut self) -> Result<(), Fault> {
+    /// Fails if the process has exited. The error includes its name and the last line of its log.
+    pub(crate) fn check_running(&mut self) -> Result<(), StepError> {
         match self.child.try_wait()? {
             None => Ok(()),
-            Some(status) => Err(Fault::new(format!("{} ended with {status}: {}", self.name, last_line(&self.log)))),
+            Some(status) => {
+                Err(StepError::new(format!("{} exited with {status}: {}", self.name, last_line(&self.log))))
+            }
         }
     }
 }
 
 fn last_line(log: &Path) -> String {
     let text = std::fs::read_to_string(log).unwrap_or_default();
-    text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("it said nothing").to_owned()
+    text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or("no log output").to_owned()
 }
 
 #[cfg(test)]
@@ -84,22 +86,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_child_ends_when_its_input_closes() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let process = Process::start("cat", Path::new("cat"), &[], &folder.path().join("log")).expect("starts");
+    async fn child_exits_when_stdin_closes() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let process = Process::start("cat", Path::new("cat"), &[], &dir.path().join("log")).expect("starts");
         let id = process.child.id().expect("runs");
         process.stop().await;
         assert!(!Path::new(&format!("/proc/{id}/exe")).exists());
     }
 
     #[tokio::test]
-    async fn a_child_that_ended_is_named_with_its_last_words() {
-        let folder = tempfile::tempdir().expect("a folder");
+    async fn exited_child_error_includes_last_log_line() {
+        let dir = tempfile::tempdir().expect("temp dir");
         let script: Vec<OsString> = ["-c", "echo starting; echo error: port in use >&2; exit 3"].map(Into::into).into();
-        let log = folder.path().join("log");
+        let log = dir.path().join("log");
         let mut process = Process::start("node-1", Path::new("sh"), &script, &log).expect("starts");
         process.child.wait().await.expect("ends");
-        let said = process.check().expect_err("ended").to_string();
-        assert!(said.contains("node-1 ended with exit status: 3: error: port in use"), "{said}");
+        let message = process.check_running().expect_err("ended").to_string();
+        assert!(message.contains("node-1 ended with exit status: 3: error: port in use"), "{message}");
     }
 }

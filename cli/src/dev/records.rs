@@ -1,45 +1,46 @@
-//! Reading the audit logs over the API, as anybody who may can.
+//! Reads audit logs through the public API.
 
 use std::time::Duration;
 
 use chancery_client::Client;
 use chancery_client::proto::audit::v1::{GetHeadsRequest, ListRecordsRequest, Record};
 
-use super::fault::Fault;
-use super::wait::{Asked, until};
+use super::step_error::StepError;
+use super::wait::{PollResult, poll_until};
 
-/// Records asked for at once: the most that a node gives.
-const PAGE: i32 = 1_000;
-/// A record is in the log of every node that has applied its entry, which takes about as long as a heartbeat.
-const APPLIED: Duration = Duration::from_secs(5);
-/// The log of changes.
-pub(crate) const CLUSTER: &str = "cluster";
+/// Records requested per page: the maximum that a node returns.
+const PAGE_SIZE: i32 = 1_000;
+/// Maximum wait for a record to appear. A node has the record once it applies the Raft entry, which takes about one
+/// heartbeat.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Name of the cluster's audit log, which records changes.
+pub(crate) const CLUSTER_LOG: &str = "cluster";
 
-/// How many records the cluster's log has on that node.
-pub(crate) async fn size(node: &Client) -> Result<u64, Fault> {
-    let heads = node.audit().heads(GetHeadsRequest {}).await?;
-    Ok(heads.held.iter().find(|head| head.log == CLUSTER).map_or(0, |head| head.size))
+/// Returns the number of records in the node's copy of the cluster log.
+pub(crate) async fn size(node: &Client) -> Result<u64, StepError> {
+    let heads = node.audit().get_heads(GetHeadsRequest {}).await?;
+    Ok(heads.local.iter().find(|head| head.log == CLUSTER_LOG).map_or(0, |head| head.size))
 }
 
-/// The records of a log from `start`, each handed to `take`, up to where the log ended when reading began.
+/// Passes each record to `visit`, from `start` up to the log's size when reading began. Returns the next index.
 pub(crate) async fn read(
     node: &Client,
     log: &str,
     start: u64,
-    mut take: impl FnMut(Record) -> Result<(), Fault>,
-) -> Result<u64, Fault> {
+    mut visit: impl FnMut(Record) -> Result<(), StepError>,
+) -> Result<u64, StepError> {
     let (mut next, mut end) = (start, None);
     loop {
-        let request = ListRecordsRequest { log: log.to_owned(), start_index: next, page_size: PAGE };
+        let request = ListRecordsRequest { log: log.to_owned(), start_index: next, page_size: PAGE_SIZE };
         let page = node.audit().list(request).await?;
-        // Reading is recorded too: the log of the node that answers never ends.
+        // Reads are audited too, so the serving node's log keeps growing. Stop at the size first seen.
         let end = *end.get_or_insert(page.log_size);
         if page.records.is_empty() && next < end {
-            return Err(Fault::new(format!("{log} has {end} records and gives none after {next}")));
+            return Err(StepError::new(format!("log {log} has {end} records but returned none from index {next}")));
         }
         for record in page.records {
             next += 1;
-            take(record)?;
+            visit(record)?;
         }
         if next >= end {
             return Ok(next);
@@ -47,24 +48,32 @@ pub(crate) async fn read(
     }
 }
 
-/// The records from `start` that `wanted` picks: waits for the first, then returns all there are.
-pub(crate) async fn find(node: &Client, start: u64, wanted: impl Fn(&Record) -> bool) -> Result<Vec<Record>, Fault> {
-    until(APPLIED, async || {
-        let mut found = Vec::new();
-        read(node, CLUSTER, start, |record| {
-            found.extend(Some(record).filter(&wanted));
+/// Waits until a record from `start` on matches `predicate`, then returns all matching records.
+pub(crate) async fn find(
+    node: &Client,
+    start: u64,
+    predicate: impl Fn(&Record) -> bool,
+) -> Result<Vec<Record>, StepError> {
+    poll_until(APPLY_TIMEOUT, async || {
+        let mut matching = Vec::new();
+        read(node, CLUSTER_LOG, start, |record| {
+            matching.extend(Some(record).filter(&predicate));
             Ok(())
         })
         .await?;
-        Ok(if found.is_empty() { Asked::NotYet("no record of it".to_owned()) } else { Asked::Yes(found) })
+        Ok(if matching.is_empty() {
+            PollResult::Pending("no matching audit record".to_owned())
+        } else {
+            PollResult::Ready(matching)
+        })
     })
     .await
 }
 
-/// Whether the record is of a version that was added to that key, and which.
+/// Returns the new version number if the record is a successful rotation of `key`.
 pub(crate) fn added_version(record: &Record, key: &str) -> Option<u32> {
-    let is_one = record.action == "KeyService.RotateKey" && record.outcome == "allow" && record.resource == key;
-    record.detail.get("version").filter(|_| is_one)?.parse().ok()
+    let is_rotation = record.action == "KeyService.RotateKey" && record.outcome == "allow" && record.resource == key;
+    record.detail.get("version").filter(|_| is_rotation)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -72,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_version_that_was_added_counts() {
+    fn added_version_matches_only_successful_rotations() {
         let key = "namespaces/default/keys/orders";
         let record = Record {
             action: "KeyService.RotateKey".to_owned(),

@@ -1,4 +1,4 @@
-//! What the tour says: one line a step as it ends, or one JSON document at the end.
+//! Prints the tour's results: one line as each step finishes, or one JSON document at the end.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -6,127 +6,131 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-/// One step of the tour.
+/// The result of one tour step.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Step {
-    /// What it is called in the table and in JSON.
+pub(crate) struct StepReport {
+    /// Name of the step in the text and JSON output.
     pub(crate) name: &'static str,
-    /// Whether it held; `null` when it could not be tried here.
+    /// Whether the step passed; `null` if it was skipped.
     pub(crate) ok: Option<bool>,
-    /// How long it took.
+    /// Duration in milliseconds.
     pub(crate) ms: u64,
-    /// What was seen.
+    /// What the step observed, or why it failed or was skipped.
     pub(crate) detail: String,
 }
 
-/// The whole tour, as `--json` prints it.
+/// The results of the whole tour, as printed by `--json`.
 #[derive(Debug, Serialize)]
-pub(crate) struct Tour {
+pub(crate) struct TourReport {
     /// True only if no step failed.
     pub(crate) ok: bool,
-    /// Every step that was reached, in order.
-    pub(crate) steps: Vec<Step>,
+    /// Every step that ran, in order.
+    pub(crate) steps: Vec<StepReport>,
 }
 
-/// Where the steps go.
+/// Runs steps, and collects and prints their results.
 #[derive(Debug)]
 pub(crate) struct Reporter {
-    steps: Vec<Step>,
-    shape: Shape,
+    steps: Vec<StepReport>,
+    report_format: ReportFormat,
     started: Instant,
 }
 
-/// How the tour is printed.
+/// Output format of the tour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
-    /// A line a step.
+pub(crate) enum ReportFormat {
+    /// One line per step.
     Lines,
-    /// One document at the end.
+    /// One JSON document at the end.
     Json,
 }
 
-/// What a step came to.
-pub(crate) enum Found {
-    /// It held; this is what was seen.
-    Held(String),
-    /// It cannot be tried here, and why.
+/// The outcome of a step that did not fail.
+pub(crate) enum StepOutcome {
+    /// The step passed. Contains a summary of what it observed.
+    Passed(String),
+    /// The step does not apply to this cluster. Contains the reason.
     Skipped(String),
 }
 
 impl Reporter {
-    pub(crate) fn new(shape: Shape) -> Self {
-        Self { steps: Vec::new(), shape, started: Instant::now() }
+    pub(crate) fn new(report_format: ReportFormat) -> Self {
+        Self { steps: Vec::new(), report_format, started: Instant::now() }
     }
 
-    /// Runs one step, prints its line and remembers it. A failed step does not end the tour by itself: the caller
-    /// decides whether the rest makes sense without it.
+    /// Runs one step, and prints and records its result. Returns false if it failed; the caller decides whether to
+    /// continue.
     pub(crate) async fn step<E: std::fmt::Display>(
         &mut self,
         name: &'static str,
-        work: impl Future<Output = Result<Found, E>>,
+        work: impl Future<Output = Result<StepOutcome, E>>,
     ) -> bool {
         let start = Instant::now();
-        let found = work.await;
-        let (ok, detail) = match found {
-            Ok(Found::Held(detail)) => (Some(true), detail),
-            Ok(Found::Skipped(why)) => (None, why),
+        let outcome = work.await;
+        let (ok, detail) = match outcome {
+            Ok(StepOutcome::Passed(detail)) => (Some(true), detail),
+            Ok(StepOutcome::Skipped(reason)) => (None, reason),
             Err(error) => (Some(false), error.to_string()),
         };
-        let took = start.elapsed();
-        let step = Step { name, ok, ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX), detail };
-        if self.shape == Shape::Lines {
-            say(&line(self.steps.len() + 1, &step, took));
+        let elapsed = start.elapsed();
+        let step = StepReport { name, ok, ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX), detail };
+        if self.report_format == ReportFormat::Lines {
+            print_line(&format_step(self.steps.len() + 1, &step, elapsed));
         }
         self.steps.push(step);
         ok != Some(false)
     }
 
-    /// The whole tour, printed when it is JSON.
-    pub(crate) fn finish(self) -> Tour {
+    /// Prints the summary line or the JSON document, and returns the results.
+    pub(crate) fn finish(self) -> TourReport {
         let ok = self.steps.iter().all(|step| step.ok != Some(false));
-        let held = self.steps.iter().filter(|step| step.ok == Some(true)).count();
+        let passed = self.steps.iter().filter(|step| step.ok == Some(true)).count();
         let total = self.steps.len();
-        let took = seconds(self.started.elapsed());
-        let tour = Tour { ok, steps: self.steps };
-        match self.shape {
-            Shape::Json => say(&serde_json::to_string(&tour).unwrap_or_default()),
-            Shape::Lines if ok && held == total => say(&format!("all {total} steps held in {took}")),
-            Shape::Lines if ok => say(&format!("{held} of {total} steps held in {took}, the others were skipped")),
-            Shape::Lines => {
+        let elapsed = format_elapsed(self.started.elapsed());
+        let tour = TourReport { ok, steps: self.steps };
+        match self.report_format {
+            ReportFormat::Json => print_line(&serde_json::to_string(&tour).unwrap_or_default()),
+            ReportFormat::Lines if ok && passed == total => {
+                print_line(&format!("all {total} steps passed in {elapsed}"))
+            }
+            ReportFormat::Lines if ok => {
+                print_line(&format!("{passed} of {total} steps passed in {elapsed}; the rest were skipped"))
+            }
+            ReportFormat::Lines => {
                 let failed = tour.steps.iter().filter(|step| step.ok == Some(false)).map(|step| step.name);
-                say(&format!("FAILED: {}", failed.collect::<Vec<_>>().join(", ")));
+                print_line(&format!("FAILED: {}", failed.collect::<Vec<_>>().join(", ")));
             }
         }
         tour
     }
 }
 
-/// Prints to standard output; a closed pipe is not our business.
-pub(crate) fn say(text: &str) {
+/// Prints a line to stdout, ignoring errors such as a closed pipe.
+pub(crate) fn print_line(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{text}").and_then(|()| out.flush());
 }
 
-fn line(number: usize, step: &Step, took: Duration) -> String {
-    let mark = match step.ok {
+fn format_step(number: usize, step: &StepReport, elapsed: Duration) -> String {
+    let prefix = match step.ok {
         Some(true) => "",
         Some(false) => "FAILED: ",
         None => "skipped: ",
     };
     let mut text = format!("{number:>3} {:<9} ", step.name);
-    let detail = format!("{mark}{}", step.detail);
+    let detail = format!("{prefix}{}", step.detail);
     let mut lines = detail.lines();
-    let _ = write!(text, "{:<62} {:>7}", lines.next().unwrap_or_default(), seconds(took));
-    for more in lines {
-        let _ = write!(text, "\n{:14}{more}", "");
+    let _ = write!(text, "{:<62} {:>7}", lines.next().unwrap_or_default(), format_elapsed(elapsed));
+    for extra_line in lines {
+        let _ = write!(text, "\n{:14}{extra_line}", "");
     }
     text
 }
 
-fn seconds(took: Duration) -> String {
-    match took.as_millis() {
+fn format_elapsed(elapsed: Duration) -> String {
+    match elapsed.as_millis() {
         ms @ 0..100 => format!("{ms} ms"),
-        _ => format!("{:.1} s", took.as_secs_f64()),
+        _ => format!("{:.1} s", elapsed.as_secs_f64()),
     }
 }
 
@@ -135,11 +139,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_skipped_step_is_not_held_and_not_failed() {
-        let mut reporter = Reporter::new(Shape::Json);
-        let held = async { Ok::<_, String>(Found::Held("seen".to_owned())) };
-        let skipped = async { Ok::<_, String>(Found::Skipped("one node".to_owned())) };
-        assert!(reporter.step("create", held).await);
+    async fn skipped_step_neither_passes_nor_fails() {
+        let mut reporter = Reporter::new(ReportFormat::Json);
+        let passed = async { Ok::<_, String>(StepOutcome::Passed("seen".to_owned())) };
+        let skipped = async { Ok::<_, String>(StepOutcome::Skipped("one node".to_owned())) };
+        assert!(reporter.step("create", passed).await);
         assert!(reporter.step("failover", skipped).await);
         let tour = reporter.finish();
         assert!(tour.ok);
@@ -150,17 +154,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_failed_step_fails_the_tour() {
-        let mut reporter = Reporter::new(Shape::Json);
-        let failed = async { Err::<Found, _>("refused".to_owned()) };
+    async fn failed_step_fails_tour() {
+        let mut reporter = Reporter::new(ReportFormat::Json);
+        let failed = async { Err::<StepOutcome, _>("refused".to_owned()) };
         assert!(!reporter.step("rotate", failed).await);
         assert!(!reporter.finish().ok);
     }
 
     #[test]
-    fn lines_line_up() {
-        let step = Step { name: "create", ok: Some(true), ms: 4, detail: "keys/orders v1\nsecond line".to_owned() };
-        let text = line(3, &step, Duration::from_millis(4));
+    fn step_columns_are_aligned() {
+        let step =
+            StepReport { name: "create", ok: Some(true), ms: 4, detail: "keys/orders v1\nsecond line".to_owned() };
+        let text = format_step(3, &step, Duration::from_millis(4));
         assert!(text.starts_with("  3 create    keys/orders v1 "), "{text}");
         assert!(text.ends_with("\n              second line"), "{text}");
         assert!(text.lines().next().is_some_and(|first| first.ends_with("   4 ms")), "{text}");

@@ -1,96 +1,97 @@
-//! What the tour encrypts: a file, and a unary ciphertext of it that a node can re-encrypt.
+//! The sample file that the tour encrypts, and a unary (single-request) ciphertext of it that a node can re-encrypt.
 
 use std::path::{Path, PathBuf};
 
-use chancery_client::envelope::Bound;
+use chancery_client::envelope::AssociatedData;
 use crypto::hash::sha256;
 use types::NamespaceName;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
-use super::fault::Fault;
+use super::step_error::StepError;
 
-/// Encrypted when there is no README.md and no other file was named.
-const BUILT_IN: &str = include_str!("../../../README.md");
+/// Fallback content, used if no file was given and the working directory has no README.md.
+const BUILT_IN_README: &str = include_str!("../../../README.md");
 
-/// A file and what was made of it.
+/// The sample file and its ciphertexts.
 #[derive(Clone, Debug)]
 pub(crate) struct Sample {
-    /// What it is called in the table.
+    /// File name shown in the report.
     pub(crate) name: String,
-    /// Where the plaintext is.
-    pub(crate) plain: PathBuf,
+    /// Path of the plaintext file.
+    pub(crate) plaintext_path: PathBuf,
     pub(crate) bytes: u64,
     pub(crate) sha256: [u8; 32],
-    /// Where the ciphertext is.
-    pub(crate) sealed: PathBuf,
-    /// The key version it is under.
+    /// Path of the encrypted file.
+    pub(crate) ciphertext_path: PathBuf,
+    /// Key version that encrypted the file.
     pub(crate) version: u32,
-    /// As much of the plaintext as one call takes: all of a small file.
-    pub(crate) start: Vec<u8>,
-    /// A unary ciphertext of `start`.
-    pub(crate) unary: Vec<u8>,
+    /// As much of the plaintext as fits in one request. For a small file, this is all of it.
+    pub(crate) prefix: Vec<u8>,
+    /// A unary ciphertext of `prefix`.
+    pub(crate) unary_ciphertext: Vec<u8>,
 }
 
-/// A file that will be encrypted.
+/// The sample file before it is encrypted.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Plain {
+pub(crate) struct PlaintextFile {
     pub(crate) name: String,
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
     pub(crate) sha256: [u8; 32],
-    pub(crate) start: Vec<u8>,
+    pub(crate) prefix: Vec<u8>,
 }
 
-/// What its ciphertexts are bound to.
-pub(crate) fn bound() -> Result<Bound, Fault> {
+/// Returns the namespace and encryption context that the sample's ciphertexts are bound to.
+pub(crate) fn sample_binding() -> Result<AssociatedData, StepError> {
     let context = chancery_client::envelope::EncryptionContext::new([("tenant", "acme")]);
-    Ok(Bound { namespace: NamespaceName::default_namespace(), context: context?, aad: Vec::new() })
+    Ok(AssociatedData { namespace: NamespaceName::default_namespace(), context: context?, aad: Vec::new() })
 }
 
-impl Plain {
-    /// The named file, else README.md, else the README.md of this build, written into `work`.
-    pub(crate) fn find(named: Option<&Path>, work: &Path) -> Result<Self, Fault> {
-        let usual = Path::new("README.md");
-        match named {
+impl PlaintextFile {
+    /// Reads the given file, or else README.md in the working directory. If there is neither, writes the built-in
+    /// README.md to `work_dir` and reads that.
+    pub(crate) fn find(requested: Option<&Path>, work_dir: &Path) -> Result<Self, StepError> {
+        let default_path = Path::new("README.md");
+        match requested {
             Some(path) => Self::read(path),
-            None if usual.is_file() => Self::read(usual),
+            None if default_path.is_file() => Self::read(default_path),
             None => {
-                let path = work.join("README.md");
-                std::fs::write(&path, BUILT_IN).map_err(Fault::io(&path))?;
+                let path = work_dir.join("README.md");
+                std::fs::write(&path, BUILT_IN_README).map_err(StepError::io(&path))?;
                 Self::read(&path)
             }
         }
     }
 
-    /// Reads the file once, in constant memory.
-    fn read(path: &Path) -> Result<Self, Fault> {
+    /// Reads and hashes the file in one pass, in constant memory.
+    fn read(path: &Path) -> Result<Self, StepError> {
         use std::io::Read as _;
-        let unreadable = |error: std::io::Error| Fault::new(format!("`{}` cannot be read: {error}", path.display()));
+        let unreadable = |error: std::io::Error| StepError::new(format!("cannot read `{}`: {error}", path.display()));
         let mut file = std::fs::File::open(path).map_err(unreadable)?;
-        let mut start = Vec::new();
-        file.by_ref().take(UNARY_PLAINTEXT_BYTES_MAX as u64).read_to_end(&mut start).map_err(unreadable)?;
+        let mut prefix = Vec::new();
+        file.by_ref().take(UNARY_PLAINTEXT_BYTES_MAX as u64).read_to_end(&mut prefix).map_err(unreadable)?;
         let mut hash = crypto::hash::Sha256::new();
-        hash.update(&start);
-        let (mut bytes, mut buffer) = (start.len() as u64, vec![0; 1_024 * 1_024]);
+        hash.update(&prefix);
+        let (mut bytes, mut buffer) = (prefix.len() as u64, vec![0; 1_024 * 1_024]);
         loop {
-            let got = file.read(&mut buffer).map_err(unreadable)?;
-            let Some(read) = buffer.get(..got).filter(|read| !read.is_empty()) else { break };
+            let count = file.read(&mut buffer).map_err(unreadable)?;
+            let Some(read) = buffer.get(..count).filter(|read| !read.is_empty()) else { break };
             hash.update(read);
-            bytes += got as u64;
+            bytes += count as u64;
         }
         let name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy().into_owned();
-        Ok(Self { name, path: path.to_owned(), bytes, sha256: hash.finish(), start })
+        Ok(Self { name, path: path.to_owned(), bytes, sha256: hash.finish(), prefix })
     }
 }
 
-/// SHA-256 of a file.
-pub(crate) fn sha256_of(path: &Path) -> Result<[u8; 32], Fault> {
-    Plain::read(path).map(|plain| plain.sha256)
+/// Returns the SHA-256 hash of a file.
+pub(crate) fn file_sha256(path: &Path) -> Result<[u8; 32], StepError> {
+    PlaintextFile::read(path).map(|plain| plain.sha256)
 }
 
-/// Whether `bytes` are the start of the sample.
-pub(crate) fn is_start(sample: &Sample, bytes: &[u8]) -> bool {
-    sha256(bytes) == sha256(&sample.start)
+/// Returns true if `bytes` equals the sample's plaintext prefix.
+pub(crate) fn matches_prefix(sample: &Sample, bytes: &[u8]) -> bool {
+    sha256(bytes) == sha256(&sample.prefix)
 }
 
 #[cfg(test)]
@@ -98,24 +99,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_of_any_size_is_hashed_whole() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("large.bin");
+    fn files_of_any_size_are_fully_hashed() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let path = dir.path().join("large.bin");
         for size in [0, 1, UNARY_PLAINTEXT_BYTES_MAX, UNARY_PLAINTEXT_BYTES_MAX + 1, 3 * 1_024 * 1_024 + 7] {
             let content: Vec<u8> = (0..size).map(|n| u8::try_from(n % 251).expect("small")).collect();
             std::fs::write(&path, &content).expect("writes");
-            let plain = Plain::find(Some(&path), folder.path()).expect("reads");
+            let plain = PlaintextFile::find(Some(&path), dir.path()).expect("reads");
             assert_eq!((plain.bytes, plain.sha256), (size as u64, sha256(&content)), "{size}");
-            assert_eq!(plain.start, content[..size.min(UNARY_PLAINTEXT_BYTES_MAX)], "{size}");
+            assert_eq!(plain.prefix, content[..size.min(UNARY_PLAINTEXT_BYTES_MAX)], "{size}");
             assert_eq!(plain.name, "large.bin");
         }
     }
 
     #[test]
-    fn a_missing_file_is_named() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let missing = folder.path().join("none.txt");
-        let fault = Plain::find(Some(&missing), folder.path()).expect_err("missing").to_string();
-        assert!(fault.contains("none.txt") && fault.contains("cannot be read"), "{fault}");
+    fn missing_file_error_includes_path() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let missing = dir.path().join("none.txt");
+        let message = PlaintextFile::find(Some(&missing), dir.path()).expect_err("missing").to_string();
+        assert!(message.contains("none.txt") && message.contains("cannot be read"), "{message}");
     }
 }

@@ -1,33 +1,35 @@
-//! What the members are doing, as `cluster status` shows it, in the words of the tour.
+//! Interprets the cluster status for the tour's readiness checks.
 
 use chancery_client::Client;
 use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
 
-use super::fault::Fault;
-use super::stage::{Node, Stage};
-use super::wait::Asked;
+use super::dev_cluster::{DevCluster, Node};
+use super::step_error::StepError;
+use super::wait::PollResult;
 
-/// Asks the cluster. A cluster that is forming or electing may not answer: that is not a fault.
-pub(crate) async fn ask(client: &Client) -> Asked<ClusterStatus> {
+/// Fetches the cluster status. An error counts as pending, because a cluster may not respond while it forms or elects a
+/// leader.
+pub(crate) async fn fetch(client: &Client) -> PollResult<ClusterStatus> {
     match client.cluster().status(GetStatusRequest {}).await {
-        Ok(status) => Asked::Yes(status),
-        Err(error) => Asked::NotYet(error.to_string()),
+        Ok(status) => PollResult::Ready(status),
+        Err(error) => PollResult::Pending(error.to_string()),
     }
 }
 
-/// The member at that node's address.
-pub(crate) fn member<'a>(status: &'a ClusterStatus, node: &Node) -> Option<&'a NodeStatus> {
+/// Returns the status of the node that has this node's API address.
+pub(crate) fn find_node<'a>(status: &'a ClusterStatus, node: &Node) -> Option<&'a NodeStatus> {
     let api = node.ports.api.to_string();
-    status.nodes.iter().find(|member| member.api_address == api)
+    status.nodes.iter().find(|candidate| candidate.api_address == api)
 }
 
-/// Why the cluster is not whole yet; `None` when `count` voters are reachable, unsealed and led.
-pub(crate) fn missing(status: &ClusterStatus, count: usize) -> Option<String> {
+/// Returns the reason the cluster is not ready, or `None` if it has a leader and `count` reachable, unsealed, healthy
+/// voters.
+pub(crate) fn not_ready_reason(status: &ClusterStatus, count: usize) -> Option<String> {
     if status.nodes.len() != count {
-        return Some(format!("{} of {count} nodes are members", status.nodes.len()));
+        return Some(format!("{} of {count} nodes have joined", status.nodes.len()));
     }
     if status.leader == 0 {
-        return Some("nobody leads".to_owned());
+        return Some("there is no leader".to_owned());
     }
     status.nodes.iter().find_map(|node| {
         let name = format!("node-{}", node.node);
@@ -39,22 +41,23 @@ pub(crate) fn missing(status: &ClusterStatus, count: usize) -> Option<String> {
             }
             NodeRole::Learner => Some(format!("{name} is a learner")),
             NodeRole::Leaving => Some(format!("{name} is leaving")),
-            NodeRole::Candidate | NodeRole::Unspecified => Some(format!("{name} has no part yet")),
+            NodeRole::Candidate | NodeRole::Unspecified => Some(format!("{name} is not a leader or follower yet")),
         }
     })
 }
 
-/// Why not every member may sign certificates yet.
-pub(crate) fn without_authority(status: &ClusterStatus) -> Option<String> {
-    let idle = status.nodes.iter().find(|node| !node.authority_state.eq_ignore_ascii_case("active"))?;
-    Some(format!("the authority of node-{} is `{}`", idle.node, idle.authority_state))
+/// Returns the reason a node cannot sign certificates yet, or `None` if every node's authority is active.
+pub(crate) fn inactive_authority(status: &ClusterStatus) -> Option<String> {
+    let inactive = status.nodes.iter().find(|node| !node.authority_state.eq_ignore_ascii_case("active"))?;
+    Some(format!("the authority of node-{} is `{}`", inactive.node, inactive.authority_state))
 }
 
-/// The place of the leader's process.
-pub(crate) fn leader(stage: &Stage, status: &ClusterStatus) -> Result<usize, Fault> {
-    let leads = |node: &Node| member(status, node).is_some_and(|member| member.node == status.leader);
-    let at = stage.nodes.iter().position(leads);
-    at.ok_or_else(|| Fault::new(format!("node-{} leads and is none of ours", status.leader)))
+/// Returns the index of the leader in `cluster.nodes`.
+pub(crate) fn leader_index(cluster: &DevCluster, status: &ClusterStatus) -> Result<usize, StepError> {
+    let is_leader = |node: &Node| find_node(status, node).is_some_and(|node_status| node_status.node == status.leader);
+    let index = cluster.nodes.iter().position(is_leader);
+    index
+        .ok_or_else(|| StepError::new(format!("the leader, node-{}, was not started by `chancery dev`", status.leader)))
 }
 
 #[cfg(test)]
@@ -77,26 +80,26 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_said() {
-        let whole = vec![node(1, NodeRole::Leader), node(2, NodeRole::Follower)];
-        assert_eq!(missing(&status(whole.clone()), 2), None);
-        let with = |change: fn(&mut NodeStatus)| {
-            let mut nodes = whole.clone();
+    fn not_ready_reason_describes_problem() {
+        let all_nodes = vec![node(1, NodeRole::Leader), node(2, NodeRole::Follower)];
+        assert_eq!(not_ready_reason(&status(all_nodes.clone()), 2), None);
+        let status_with = |change: fn(&mut NodeStatus)| {
+            let mut nodes = all_nodes.clone();
             change(nodes.last_mut().expect("two"));
             status(nodes)
         };
         let table = [
-            (missing(&status(whole.clone()), 3), "2 of 3 nodes are members"),
-            (missing(&ClusterStatus { leader: 0, ..status(whole.clone()) }, 2), "nobody leads"),
-            (missing(&with(|node| node.sealed = true), 2), "node-2 is sealed"),
-            (missing(&with(|node| node.reachable = false), 2), "node-2 is not reachable"),
-            (missing(&with(|node| node.healthy = false), 2), "node-2 is not healthy: "),
-            (missing(&with(|node| node.set_role(NodeRole::Learner)), 2), "node-2 is a learner"),
-            (without_authority(&with(|node| node.authority_state.clear())), "the authority of node-2 is ``"),
+            (not_ready_reason(&status(all_nodes.clone()), 3), "2 of 3 nodes are members"),
+            (not_ready_reason(&ClusterStatus { leader: 0, ..status(all_nodes.clone()) }, 2), "nobody leads"),
+            (not_ready_reason(&status_with(|node| node.sealed = true), 2), "node-2 is sealed"),
+            (not_ready_reason(&status_with(|node| node.reachable = false), 2), "node-2 is not reachable"),
+            (not_ready_reason(&status_with(|node| node.healthy = false), 2), "node-2 is not healthy: "),
+            (not_ready_reason(&status_with(|node| node.set_role(NodeRole::Learner)), 2), "node-2 is a learner"),
+            (inactive_authority(&status_with(|node| node.authority_state.clear())), "the authority of node-2 is ``"),
         ];
-        for (found, expected) in table {
-            assert_eq!(found.as_deref(), Some(expected));
+        for (actual, expected) in table {
+            assert_eq!(actual.as_deref(), Some(expected));
         }
-        assert_eq!(without_authority(&status(whole)), None);
+        assert_eq!(inactive_authority(&status(all_nodes)), None);
     }
 }

@@ -1,30 +1,30 @@
-//! The order of the steps, and which of them the rest cannot do without.
+//! Runs the tour's steps in order.
 
 use std::path::Path;
 
+use super::dev_cluster::DevCluster;
 use super::report::Reporter;
-use super::stage::Stage;
 use super::steps::{
     audit, cluster, create, decrypt, encrypt, failover, mtls, refuse, register, rewrap, rotate, schedule, unseal,
 };
 
-/// Plays every step. Without a cluster, its keys open and something encrypted there is nothing to see: then it ends
-/// early; any other step that fails leaves the rest to be seen.
-pub(crate) async fn run(stage: &mut Stage, reporter: &mut Reporter, file: Option<&Path>) {
-    let stands = reporter.step("cluster", cluster::run(stage)).await
-        && reporter.step("unseal", unseal::run(stage)).await
-        && reporter.step("create", create::run(stage)).await
-        && reporter.step("encrypt", encrypt::run(stage, file)).await;
-    if !stands {
+/// Runs every step. Stops early if one of the first four fails, because the others depend on them. A later failure does
+/// not stop the tour.
+pub(crate) async fn run(cluster: &mut DevCluster, reporter: &mut Reporter, file: Option<&Path>) {
+    let is_set_up = reporter.step("cluster", cluster::run(cluster)).await
+        && reporter.step("unseal", unseal::run(cluster)).await
+        && reporter.step("create", create::run(cluster)).await
+        && reporter.step("encrypt", encrypt::run(cluster, file)).await;
+    if !is_set_up {
         return;
     }
-    reporter.step("rotate", rotate::run(stage)).await;
-    reporter.step("decrypt", decrypt::run(stage)).await;
-    reporter.step("rewrap", rewrap::run(stage)).await;
-    reporter.step("register", register::run(stage)).await;
-    reporter.step("mtls", mtls::run(stage)).await;
-    reporter.step("refuse", refuse::run(stage)).await;
-    reporter.step("schedule", schedule::run(stage)).await;
-    reporter.step("failover", failover::run(stage)).await;
-    reporter.step("audit", audit::run(stage)).await;
+    reporter.step("rotate", rotate::run(cluster)).await;
+    reporter.step("decrypt", decrypt::run(cluster)).await;
+    reporter.step("rewrap", rewrap::run(cluster)).await;
+    reporter.step("register", register::run(cluster)).await;
+    reporter.step("mtls", mtls::run(cluster)).await;
+    reporter.step("refuse", refuse::run(cluster)).await;
+    reporter.step("schedule", schedule::run(cluster)).await;
+    reporter.step("failover", failover::run(cluster)).await;
+    reporter.step("audit", audit::run(cluster)).await;
 }

@@ -1,38 +1,38 @@
-//! Waiting for a condition, never for a time to pass.
+//! Polls for a condition, so that steps do not need fixed sleeps.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::fault::Fault;
+use super::step_error::StepError;
 
-/// How often is asked.
-const INTERVAL: Duration = Duration::from_millis(25);
+/// Interval between polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// What asking once came to.
-pub(crate) enum Asked<T> {
-    /// It is so.
-    Yes(T),
-    /// Not yet, and why: the last reason is told when patience ends.
-    NotYet(String),
+/// The result of one poll.
+pub(crate) enum PollResult<T> {
+    /// The condition is met.
+    Ready(T),
+    /// The condition is not met yet. The last reason is reported on timeout.
+    Pending(String),
 }
 
-/// Asks until the answer is yes.
+/// Calls `poll` until it returns `Ready`.
 ///
 /// # Errors
-/// When asking fails for good, or after `limit`, with the last reason.
-pub(crate) async fn until<T>(
-    limit: Duration,
-    mut ask: impl AsyncFnMut() -> Result<Asked<T>, Fault>,
-) -> Result<T, Fault> {
-    let deadline = Instant::now() + limit;
+/// Returns the error from `poll`, or the last pending reason once `timeout` has passed.
+pub(crate) async fn poll_until<T>(
+    timeout: Duration,
+    mut poll: impl AsyncFnMut() -> Result<PollResult<T>, StepError>,
+) -> Result<T, StepError> {
+    let deadline = Instant::now() + timeout;
     loop {
-        match ask().await? {
-            Asked::Yes(answer) => return Ok(answer),
-            Asked::NotYet(why) if Instant::now() >= deadline => {
-                return Err(Fault::new(format!("after {} s still: {why}", limit.as_secs())));
+        match poll().await? {
+            PollResult::Ready(value) => return Ok(value),
+            PollResult::Pending(reason) if Instant::now() >= deadline => {
+                return Err(StepError::new(format!("timed out after {} s: {reason}", timeout.as_secs())));
             }
-            Asked::NotYet(_) => sleep(INTERVAL).await,
+            PollResult::Pending(_) => sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -42,24 +42,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_last_reason_is_told_when_patience_ends() {
-        let mut asked = 0;
-        let answer = until::<()>(Duration::ZERO, async || {
-            asked += 1;
-            Ok(Asked::NotYet(format!("asked {asked} times")))
+    async fn timeout_reports_last_reason() {
+        let mut polls = 0;
+        let polling = poll_until::<()>(Duration::ZERO, async || {
+            polls += 1;
+            Ok(PollResult::Pending(format!("polled {polls} times")))
         });
-        assert_eq!(answer.await.expect_err("patience ends").to_string(), "after 0 s still: asked 1 times");
+        assert_eq!(polling.await.expect_err("times out").to_string(), "after 0 s still: asked 1 times");
     }
 
     #[tokio::test]
-    async fn a_yes_ends_it_and_so_does_a_fault() {
-        let mut asked = 0;
-        let third = until(Duration::from_secs(5), async || {
-            asked += 1;
-            Ok(if asked == 3 { Asked::Yes(asked) } else { Asked::NotYet(String::new()) })
+    async fn polling_stops_when_ready_or_on_error() {
+        let mut polls = 0;
+        let third = poll_until(Duration::from_secs(5), async || {
+            polls += 1;
+            Ok(if polls == 3 { PollResult::Ready(polls) } else { PollResult::Pending(String::new()) })
         });
         assert_eq!(third.await.expect("yes"), 3);
-        let fault = until::<()>(Duration::from_secs(5), async || Err(Fault::new("node-1 ended")));
-        assert_eq!(fault.await.expect_err("ends").to_string(), "node-1 ended");
+        let failing = poll_until::<()>(Duration::from_secs(5), async || Err(StepError::new("node-1 ended")));
+        assert_eq!(failing.await.expect_err("ends").to_string(), "node-1 ended");
     }
 }

@@ -1,12 +1,12 @@
-//! `dev-workload`: what the two programs of the tour do. Not for people: it says what happened as lines of JSON.
+//! `dev-workload`: the internal command that the tour's workloads run. It reports events as JSON lines on stdout.
 //!
-//! The program knows nothing but the agent's socket and whom it wants to speak to. Who it is itself, the agent tells.
+//! A workload knows only the agent's socket and its peer. It learns its own identity from the agent.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chancery_client::mtls::{self, Mutual};
+use chancery_client::mtls::{self, MtlsConnection};
 use chancery_client::workload::{WorkloadError, X509Svid, watch_x509};
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
@@ -14,38 +14,38 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use types::{Reason, SpiffeId};
 
-use super::fault::Fault;
-use super::report::say;
-use super::wait::{Asked, until};
+use super::report::print_line;
+use super::step_error::StepError;
+use super::wait::{PollResult, poll_until};
 use crate::commands::server::stdin_closed;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
-/// An entry reaches the agent within milliseconds, a first certificate follows.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Longest message of the other side.
+/// Maximum wait for the first SVID. An entry normally reaches the agent within milliseconds.
+const SVID_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum size of the peer's message.
 const MESSAGE_BYTES_MAX: u64 = 4_096;
 
 /// Arguments of `dev-workload`.
 #[derive(Args, Debug)]
 pub(crate) struct WorkloadArgs {
-    /// The agent's socket
+    /// Path of the agent's socket
     #[arg(long, value_name = "PATH")]
     socket: PathBuf,
     #[command(subcommand)]
-    part: Part,
+    part: WorkloadCommand,
 }
 
 #[derive(Subcommand, Debug)]
-enum Part {
-    /// Fetch an identity, once
+enum WorkloadCommand {
+    /// Fetch an SVID once
     Fetch,
-    /// Accept one connection of that workload
+    /// Accept one connection from the given workload
     Serve {
         #[arg(value_parser = SpiffeId::parse)]
         peer: SpiffeId,
     },
-    /// Connect to that workload
+    /// Connect to the given workload
     Call {
         #[arg(value_parser = SpiffeId::parse)]
         peer: SpiffeId,
@@ -53,84 +53,87 @@ enum Part {
     },
 }
 
-/// What it says on stdout, one line each.
+/// An event that the workload prints to stdout, one per line.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Said {
-    /// It has an identity.
+pub(crate) enum WorkloadEvent {
+    /// The workload received an SVID.
     Identity { spiffe_id: String },
-    /// It listens there.
+    /// The workload is listening at this address.
     Listening { address: SocketAddr },
-    /// It has spoken with somebody, who sent these words.
-    Met { peer: String, heard: String },
-    /// The agent gave it nothing.
+    /// The workload connected with `peer` and received `message`.
+    Exchanged { peer: String, message: String },
+    /// The agent refused to issue an SVID.
     Refused { reason: String },
 }
 
 pub(crate) async fn run(args: WorkloadArgs) -> Result<(), Failure> {
-    let failed = |fault: Fault| Failure::new(Exit::Failed, fault.to_string());
+    let failed = |error: StepError| Failure::new(Exit::Failed, error.to_string());
     tokio::select! {
-        done = play(args) => done.map_err(failed),
-        () = stdin_closed() => Err(Failure::new(Exit::Failed, "its standard input closed")),
+        result = execute(args) => result.map_err(failed),
+        () = stdin_closed() => Err(Failure::new(Exit::Failed, "stdin was closed")),
     }
 }
 
-async fn play(args: WorkloadArgs) -> Result<(), Fault> {
+async fn execute(args: WorkloadArgs) -> Result<(), StepError> {
     match args.part {
-        Part::Fetch => match fetch(&args.socket).await {
-            Ok(svid) => tell(&Said::Identity { spiffe_id: svid.spiffe_id }),
+        WorkloadCommand::Fetch => match fetch(&args.socket).await {
+            Ok(svid) => emit(&WorkloadEvent::Identity { spiffe_id: svid.spiffe_id }),
             Err(WorkloadError::Refused(error)) => {
                 let reason = error.reason().unwrap_or(Reason::Internal);
-                tell(&Said::Refused { reason: reason.as_str().to_owned() })
+                emit(&WorkloadEvent::Refused { reason: reason.as_str().to_owned() })
             }
             Err(error) => Err(error.into()),
         },
-        Part::Serve { peer } => {
-            let svid = registered(&args.socket).await?;
+        WorkloadCommand::Serve { peer } => {
+            let svid = wait_for_svid(&args.socket).await?;
             let listener = TcpListener::bind("127.0.0.1:0").await?;
-            tell(&Said::Listening { address: listener.local_addr()? })?;
+            emit(&WorkloadEvent::Listening { address: listener.local_addr()? })?;
             let (tcp, _) = listener.accept().await?;
-            converse(mtls::accept(&svid, &peer, tcp).await?, &svid.spiffe_id).await
+            exchange_messages(mtls::accept(&svid, &peer, tcp).await?, &svid.spiffe_id).await
         }
-        Part::Call { peer, address } => {
-            let svid = registered(&args.socket).await?;
+        WorkloadCommand::Call { peer, address } => {
+            let svid = wait_for_svid(&args.socket).await?;
             let tcp = TcpStream::connect(address).await?;
-            converse(mtls::connect(&svid, &peer, tcp).await?, &svid.spiffe_id).await
+            exchange_messages(mtls::connect(&svid, &peer, tcp).await?, &svid.spiffe_id).await
         }
     }
 }
 
-/// Fetches once; the answer is the agent's.
+/// Fetches the first SVID from the agent, without retrying.
 async fn fetch(socket: &Path) -> Result<X509Svid, WorkloadError> {
     let svids = watch_x509(socket).await?.next().await?;
     let first = svids.and_then(|svids| svids.into_iter().next());
-    first.ok_or_else(|| WorkloadError::Malformed("the agent sent none".to_owned()))
+    first.ok_or_else(|| WorkloadError::Malformed("the agent returned no SVID".to_owned()))
 }
 
-/// Fetches until the registration has reached the agent.
-async fn registered(socket: &Path) -> Result<X509Svid, Fault> {
-    let svid = until(PATIENCE, async || match fetch(socket).await {
-        Ok(svid) => Ok(Asked::Yes(svid)),
-        Err(error @ WorkloadError::Refused(_)) => Ok(Asked::NotYet(error.to_string())),
+/// Retries until the registration has reached the agent, then reports and returns the SVID.
+async fn wait_for_svid(socket: &Path) -> Result<X509Svid, StepError> {
+    let svid = poll_until(SVID_TIMEOUT, async || match fetch(socket).await {
+        Ok(svid) => Ok(PollResult::Ready(svid)),
+        Err(error @ WorkloadError::Refused(_)) => Ok(PollResult::Pending(error.to_string())),
         Err(error) => Err(error.into()),
     });
     let svid = svid.await?;
-    tell(&Said::Identity { spiffe_id: svid.spiffe_id.clone() })?;
+    emit(&WorkloadEvent::Identity { spiffe_id: svid.spiffe_id.clone() })?;
     Ok(svid)
 }
 
-/// Says who we are and hears what the other says, so that both know the handshake was accepted.
-async fn converse<S: AsyncRead + AsyncWrite + Unpin>(mutual: Mutual<S>, own_id: &str) -> Result<(), Fault> {
-    let Mutual { mut stream, peer } = mutual;
+/// Sends this workload's ID and reads the peer's message, which confirms that both sides accepted the handshake.
+async fn exchange_messages<S: AsyncRead + AsyncWrite + Unpin>(
+    mutual: MtlsConnection<S>,
+    own_id: &str,
+) -> Result<(), StepError> {
+    let MtlsConnection { mut stream, peer } = mutual;
     stream.write_all(format!("this is {own_id}").as_bytes()).await?;
     stream.shutdown().await?;
-    let mut heard = String::new();
-    (&mut stream).take(MESSAGE_BYTES_MAX).read_to_string(&mut heard).await?;
-    tell(&Said::Met { peer: peer.to_string(), heard })
+    let mut message = String::new();
+    (&mut stream).take(MESSAGE_BYTES_MAX).read_to_string(&mut message).await?;
+    emit(&WorkloadEvent::Exchanged { peer: peer.to_string(), message })
 }
 
-fn tell(said: &Said) -> Result<(), Fault> {
-    say(&serde_json::to_string(said)?);
+fn emit(event: &WorkloadEvent) -> Result<(), StepError> {
+    print_line(&serde_json::to_string(event)?);
     Ok(())
 }
 
@@ -139,25 +142,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_is_one_line_that_reads_back() {
+    fn events_round_trip_as_single_lines() {
         let table = [
-            Said::Identity { spiffe_id: "spiffe://td/ns/default/a".to_owned() },
-            Said::Listening { address: ([127, 0, 0, 1], 1).into() },
-            Said::Met { peer: "spiffe://td/ns/default/b".to_owned(), heard: "two\nlines".to_owned() },
-            Said::Refused { reason: "PERMISSION_DENIED".to_owned() },
+            WorkloadEvent::Identity { spiffe_id: "spiffe://td/ns/default/a".to_owned() },
+            WorkloadEvent::Listening { address: ([127, 0, 0, 1], 1).into() },
+            WorkloadEvent::Exchanged { peer: "spiffe://td/ns/default/b".to_owned(), message: "two\nlines".to_owned() },
+            WorkloadEvent::Refused { reason: "PERMISSION_DENIED".to_owned() },
         ];
-        for said in table {
-            let line = serde_json::to_string(&said).expect("encodes");
+        for event in table {
+            let line = serde_json::to_string(&event).expect("encodes");
             assert!(!line.contains('\n'), "{line}");
-            assert_eq!(serde_json::from_str::<Said>(&line).expect("reads"), said);
+            assert_eq!(serde_json::from_str::<WorkloadEvent>(&line).expect("reads"), event);
         }
     }
 
     #[tokio::test]
-    async fn both_sides_hear_the_other_out() {
+    async fn both_sides_complete_exchange() {
         let (one, other) = tokio::io::duplex(64);
-        let id = SpiffeId::parse("spiffe://td.test/ns/default/a").expect("an id");
-        let talk = |stream| converse(Mutual { stream, peer: id.clone() }, "spiffe://td.test/ns/default/a");
+        let id = SpiffeId::parse("spiffe://td.test/ns/default/a").expect("valid SPIFFE ID");
+        let talk =
+            |stream| exchange_messages(MtlsConnection { stream, peer: id.clone() }, "spiffe://td.test/ns/default/a");
         let (first, second) = tokio::join!(talk(one), talk(other));
         assert!(first.is_ok() && second.is_ok(), "{first:?} {second:?}");
     }

@@ -1,4 +1,4 @@
-//! Workload identities.
+//! Clients for the SPIFFE certificate authority services.
 
 use proto::ca::v1::agent_service_client::AgentServiceClient;
 use proto::ca::v1::authority_service_client::AuthorityServiceClient;
@@ -11,116 +11,116 @@ use proto::ca::v1::{
     AckBundleRequest, AckBundleResponse, ActivateApiRootRequest, Agent, ApiTls, AttestRequest, Attestor, Authority,
     BatchWriteEntriesRequest, BatchWriteEntriesResponse, Bundle, CreateEntryRequest, DeleteAgentRequest,
     DeleteAgentResponse, DeleteAttestorRequest, DeleteAttestorResponse, DeleteEntryRequest, DeleteEntryResponse,
-    DeleteRelationshipRequest, DeleteRelationshipResponse, Distrust, Entry, GetApiTlsRequest, GetBundleRequest,
-    GetEntryRequest, IssueCertificateRequest, IssueCertificateResponse, IssueJwtSvidRequest, IssueJwtSvidResponse,
-    IssueX509SvidRequest, IssueX509SvidResponse, ListAgentsRequest, ListAgentsResponse, ListAttestorsRequest,
-    ListAttestorsResponse, ListAuthoritiesRequest, ListAuthoritiesResponse, ListDistrustedRequest,
-    ListDistrustedResponse, ListEntriesRequest, ListEntriesResponse, ListRelationshipsRequest,
-    ListRelationshipsResponse, PrepareApiRootRequest, QuarantineIdentityRequest, RedeemAgentTokenRequest, Relationship,
-    ReleaseIdentityRequest, RevokeAgentRequest, RevokeSvidsRequest, RotateAuthoritiesRequest,
-    RotateAuthoritiesResponse, SetApiNamesRequest, SetAttestorRequest, SetRelationshipRequest, TaintAuthorityRequest,
-    UpdateEntryRequest, WatchEntriesRequest, WatchEntriesResponse, WatchRequest, WatchResponse,
+    DeleteRelationshipRequest, DeleteRelationshipResponse, Entry, GetApiTlsRequest, GetBundleRequest, GetEntryRequest,
+    IssueCertificateRequest, IssueCertificateResponse, IssueJwtSvidRequest, IssueJwtSvidResponse, IssueX509SvidRequest,
+    IssueX509SvidResponse, ListAgentsRequest, ListAgentsResponse, ListAttestorsRequest, ListAttestorsResponse,
+    ListAuthoritiesRequest, ListAuthoritiesResponse, ListEntriesRequest, ListEntriesResponse, ListRelationshipsRequest,
+    ListRelationshipsResponse, ListRevocationsRequest, ListRevocationsResponse, PrepareApiRootRequest,
+    QuarantineIdentityRequest, RedeemTokenRequest, Relationship, ReleaseIdentityRequest, Revocation,
+    RevokeAgentRequest, RevokeSvidsRequest, RotateAuthoritiesRequest, RotateAuthoritiesResponse, SetApiNamesRequest,
+    SetAttestorRequest, SetRelationshipRequest, TaintAuthorityRequest, UpdateEntryRequest, WatchEntriesRequest,
+    WatchEntriesResponse, WatchRequest, WatchResponse,
 };
 
 use super::service;
 
 service! {
-    /// Registrations of workloads.
+    /// Client for workload registration entries.
     Entries over EntryServiceClient, from entries;
-    /// Registers a workload.
+    /// Creates a registration entry.
     mutate create(CreateEntryRequest) -> Entry = create_entry;
-    /// Replaces what a registration says.
+    /// Updates a registration entry.
     mutate update(UpdateEntryRequest) -> Entry = update_entry;
-    /// Removes a registration.
+    /// Deletes a registration entry.
     mutate delete(DeleteEntryRequest) -> DeleteEntryResponse = delete_entry;
-    /// Deletes, updates and creates many registrations at once: all of it is done, or nothing.
+    /// Deletes, updates and creates multiple entries atomically.
     mutate batch_write(BatchWriteEntriesRequest) -> BatchWriteEntriesResponse = batch_write_entries;
-    /// Describes one registration.
+    /// Returns a registration entry.
     read get(GetEntryRequest) -> Entry = get_entry;
-    /// One page of the registrations of a namespace, by name.
+    /// Lists one page of a namespace's entries, ordered by name.
     read list(ListEntriesRequest) -> ListEntriesResponse = list_entries;
-    /// All of them, then what changes.
+    /// Streams all current entries, followed by changes.
     stream watch(WatchEntriesRequest) -> WatchEntriesResponse = watch_entries;
 }
 
 service! {
-    /// Identities that are not to be believed.
+    /// Client for quarantining and revoking workload identities.
     Identities over IdentityServiceClient, from identities;
-    /// Believes nothing of an identity, and signs nothing for it.
-    mutate quarantine(QuarantineIdentityRequest) -> Distrust = quarantine_identity;
-    /// Takes that back.
-    mutate release(ReleaseIdentityRequest) -> Distrust = release_identity;
-    /// Has SVIDs replaced that were signed until now.
-    mutate revoke(RevokeSvidsRequest) -> Distrust = revoke_svids;
-    /// One page of what is not believed in a namespace.
-    read list(ListDistrustedRequest) -> ListDistrustedResponse = list_distrusted;
+    /// Quarantines an identity: its SVIDs are rejected and no new ones are issued.
+    mutate quarantine(QuarantineIdentityRequest) -> Revocation = quarantine_identity;
+    /// Releases an identity from quarantine.
+    mutate release(ReleaseIdentityRequest) -> Revocation = release_identity;
+    /// Revokes the SVIDs issued so far, which forces their replacement.
+    mutate revoke(RevokeSvidsRequest) -> Revocation = revoke_svids;
+    /// Lists one page of a namespace's quarantined and revoked identities.
+    read list(ListRevocationsRequest) -> ListRevocationsResponse = list_revocations;
 }
 
 service! {
-    /// Other trust domains.
+    /// Client for federation with other trust domains.
     Federations over FederationServiceClient, from federations;
-    /// Federates with one, or changes how.
+    /// Creates or updates a federation relationship.
     mutate set(SetRelationshipRequest) -> Relationship = set_relationship;
-    /// Federates with it no more.
+    /// Deletes a federation relationship.
     mutate delete(DeleteRelationshipRequest) -> DeleteRelationshipResponse = delete_relationship;
-    /// One page of them, by name.
+    /// Lists one page of federation relationships, ordered by name.
     read list(ListRelationshipsRequest) -> ListRelationshipsResponse = list_relationships;
 }
 
 service! {
-    /// Agents.
+    /// Client for agent enrollment and management.
     Agents over AgentServiceClient, from agents;
-    /// Enrols the key of this client's identity with a join token.
-    mutate redeem_token(RedeemAgentTokenRequest) -> Agent = redeem_token;
-    /// Enrols the key of this client's identity by what a platform vouches for.
+    /// Enrolls this client's key as an agent, using a join token.
+    mutate redeem_token(RedeemTokenRequest) -> Agent = redeem_token;
+    /// Enrolls this client's key as an agent, using platform attestation.
     mutate attest(AttestRequest) -> Agent = attest;
-    /// Says who may do that.
+    /// Creates or updates an attestor, which defines who may enroll by attestation.
     mutate set_attestor(SetAttestorRequest) -> Attestor = set_attestor;
-    /// Takes that back.
+    /// Deletes an attestor.
     mutate delete_attestor(DeleteAttestorRequest) -> DeleteAttestorResponse = delete_attestor;
-    /// One page of those who may, by name.
+    /// Lists one page of attestors, ordered by name.
     read list_attestors(ListAttestorsRequest) -> ListAttestorsResponse = list_attestors;
-    /// One page of the agents, by name.
+    /// Lists one page of agents, ordered by name.
     read list(ListAgentsRequest) -> ListAgentsResponse = list_agents;
     /// Bans an agent.
     mutate revoke(RevokeAgentRequest) -> Agent = revoke_agent;
-    /// Ends an agent's enrolment: it may join anew.
+    /// Deletes an agent's enrollment. The agent may enroll again.
     mutate delete(DeleteAgentRequest) -> DeleteAgentResponse = delete_agent;
-    /// The calling agent's entries and bundle, again on every change.
+    /// Streams the calling agent's entries and bundle, and sends them again on every change.
     stream watch(WatchRequest) -> WatchResponse = watch;
-    /// Says that the calling agent has pushed a bundle to all its streams.
+    /// Acknowledges that the calling agent has pushed a bundle to all of its streams.
     local ack_bundle(AckBundleRequest) -> AckBundleResponse = ack_bundle;
 }
 
 service! {
-    /// Issuance.
+    /// Client for issuing SVIDs and certificates.
     Svids over SvidServiceClient, from svids;
-    /// Signs an X.509-SVID for an entry of the calling agent.
+    /// Issues an X.509-SVID for one of the calling agent's entries.
     read issue_x509(IssueX509SvidRequest) -> IssueX509SvidResponse = issue_x509_svid;
-    /// Signs a JWT-SVID for an entry of the calling agent.
+    /// Issues a JWT-SVID for one of the calling agent's entries.
     read issue_jwt(IssueJwtSvidRequest) -> IssueJwtSvidResponse = issue_jwt_svid;
-    /// Signs a certificate for a program that knows nothing of SPIFFE.
+    /// Issues a certificate for a program that does not support SPIFFE.
     read issue_certificate(IssueCertificateRequest) -> IssueCertificateResponse = issue_certificate;
 }
 
 service! {
-    /// The trust bundle.
+    /// Client for the trust bundle.
     Bundles over BundleServiceClient, from bundles;
-    /// The bundle in force.
+    /// Returns the current trust bundle.
     read get(GetBundleRequest) -> Bundle = get_bundle;
 }
 
 service! {
-    /// The voters' authorities.
+    /// Client for the voters' certificate authorities and the API's TLS roots.
     Authorities over AuthorityServiceClient, from authorities;
-    /// All of them.
+    /// Lists all authorities.
     read list(ListAuthoritiesRequest) -> ListAuthoritiesResponse = list_authorities;
-    /// Has every authority that signs hand over to its successor.
+    /// Rotates every active authority to its successor.
     mutate rotate(RotateAuthoritiesRequest) -> RotateAuthoritiesResponse = rotate_authorities;
-    /// Says that others may know an authority's key.
+    /// Taints an authority, marking its key as possibly compromised.
     mutate taint(TaintAuthorityRequest) -> Authority = taint_authority;
     /// Returns the API roots and the extra API names.
-    read api_tls(GetApiTlsRequest) -> ApiTls = get_api_tls;
+    read get_api_tls(GetApiTlsRequest) -> ApiTls = get_api_tls;
     /// Generates the next API root.
     mutate prepare_api_root(PrepareApiRootRequest) -> ApiTls = prepare_api_root;
     /// Makes the prepared API root the active one.

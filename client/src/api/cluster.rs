@@ -1,4 +1,4 @@
-//! The cluster, its seal, tenants, operators and audit logs.
+//! Clients for the cluster, seal, backup, namespace, operator, approval and audit services.
 
 use proto::audit::v1::audit_service_client::AuditServiceClient;
 use proto::audit::v1::{
@@ -13,20 +13,20 @@ use proto::cluster::v1::operator_service_client::OperatorServiceClient;
 use proto::cluster::v1::seal_service_client::SealServiceClient;
 use proto::cluster::v1::{
     AddSealRequest, Approval, ApprovalRules, ApproveRequest, ApproveUnsealRequest, ApproveUnsealResponse, Binding,
-    CancelApprovalRequest, CancelApprovalResponse, CancelRekeyRequest, ClusterStatus, ConfirmTimeRequest,
-    ConfirmTimeResponse, CreateApprovalRequest, CreateBackupRequest, CreateBackupResponse, CreateJoinTokenRequest,
-    CreateJoinTokenResponse, CreateNamespaceRequest, DeleteApprovalRequest, DeleteApprovalResponse,
-    DestroyNamespaceRequest, DrainNodeRequest, DrainNodeResponse, DropSealRequest, EnrolOperatorRequest,
-    GetApprovalRequest, GetApprovalRulesRequest, GetNamespaceRequest, GetRootKeyRequest, GetSealStatusRequest,
+    CancelRootKeyRotationRequest, CancelUnsealGrantRequest, CancelUnsealGrantResponse, ClusterStatus,
+    ConfirmTimeRequest, ConfirmTimeResponse, CreateApprovalRequest, CreateBackupRequest, CreateBackupResponse,
+    CreateJoinTokenRequest, CreateJoinTokenResponse, CreateNamespaceRequest, DeleteApprovalRequest,
+    DeleteApprovalResponse, DeleteSealRequest, DestroyNamespaceRequest, DrainNodeRequest, DrainNodeResponse,
+    EnrollOperatorRequest, GetApprovalRequest, GetApprovalRulesRequest, GetNamespaceRequest, GetRootKeyRequest,
     GetStatusRequest, GrantRoleRequest, ListApprovalsRequest, ListApprovalsResponse, ListBackupsRequest,
     ListBackupsResponse, ListBindingsRequest, ListBindingsResponse, ListNamespacesRequest, ListNamespacesResponse,
     ListOperatorsRequest, ListOperatorsResponse, Namespace, Operator, PromoteNodeRequest, PromoteNodeResponse,
-    RedeemNodeTokenRequest, RedeemNodeTokenResponse, RekeyRequest, ReleaseNamespaceRequest, RemoveNodeRequest,
-    RemoveNodeResponse, RenewOperatorRequest, ResetTimeRequest, ResetTimeResponse, RestoreNamespaceRequest,
-    ResumeOperatorRequest, RevokeOperatorRequest, RevokeRoleRequest, RevokeRoleResponse, RootKey, SealRequest,
-    SealStatus, SetApprovalRulesRequest, SetLeaseRequest, SetLeaseResponse, SetPeerUnsealRequest,
-    SetPeerUnsealResponse, SuspendOperatorRequest, TransferLeaderRequest, TransferLeaderResponse, UnsealRequest,
-    UpdateNamespaceRequest, UpgradeRequest, UpgradeResponse, WhoAmIRequest, WhoAmIResponse,
+    RedeemNodeTokenRequest, RedeemNodeTokenResponse, ReleaseNamespaceRequest, RemoveNodeRequest, RemoveNodeResponse,
+    RenewOperatorRequest, ResetTimeRequest, ResetTimeResponse, RestoreNamespaceRequest, ResumeOperatorRequest,
+    RevokeOperatorRequest, RevokeRoleRequest, RevokeRoleResponse, RootKey, RotateRootKeyRequest, SealRequest,
+    SealServiceGetStatusRequest, SealStatus, SetApprovalRulesRequest, SetLeaseRequest, SetLeaseResponse,
+    SetPeerUnsealRequest, SetPeerUnsealResponse, SuspendOperatorRequest, TransferLeaderRequest, TransferLeaderResponse,
+    UnsealRequest, UpdateNamespaceRequest, UpgradeRequest, UpgradeResponse, WhoAmIRequest, WhoAmIResponse,
 };
 use proto::cluster::v1::{
     ListJoinTokensRequest, ListJoinTokensResponse, RevokeJoinTokenRequest, RevokeJoinTokenResponse,
@@ -35,146 +35,147 @@ use proto::cluster::v1::{
 use super::service;
 
 service! {
-    /// Formation and members.
+    /// Client for cluster membership and settings.
     Cluster over ClusterServiceClient, from cluster;
-    /// What each member is doing.
+    /// Returns the status of the cluster and of each node.
     read status(GetStatusRequest) -> ClusterStatus = get_status;
-    /// Makes a one-time join token.
+    /// Creates a single-use join token.
     mutate create_join_token(CreateJoinTokenRequest) -> CreateJoinTokenResponse = create_join_token;
     /// Lists the join tokens that can still be used.
     read list_join_tokens(ListJoinTokensRequest) -> ListJoinTokensResponse = list_join_tokens;
     /// Revokes an unused join token.
     mutate revoke_join_token(RevokeJoinTokenRequest) -> RevokeJoinTokenResponse = revoke_join_token;
-    /// Admits the node whose identity key this client uses.
+    /// Redeems a join token to add the node that holds this client's key.
     mutate redeem_node_token(RedeemNodeTokenRequest) -> RedeemNodeTokenResponse = redeem_node_token;
-    /// Hands leadership to another voter.
+    /// Transfers leadership to another voter.
     local transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse = transfer_leader;
-    /// Sends a node's callers elsewhere, or takes it back.
+    /// Starts or stops draining a node. A draining node sends its clients to other nodes.
     local drain_node(DrainNodeRequest) -> DrainNodeResponse = drain_node;
-    /// Takes a member out of the cluster for good.
+    /// Permanently removes a node from the cluster.
     mutate remove_node(RemoveNodeRequest) -> RemoveNodeResponse = remove_node;
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     mutate promote_node(PromoteNodeRequest) -> PromoteNodeResponse = promote_node;
-    /// Raises the version of the state machine.
+    /// Upgrades the state machine version.
     mutate upgrade(UpgradeRequest) -> UpgradeResponse = upgrade;
-    /// Sets the length of the nodes' leases.
+    /// Sets the duration of node leases.
     mutate set_lease(SetLeaseRequest) -> SetLeaseResponse = set_lease;
-    /// Sets state time back to what most members' clocks say.
+    /// Resets cluster time to the time on most nodes' clocks.
     mutate reset_time(ResetTimeRequest) -> ResetTimeResponse = reset_time;
-    /// Confirms a large step of state time.
+    /// Confirms a large jump in cluster time.
     mutate confirm_time(ConfirmTimeRequest) -> ConfirmTimeResponse = confirm_time;
-    /// Who is calling.
+    /// Returns the caller's authenticated identity.
     read who_am_i(WhoAmIRequest) -> WhoAmIResponse = who_am_i;
 }
 
 service! {
-    /// The seal of the answering node: use [`crate::Client::only`] to say which.
+    /// Client for sealing and the root key. Seal operations apply to the node that responds, so select one with
+    /// [`crate::Client::for_endpoint`].
     Seal over SealServiceClient, from seal;
-    /// Unseals it.
+    /// Unseals the node.
     local unseal(UnsealRequest) -> SealStatus = unseal;
-    /// Seals it.
+    /// Seals the node.
     local seal(SealRequest) -> SealStatus = seal;
-    /// Whether it is sealed.
-    local status(GetSealStatusRequest) -> SealStatus = get_status;
-    /// Adds a seal to it.
+    /// Returns the node's seal status.
+    local status(SealServiceGetStatusRequest) -> SealStatus = get_status;
+    /// Adds a seal to the node.
     local add(AddSealRequest) -> SealStatus = add_seal;
-    /// Takes a seal from it.
-    local drop(DropSealRequest) -> SealStatus = drop_seal;
-    /// Replaces the cluster's root key.
-    mutate rekey(RekeyRequest) -> RootKey = rekey;
-    /// Gives up a root key that is on its way.
-    mutate cancel_rekey(CancelRekeyRequest) -> RootKey = cancel_rekey;
-    /// Switches on or off that members open one another.
+    /// Removes a seal from the node.
+    local remove(DeleteSealRequest) -> SealStatus = delete_seal;
+    /// Rotates the cluster's root key.
+    mutate rotate_root_key(RotateRootKeyRequest) -> RootKey = rotate_root_key;
+    /// Cancels a pending root key rotation.
+    mutate cancel_root_key_rotation(CancelRootKeyRotationRequest) -> RootKey = cancel_root_key_rotation;
+    /// Enables or disables unsealing of nodes by their peers.
     mutate set_peer_unseal(SetPeerUnsealRequest) -> SetPeerUnsealResponse = set_peer_unseal;
-    /// Lets a voter have the root key from another member once.
+    /// Allows a voter to get the root key from another node once.
     mutate approve_unseal(ApproveUnsealRequest) -> ApproveUnsealResponse = approve_unseal;
-    /// Takes that back.
-    mutate cancel_approval(CancelApprovalRequest) -> CancelApprovalResponse = cancel_approval;
-    /// Which root key is active, and what one on its way waits for.
-    read root_key(GetRootKeyRequest) -> RootKey = get_root_key;
+    /// Cancels a grant made with `approve_unseal`.
+    mutate cancel_unseal_grant(CancelUnsealGrantRequest) -> CancelUnsealGrantResponse = cancel_unseal_grant;
+    /// Returns the active root key's status and what a pending rotation is waiting for.
+    read get_root_key(GetRootKeyRequest) -> RootKey = get_root_key;
 }
 
 service! {
-    /// Backups, made by the node that answers.
+    /// Client for backups. The node that responds creates them.
     Backups over BackupServiceClient, from backups;
-    /// Streams one.
+    /// Creates a backup and streams its content.
     stream create(CreateBackupRequest) -> CreateBackupResponse = create_backup;
-    /// One page of those that the node has written by itself, newest first.
+    /// Lists one page of the node's scheduled backups, newest first.
     local list(ListBackupsRequest) -> ListBackupsResponse = list_backups;
 }
 
 service! {
-    /// Tenants.
+    /// Client for namespaces (tenants).
     Namespaces over NamespaceServiceClient, from namespaces;
-    /// Creates one.
+    /// Creates a namespace.
     mutate create(CreateNamespaceRequest) -> Namespace = create_namespace;
-    /// Replaces its settings.
+    /// Updates a namespace's settings.
     mutate update(UpdateNamespaceRequest) -> Namespace = update_namespace;
-    /// Releases it from restore quarantine.
+    /// Releases a namespace from the quarantine that follows a restore.
     mutate release(ReleaseNamespaceRequest) -> Namespace = release_namespace;
-    /// Closes it, and destroys its key when the waiting period is over.
+    /// Disables a namespace and schedules destruction of its key after the waiting period.
     mutate destroy(DestroyNamespaceRequest) -> Namespace = destroy_namespace;
-    /// Takes that back before it is over.
+    /// Cancels a namespace's scheduled destruction.
     mutate restore(RestoreNamespaceRequest) -> Namespace = restore_namespace;
-    /// Describes one.
+    /// Returns a namespace.
     read get(GetNamespaceRequest) -> Namespace = get_namespace;
-    /// One page of them, by name.
+    /// Lists one page of namespaces, ordered by name.
     read list(ListNamespacesRequest) -> ListNamespacesResponse = list_namespaces;
 }
 
 service! {
-    /// Operators and the roles that principals hold.
+    /// Client for operators and role bindings.
     Operators over OperatorServiceClient, from operators;
-    /// Enrols an operator's key.
-    mutate enrol(EnrolOperatorRequest) -> Operator = enrol_operator;
+    /// Enrolls an operator's key.
+    mutate enroll(EnrollOperatorRequest) -> Operator = enroll_operator;
     /// Revokes an operator.
     mutate revoke(RevokeOperatorRequest) -> Operator = revoke_operator;
-    /// Blocks an operator for a limited time.
+    /// Suspends an operator for a limited time.
     mutate suspend(SuspendOperatorRequest) -> Operator = suspend_operator;
     /// Ends a suspension early.
     mutate resume(ResumeOperatorRequest) -> Operator = resume_operator;
     /// Extends an operator's credential.
     mutate renew(RenewOperatorRequest) -> Operator = renew_operator;
-    /// One page of them, by name.
+    /// Lists one page of operators, ordered by name.
     read list(ListOperatorsRequest) -> ListOperatorsResponse = list_operators;
     /// Grants a role.
     mutate grant_role(GrantRoleRequest) -> Binding = grant_role;
-    /// Takes a role away.
+    /// Revokes a role.
     mutate revoke_role(RevokeRoleRequest) -> RevokeRoleResponse = revoke_role;
-    /// One page of all grants.
+    /// Lists one page of role bindings.
     read list_bindings(ListBindingsRequest) -> ListBindingsResponse = list_bindings;
 }
 
 service! {
-    /// Changes that one admin alone may not make.
+    /// Client for changes that need the approval of more than one admin.
     Approvals over ApprovalServiceClient, from approvals;
-    /// Asks others to agree to one; whoever sends the change itself need not.
+    /// Requests approval for a change. This is not needed if the caller submits the change directly.
     mutate create(CreateApprovalRequest) -> Approval = create_approval;
-    /// Agrees to somebody else's.
+    /// Approves another operator's request.
     mutate approve(ApproveRequest) -> Approval = approve;
-    /// Ends one before its time.
+    /// Deletes an approval request before it expires.
     mutate delete(DeleteApprovalRequest) -> DeleteApprovalResponse = delete_approval;
-    /// Describes one.
+    /// Returns an approval request.
     read get(GetApprovalRequest) -> Approval = get_approval;
-    /// One page of them, the first asked for first.
+    /// Lists one page of approval requests, oldest first.
     read list(ListApprovalsRequest) -> ListApprovalsResponse = list_approvals;
-    /// Says what needs approvals.
+    /// Sets the rules that define which changes need approval.
     mutate set_rules(SetApprovalRulesRequest) -> ApprovalRules = set_approval_rules;
-    /// What needs approvals.
-    read rules(GetApprovalRulesRequest) -> ApprovalRules = get_approval_rules;
+    /// Returns the approval rules.
+    read get_rules(GetApprovalRulesRequest) -> ApprovalRules = get_approval_rules;
 }
 
 service! {
-    /// The audit logs of the answering node.
+    /// Client for the audit logs stored on the node that responds.
     Audit over AuditServiceClient, from audit;
-    /// Records by index.
+    /// Lists audit records by index.
     local list(ListRecordsRequest) -> ListRecordsResponse = list_records;
-    /// The newest records, then each as it comes.
+    /// Streams the most recent records, followed by new ones as they are written.
     stream tail(TailRequest) -> Record = tail;
-    /// Searches, newest first.
+    /// Searches audit records, newest first.
     local search(SearchRequest) -> SearchResponse = search;
-    /// Sizes and roots of the logs.
-    local heads(GetHeadsRequest) -> GetHeadsResponse = get_heads;
-    /// A record, and what proves that it is in a log.
-    local prove(GetInclusionProofRequest) -> InclusionProof = get_inclusion_proof;
+    /// Returns the size and Merkle root of each log.
+    local get_heads(GetHeadsRequest) -> GetHeadsResponse = get_heads;
+    /// Returns a record with its inclusion proof.
+    local get_inclusion_proof(GetInclusionProofRequest) -> InclusionProof = get_inclusion_proof;
 }

@@ -1,4 +1,4 @@
-//! Keys and their use.
+//! Clients for key management and cryptographic operations.
 
 use proto::kms::v1::crypto_service_client::CryptoServiceClient;
 use proto::kms::v1::key_service_client::KeyServiceClient;
@@ -21,93 +21,95 @@ use proto::kms::v1::{
 use super::service;
 
 service! {
-    /// The life of keys.
+    /// Client for managing keys, key versions and aliases.
     Keys over KeyServiceClient, from keys;
     /// Creates a key with its first version.
     mutate create(CreateKeyRequest) -> Key = create_key;
-    /// One page of the keys of a namespace, by name.
+    /// Lists one page of a namespace's keys, ordered by name.
     read list(ListKeysRequest) -> ListKeysResponse = list_keys;
-    /// Describes one key.
+    /// Returns a key's metadata.
     read get(GetKeyRequest) -> Key = get_key;
-    /// One page of the versions of a key, newest first.
-    read versions(ListKeyVersionsRequest) -> ListKeyVersionsResponse = list_key_versions;
-    /// Changes what its mask names.
+    /// Lists one page of a key's versions, newest first.
+    read list_versions(ListKeyVersionsRequest) -> ListKeyVersionsResponse = list_key_versions;
+    /// Updates the key fields listed in the update mask.
     mutate update(UpdateKeyRequest) -> Key = update_key;
     /// Adds a version and makes it primary.
     mutate rotate(RotateKeyRequest) -> Key = rotate_key;
-    /// Lets a key, or one version of it, be used again.
+    /// Enables a key or one of its versions.
     mutate enable(EnableKeyRequest) -> Key = enable_key;
-    /// Stops a key, or one version of it, from being used.
+    /// Disables a key or one of its versions.
     mutate disable(DisableKeyRequest) -> Key = disable_key;
-    /// Destroys a disabled version, or a key of which none is enabled, when its waiting period is over.
+    /// Schedules destruction, after the waiting period, of a disabled version or of a key with no enabled version.
     mutate destroy(DestroyKeyRequest) -> Key = destroy_key;
-    /// Takes that back before it is over.
+    /// Cancels a scheduled destruction.
     mutate restore(RestoreKeyRequest) -> Key = restore_key;
-    /// Makes a pre-active version the primary one.
+    /// Makes a pre-active version the primary version.
     mutate activate(ActivateKeyVersionRequest) -> Key = activate_key_version;
-    /// Creates a key whose first version was made elsewhere; [`crate::key_wrap`] wraps it.
+    /// Creates a key from imported key material. Wrap the material with [`crate::key_wrap`].
     mutate import(ImportKeyRequest) -> Key = import_key;
-    /// Adds such a version to a key and makes it primary.
+    /// Imports key material as a new version and makes it primary.
     mutate import_version(ImportKeyVersionRequest) -> Key = import_key_version;
-    /// Hands out a version of an exportable key, wrapped to a recipient.
+    /// Exports a version of an exportable key, wrapped for a recipient.
     mutate export_version(ExportKeyVersionRequest) -> ExportKeyVersionResponse = export_key_version;
-    /// The public half of a version.
-    read public_key(GetPublicKeyRequest) -> PublicKey = get_public_key;
-    /// Gives a key another name.
+    /// Returns the public key of a key version.
+    read get_public_key(GetPublicKeyRequest) -> PublicKey = get_public_key;
+    /// Creates an alias for a key.
     mutate create_alias(CreateAliasRequest) -> Alias = create_alias;
-    /// Gives such a name to another key, atomically.
+    /// Atomically points an alias at another key.
     mutate update_alias(UpdateAliasRequest) -> Alias = update_alias;
-    /// Takes such a name away.
+    /// Deletes an alias.
     mutate delete_alias(DeleteAliasRequest) -> DeleteAliasResponse = delete_alias;
-    /// Says which key an alias stands for.
+    /// Returns an alias and the key it points to.
     read get_alias(GetAliasRequest) -> Alias = get_alias;
-    /// One page of the aliases of a namespace, by name.
+    /// Lists one page of a namespace's aliases, ordered by name.
     read list_aliases(ListAliasesRequest) -> ListAliasesResponse = list_aliases;
 }
 
 service! {
-    /// The use of keys. Plaintext in messages is not wiped from memory: keep it short-lived. Data carries checksums both ways by itself.
+    /// Client for cryptographic operations. Checksums are added to requests and verified on responses automatically.
+    /// Plaintext in messages is not zeroized, so drop messages promptly.
     ///
-    /// A batch is for one key; [`crate::batch::ItemResult`] turns the result of an item into its answer or the refusal of it.
+    /// All items of a batch use the same key. Use [`crate::batch::ItemResult`] to convert each item's result to a
+    /// `Result`.
     Crypto over CryptoServiceClient, from crypto;
-    /// Encrypts at most 64 KiB under the primary version.
+    /// Encrypts up to 64 KiB with the key's primary version.
     summed encrypt(EncryptRequest) -> EncryptResponse = encrypt;
-    /// Decrypts what `encrypt` made.
+    /// Decrypts a ciphertext produced by `encrypt`.
     summed decrypt(DecryptRequest) -> DecryptResponse = decrypt;
-    /// Draws a data key.
+    /// Generates a data key.
     summed generate_data_key(GenerateDataKeyRequest) -> GenerateDataKeyResponse = generate_data_key;
-    /// Encrypts again under a newer version; the plaintext stays in the node.
+    /// Re-encrypts a ciphertext with a newer key version. The plaintext never leaves the node.
     summed re_encrypt(ReEncryptRequest) -> ReEncryptResponse = re_encrypt;
-    /// Signs a message of at most 64 KiB, or a digest; [`crate::signing`] signs longer ones.
+    /// Signs a digest or a message of up to 64 KiB. Use [`crate::signing`] for longer messages.
     summed sign(SignRequest) -> SignResponse = sign;
-    /// Checks a signature: an answer means that it is good.
+    /// Verifies a signature. An invalid signature is reported as an error.
     summed verify(VerifyRequest) -> VerifyResponse = verify;
-    /// Makes the MAC of a message of at most 64 KiB.
+    /// Computes the MAC of a message of up to 64 KiB.
     summed generate_mac(GenerateMacRequest) -> GenerateMacResponse = generate_mac;
-    /// Checks a MAC: an answer means that it is good.
+    /// Verifies a MAC. An invalid MAC is reported as an error.
     summed verify_mac(VerifyMacRequest) -> VerifyMacResponse = verify_mac;
-    /// Decrypts what was encrypted to the public half of a version.
+    /// Decrypts data that was encrypted with a key version's public key.
     summed asymmetric_decrypt(AsymmetricDecryptRequest) -> AsymmetricDecryptResponse = asymmetric_decrypt;
-    /// Encrypts many items under the primary version.
+    /// Encrypts multiple items with the key's primary version.
     batch batch_encrypt(BatchEncryptRequest) -> BatchEncryptResponse = batch_encrypt;
-    /// Decrypts many ciphertexts of one key.
+    /// Decrypts multiple ciphertexts of one key.
     batch batch_decrypt(BatchDecryptRequest) -> BatchDecryptResponse = batch_decrypt;
-    /// Draws many data keys.
+    /// Generates multiple data keys.
     batch batch_generate_data_keys(BatchGenerateDataKeysRequest) -> BatchGenerateDataKeysResponse
         = batch_generate_data_keys;
-    /// Encrypts many ciphertexts of one key again.
+    /// Re-encrypts multiple ciphertexts of one key.
     batch batch_re_encrypt(BatchReEncryptRequest) -> BatchReEncryptResponse = batch_re_encrypt;
-    /// Signs many messages or digests.
+    /// Signs multiple messages or digests.
     batch batch_sign(BatchSignRequest) -> BatchSignResponse = batch_sign;
-    /// Checks many signatures by one key.
+    /// Verifies multiple signatures of one key.
     batch batch_verify(BatchVerifyRequest) -> BatchVerifyResponse = batch_verify;
-    /// Makes the MACs of many messages.
+    /// Computes the MACs of multiple messages.
     batch batch_generate_macs(BatchGenerateMacsRequest) -> BatchGenerateMacsResponse = batch_generate_macs;
-    /// Checks many MACs by one key.
+    /// Verifies multiple MACs of one key.
     batch batch_verify_macs(BatchVerifyMacsRequest) -> BatchVerifyMacsResponse = batch_verify_macs;
-    /// Decrypts many ciphertexts that were encrypted to public halves of one key.
+    /// Decrypts multiple ciphertexts that were encrypted with the public keys of one key's versions.
     batch batch_asymmetric_decrypt(BatchAsymmetricDecryptRequest) -> BatchAsymmetricDecryptResponse
         = batch_asymmetric_decrypt;
-    /// Draws at most 1,024 random bytes.
+    /// Generates up to 1,024 random bytes.
     summed generate_random(GenerateRandomRequest) -> GenerateRandomResponse = generate_random;
 }

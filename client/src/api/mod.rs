@@ -1,9 +1,15 @@
-//! The services of a cluster as methods: one type a service, one method an rpc, messages as in the `.proto` files.
+//! Typed clients for the gRPC API: one type per service and one method per RPC, using the messages from the `.proto`
+//! files. Requests are validated by the server, not here.
 //!
-//! A `mutate` method draws a request id (UUIDv7) when the request has none, once, before the first attempt: that is what
-//! makes its retries harmless. A `read` may be put to a second node when the first is slow, a mutation when the first has been
-//! silent for a second; a `local` method concerns the node that answers, so it may not. Nothing is checked here; nodes do. A `summed` method is a
-//! `read` that carries checksums both ways ([`crate::checksums`]), a `batch` is one that takes as long as it is large.
+//! Each method is declared with a kind that determines how it is sent:
+//!
+//! - `read`: hedged to a second node if the first is slow.
+//! - `summed`: a `read` with checksums on the request and the response (see [`crate::checksums`]).
+//! - `batch`: like `summed`, but hedged later, because its latency depends on its size.
+//! - `mutate`: gets a request ID (UUIDv7) before the first attempt if it has none, which makes retries idempotent.
+//!   Hedged after one second without a response.
+//! - `local`: applies to the node that responds, so it is never hedged.
+//! - `stream`: opens a response stream, and is never hedged.
 
 mod ca;
 mod cluster;
@@ -14,7 +20,7 @@ pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svi
 pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Seal};
 pub use kms::{Crypto, Keys};
 
-/// A new request id: UUIDv7, as AIP-155 asks of the caller of every mutation.
+/// Generates a request ID (UUIDv7). Every mutation needs one for idempotency (AIP-155).
 #[must_use]
 pub fn request_id() -> String {
     uuid::Uuid::now_v7().to_string()
@@ -24,7 +30,7 @@ macro_rules! service {
     (
         $(#[$service_doc:meta])*
         $name:ident over $client:ident, from $accessor:ident;
-        $($(#[$doc:meta])* $kind:ident $method:ident($request:ty) -> $answer:ty = $rpc:ident;)*
+        $($(#[$doc:meta])* $kind:ident $method:ident($request:ty) -> $response:ty = $rpc:ident;)*
     ) => {
         $(#[$service_doc])*
         #[derive(Clone, Debug)]
@@ -39,15 +45,15 @@ macro_rules! service {
         }
 
         impl $name {
-            $(service!(@$kind $(#[$doc])* $client $method($request) -> $answer = $rpc);)*
+            $(service!(@$kind $(#[$doc])* $client $method($request) -> $response = $rpc);)*
         }
     };
-    (@read $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $answer:ty = $rpc:ident) => {
+    (@read $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
         $(#[$doc])*
         ///
         /// # Errors
-        /// See [`crate::Error`].
-        pub fn $method(&self, request: $request) -> crate::Answer<'_, $answer> {
+        /// Returns a [`crate::Error`] if the request is refused or no node responds.
+        pub fn $method(&self, request: $request) -> crate::ResponseFuture<'_, $response> {
             let hedging = crate::client::Hedging::Read;
             let send = |channel, request| async move { $client::new(channel).$rpc(request).await };
             Box::pin(self.0.call(hedging, request, send))
@@ -59,52 +65,52 @@ macro_rules! service {
     (@batch $($rest:tt)*) => {
         service!(@sums Batch $($rest)*);
     };
-    (@sums $hedging:ident $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $answer:ty = $rpc:ident) => {
+    (@sums $hedging:ident $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
         $(#[$doc])*
         ///
         /// # Errors
-        /// See [`crate::Error`].
-        pub fn $method(&self, mut request: $request) -> crate::Answer<'_, $answer> {
-            crate::checksums::Checksummed::sum(&mut request);
+        /// Returns a [`crate::Error`] if the request is refused or no node responds.
+        pub fn $method(&self, mut request: $request) -> crate::ResponseFuture<'_, $response> {
+            crate::checksums::Checksummed::add_checksums(&mut request);
             let hedging = crate::client::Hedging::$hedging;
             let send = |channel, request| async move {
-                crate::checksums::intact($client::new(channel).$rpc(request).await?)
+                crate::checksums::verify_response($client::new(channel).$rpc(request).await?)
             };
             Box::pin(self.0.call(hedging, request, send))
         }
     };
-    (@local $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $answer:ty = $rpc:ident) => {
+    (@local $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
         $(#[$doc])*
         ///
         /// # Errors
-        /// See [`crate::Error`].
-        pub fn $method(&self, request: $request) -> crate::Answer<'_, $answer> {
+        /// Returns a [`crate::Error`] if the request is refused or no node responds.
+        pub fn $method(&self, request: $request) -> crate::ResponseFuture<'_, $response> {
             let hedging = crate::client::Hedging::Never;
             let send = |channel, request| async move { $client::new(channel).$rpc(request).await };
             Box::pin(self.0.call(hedging, request, send))
         }
     };
-    (@mutate $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $answer:ty = $rpc:ident) => {
+    (@mutate $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
         $(#[$doc])*
         ///
         /// # Errors
-        /// See [`crate::Error`].
-        pub fn $method(&self, mut request: $request) -> crate::Answer<'_, $answer> {
+        /// Returns a [`crate::Error`] if the request is refused or no node responds.
+        pub fn $method(&self, mut request: $request) -> crate::ResponseFuture<'_, $response> {
             if request.request_id.is_empty() {
                 request.request_id = crate::api::request_id();
             }
-            let hedging = crate::client::Hedging::Change;
+            let hedging = crate::client::Hedging::Mutation;
             let send = |channel, request| async move { $client::new(channel).$rpc(request).await };
             Box::pin(self.0.call(hedging, request, send))
         }
     };
-    (@stream $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $answer:ty = $rpc:ident) => {
+    (@stream $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
         $(#[$doc])*
         ///
         /// # Errors
-        /// When the stream cannot be opened; see [`crate::Error`].
-        pub fn $method(&self, request: $request) -> crate::Answer<'_, crate::Stream<$answer>> {
-            Box::pin(self.0.open(request, |channel, request| async move { $client::new(channel).$rpc(request).await }))
+        /// Returns a [`crate::Error`] if the stream cannot be opened.
+        pub fn $method(&self, request: $request) -> crate::ResponseFuture<'_, crate::ResponseStream<$response>> {
+            Box::pin(self.0.open_stream(request, |channel, request| async move { $client::new(channel).$rpc(request).await }))
         }
     };
 }
@@ -113,9 +119,9 @@ use service;
 #[cfg(test)]
 mod tests {
     #[test]
-    fn request_ids_are_what_nodes_take() {
-        let (one, two) = (super::request_id(), super::request_id());
-        assert_ne!(one, two);
-        assert!(types::RequestId::parse(&one).is_some(), "{one}");
+    fn request_ids_are_unique_and_valid() {
+        let (first, second) = (super::request_id(), super::request_id());
+        assert_ne!(first, second);
+        assert!(types::RequestId::parse(&first).is_some(), "{first}");
     }
 }

@@ -1,5 +1,7 @@
-//! Data of any length that a node encrypts or decrypts as it comes (`docs/spec/data-plane.md` §5): for what others read or made without this client. With it,
-//! [`crate::envelope`] does the same with one small call.
+//! Server-side streaming encryption and decryption of data of any length (`docs/spec/data-plane.md` §5).
+//!
+//! Use it to exchange data with programs that do not use this SDK. Otherwise prefer [`crate::envelope`], which needs
+//! only one small request.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -19,70 +21,76 @@ use types::limits::SEGMENT_BYTES;
 use super::Crypto;
 use crate::Error;
 use crate::checksums::Checksummed;
-use crate::envelope::{EnvelopeError, Opened, Sealed, fill, writing};
+use crate::envelope::{DecryptSummary, EncryptSummary, EnvelopeError, read_up_to, write_error};
 
-/// One of the two rpcs.
-type Call<Q, A> = fn(CryptoServiceClient<Channel>, mpsc::Receiver<Q>) -> Opening<A>;
-type Opening<A> = BoxFuture<'static, Result<Response<Streaming<A>>, Status>>;
+/// Starts an `EncryptStream` or `DecryptStream` RPC.
+type StreamingRpc<Q, A> = fn(CryptoServiceClient<Channel>, mpsc::Receiver<Q>) -> OpenStreamFuture<A>;
+type OpenStreamFuture<A> = BoxFuture<'static, Result<Response<Streaming<A>>, Status>>;
 
 impl Crypto {
-    /// Has a node encrypt everything that `plaintext` has, in the stream form: any client of the API opens it with DecryptStream.
+    /// Streams `plaintext` to a node for encryption and writes the result to `ciphertext`. Any API client can decrypt
+    /// the result with `DecryptStream`.
     ///
     /// # Errors
-    /// When the node refuses, or reading or writing fails. What was written until then is worthless to anyone. Nothing is tried again once data has
-    /// been sent.
+    /// Fails if the node refuses the request, or on an I/O error. Discard any partial output. The call is not retried
+    /// once data has been sent.
     pub async fn encrypt_stream(
         &self,
         mut start: EncryptStreamStart,
         plaintext: impl AsyncRead + Unpin,
         ciphertext: impl AsyncWrite + Unpin,
-    ) -> Result<Sealed, EnvelopeError> {
-        start.sum();
-        let message = |plaintext| EncryptStreamRequest { plaintext, ..Default::default() };
-        let begin = |first| EncryptStreamRequest { start: Some(start), ..first };
-        let call: Call<_, _> = |mut node, messages| async move { node.encrypt_stream(messages).await }.boxed();
+    ) -> Result<EncryptSummary, EnvelopeError> {
+        start.add_checksums();
+        let to_request = |plaintext| EncryptStreamRequest { plaintext, ..Default::default() };
+        let with_start = |first| EncryptStreamRequest { start: Some(start), ..first };
+        let call: StreamingRpc<_, _> = |mut node, requests| async move { node.encrypt_stream(requests).await }.boxed();
         let mut version = 0;
-        let data = |answer: EncryptStreamResponse| {
-            version = answer.version;
-            answer.ciphertext
+        let extract_data = |response: EncryptStreamResponse| {
+            version = response.version;
+            response.ciphertext
         };
-        let (bytes, _) = self.exchange(message, begin, call, data, plaintext, ciphertext).await?;
-        Ok(Sealed { version, bytes })
+        let (bytes, _) = self.run_stream(to_request, with_start, call, extract_data, plaintext, ciphertext).await?;
+        Ok(EncryptSummary { version, bytes })
     }
 
-    /// Has a node decrypt a stream. **What is written is the whole only once this has returned `Ok`**: until then it may have been cut short, so give it an output that
-    /// nobody reads before.
+    /// Streams `ciphertext` to a node for decryption and writes the result to `plaintext`.
+    ///
+    /// **The output is complete only after this returns `Ok`.** Until then the input may turn out to be truncated, so
+    /// do not use the output earlier.
     ///
     /// # Errors
-    /// When the data does not verify, the node refuses, or reading or writing fails. Nothing is tried again once data has been written.
+    /// Fails if the data does not authenticate, if the node refuses the request, or on an I/O error. The call is not
+    /// retried once data has been written.
     pub async fn decrypt_stream(
         &self,
         mut start: DecryptStreamStart,
         ciphertext: impl AsyncRead + Unpin,
         plaintext: impl AsyncWrite + Unpin,
-    ) -> Result<Opened, EnvelopeError> {
-        start.sum();
-        let message = |ciphertext| DecryptStreamRequest { ciphertext, ..Default::default() };
-        let begin = |first| DecryptStreamRequest { start: Some(start), ..first };
-        let call: Call<_, _> = |mut node, messages| async move { node.decrypt_stream(messages).await }.boxed();
+    ) -> Result<DecryptSummary, EnvelopeError> {
+        start.add_checksums();
+        let to_request = |ciphertext| DecryptStreamRequest { ciphertext, ..Default::default() };
+        let with_start = |first| DecryptStreamRequest { start: Some(start), ..first };
+        let call: StreamingRpc<_, _> = |mut node, requests| async move { node.decrypt_stream(requests).await }.boxed();
         let (mut key, mut version) = (String::new(), 0);
-        let data = |answer: DecryptStreamResponse| {
-            (key, version) = (answer.key, answer.version);
-            answer.plaintext
+        let extract_data = |response: DecryptStreamResponse| {
+            (key, version) = (response.key, response.version);
+            response.plaintext
         };
-        let (_, bytes) = self.exchange(message, begin, call, data, ciphertext, plaintext).await?;
-        Ok(Opened { key, version, bytes })
+        let (_, bytes) = self.run_stream(to_request, with_start, call, extract_data, ciphertext, plaintext).await?;
+        Ok(DecryptSummary { key, version, bytes })
     }
 
-    /// Sends what is read and writes what comes back, both at once, since a node takes no more while nobody reads. How many bytes went and came.
+    /// Sends `input` and writes the responses to `output` concurrently, because the node stops reading while its
+    /// responses are not consumed. Returns the number of bytes sent and received.
     ///
-    /// Nodes are asked in turn with the first message only. The others wait for the node that takes it, so that none is lost at one that refuses.
-    async fn exchange<Q, A>(
+    /// Failover sends only the first message. The rest are held back until a node accepts the call, so none is lost to
+    /// a node that refuses it.
+    async fn run_stream<Q, A>(
         &self,
-        message: impl Fn(Vec<u8>) -> Q,
-        begin: impl FnOnce(Q) -> Q,
-        call: Call<Q, A>,
-        mut data: impl FnMut(A) -> Vec<u8>,
+        to_request: impl Fn(Vec<u8>) -> Q,
+        with_start: impl FnOnce(Q) -> Q,
+        call: StreamingRpc<Q, A>,
+        mut extract_data: impl FnMut(A) -> Vec<u8>,
         mut input: impl AsyncRead + Unpin,
         mut output: impl AsyncWrite + Unpin,
     ) -> Result<(u64, u64), EnvelopeError>
@@ -91,55 +99,58 @@ impl Crypto {
         A: Checksummed + Send,
     {
         let mut buffer = vec![0; SEGMENT_BYTES];
-        let mut got = fill(&mut input, &mut buffer, SEGMENT_BYTES).await?;
-        let mut first = begin(message(buffer.get(..got).unwrap_or_default().to_vec()));
-        first.sum();
-        let taken = Arc::new(Mutex::new(None));
+        let mut bytes_read = read_up_to(&mut input, &mut buffer, SEGMENT_BYTES).await?;
+        let mut first = with_start(to_request(buffer.get(..bytes_read).unwrap_or_default().to_vec()));
+        first.add_checksums();
+        let accepted_sender = Arc::new(Mutex::new(None));
         let send = |channel, request: tonic::Request<Q>| {
-            let (mut messages, sent) = mpsc::channel(1);
-            let begun = messages.try_send(request.into_inner());
-            let (answer, taken) = (call(CryptoServiceClient::new(channel), sent), Arc::clone(&taken));
+            let (mut requests, sent) = mpsc::channel(1);
+            let queued = requests.try_send(request.into_inner());
+            let (response, accepted_sender) =
+                (call(CryptoServiceClient::new(channel), sent), Arc::clone(&accepted_sender));
             async move {
-                begun.map_err(|_| Status::internal("a new channel has no room"))?;
-                let answer = answer.await?;
-                *taken.lock().unwrap_or_else(PoisonError::into_inner) = Some(messages);
-                Ok(answer)
+                queued.map_err(|_| Status::internal("cannot queue the first stream message"))?;
+                let response = response.await?;
+                *accepted_sender.lock().unwrap_or_else(PoisonError::into_inner) = Some(requests);
+                Ok(response)
             }
         };
-        let mut answers = self.0.open(first, send).await?;
-        let messages = taken.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let mut messages = messages.ok_or_else(|| Error::Setup("a call began without its messages".to_owned()))?;
+        let mut responses = self.0.open_stream(first, send).await?;
+        let requests = accepted_sender.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let mut requests =
+            requests.ok_or_else(|| Error::Setup("the stream opened without a request sender".to_owned()))?;
 
         let sending = async {
-            let mut sent = got as u64;
-            while got == SEGMENT_BYTES {
-                got = fill(&mut input, &mut buffer, SEGMENT_BYTES).await?;
-                if got == 0 {
+            let mut sent = bytes_read as u64;
+            while bytes_read == SEGMENT_BYTES {
+                bytes_read = read_up_to(&mut input, &mut buffer, SEGMENT_BYTES).await?;
+                if bytes_read == 0 {
                     break;
                 }
-                let mut next = message(buffer.get(..got).unwrap_or_default().to_vec());
-                next.sum();
-                if messages.send(next).await.is_err() {
-                    return Ok(None); // the node has ended the call, and its answer says why
+                let mut next = to_request(buffer.get(..bytes_read).unwrap_or_default().to_vec());
+                next.add_checksums();
+                if requests.send(next).await.is_err() {
+                    return Ok(None); // The node closed the call; its response has the reason.
                 }
-                sent += got as u64;
+                sent += bytes_read as u64;
             }
-            messages.close_channel();
+            requests.close_channel();
             Ok(Some(sent))
         };
         let receiving = async {
-            let mut came = 0;
-            while let Some(answer) = answers.next().await? {
-                answer.check_sums()?;
-                let data = data(answer);
-                output.write_all(&data).await.map_err(writing())?;
-                came += data.len() as u64;
+            let mut received = 0;
+            while let Some(response) = responses.next().await? {
+                response.verify_checksums()?;
+                let extract_data = extract_data(response);
+                output.write_all(&extract_data).await.map_err(write_error())?;
+                received += extract_data.len() as u64;
             }
-            output.flush().await.map_err(writing())?;
-            Ok::<u64, EnvelopeError>(came)
+            output.flush().await.map_err(write_error())?;
+            Ok::<u64, EnvelopeError>(received)
         };
-        let (sent, came) = futures::try_join!(sending, receiving)?;
-        let sent = sent.ok_or_else(|| Error::Setup("the node ended the stream before it had all of it".to_owned()))?;
-        Ok((sent, came))
+        let (sent, received) = futures::try_join!(sending, receiving)?;
+        let sent =
+            sent.ok_or_else(|| Error::Setup("the node closed the stream before all input was sent".to_owned()))?;
+        Ok((sent, received))
     }
 }

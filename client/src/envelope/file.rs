@@ -1,5 +1,7 @@
-//! Into files: all of it or nothing. The output appears under its name only when the last byte is written, verified and
-//! on disk; until then it is a temporary file of mode 0600 in the same folder, removed on any failure.
+//! Encrypts and decrypts to files atomically.
+//!
+//! The output gets its final name only after all of it is written, authenticated and synced. Until then it is a
+//! temporary file with mode 0600 in the same directory, which is removed on failure.
 
 use std::path::Path;
 
@@ -9,66 +11,68 @@ use tokio::io::{AsyncRead, AsyncWriteExt};
 
 use crate::private_file;
 
-use super::{BUFFER_BYTES, Bound, EnvelopeError, KeyUse, Opened, Sealed, open, seal};
+use super::{
+    AssociatedData, BUFFER_BYTES, DecryptSummary, EncryptSummary, EnvelopeError, KeyProvider, decrypt, encrypt,
+};
 
-/// Encrypts `input` into a new file, as [`seal`]. A regular file of that name is replaced in the last step;
-/// anything else is refused.
+/// Like [`encrypt`], but writes atomically to the file `output`. An existing regular file is replaced; any other file
+/// type is rejected.
 ///
 /// # Errors
-/// As [`seal`]; no file is left behind, and one that was there is unchanged.
-pub async fn seal_to_file<K: KeyUse>(
+/// Fails in the same cases as [`encrypt`]. No partial file is left, and an existing file is unchanged.
+pub async fn encrypt_to_file<K: KeyProvider>(
     keys: &K,
-    bound: &Bound,
+    associated_data: &AssociatedData,
     input: impl AsyncRead + Unpin,
     output: &Path,
     progress: impl FnMut(u64),
-) -> Result<Sealed, EnvelopeError> {
-    let (temporary, mut file) = begin(output)?;
-    let sealed = seal(keys, bound, input, &mut file, progress).await?;
-    end(temporary, file, output).await?;
-    Ok(sealed)
+) -> Result<EncryptSummary, EnvelopeError> {
+    let (temp_file, mut file) = create_temp_file(output)?;
+    let summary = encrypt(keys, associated_data, input, &mut file, progress).await?;
+    persist(temp_file, file, output).await?;
+    Ok(summary)
 }
 
-/// Decrypts `input` into a new file of mode 0600, as [`open`]. A regular file of that name is replaced in the last
-/// step; anything else is refused.
+/// Like [`decrypt`], but writes atomically to the file `output`, with mode 0600. An existing regular file is replaced;
+/// any other file type is rejected.
 ///
 /// # Errors
-/// As [`open`]; no file is left behind, and one that was there is unchanged.
-pub async fn open_to_file<K: KeyUse>(
+/// Fails in the same cases as [`decrypt`]. No partial file is left, and an existing file is unchanged.
+pub async fn decrypt_to_file<K: KeyProvider>(
     keys: &K,
-    bound: &Bound,
+    associated_data: &AssociatedData,
     input: impl AsyncRead + Unpin,
     output: &Path,
     progress: impl FnMut(u64),
-) -> Result<Opened, EnvelopeError> {
-    let (temporary, mut file) = begin(output)?;
-    let opened = open(keys, bound, input, &mut file, progress).await?;
-    end(temporary, file, output).await?;
-    Ok(opened)
+) -> Result<DecryptSummary, EnvelopeError> {
+    let (temp_file, mut file) = create_temp_file(output)?;
+    let summary = decrypt(keys, associated_data, input, &mut file, progress).await?;
+    persist(temp_file, file, output).await?;
+    Ok(summary)
 }
 
-fn begin(output: &Path) -> Result<(NamedTempFile, File), EnvelopeError> {
-    let name = format!("`{}` could not be written", output.display());
+fn create_temp_file(output: &Path) -> Result<(NamedTempFile, File), EnvelopeError> {
+    let context = format!("cannot write `{}`", output.display());
     private_file::check_replaceable(output)
-        .map_err(|error| EnvelopeError::io(name.clone())(std::io::Error::other(error)))?;
-    let temporary = NamedTempFile::new_in(folder_of(output)).map_err(EnvelopeError::io(name.clone()))?;
-    let mut file = File::from_std(temporary.as_file().try_clone().map_err(EnvelopeError::io(name))?);
+        .map_err(|error| EnvelopeError::io(context.clone())(std::io::Error::other(error)))?;
+    let temp_file = NamedTempFile::new_in(parent_dir(output)).map_err(EnvelopeError::io(context.clone()))?;
+    let mut file = File::from_std(temp_file.as_file().try_clone().map_err(EnvelopeError::io(context))?);
     file.set_max_buf_size(2 * BUFFER_BYTES);
-    Ok((temporary, file))
+    Ok((temp_file, file))
 }
 
-async fn end(temporary: NamedTempFile, mut file: File, output: &Path) -> Result<(), EnvelopeError> {
-    let failed = || EnvelopeError::io(format!("`{}` could not be written", output.display()));
-    file.flush().await.map_err(failed())?;
-    file.sync_all().await.map_err(failed())?;
-    temporary.persist(output).map_err(|error| failed()(error.error))?;
-    // The name is on disk too only when the folder is.
-    std::fs::File::open(folder_of(output)).and_then(|folder| folder.sync_all()).map_err(failed())
+async fn persist(temp_file: NamedTempFile, mut file: File, output: &Path) -> Result<(), EnvelopeError> {
+    let write_error = || EnvelopeError::io(format!("cannot write `{}`", output.display()));
+    file.flush().await.map_err(write_error())?;
+    file.sync_all().await.map_err(write_error())?;
+    temp_file.persist(output).map_err(|error| write_error()(error.error))?;
+    // Sync the directory to make the rename durable.
+    std::fs::File::open(parent_dir(output)).and_then(|dir| dir.sync_all()).map_err(write_error())
 }
 
-fn folder_of(output: &Path) -> &Path {
+fn parent_dir(output: &Path) -> &Path {
     match output.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
     }
 }

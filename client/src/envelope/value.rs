@@ -1,62 +1,75 @@
-//! Values in memory: bytes in, bytes out, without readers and writers.
+//! Encrypts and decrypts values held in memory.
 
 use crypto::SecretBytes;
 use kms::envelope::{ENVELOPE_HEADER_BYTES, encrypt_file};
-use kms::{Ciphertext, Kind};
+use kms::{Ciphertext, CiphertextKind};
 use types::limits::{SEGMENT_BYTES, UNARY_PLAINTEXT_BYTES_MAX};
 use zeroize::Zeroizing;
 
-use super::open::begin;
-use super::{Bound, DataKey, EnvelopeError, KeyUse, Unwrapped, unverified};
+use super::decrypt::decryptor_from_header;
+use super::{AssociatedData, DataKey, DecryptOutput, EnvelopeError, KeyProvider, invalid_ciphertext};
 
-/// Encrypts a value of any length: what [`super::seal`] would write, in memory.
+/// Encrypts a value of any length. The output has the same format as that of [`super::encrypt`].
 ///
 /// # Errors
-/// When the service refuses.
-pub async fn seal_value<K: KeyUse>(keys: &K, bound: &Bound, plaintext: &[u8]) -> Result<Vec<u8>, EnvelopeError> {
+/// Fails if the service refuses the request or is unreachable.
+pub async fn encrypt_value<K: KeyProvider>(
+    keys: &K,
+    associated_data: &AssociatedData,
+    plaintext: &[u8],
+) -> Result<Vec<u8>, EnvelopeError> {
     if plaintext.len() <= UNARY_PLAINTEXT_BYTES_MAX {
-        return Ok(keys.encrypt(plaintext, bound).await?.0);
+        return Ok(keys.encrypt(plaintext, associated_data).await?.0);
     }
-    let data_key = keys.data_key(bound).await?;
+    let data_key = keys.generate_data_key(associated_data).await?;
     data_key.meter.add(plaintext.len());
-    seal_in_memory(&data_key, bound, plaintext)
+    encrypt_in_memory(&data_key, associated_data, plaintext)
 }
 
-/// Decrypts a value of any length; all of it has verified.
+/// Decrypts a value of any length. Plaintext is returned only after all of it is authenticated.
 ///
 /// # Errors
-/// When it does not verify, or the service refuses.
-pub async fn open_value<K: KeyUse>(keys: &K, bound: &Bound, ciphertext: &[u8]) -> Result<SecretBytes, EnvelopeError> {
-    let opened = match Ciphertext::parse(ciphertext)?.header.kind {
-        Kind::EnvelopeFile => open_in_memory(keys, bound, ciphertext).await,
-        Kind::Unary => keys.decrypt(ciphertext, bound).await,
-        Kind::Stream => Err(super::stream_of_a_node()),
+/// Fails if the ciphertext does not authenticate, or if the service refuses the request or is unreachable.
+pub async fn decrypt_value<K: KeyProvider>(
+    keys: &K,
+    associated_data: &AssociatedData,
+    ciphertext: &[u8],
+) -> Result<SecretBytes, EnvelopeError> {
+    let decrypted = match Ciphertext::parse(ciphertext)?.header.kind {
+        CiphertextKind::EnvelopeFile => decrypt_in_memory(keys, associated_data, ciphertext).await,
+        CiphertextKind::Unary => keys.decrypt(ciphertext, associated_data).await,
+        CiphertextKind::Stream => Err(super::server_stream_error()),
     };
-    Ok(opened?.plaintext)
+    Ok(decrypted?.plaintext)
 }
 
-/// An envelope file of a whole value.
-pub(super) fn seal_in_memory(data_key: &DataKey, bound: &Bound, plaintext: &[u8]) -> Result<Vec<u8>, EnvelopeError> {
-    let tags = 16 * (1 + plaintext.len() / SEGMENT_BYTES);
-    let mut file = Vec::with_capacity(ENVELOPE_HEADER_BYTES + plaintext.len() + tags);
+/// Encrypts a value into an envelope file in memory.
+pub(super) fn encrypt_in_memory(
+    data_key: &DataKey,
+    associated_data: &AssociatedData,
+    plaintext: &[u8],
+) -> Result<Vec<u8>, EnvelopeError> {
+    let tag_bytes = 16 * (1 + plaintext.len() / SEGMENT_BYTES);
+    let mut file = Vec::with_capacity(ENVELOPE_HEADER_BYTES + plaintext.len() + tag_bytes);
     let salt = crypto::entropy::array();
-    let mut stream = encrypt_file(&data_key.plaintext, &data_key.wrapped, &bound.binding()?, salt, &mut file)?;
+    let mut stream =
+        encrypt_file(&data_key.plaintext, &data_key.wrapped, &associated_data.binding()?, salt, &mut file)?;
     stream.update(plaintext, &mut file)?;
     stream.finish(&mut file)?;
     Ok(file)
 }
 
-/// The value in an envelope file.
-pub(super) async fn open_in_memory<K: KeyUse>(
+/// Decrypts an envelope file in memory.
+pub(super) async fn decrypt_in_memory<K: KeyProvider>(
     keys: &K,
-    bound: &Bound,
+    associated_data: &AssociatedData,
     file: &[u8],
-) -> Result<Unwrapped, EnvelopeError> {
-    let (header, segments) = file.split_first_chunk::<ENVELOPE_HEADER_BYTES>().ok_or_else(unverified)?;
-    let (mut stream, key, version) = begin(keys, bound, header).await?;
-    // Room for all of it, so that nothing is left behind by growing.
+) -> Result<DecryptOutput, EnvelopeError> {
+    let (header, segments) = file.split_first_chunk::<ENVELOPE_HEADER_BYTES>().ok_or_else(invalid_ciphertext)?;
+    let (mut stream, key, version) = decryptor_from_header(keys, associated_data, header).await?;
+    // Reserve the full size up front: reallocation would leave plaintext in freed memory.
     let mut plaintext = Zeroizing::new(Vec::with_capacity(segments.len()));
     stream.update(segments, &mut plaintext)?;
     stream.finish(&mut plaintext)?;
-    Ok(Unwrapped { plaintext: SecretBytes::from_vec(std::mem::take(&mut *plaintext)), key, version })
+    Ok(DecryptOutput { plaintext: SecretBytes::from_vec(std::mem::take(&mut *plaintext)), key, version })
 }

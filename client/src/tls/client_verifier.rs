@@ -1,5 +1,5 @@
-//! How a listener judges a caller: any key at all on the API port, where authn asks whose it is; members only on the
-//! peer port.
+//! Client certificate verifiers. The API port accepts any key and leaves authentication to the request handler. The
+//! peer port accepts only the keys of cluster nodes.
 
 use std::sync::Arc;
 
@@ -9,46 +9,46 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::PinSet;
-use super::possession::Possession;
+use super::handshake::HandshakeVerifier;
 
-/// Accepts every caller that holds the key of the certificate it presents, whoever signed that. It admits nobody to
-/// anything: authn looks the key up, or verifies the SVID, and default deny does the rest.
+/// Accepts any client that holds the private key of its certificate, regardless of the issuer. This grants no access:
+/// the server then looks up the key or verifies the SVID, and denies by default.
 #[derive(Debug)]
-pub struct AnySelfSigned {
+pub struct AnyKeyClientVerifier {
     mandatory: bool,
-    possession: Possession,
+    handshake: HandshakeVerifier,
 }
 
-/// Accepts exactly the callers whose key is in the set.
+/// Accepts only clients whose key is pinned.
 #[derive(Debug)]
-pub struct PinnedClients {
+pub struct PinnedClientVerifier {
     pins: PinSet,
-    possession: Possession,
+    handshake: HandshakeVerifier,
 }
 
-impl AnySelfSigned {
-    /// Every caller must present a certificate.
+impl AnyKeyClientVerifier {
+    /// Creates a verifier that requires a client certificate.
     #[must_use]
     pub fn required() -> Arc<Self> {
-        Arc::new(Self { mandatory: true, possession: Possession::new() })
+        Arc::new(Self { mandatory: true, handshake: HandshakeVerifier::new() })
     }
 
-    /// A caller may present none and is then nobody: for calls that need no credential.
+    /// Creates a verifier that also accepts anonymous clients, for calls that need no credentials.
     #[must_use]
     pub fn optional() -> Arc<Self> {
-        Arc::new(Self { mandatory: false, possession: Possession::new() })
+        Arc::new(Self { mandatory: false, handshake: HandshakeVerifier::new() })
     }
 }
 
-impl PinnedClients {
-    /// A verifier over a set that may be changed later.
+impl PinnedClientVerifier {
+    /// Creates a verifier for `pins`. Later changes to the set apply to new handshakes.
     #[must_use]
     pub fn new(pins: PinSet) -> Arc<Self> {
-        Arc::new(Self { pins, possession: Possession::new() })
+        Arc::new(Self { pins, handshake: HandshakeVerifier::new() })
     }
 }
 
-impl ClientCertVerifier for AnySelfSigned {
+impl ClientCertVerifier for AnyKeyClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.mandatory
     }
@@ -60,10 +60,10 @@ impl ClientCertVerifier for AnySelfSigned {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        Possession::key_of(leaf, others).map(|_| ClientCertVerified::assertion())
+        HandshakeVerifier::leaf_key_hash(leaf, intermediates).map(|_| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -72,7 +72,7 @@ impl ClientCertVerifier for AnySelfSigned {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Possession::refuse_tls12()
+        HandshakeVerifier::refuse_tls12()
     }
 
     fn verify_tls13_signature(
@@ -81,15 +81,15 @@ impl ClientCertVerifier for AnySelfSigned {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.possession.verify(message, leaf, signature)
+        self.handshake.verify(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.possession.schemes()
+        self.handshake.schemes()
     }
 }
 
-impl ClientCertVerifier for PinnedClients {
+impl ClientCertVerifier for PinnedClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -97,10 +97,10 @@ impl ClientCertVerifier for PinnedClients {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let key = Possession::key_of(leaf, others)?;
+        let key = HandshakeVerifier::leaf_key_hash(leaf, intermediates)?;
         if self.pins.contains(&key) {
             Ok(ClientCertVerified::assertion())
         } else {
@@ -114,7 +114,7 @@ impl ClientCertVerifier for PinnedClients {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Possession::refuse_tls12()
+        HandshakeVerifier::refuse_tls12()
     }
 
     fn verify_tls13_signature(
@@ -123,10 +123,10 @@ impl ClientCertVerifier for PinnedClients {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.possession.verify(message, leaf, signature)
+        self.handshake.verify(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.possession.schemes()
+        self.handshake.schemes()
     }
 }

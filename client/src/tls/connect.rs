@@ -1,7 +1,7 @@
-//! Opens the connections under gRPC channels: TCP and TLS with our configurations, or a local unix socket.
+//! Opens the connections for gRPC channels, over TLS or a Unix socket.
 //!
-//! tonic's own TLS settings take PEM and no verifier, so its channels are given a connector instead, and their URIs stay
-//! `http`: the scheme says nothing about what runs underneath.
+//! tonic's TLS settings do not accept a custom verifier, so channels use a custom connector. Their URIs always have the
+//! `http` scheme, even when the connection uses TLS.
 
 use std::future::Future;
 use std::io;
@@ -22,90 +22,90 @@ use types::limits::HANDSHAKE_TIMEOUT;
 
 use crate::Address;
 
-/// A connection whose peer does not answer pings this long is given up, so that calls on it fail over.
-const KEEP_ALIVE: Duration = Duration::from_secs(3);
+/// HTTP/2 ping interval. A connection that stops responding to pings is closed, so that its calls fail over.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(3);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why the last attempt to connect failed: what a caller can do about it differs.
+/// The reason that a connection attempt failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FailureKind {
-    /// Nothing answers there.
+pub enum ConnectFailureKind {
+    /// The TCP connection failed, or the attempt timed out.
     Unreachable,
-    /// Something answers with a key that is not pinned.
+    /// The server's key is not pinned.
     UntrustedKey,
-    /// Something answers and the handshake fails: it is no node, or it refused our certificate.
+    /// The TLS handshake failed, for example because the server is not a node or rejected the client certificate.
     Handshake,
 }
 
-/// A connector for one address; clones share what they remember.
+/// Opens TLS connections to one address. Clones share the record of the last failure.
 #[derive(Clone)]
 pub struct Connector {
     address: Address,
-    name: ServerName<'static>,
+    server_name: ServerName<'static>,
     config: Arc<ClientConfig>,
-    last_failure: Arc<Mutex<Option<(FailureKind, String)>>>,
+    last_failure: Arc<Mutex<Option<(ConnectFailureKind, String)>>>,
 }
 
 impl Connector {
-    /// A connector to `address` under that TLS configuration.
+    /// Creates a connector for `address` with the given TLS configuration.
     #[must_use]
     pub fn new(address: Address, config: Arc<ClientConfig>) -> Self {
-        let name = address.server_name();
-        Self { address, name, config, last_failure: Arc::new(Mutex::new(None)) }
+        let server_name = address.server_name();
+        Self { address, server_name, config, last_failure: Arc::new(Mutex::new(None)) }
     }
 
-    /// What went wrong last, in words, until a connection succeeds.
+    /// Returns the kind and description of the last failure. A successful connection clears it.
     #[must_use]
-    pub fn last_failure(&self) -> Option<(FailureKind, String)> {
+    pub fn last_failure(&self) -> Option<(ConnectFailureKind, String)> {
         self.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Connects once: TCP, then TLS, within [`HANDSHAKE_TIMEOUT`].
+    /// Opens a TCP connection and performs the TLS handshake, within [`HANDSHAKE_TIMEOUT`].
     ///
     /// # Errors
-    /// Any failure, which [`Connector::last_failure`] then describes.
+    /// Fails if either step fails or times out. [`Connector::last_failure`] then describes the failure.
     pub async fn connect(&self) -> io::Result<TlsStream<TcpStream>> {
-        let attempt = tokio::time::timeout(HANDSHAKE_TIMEOUT.to_std(), self.attempt());
+        let attempt = tokio::time::timeout(HANDSHAKE_TIMEOUT.to_std(), self.try_connect());
         let outcome = attempt.await.unwrap_or_else(|_| {
-            Err((FailureKind::Unreachable, io::Error::new(io::ErrorKind::TimedOut, "no answer in time")))
+            Err((ConnectFailureKind::Unreachable, io::Error::new(io::ErrorKind::TimedOut, "no response in time")))
         });
-        let (remembered, outcome) = match outcome {
+        let (failure, outcome) = match outcome {
             Ok(stream) => (None, Ok(stream)),
             Err((kind, error)) => (Some((kind, describe(kind, &error))), Err(error)),
         };
-        *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = remembered;
+        *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
         outcome
     }
 
-    async fn attempt(&self) -> Result<TlsStream<TcpStream>, (FailureKind, io::Error)> {
-        let unreachable = |error| (FailureKind::Unreachable, error);
+    async fn try_connect(&self) -> Result<TlsStream<TcpStream>, (ConnectFailureKind, io::Error)> {
+        let unreachable = |error| (ConnectFailureKind::Unreachable, error);
         let tcp = TcpStream::connect(self.address.as_str()).await.map_err(unreachable)?;
         tcp.set_nodelay(true).map_err(unreachable)?;
         TlsConnector::from(Arc::clone(&self.config))
-            .connect(self.name.clone(), tcp)
+            .connect(self.server_name.clone(), tcp)
             .await
-            .map_err(|error| (kind_of(&error), error))
+            .map_err(|error| (classify_error(&error), error))
     }
 }
 
-/// A lazy gRPC channel over that connector: connects on first use and again when the connection is lost.
+/// Creates a gRPC channel that connects on first use and reconnects when the connection is lost.
 ///
 /// # Errors
-/// When the address makes no URI, which [`Address`] rules out.
+/// Fails if the address is not a valid URI authority, which [`Address`] rules out.
 pub fn channel(connector: Connector) -> Result<Channel, tonic::transport::Error> {
     let endpoint = Endpoint::from_shared(format!("http://{}", connector.address))?
-        .http2_keep_alive_interval(KEEP_ALIVE)
+        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .connect_timeout(HANDSHAKE_TIMEOUT.to_std());
     Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
-/// A gRPC channel over a local unix socket, connected now so that a missing socket is an error here.
+/// Creates a gRPC channel over a Unix socket. It connects once immediately, so a missing socket is reported here.
 ///
 /// # Errors
-/// When nothing listens at `path` or it may not be opened.
+/// Fails if nothing is listening at `path` or access is denied.
 pub async fn unix_channel(path: &Path) -> io::Result<Channel> {
-    // Tried once by hand: tonic would hide the cause behind "transport error".
+    // Connect directly first, because tonic would hide the cause behind "transport error".
     drop(UnixStream::connect(path).await?);
     let path = path.to_owned();
     let connector = tower::service_fn(move |_: http::Uri| {
@@ -131,23 +131,23 @@ impl tower::Service<http::Uri> for Connector {
     }
 }
 
-fn kind_of(error: &io::Error) -> FailureKind {
+fn classify_error(error: &io::Error) -> ConnectFailureKind {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls {
         Some(rustls::Error::InvalidCertificate(rustls::CertificateError::ApplicationVerificationFailure)) => {
-            FailureKind::UntrustedKey
+            ConnectFailureKind::UntrustedKey
         }
-        _ => FailureKind::Handshake,
+        _ => ConnectFailureKind::Handshake,
     }
 }
 
-fn describe(kind: FailureKind, error: &io::Error) -> String {
+fn describe(kind: ConnectFailureKind, error: &io::Error) -> String {
     match kind {
-        FailureKind::Unreachable => match error.kind() {
-            io::ErrorKind::ConnectionRefused => "nothing listens there (connection refused)".to_owned(),
+        ConnectFailureKind::Unreachable => match error.kind() {
+            io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
             _ => error.to_string(),
         },
-        FailureKind::UntrustedKey => "its key is not one that the cluster vouches for".to_owned(),
-        FailureKind::Handshake => format!("TLS handshake failed: {error}"),
+        ConnectFailureKind::UntrustedKey => "the node's key is not in the cluster's trust document".to_owned(),
+        ConnectFailureKind::Handshake => format!("TLS handshake failed: {error}"),
     }
 }

@@ -1,15 +1,15 @@
-//! TLS 1.3 for every connection between nodes, operators and agents: identities, configurations, and verifiers that
-//! recognise a peer by the hash of its key.
+//! TLS 1.3 for all connections between nodes, operators and agents: identities, configurations, and verifiers that pin
+//! a peer's key hash.
 //!
-//! Certificates of this plane are self-signed or signed by an authority; either way our own ends look only at the key
-//! (SubjectPublicKeyInfo), whose possession TLS proves. What is *not* done here: deciding who a key belongs to (the
-//! server's authn does), and verifying workloads that present an SVID (`ca::verify_peer` does).
+//! Certificates may be self-signed or CA-signed. The verifiers check only the public key (SubjectPublicKeyInfo), whose
+//! possession the handshake proves. Mapping a key to a principal is left to the server's authentication, and verifying
+//! workload SVIDs to `ca::verify_peer`.
 
 mod client_verifier;
 mod connect;
+mod handshake;
+mod identity;
 mod pins;
-mod possession;
-mod self_identity;
 mod server_verifier;
 
 use std::sync::Arc;
@@ -22,36 +22,36 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, CommonState, ServerConfig};
 use types::SpkiHash;
 
-pub use client_verifier::{AnySelfSigned, PinnedClients};
-pub use connect::{Connector, FailureKind, channel, unix_channel};
+pub use client_verifier::{AnyKeyClientVerifier, PinnedClientVerifier};
+pub use connect::{ConnectFailureKind, Connector, channel, unix_channel};
+pub(crate) use identity::Credential;
+pub use identity::{CertificateSlot, Identity, TlsIdentityError};
 pub use pins::PinSet;
-pub(crate) use self_identity::Credential;
-pub use self_identity::{CertificateSlot, Identity, IdentityFault};
-pub use server_verifier::{DangerousRecordAnyServer, PinnedServers};
+pub use server_verifier::{DangerousRecordingVerifier, PinnedServerVerifier};
 
-/// The only protocol spoken over our connections: HTTP/2, for gRPC.
+/// The only ALPN protocol in use: HTTP/2, for gRPC.
 pub const ALPN: &[u8] = b"h2";
 
 /// Offered after [`ALPN`] by a client that pins node keys, and never selected. It tells a node to present its identity
 /// key even if the operator has supplied a certificate for another key.
 pub const ALPN_PINNED: &[u8] = b"chancery-pinned";
 
-/// The configuration of a listener: TLS 1.3, ALPN `h2`, no resumption.
+/// Returns a server configuration: TLS 1.3, ALPN `h2`, no session resumption.
 ///
-/// Resumption is off on both sides because a resumed session does not ask the verifier again, so a key revoked in the
-/// meantime would come back in. Connections live long enough that full handshakes cost little.
+/// Resumption is disabled on both sides because a resumed session skips the verifier, which would readmit a revoked
+/// key. Connections are long-lived, so full handshakes cost little.
 ///
-/// `certificate` answers for the listener: a [`CertificateSlot`], so that it can be exchanged while connections stand.
+/// Pass a [`CertificateSlot`] as `certificate` to replace the certificate while the server runs.
 ///
 /// # Errors
-/// When the provider offers no TLS 1.3.
+/// Fails if the crypto provider does not support TLS 1.3.
 pub fn server_config(
     certificate: Arc<dyn ResolvesServerCert>,
-    clients: Arc<dyn ClientCertVerifier>,
+    verifier: Arc<dyn ClientCertVerifier>,
 ) -> Result<ServerConfig, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(crypto::tls::provider())
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(clients)
+        .with_client_cert_verifier(verifier)
         .with_cert_resolver(certificate);
     config.alpn_protocols = vec![ALPN.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -59,27 +59,30 @@ pub fn server_config(
     Ok(config)
 }
 
-/// The configuration of a caller that presents `identity` and judges servers by `servers`: TLS 1.3, ALPN `h2`, no
-/// resumption (see [`server_config`]), no early data.
+/// Returns a client configuration that presents `identity` and checks servers with `verifier`: TLS 1.3, ALPN `h2`, no
+/// session resumption (see [`server_config`]) and no early data.
 ///
 /// # Errors
-/// When the provider offers no TLS 1.3.
-pub fn client_config(identity: &Identity, servers: Arc<dyn ServerCertVerifier>) -> Result<ClientConfig, rustls::Error> {
+/// Fails if the crypto provider does not support TLS 1.3.
+pub fn client_config(
+    identity: &Identity,
+    verifier: Arc<dyn ServerCertVerifier>,
+) -> Result<ClientConfig, rustls::Error> {
     let mut config = ClientConfig::builder_with_provider(crypto::tls::provider())
         .with_protocol_versions(&[&TLS13])?
-        .dangerous() // rustls' word for every verifier but its own; ours pins keys, which is stricter than a chain
-        .with_custom_certificate_verifier(servers)
+        .dangerous() // Required for any custom verifier. Ours pins keys, which is stricter than chain validation.
+        .with_custom_certificate_verifier(verifier)
         .with_client_cert_resolver(Arc::new(identity.clone()));
     config.alpn_protocols = vec![ALPN.to_vec(), ALPN_PINNED.to_vec()];
     config.resumption = Resumption::disabled();
     Ok(config)
 }
 
-/// The hash of the key that the peer of this connection proved to hold; `None` when it presented no certificate.
+/// Returns the hash of the peer's public key, or `None` if the peer presented no certificate.
 ///
-/// Takes a `ServerConnection` or `ClientConnection` as well, by deref.
+/// Also accepts a `ServerConnection` or `ClientConnection`, through deref.
 #[must_use]
-pub fn spki_of_peer(connection: &CommonState) -> Option<SpkiHash> {
+pub fn peer_spki_hash(connection: &CommonState) -> Option<SpkiHash> {
     let leaf = connection.peer_certificates()?.first()?;
     ca::spki_hash_of_cert(leaf).ok()
 }

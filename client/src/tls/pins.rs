@@ -1,33 +1,33 @@
-//! A set of keys that may change while connections and listeners that judge by it stand.
+//! A shared set of pinned keys that can be updated while verifiers use it.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use types::SpkiHash;
 
-/// The SPKI hashes that are accepted now. Clones share one set; connections made after a change see the change.
+/// A set of accepted SPKI hashes. Clones share the set, and changes apply to new connections.
 #[derive(Clone, Debug, Default)]
 pub struct PinSet(Arc<RwLock<BTreeSet<SpkiHash>>>);
 
 impl PinSet {
-    /// A set with these keys.
+    /// Creates a set that contains `keys`.
     pub fn new(keys: impl IntoIterator<Item = SpkiHash>) -> Self {
         Self(Arc::new(RwLock::new(keys.into_iter().collect())))
     }
 
-    /// Accepts exactly these keys from now on.
+    /// Replaces the contents of the set with `keys`.
     pub fn replace(&self, keys: impl IntoIterator<Item = SpkiHash>) {
         let keys = keys.into_iter().collect();
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = keys;
     }
 
-    /// Whether the key is accepted now.
+    /// Returns whether `key` is currently pinned.
     #[must_use]
     pub fn contains(&self, key: &SpkiHash) -> bool {
         self.0.read().unwrap_or_else(PoisonError::into_inner).contains(key)
     }
 
-    /// The keys accepted now.
+    /// Returns a copy of the currently pinned keys.
     #[must_use]
     pub fn snapshot(&self) -> BTreeSet<SpkiHash> {
         self.0.read().unwrap_or_else(PoisonError::into_inner).clone()

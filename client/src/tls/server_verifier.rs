@@ -1,4 +1,4 @@
-//! How a caller judges a server: by its key among pinned ones; or, once, not at all.
+//! Server certificate verifiers: one that pins keys, and one that accepts any key for fetching the trust document.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -8,56 +8,56 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use types::SpkiHash;
 
 use super::PinSet;
-use super::possession::Possession;
+use super::handshake::HandshakeVerifier;
 
-/// Accepts exactly the servers whose key is in the set. Names, dates and chains are not looked at: a pinned key outlives
-/// every certificate over it.
+/// Accepts only servers whose key is pinned. Names, dates and chains are ignored, because a pinned key outlives its
+/// certificates.
 #[derive(Debug)]
-pub struct PinnedServers {
+pub struct PinnedServerVerifier {
     pins: PinSet,
-    possession: Possession,
+    handshake: HandshakeVerifier,
 }
 
-/// Accepts any server and remembers its key. Only for fetching the trust document, whose own signature is what is
-/// trusted; the caller must compare [`DangerousRecordAnyServer::seen`] with the document before it says anything else.
+/// Accepts any server and records its key. Use it only to fetch the trust document, which has its own signature. The
+/// caller must check [`DangerousRecordingVerifier::server_key`] against the document before sending anything else.
 #[derive(Debug)]
-pub struct DangerousRecordAnyServer {
-    seen: Mutex<Option<SpkiHash>>,
-    possession: Possession,
+pub struct DangerousRecordingVerifier {
+    server_key: Mutex<Option<SpkiHash>>,
+    handshake: HandshakeVerifier,
 }
 
-impl PinnedServers {
-    /// A verifier over a set that may be changed later.
+impl PinnedServerVerifier {
+    /// Creates a verifier for `pins`. Later changes to the set apply to new handshakes.
     #[must_use]
     pub fn new(pins: PinSet) -> Arc<Self> {
-        Arc::new(Self { pins, possession: Possession::new() })
+        Arc::new(Self { pins, handshake: HandshakeVerifier::new() })
     }
 }
 
-impl DangerousRecordAnyServer {
-    /// A verifier for one connection.
+impl DangerousRecordingVerifier {
+    /// Creates a verifier for a single connection.
     #[must_use]
     pub fn new() -> Arc<Self> {
-        Arc::new(Self { seen: Mutex::new(None), possession: Possession::new() })
+        Arc::new(Self { server_key: Mutex::new(None), handshake: HandshakeVerifier::new() })
     }
 
-    /// The key that the server proved to hold in the last handshake.
+    /// Returns the hash of the key that the server presented in the last handshake.
     #[must_use]
-    pub fn seen(&self) -> Option<SpkiHash> {
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn server_key(&self) -> Option<SpkiHash> {
+        *self.server_key.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl ServerCertVerifier for PinnedServers {
+impl ServerCertVerifier for PinnedServerVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let key = Possession::key_of(leaf, others)?;
+        let key = HandshakeVerifier::leaf_key_hash(leaf, intermediates)?;
         if self.pins.contains(&key) {
             Ok(ServerCertVerified::assertion())
         } else {
@@ -71,7 +71,7 @@ impl ServerCertVerifier for PinnedServers {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Possession::refuse_tls12()
+        HandshakeVerifier::refuse_tls12()
     }
 
     fn verify_tls13_signature(
@@ -80,25 +80,25 @@ impl ServerCertVerifier for PinnedServers {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.possession.verify(message, leaf, signature)
+        self.handshake.verify(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.possession.schemes()
+        self.handshake.schemes()
     }
 }
 
-impl ServerCertVerifier for DangerousRecordAnyServer {
+impl ServerCertVerifier for DangerousRecordingVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _name: &ServerName<'_>,
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let key = Possession::key_of(leaf, others)?;
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
+        let key = HandshakeVerifier::leaf_key_hash(leaf, intermediates)?;
+        *self.server_key.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
         Ok(ServerCertVerified::assertion())
     }
 
@@ -108,7 +108,7 @@ impl ServerCertVerifier for DangerousRecordAnyServer {
         _leaf: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Possession::refuse_tls12()
+        HandshakeVerifier::refuse_tls12()
     }
 
     fn verify_tls13_signature(
@@ -117,10 +117,10 @@ impl ServerCertVerifier for DangerousRecordAnyServer {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.possession.verify(message, leaf, signature)
+        self.handshake.verify(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.possession.schemes()
+        self.handshake.schemes()
     }
 }

@@ -1,4 +1,4 @@
-//! Real handshakes over loopback sockets: who gets in where.
+//! Tests the verifiers with real handshakes over loopback sockets.
 
 use std::sync::Arc;
 
@@ -13,41 +13,41 @@ use crate::Address;
 const NOW: Time = Time(1_795_358_000_000);
 
 fn identity(name: &str) -> Identity {
-    Identity::self_signed(&P256Signer::generate(), name, NOW).expect("an identity")
+    Identity::self_signed(&P256Signer::generate(), name, NOW).expect("create identity")
 }
 
-/// What each end saw: the server the caller's key, and the caller why it failed.
-struct Seen {
-    by_server: Result<Option<SpkiHash>, String>,
-    by_client: Result<(), Option<FailureKind>>,
+/// The outcome on each side: the client key that the server saw, and the client's failure, if any.
+struct HandshakeOutcome {
+    server_result: Result<Option<SpkiHash>, String>,
+    client_result: Result<(), Option<ConnectFailureKind>>,
 }
 
 async fn handshake(
     certificate: Arc<CertificateSlot>,
-    clients: Arc<dyn ClientCertVerifier>,
-    caller: &Identity,
-    servers: Arc<dyn ServerCertVerifier>,
-) -> Seen {
+    client_verifier: Arc<dyn ClientCertVerifier>,
+    client: &Identity,
+    server_verifier: Arc<dyn ServerCertVerifier>,
+) -> HandshakeOutcome {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
-    let address = Address::parse(&listener.local_addr().expect("an address").to_string()).expect("an address");
-    let acceptor = TlsAcceptor::from(Arc::new(server_config(certificate, clients).expect("a configuration")));
+    let address = Address::parse(&listener.local_addr().expect("local address").to_string()).expect("valid address");
+    let acceptor = TlsAcceptor::from(Arc::new(server_config(certificate, client_verifier).expect("server config")));
     let server = tokio::spawn(async move {
         let (tcp, _) = listener.accept().await.expect("accepts");
         let mut stream = acceptor.accept(tcp).await.map_err(|error| error.to_string())?;
-        let seen = spki_of_peer(stream.get_ref().1);
+        let client_key = peer_spki_hash(stream.get_ref().1);
         tokio::io::AsyncWriteExt::write_all(&mut stream, b"!").await.map_err(|error| error.to_string())?;
         tokio::io::AsyncWriteExt::shutdown(&mut stream).await.map_err(|error| error.to_string())?;
-        Ok(seen)
+        Ok(client_key)
     });
-    let connector = Connector::new(address, Arc::new(client_config(caller, servers).expect("a configuration")));
-    let by_client = async {
+    let connector = Connector::new(address, Arc::new(client_config(client, server_verifier).expect("client config")));
+    let client_result = async {
         let mut stream = connector.connect().await.map_err(|_| connector.last_failure().map(|(kind, _)| kind))?;
-        // TLS 1.3 tells a caller that its certificate was refused only with the first byte it reads.
+        // In TLS 1.3, a client learns that its certificate was rejected only on its first read.
         let mut byte = [0; 1];
         tokio::io::AsyncReadExt::read_exact(&mut stream, &mut byte).await.map(|_| ()).map_err(|_| None)
     };
-    let by_client = by_client.await;
-    Seen { by_server: server.await.expect("does not panic"), by_client }
+    let client_result = client_result.await;
+    HandshakeOutcome { server_result: server.await.expect("server task"), client_result }
 }
 
 fn pins(keys: &[&Identity]) -> PinSet {
@@ -55,94 +55,95 @@ fn pins(keys: &[&Identity]) -> PinSet {
 }
 
 #[tokio::test]
-async fn pinned_ends_recognise_each_other_by_key() {
-    let (server, caller) = (identity("nodes/1"), identity("nodes/2"));
-    let seen = handshake(
+async fn pinned_peers_authenticate_each_other() {
+    let (server, client) = (identity("nodes/1"), identity("nodes/2"));
+    let outcome = handshake(
         CertificateSlot::new(&server),
-        PinnedClients::new(pins(&[&caller])),
-        &caller,
-        PinnedServers::new(pins(&[&server])),
+        PinnedClientVerifier::new(pins(&[&client])),
+        &client,
+        PinnedServerVerifier::new(pins(&[&server])),
     )
     .await;
-    assert_eq!(seen.by_server, Ok(Some(caller.spki())));
-    assert_eq!(seen.by_client, Ok(()));
+    assert_eq!(outcome.server_result, Ok(Some(client.spki())));
+    assert_eq!(outcome.client_result, Ok(()));
 }
 
 #[tokio::test]
-async fn a_server_of_another_key_is_refused_and_named_so() {
-    let (server, caller) = (identity("nodes/1"), identity("operators/root"));
-    let seen = handshake(
+async fn unpinned_server_fails_with_untrusted_key() {
+    let (server, client) = (identity("nodes/1"), identity("operators/root"));
+    let outcome = handshake(
         CertificateSlot::new(&server),
-        AnySelfSigned::required(),
-        &caller,
-        PinnedServers::new(pins(&[&identity("nodes/1")])),
+        AnyKeyClientVerifier::required(),
+        &client,
+        PinnedServerVerifier::new(pins(&[&identity("nodes/1")])),
     )
     .await;
-    assert_eq!(seen.by_client, Err(Some(FailureKind::UntrustedKey)));
-    assert!(seen.by_server.is_err());
+    assert_eq!(outcome.client_result, Err(Some(ConnectFailureKind::UntrustedKey)));
+    assert!(outcome.server_result.is_err());
 }
 
 #[tokio::test]
-async fn the_peer_port_refuses_strangers_and_forgets_removed_members() {
-    let (server, caller) = (identity("nodes/1"), identity("nodes/2"));
-    let members = pins(&[&caller]);
-    let refused_after = |members: PinSet| {
+async fn peer_port_rejects_removed_nodes() {
+    let (server, client) = (identity("nodes/1"), identity("nodes/2"));
+    let node_pins = pins(&[&client]);
+    let handshake_with_pins = |node_pins: PinSet| {
         handshake(
             CertificateSlot::new(&server),
-            PinnedClients::new(members),
-            &caller,
-            PinnedServers::new(pins(&[&server])),
+            PinnedClientVerifier::new(node_pins),
+            &client,
+            PinnedServerVerifier::new(pins(&[&server])),
         )
     };
-    assert_eq!(refused_after(members.clone()).await.by_client, Ok(()));
-    members.replace([]);
-    let seen = refused_after(members).await;
-    assert!(seen.by_server.is_err());
-    assert_eq!(seen.by_client, Err(None), "refused by the server, not by the caller");
+    assert_eq!(handshake_with_pins(node_pins.clone()).await.client_result, Ok(()));
+    node_pins.replace([]);
+    let outcome = handshake_with_pins(node_pins).await;
+    assert!(outcome.server_result.is_err());
+    assert_eq!(outcome.client_result, Err(None), "the server, not the client, rejects the connection");
 }
 
 #[tokio::test]
-async fn the_api_port_shows_any_key_to_authn() {
-    let (server, caller) = (identity("nodes/1"), identity("nobody"));
-    let recorder = DangerousRecordAnyServer::new();
-    let seen = handshake(
+async fn api_port_accepts_any_client_key() {
+    let (server, client) = (identity("nodes/1"), identity("unknown"));
+    let recorder = DangerousRecordingVerifier::new();
+    let outcome = handshake(
         CertificateSlot::new(&server),
-        AnySelfSigned::required(),
-        &caller,
+        AnyKeyClientVerifier::required(),
+        &client,
         Arc::clone(&recorder) as Arc<dyn ServerCertVerifier>,
     )
     .await;
-    assert_eq!(seen.by_server, Ok(Some(caller.spki())));
-    assert_eq!(recorder.seen(), Some(server.spki()));
+    assert_eq!(outcome.server_result, Ok(Some(client.spki())));
+    assert_eq!(recorder.server_key(), Some(server.spki()));
 }
 
 #[tokio::test]
-async fn a_certificate_over_a_stolen_name_without_its_key_gets_nowhere() {
-    // The victim's certificate presented with another key: what a thief of certificates has.
+async fn certificate_without_its_private_key_is_rejected() {
+    // The attacker has the victim's certificate but signs with a different key.
     let (server, victim, thief) = (identity("nodes/1"), identity("operators/root"), identity("thief"));
-    let mut stolen = (*victim.certified()).clone();
-    stolen.key = Arc::clone(&thief.certified().key);
-    let (forged, _) = Identity::renewable(Credential { certified: Arc::new(stolen), spki: victim.spki() });
-    let seen = handshake(
+    let mut stolen = (*victim.certified_key()).clone();
+    stolen.key = Arc::clone(&thief.certified_key().key);
+    let (forged, _) = Identity::renewable(Credential { certified_key: Arc::new(stolen), spki: victim.spki() });
+    let outcome = handshake(
         CertificateSlot::new(&server),
-        AnySelfSigned::required(),
+        AnyKeyClientVerifier::required(),
         &forged,
-        PinnedServers::new(pins(&[&server])),
+        PinnedServerVerifier::new(pins(&[&server])),
     )
     .await;
-    assert!(seen.by_server.is_err());
-    assert!(seen.by_client.is_err());
+    assert!(outcome.server_result.is_err());
+    assert!(outcome.client_result.is_err());
 }
 
 #[tokio::test]
-async fn only_a_certificate_over_the_same_key_takes_the_place_of_the_first() {
+async fn replacement_certificate_must_match_key() {
     let (server, other) = (identity("nodes/1"), identity("nodes/9"));
-    let foreign = other.certified().cert.iter().map(|der| der.to_vec()).collect();
-    assert!(matches!(server.with_chain(foreign), Err(IdentityFault::OtherKey)));
-    assert!(matches!(server.with_chain(Vec::new()), Err(IdentityFault::OtherKey)));
-    let own: Vec<Vec<u8>> = server.certified().cert.iter().map(|der| der.to_vec()).collect();
+    let foreign = other.certified_key().cert.iter().map(|der| der.to_vec()).collect();
+    assert!(matches!(server.with_chain(foreign), Err(TlsIdentityError::KeyMismatch)));
+    assert!(matches!(server.with_chain(Vec::new()), Err(TlsIdentityError::KeyMismatch)));
+    let own: Vec<Vec<u8>> = server.certified_key().cert.iter().map(|der| der.to_vec()).collect();
     let slot = CertificateSlot::new(&server);
-    slot.replace(server.with_chain(own).expect("the same key"));
-    let seen = handshake(slot, AnySelfSigned::optional(), &other, PinnedServers::new(pins(&[&server]))).await;
-    assert_eq!(seen.by_client, Ok(()));
+    slot.replace(server.with_chain(own).expect("matching key"));
+    let outcome =
+        handshake(slot, AnyKeyClientVerifier::optional(), &other, PinnedServerVerifier::new(pins(&[&server]))).await;
+    assert_eq!(outcome.client_result, Ok(()));
 }

@@ -1,5 +1,5 @@
-//! The newest trust document seen, on disk: so that a client pins from the first byte of its next run, and cannot be
-//! shown an older one.
+//! On-disk cache of the newest trust document. It lets a client pin node keys from the start of its next run, and
+//! prevents rollback to an older document.
 
 use std::path::{Path, PathBuf};
 
@@ -12,13 +12,13 @@ use types::SpkiHash;
 use super::{TrustDocument, TrustError};
 use crate::private_file::{self, FileError};
 
-/// One file, `trust.json`. What is in it is verified again on every read.
+/// A trust document cached in a file, usually `trust.json`. The document is verified on every read.
 #[derive(Clone, Debug)]
 pub struct TrustCache(PathBuf);
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Stored {
+struct StoredDocument {
     version: u32,
     statement: String,
     signature: String,
@@ -28,31 +28,31 @@ struct Stored {
 const VERSION: u32 = 1;
 
 impl TrustCache {
-    /// The cache at that path, which need not exist yet.
+    /// Creates a cache at `path`. The file need not exist yet.
     #[must_use]
-    pub fn at(path: impl Into<PathBuf>) -> Self {
+    pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
 
-    /// Forgets what is held.
+    /// Deletes the cache file.
     ///
     /// # Errors
-    /// When the file cannot be removed.
+    /// Fails if the file exists and cannot be removed.
     pub fn remove(&self) -> Result<(), FileError> {
         private_file::remove(&self.0)
     }
 
-    /// Where it is.
+    /// Returns the path of the cache file.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// The document in it; `None` when there is no file.
+    /// Loads and verifies the cached document. Returns `None` if the file does not exist.
     ///
     /// # Errors
-    /// When the file is damaged, loose, or another cluster's. It is not thrown away silently: with it goes the memory of
-    /// which document is too old.
+    /// Fails if the file is corrupt, is accessible to other users, or belongs to another cluster. Such a file is not
+    /// discarded automatically, because that would lose rollback protection.
     pub fn load(&self, pinned: SpkiHash) -> Result<Option<TrustDocument>, TrustError> {
         let content = match private_file::read(&self.0) {
             Ok(content) => content,
@@ -63,19 +63,19 @@ impl TrustCache {
         TrustDocument::verify(wire, pinned).map(Some)
     }
 
-    /// Keeps the document, unless a newer one is there.
+    /// Stores `document`, unless the cached one is newer.
     ///
     /// # Errors
-    /// When the one that is there is newer, or the file cannot be read or written.
+    /// Fails if the cached document is newer, or the file cannot be read or written.
     pub fn store(&self, document: &TrustDocument, pinned: SpkiHash) -> Result<(), TrustError> {
-        if let Some(seen) = self.load(pinned)? {
-            document.check_not_older_than(&seen)?;
-            if document.statement() == seen.statement() {
+        if let Some(cached) = self.load(pinned)? {
+            document.check_not_older_than(&cached)?;
+            if document.statement() == cached.statement() {
                 return Ok(());
             }
         }
         let wire = document.wire();
-        let stored = Stored {
+        let stored = StoredDocument {
             version: VERSION,
             statement: STANDARD.encode(&wire.statement),
             signature: STANDARD.encode(&wire.signature),
@@ -86,15 +86,19 @@ impl TrustCache {
     }
 
     fn parse(&self, content: &[u8]) -> Result<wire::TrustDocument, FileError> {
-        let stored: Stored = serde_json::from_slice(content).map_err(|error| FileError::damaged(&self.0, error))?;
+        let stored: StoredDocument =
+            serde_json::from_slice(content).map_err(|error| FileError::damaged(&self.0, error))?;
         if stored.version != VERSION {
-            return Err(FileError::damaged(&self.0, format!("its version is {}, not {VERSION}", stored.version)));
+            return Err(FileError::damaged(
+                &self.0,
+                format!("unsupported version {}, expected {VERSION}", stored.version),
+            ));
         }
-        let bytes = |text: &str| STANDARD.decode(text).map_err(|error| FileError::damaged(&self.0, error));
+        let decode = |text: &str| STANDARD.decode(text).map_err(|error| FileError::damaged(&self.0, error));
         Ok(wire::TrustDocument {
-            statement: bytes(&stored.statement)?,
-            signature: bytes(&stored.signature)?,
-            cluster_spki: bytes(&stored.cluster_spki)?,
+            statement: decode(&stored.statement)?,
+            signature: decode(&stored.signature)?,
+            cluster_spki: decode(&stored.cluster_spki)?,
         })
     }
 }

@@ -1,7 +1,9 @@
-//! The trust document: what the cluster key vouches for, and the only thing a client pins is that key's hash.
+//! The trust document, a list of the cluster's nodes and authorities signed by the cluster key. Clients need to pin
+//! only that key's hash.
 //!
-//! Clients fetch it from a server they do not trust yet, verify it, and from then on accept only servers whose key it
-//! lists (docs/spec/formation.md, pinning). This module signs, verifies and compares; it opens no connection.
+//! A client fetches the document from a server that it does not yet trust, verifies it, and then accepts only the
+//! servers that it lists (docs/spec/formation.md, pinning). This module signs, verifies and compares documents, and
+//! does no networking.
 
 mod cache;
 mod statement;
@@ -11,106 +13,109 @@ use proto::cluster::v1 as wire;
 use types::SpkiHash;
 
 pub use cache::TrustCache;
-pub use statement::{Statement, TrustedNode};
+pub use statement::{TrustStatement, TrustedNode};
 
 use crate::private_file::FileError;
 
-/// Longest statement: sixteen nodes and sixteen authorities fit many times.
-const STATEMENT_BYTES_MAX: usize = 256 * 1_024;
+/// Maximum size of an encoded statement. Far more than 16 nodes and 16 authorities need.
+const MAX_STATEMENT_BYTES: usize = 256 * 1_024;
 
-/// Why a trust document was refused.
+/// An error from verifying or caching a trust document.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustError {
-    /// It is signed by another key than the pinned one.
-    #[error("the trust document is signed by key {found}, but this identity belongs to the cluster of key {pinned}")]
-    OtherCluster {
+    /// The document is not signed by the pinned key.
+    #[error(
+        "the trust document is signed by key {found}, but these credentials belong to the cluster with key {pinned}"
+    )]
+    WrongCluster {
         /// The hash of the key in the document.
         found: SpkiHash,
-        /// The hash that is pinned.
+        /// The pinned hash.
         pinned: SpkiHash,
     },
-    /// Its signature does not verify.
+    /// The signature is invalid.
     #[error("the trust document's signature does not verify")]
     BadSignature,
-    /// It is signed, and not well formed.
+    /// The statement is too large or not well formed.
     #[error("the trust document is malformed: {0}")]
     Malformed(String),
-    /// It is older than one seen before: a server is behind, restored, or replays the past.
+    /// The document is older than one seen before. The server is lagging, was restored, or is replaying an old
+    /// document.
     #[error("the trust document is older (generation {}, sequence {}) than the one seen before ({}, {})", .offered.0, .offered.1, .seen.0, .seen.1)]
-    Older {
-        /// Generation and sequence offered.
+    Outdated {
+        /// Generation and sequence of the rejected document.
         offered: (u64, u64),
-        /// Generation and sequence seen before.
+        /// Generation and sequence of the last known document.
         seen: (u64, u64),
     },
-    /// The server that handed it out is not in it.
+    /// The document does not list the server that returned it.
     #[error("the server's key {0} is not in the cluster's trust document")]
     ServerNotListed(SpkiHash),
-    /// The cache on disk could not be used.
+    /// The cache file could not be read or written.
     #[error(transparent)]
     Cache(#[from] FileError),
 }
 
-/// A document whose signature and form have been checked under a pinned key.
+/// A well-formed trust document whose signature has been verified against the pinned cluster key.
 #[derive(Clone, Debug)]
 pub struct TrustDocument {
-    statement: Statement,
+    statement: TrustStatement,
     wire: wire::TrustDocument,
 }
 
 /// Signs a statement with the cluster key.
 #[must_use]
-pub fn sign(statement: &Statement, cluster_key: &P256Signer) -> wire::TrustDocument {
+pub fn sign(statement: &TrustStatement, cluster_key: &P256Signer) -> wire::TrustDocument {
     let statement = statement.encode();
     let signature = cluster_key.sign(&statement);
     wire::TrustDocument { statement, signature, cluster_spki: cluster_key.spki_der() }
 }
 
 impl TrustDocument {
-    /// Checks a document under the pinned hash of the cluster key.
+    /// Verifies a document against the pinned hash of the cluster key.
     ///
     /// # Errors
-    /// When it is another cluster's, its signature does not verify, or it is malformed.
+    /// Fails if the document belongs to another cluster, has an invalid signature, or is malformed.
     pub fn verify(wire: wire::TrustDocument, pinned: SpkiHash) -> Result<Self, TrustError> {
-        if wire.statement.len() > STATEMENT_BYTES_MAX {
-            return Err(TrustError::Malformed(format!("it is longer than {STATEMENT_BYTES_MAX} bytes")));
+        if wire.statement.len() > MAX_STATEMENT_BYTES {
+            return Err(TrustError::Malformed(format!("it is longer than {MAX_STATEMENT_BYTES} bytes")));
         }
         let found = ca::spki_hash(&wire.cluster_spki);
         if found != pinned {
-            return Err(TrustError::OtherCluster { found, pinned });
+            return Err(TrustError::WrongCluster { found, pinned });
         }
         verify_p256_spki(&wire.cluster_spki, &wire.statement, &wire.signature).map_err(|_| TrustError::BadSignature)?;
-        // Parsed only after it is known who wrote it.
-        let statement = Statement::decode(&wire.statement)?;
+        // Parse only after verifying the signature.
+        let statement = TrustStatement::decode(&wire.statement)?;
         Ok(Self { statement, wire })
     }
 
-    /// What it says.
+    /// Returns the signed statement.
     #[must_use]
-    pub fn statement(&self) -> &Statement {
+    pub fn statement(&self) -> &TrustStatement {
         &self.statement
     }
 
-    /// The document as it travels.
+    /// Returns the document in its wire format.
     #[must_use]
     pub fn wire(&self) -> &wire::TrustDocument {
         &self.wire
     }
 
-    /// Refuses this document when `seen` is newer.
+    /// Checks that this document is at least as new as `last_known`.
     ///
     /// # Errors
-    /// [`TrustError::Older`].
-    pub fn check_not_older_than(&self, seen: &Self) -> Result<(), TrustError> {
-        let (offered, seen) = (self.statement.order(), seen.statement.order());
-        if offered < seen { Err(TrustError::Older { offered, seen }) } else { Ok(()) }
+    /// Returns [`TrustError::Outdated`] if it is older.
+    pub fn check_not_older_than(&self, last_known: &Self) -> Result<(), TrustError> {
+        let (offered, last_known) = (self.statement.version(), last_known.statement.version());
+        if offered < last_known { Err(TrustError::Outdated { offered, seen: last_known }) } else { Ok(()) }
     }
 
-    /// Refuses a server that the document does not list.
+    /// Checks that the document lists the key `server`.
     ///
     /// # Errors
-    /// [`TrustError::ServerNotListed`].
-    pub fn check_lists(&self, server: SpkiHash) -> Result<(), TrustError> {
+    /// Returns [`TrustError::ServerNotListed`] if it does not.
+    pub fn check_server_listed(&self, server: SpkiHash) -> Result<(), TrustError> {
         if self.statement.nodes.iter().any(|node| node.spki == server) {
             Ok(())
         } else {
@@ -118,7 +123,7 @@ impl TrustDocument {
         }
     }
 
-    /// The keys of the nodes: what a client pins.
+    /// Returns the key hashes of all nodes, for pinning.
     pub fn pins(&self) -> impl Iterator<Item = SpkiHash> + '_ {
         self.statement.nodes.iter().map(|node| node.spki)
     }

@@ -1,4 +1,4 @@
-//! What a trust document states, parsed.
+//! The parsed content of a trust document.
 
 use prost::Message as _;
 use proto::cluster::v1 as wire;
@@ -8,42 +8,42 @@ use types::{ClusterId, NodeId, SpkiHash, TrustDomain};
 use super::TrustError;
 use crate::Address;
 
-/// A node that the cluster vouches for.
+/// A node listed in the trust document.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TrustedNode {
-    /// Its number.
+    /// The node's ID.
     pub node: NodeId,
-    /// The hash of its identity key.
+    /// The hash of the node's identity key.
     pub spki: SpkiHash,
-    /// Where its API is reached.
+    /// The node's API address.
     pub api_address: Address,
 }
 
-/// What the cluster key vouches for.
+/// The content that the cluster key signs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Statement {
-    /// The cluster.
+pub struct TrustStatement {
+    /// The cluster's ID.
     pub cluster_id: ClusterId,
-    /// Grows with every restore.
+    /// Increases with every restore.
     pub generation: u64,
-    /// Grows with every change of what is below.
+    /// Increases whenever one of the following fields changes.
     pub sequence: u64,
-    /// The members.
+    /// The cluster's nodes.
     pub nodes: Vec<TrustedNode>,
-    /// Where SPIFFE IDs are made.
+    /// The cluster's SPIFFE trust domain.
     pub trust_domain: TrustDomain,
-    /// The X.509 authorities of the bundle, DER.
+    /// The DER certificates of the bundle's X.509 authorities.
     pub x509_authorities: Vec<Vec<u8>>,
 }
 
-impl Statement {
-    /// What is compared to tell older from newer.
+impl TrustStatement {
+    /// Returns `(generation, sequence)`, which orders statements from older to newer.
     #[must_use]
-    pub fn order(&self) -> (u64, u64) {
+    pub fn version(&self) -> (u64, u64) {
         (self.generation, self.sequence)
     }
 
-    /// The bytes that are signed.
+    /// Encodes the statement into the bytes that are signed.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let nodes = self.nodes.iter().map(|node| wire::TrustedNode {
@@ -62,21 +62,21 @@ impl Statement {
         statement.encode_to_vec()
     }
 
-    /// Reads what [`Statement::encode`] wrote.
+    /// Decodes the output of [`TrustStatement::encode`].
     ///
     /// # Errors
-    /// [`TrustError::Malformed`].
+    /// Returns [`TrustError::Malformed`] if the statement is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, TrustError> {
-        let malformed = |why: &str| TrustError::Malformed(why.to_owned());
+        let malformed = |reason: &str| TrustError::Malformed(reason.to_owned());
         let wire = wire::TrustStatement::decode(bytes).map_err(|error| malformed(&error.to_string()))?;
         if wire.nodes.is_empty() || wire.nodes.len() > NODES_MAX {
-            return Err(malformed("it lists no node, or more than a cluster can have"));
+            return Err(malformed("it lists no nodes, or more than a cluster can have"));
         }
         if wire.x509_authorities.len() > BUNDLE_ROOTS_MAX {
             return Err(malformed("it lists more authorities than a bundle can hold"));
         }
         Ok(Self {
-            cluster_id: ClusterId::from_hex(&wire.cluster_id).ok_or_else(|| malformed("its cluster id"))?,
+            cluster_id: ClusterId::from_hex(&wire.cluster_id).ok_or_else(|| malformed("invalid cluster ID"))?,
             generation: wire.generation,
             sequence: wire.sequence,
             nodes: wire.nodes.into_iter().map(node).collect::<Result<_, _>>()?,
@@ -88,7 +88,7 @@ impl Statement {
 
 fn node(wire: wire::TrustedNode) -> Result<TrustedNode, TrustError> {
     let spki = <[u8; 32]>::try_from(wire.spki_sha256)
-        .map_err(|_| TrustError::Malformed("a node's key hash has not 32 bytes".to_owned()))?;
+        .map_err(|_| TrustError::Malformed("a node's key hash is not 32 bytes long".to_owned()))?;
     let api_address = Address::parse(&wire.api_address).map_err(|error| TrustError::Malformed(error.to_string()))?;
     Ok(TrustedNode { node: NodeId(wire.node), spki: SpkiHash(spki), api_address })
 }

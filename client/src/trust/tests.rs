@@ -1,21 +1,21 @@
-//! Refusals of trust documents, and the cache's memory.
+//! Tests trust document verification and the cache's rollback protection.
 
 use types::{ClusterId, NodeId, TrustDomain};
 
 use super::*;
 use crate::Address;
 
-fn statement(sequence: u64) -> Statement {
-    Statement {
+fn statement(sequence: u64) -> TrustStatement {
+    TrustStatement {
         cluster_id: ClusterId([7; 16]),
         generation: 1,
         sequence,
         nodes: vec![TrustedNode {
             node: NodeId(1),
             spki: SpkiHash([1; 32]),
-            api_address: Address::parse("127.0.0.1:7443").expect("an address"),
+            api_address: Address::parse("127.0.0.1:7443").expect("valid address"),
         }],
-        trust_domain: TrustDomain::parse("dev.chancery").expect("a domain"),
+        trust_domain: TrustDomain::parse("dev.chancery").expect("valid trust domain"),
         x509_authorities: vec![vec![1, 2, 3]],
     }
 }
@@ -25,62 +25,63 @@ fn pin(key: &P256Signer) -> SpkiHash {
 }
 
 #[test]
-fn what_the_cluster_key_signs_is_read_back() {
+fn signed_document_round_trips() {
     let key = P256Signer::generate();
     let document = TrustDocument::verify(sign(&statement(5), &key), pin(&key)).expect("verifies");
     assert_eq!(document.statement(), &statement(5));
     assert_eq!(document.pins().collect::<Vec<_>>(), [SpkiHash([1; 32])]);
-    document.check_lists(SpkiHash([1; 32])).expect("is listed");
-    assert!(matches!(document.check_lists(SpkiHash([2; 32])), Err(TrustError::ServerNotListed(_))));
+    document.check_server_listed(SpkiHash([1; 32])).expect("server is listed");
+    assert!(matches!(document.check_server_listed(SpkiHash([2; 32])), Err(TrustError::ServerNotListed(_))));
 }
 
 #[test]
-fn another_cluster_and_every_changed_byte_are_refused() {
+fn foreign_or_modified_document_is_rejected() {
     let (key, other) = (P256Signer::generate(), P256Signer::generate());
-    let good = sign(&statement(5), &key);
-    assert!(matches!(TrustDocument::verify(good.clone(), pin(&other)), Err(TrustError::OtherCluster { .. })));
-    // A forger that keeps the cluster's public key beside its own signature.
+    let valid = sign(&statement(5), &key);
+    assert!(matches!(TrustDocument::verify(valid.clone(), pin(&other)), Err(TrustError::WrongCluster { .. })));
+    // A forgery that pairs the cluster's public key with the attacker's signature.
     let forged = wire::TrustDocument { cluster_spki: key.spki_der(), ..sign(&statement(9), &other) };
     assert!(matches!(TrustDocument::verify(forged, pin(&key)), Err(TrustError::BadSignature)));
-    for at in 0..good.statement.len() {
-        let mut bad = good.clone();
-        bad.statement[at] ^= 1;
-        assert!(matches!(TrustDocument::verify(bad, pin(&key)), Err(TrustError::BadSignature)), "byte {at}");
+    for offset in 0..valid.statement.len() {
+        let mut invalid = valid.clone();
+        invalid.statement[offset] ^= 1;
+        assert!(matches!(TrustDocument::verify(invalid, pin(&key)), Err(TrustError::BadSignature)), "byte {offset}");
     }
 }
 
 #[test]
-fn a_signed_document_still_has_to_be_well_formed() {
+fn signed_but_malformed_document_is_rejected() {
     let key = P256Signer::generate();
-    let no_nodes = Statement { nodes: Vec::new(), ..statement(1) };
-    let too_many = Statement { x509_authorities: vec![Vec::new(); 17], ..statement(1) };
-    for bad in [no_nodes, too_many] {
-        assert!(matches!(TrustDocument::verify(sign(&bad, &key), pin(&key)), Err(TrustError::Malformed(_))));
+    let no_nodes = TrustStatement { nodes: Vec::new(), ..statement(1) };
+    let too_many = TrustStatement { x509_authorities: vec![Vec::new(); 17], ..statement(1) };
+    for invalid in [no_nodes, too_many] {
+        assert!(matches!(TrustDocument::verify(sign(&invalid, &key), pin(&key)), Err(TrustError::Malformed(_))));
     }
 }
 
 #[test]
-fn the_cache_refuses_what_is_older_and_keeps_what_is_newer() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let cache = TrustCache::at(folder.path().join("trust.json"));
+fn cache_rejects_older_and_stores_newer_documents() {
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let cache = TrustCache::new(dir.path().join("trust.json"));
     let key = P256Signer::generate();
-    let document = |statement: Statement| TrustDocument::verify(sign(&statement, &key), pin(&key)).expect("verifies");
+    let document =
+        |statement: TrustStatement| TrustDocument::verify(sign(&statement, &key), pin(&key)).expect("verifies");
 
-    assert!(cache.load(pin(&key)).expect("no file is no error").is_none());
+    assert!(cache.load(pin(&key)).expect("a missing file is not an error").is_none());
     cache.store(&document(statement(5)), pin(&key)).expect("stores");
-    cache.store(&document(statement(5)), pin(&key)).expect("the same again is fine");
-    assert!(matches!(cache.store(&document(statement(4)), pin(&key)), Err(TrustError::Older { .. })));
-    let restored = Statement { generation: 2, ..statement(1) };
-    cache.store(&document(restored), pin(&key)).expect("a later generation is newer whatever its sequence");
-    let loaded = cache.load(pin(&key)).expect("loads").expect("is there");
-    assert_eq!(loaded.statement().order(), (2, 1));
-    assert!(matches!(cache.load(SpkiHash([0; 32])), Err(TrustError::OtherCluster { .. })));
+    cache.store(&document(statement(5)), pin(&key)).expect("storing the same document again succeeds");
+    assert!(matches!(cache.store(&document(statement(4)), pin(&key)), Err(TrustError::Outdated { .. })));
+    let restored = TrustStatement { generation: 2, ..statement(1) };
+    cache.store(&document(restored), pin(&key)).expect("a later generation is newer regardless of its sequence");
+    let loaded = cache.load(pin(&key)).expect("loads").expect("cached document");
+    assert_eq!(loaded.statement().version(), (2, 1));
+    assert!(matches!(cache.load(SpkiHash([0; 32])), Err(TrustError::WrongCluster { .. })));
 }
 
 #[test]
-fn a_damaged_cache_is_an_error_and_stays() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let cache = TrustCache::at(folder.path().join("trust.json"));
+fn corrupt_cache_fails_and_is_not_deleted() {
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let cache = TrustCache::new(dir.path().join("trust.json"));
     crate::private_file::write(cache.path(), b"{").expect("writes");
     let key = P256Signer::generate();
     assert!(matches!(cache.load(pin(&key)), Err(TrustError::Cache(_))));

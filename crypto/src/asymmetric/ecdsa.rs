@@ -1,5 +1,5 @@
-//! ECDSA (FIPS 186-5) over P-256 and P-384, each with the hash of its own strength. AWS-LC mixes key, message and random bytes into the
-//! nonce, so that a weak random source alone does not give the key away.
+//! ECDSA (FIPS 186-5) over P-256 with SHA-256 and P-384 with SHA-384. AWS-LC derives the nonce from the key, the
+//! message and random bytes, so a weak random source alone does not leak the key.
 
 use aws_lc_rs::encoding::AsDer as _;
 use aws_lc_rs::rand::SystemRandom;
@@ -8,10 +8,10 @@ use aws_lc_rs::signature::{
     EcdsaKeyPair, EcdsaSigningAlgorithm, KeyPair as _, VerificationAlgorithm,
 };
 
-use super::{HashFunction, NewPair, Signed, imported};
-use crate::{SecretBytes, Unverified};
+use super::{EncodedKeyPair, HashFunction, SignatureInput, import_digest};
+use crate::{SecretBytes, VerificationError};
 
-/// A curve with its hash.
+/// A curve and the hash function used with it.
 pub(super) struct Curve {
     signing: &'static EcdsaSigningAlgorithm,
     pub(super) verification: &'static dyn VerificationAlgorithm,
@@ -31,39 +31,39 @@ pub(super) static P384: Curve = Curve {
 };
 
 impl Curve {
-    pub(super) fn generate(&self) -> Result<NewPair, Unverified> {
-        written(&EcdsaKeyPair::generate(self.signing).map_err(|_| Unverified)?)
+    pub(super) fn generate(&self) -> Result<EncodedKeyPair, VerificationError> {
+        encode_pair(&EcdsaKeyPair::generate(self.signing).map_err(|_| VerificationError)?)
     }
 
-    pub(super) fn import(&self, private: &[u8]) -> Result<NewPair, Unverified> {
-        written(&EcdsaKeyPair::from_pkcs8(self.signing, private).map_err(|_| Unverified)?)
+    pub(super) fn import(&self, private: &[u8]) -> Result<EncodedKeyPair, VerificationError> {
+        encode_pair(&EcdsaKeyPair::from_pkcs8(self.signing, private).map_err(|_| VerificationError)?)
     }
 
-    pub(super) fn import_numbers(&self, private: &[u8], public: &[u8]) -> Result<NewPair, Unverified> {
+    pub(super) fn import_components(&self, private: &[u8], public: &[u8]) -> Result<EncodedKeyPair, VerificationError> {
         let pair = EcdsaKeyPair::from_private_key_and_public_key(self.signing, private, public);
-        written(&pair.map_err(|_| Unverified)?)
+        encode_pair(&pair.map_err(|_| VerificationError)?)
     }
 
-    pub(super) fn public_of(&self, private: &[u8]) -> Result<Vec<u8>, Unverified> {
-        let pair = EcdsaKeyPair::from_pkcs8(self.signing, private).map_err(|_| Unverified)?;
-        Ok(pair.public_key().as_der().map_err(|_| Unverified)?.as_ref().to_vec())
+    pub(super) fn public_key(&self, private: &[u8]) -> Result<Vec<u8>, VerificationError> {
+        let pair = EcdsaKeyPair::from_pkcs8(self.signing, private).map_err(|_| VerificationError)?;
+        Ok(pair.public_key().as_der().map_err(|_| VerificationError)?.as_ref().to_vec())
     }
 
-    pub(super) fn sign(&self, private: &[u8], signed: Signed<'_>) -> Result<Vec<u8>, Unverified> {
-        let pair = EcdsaKeyPair::from_pkcs8(self.signing, private).map_err(|_| Unverified)?;
-        let signature = match signed {
-            // AWS-LC draws its own random bytes.
-            Signed::Message(message) => pair.sign(&SystemRandom::new(), message),
-            Signed::Digest(digest) => pair.sign_digest(&imported(self.hash, digest)?),
+    pub(super) fn sign(&self, private: &[u8], input: SignatureInput<'_>) -> Result<Vec<u8>, VerificationError> {
+        let pair = EcdsaKeyPair::from_pkcs8(self.signing, private).map_err(|_| VerificationError)?;
+        let signature = match input {
+            // AWS-LC ignores this argument and uses its own random generator.
+            SignatureInput::Message(message) => pair.sign(&SystemRandom::new(), message),
+            SignatureInput::Digest(digest) => pair.sign_digest(&import_digest(self.hash, digest)?),
         };
-        Ok(signature.map_err(|_| Unverified)?.as_ref().to_vec())
+        Ok(signature.map_err(|_| VerificationError)?.as_ref().to_vec())
     }
 }
 
-fn written(pair: &EcdsaKeyPair) -> Result<NewPair, Unverified> {
-    let private = pair.to_pkcs8v1().map_err(|_| Unverified)?;
-    let public = pair.public_key().as_der().map_err(|_| Unverified)?;
-    Ok(NewPair { private: SecretBytes::from_vec(private.as_ref().to_vec()), public: public.as_ref().to_vec() })
+fn encode_pair(pair: &EcdsaKeyPair) -> Result<EncodedKeyPair, VerificationError> {
+    let private = pair.to_pkcs8v1().map_err(|_| VerificationError)?;
+    let public = pair.public_key().as_der().map_err(|_| VerificationError)?;
+    Ok(EncodedKeyPair { private: SecretBytes::from_vec(private.as_ref().to_vec()), public: public.as_ref().to_vec() })
 }
 
 #[cfg(test)]
@@ -71,8 +71,9 @@ mod tests {
     use super::super::SignatureScheme;
     use super::*;
 
-    /// NIST CAVP, FIPS 186-3, `SigVer.rsp`: message; x, y, r and s; whether it passes. Of P-256 with SHA-256 the 4th,
-    /// 5th and 8th case, of P-384 with SHA-384 the 2nd, 12th and 7th: in the last of each the message was changed.
+    /// NIST CAVP vectors from FIPS 186-3 `SigVer.rsp`: scheme, message, `[x, y, r, s]`, and whether the signature is
+    /// valid. These are cases 4, 5 and 8 of P-256/SHA-256 and cases 2, 12 and 7 of P-384/SHA-384. The last case of each
+    /// has a modified message.
     const SIG_VER: [(SignatureScheme, &str, [&str; 4], bool); 6] = [
         (
             SignatureScheme::EcdsaP256,
@@ -158,16 +159,16 @@ mod tests {
         hex::decode(text).expect("hex")
     }
 
-    /// A SubjectPublicKeyInfo (RFC 5480 §2).
+    /// Encodes a point as a SubjectPublicKeyInfo (RFC 5480 §2).
     fn key(scheme: SignatureScheme, x: &str, y: &str) -> Vec<u8> {
-        let before = match scheme {
+        let prefix = match scheme {
             SignatureScheme::EcdsaP256 => "3059301306072a8648ce3d020106082a8648ce3d03010703420004",
             _ => "3076301006072a8648ce3d020106052b8104002203620004",
         };
-        bytes(&[before, x, y].concat())
+        bytes(&[prefix, x, y].concat())
     }
 
-    /// An integer of DER: no zeros before it but the one that says that it is positive.
+    /// Encodes a DER INTEGER, with a leading zero only if needed to keep it positive.
     fn integer(number: &str) -> Vec<u8> {
         let mut number: Vec<u8> = bytes(number).into_iter().skip_while(|byte| *byte == 0).collect();
         if number[0] >= 0x80 {
@@ -181,14 +182,14 @@ mod tests {
     }
 
     #[test]
-    fn the_answers_of_nist() {
+    fn matches_nist_vectors() {
         for (scheme, message, [x, y, r, s], passes) in SIG_VER {
             let (key, message) = (key(scheme, x, y), bytes(message));
             let signature = value(0x30, &[integer(r), integer(s)].concat());
-            let result = scheme.verify(&key, Signed::Message(&message), &signature);
+            let result = scheme.verify(&key, SignatureInput::Message(&message), &signature);
             assert_eq!(result.is_ok(), passes, "{scheme:?} {r}");
             if scheme == SignatureScheme::EcdsaP256 {
-                // What the cluster's own keys are checked with is another library's.
+                // The cluster's own keys are verified by a different library, which must agree.
                 assert_eq!(crate::sign::verify_p256_spki(&key, &message, &signature), result, "{r}");
             }
         }

@@ -1,40 +1,40 @@
-//! Ed25519 (RFC 8032), PureEdDSA: deterministic, so it needs no random bytes to sign.
+//! Ed25519 (PureEdDSA, RFC 8032). Signing is deterministic and needs no random bytes.
 
 use aws_lc_rs::encoding::AsDer as _;
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, VerificationAlgorithm};
 
-use super::{NewPair, Signed};
-use crate::{SecretBytes, Unverified};
+use super::{EncodedKeyPair, SignatureInput};
+use crate::{SecretBytes, VerificationError};
 
 pub(super) const VERIFICATION: &dyn VerificationAlgorithm = &ED25519;
 
-pub(super) fn generate() -> Result<NewPair, Unverified> {
-    written(&Ed25519KeyPair::generate().map_err(|_| Unverified)?)
+pub(super) fn generate() -> Result<EncodedKeyPair, VerificationError> {
+    encode_pair(&Ed25519KeyPair::generate().map_err(|_| VerificationError)?)
 }
 
-pub(super) fn import(private: &[u8]) -> Result<NewPair, Unverified> {
-    written(&Ed25519KeyPair::from_pkcs8(private).map_err(|_| Unverified)?)
+pub(super) fn import(private: &[u8]) -> Result<EncodedKeyPair, VerificationError> {
+    encode_pair(&Ed25519KeyPair::from_pkcs8(private).map_err(|_| VerificationError)?)
 }
 
-pub(super) fn import_numbers(seed: &[u8], public: &[u8]) -> Result<NewPair, Unverified> {
-    written(&Ed25519KeyPair::from_seed_and_public_key(seed, public).map_err(|_| Unverified)?)
+pub(super) fn import_components(seed: &[u8], public: &[u8]) -> Result<EncodedKeyPair, VerificationError> {
+    encode_pair(&Ed25519KeyPair::from_seed_and_public_key(seed, public).map_err(|_| VerificationError)?)
 }
 
-fn written(pair: &Ed25519KeyPair) -> Result<NewPair, Unverified> {
-    let private = pair.to_pkcs8v1().map_err(|_| Unverified)?;
-    let public = pair.public_key().as_der().map_err(|_| Unverified)?;
-    Ok(NewPair { private: SecretBytes::from_vec(private.as_ref().to_vec()), public: public.as_ref().to_vec() })
+fn encode_pair(pair: &Ed25519KeyPair) -> Result<EncodedKeyPair, VerificationError> {
+    let private = pair.to_pkcs8v1().map_err(|_| VerificationError)?;
+    let public = pair.public_key().as_der().map_err(|_| VerificationError)?;
+    Ok(EncodedKeyPair { private: SecretBytes::from_vec(private.as_ref().to_vec()), public: public.as_ref().to_vec() })
 }
 
-pub(super) fn public_of(private: &[u8]) -> Result<Vec<u8>, Unverified> {
-    let pair = Ed25519KeyPair::from_pkcs8(private).map_err(|_| Unverified)?;
-    Ok(pair.public_key().as_der().map_err(|_| Unverified)?.as_ref().to_vec())
+pub(super) fn public_key(private: &[u8]) -> Result<Vec<u8>, VerificationError> {
+    let pair = Ed25519KeyPair::from_pkcs8(private).map_err(|_| VerificationError)?;
+    Ok(pair.public_key().as_der().map_err(|_| VerificationError)?.as_ref().to_vec())
 }
 
-pub(super) fn sign(private: &[u8], signed: Signed<'_>) -> Result<Vec<u8>, Unverified> {
-    let Signed::Message(message) = signed else { return Err(Unverified) };
-    let pair = Ed25519KeyPair::from_pkcs8(private).map_err(|_| Unverified)?;
-    Ok(pair.try_sign(message).map_err(|_| Unverified)?.as_ref().to_vec())
+pub(super) fn sign(private: &[u8], input: SignatureInput<'_>) -> Result<Vec<u8>, VerificationError> {
+    let SignatureInput::Message(message) = input else { return Err(VerificationError) };
+    let pair = Ed25519KeyPair::from_pkcs8(private).map_err(|_| VerificationError)?;
+    Ok(pair.try_sign(message).map_err(|_| VerificationError)?.as_ref().to_vec())
 }
 
 #[cfg(test)]
@@ -42,12 +42,12 @@ mod tests {
     use super::*;
     use crate::asymmetric::SignatureScheme::Ed25519;
 
-    /// NIST ACVP, FIPS 186-5, the sample `EDDSA-SigGen-1.0` at revision 203f667c: d and Q of group 1.
+    /// d and Q of group 1 in the NIST ACVP sample `EDDSA-SigGen-1.0` (FIPS 186-5), at revision 203f667c.
     const KEY: [&str; 2] = [
         "294849a3e89029c6028eed4b87cf6a1535533aa0bcf9341b5350b27e5ba6076a",
         "7a4f761e8e2a8279890e6ba8049dfd556766597a5cddb806a147da1352366ca5",
     ];
-    /// Message and signature of its cases 1 and 2.
+    /// Message and signature of cases 1 and 2 of the same sample.
     const SIG_GEN: [[&str; 2]; 2] = [
         [
             "47892e46d6f61a472510ab302a6dcecd08692daa772e02eccee1fba3809ec6976c2d8ff130ddd45738ecbc618930e32a\
@@ -66,13 +66,13 @@ mod tests {
     ];
 
     #[test]
-    fn the_answers_of_nist() {
+    fn matches_nist_vectors() {
         let bytes = |text: &str| hex::decode(text).expect("hex");
         let [seed, public] = KEY.map(bytes);
-        let pair = import_numbers(&seed, &public).expect("belong together");
+        let pair = import_components(&seed, &public).expect("seed matches public key");
         for [message, signature] in SIG_GEN.map(|case| case.map(bytes)) {
-            assert_eq!(Ed25519.verify(&pair.public, Signed::Message(&message), &signature), Ok(()));
-            assert_eq!(Ed25519.sign(pair.private.expose(), Signed::Message(&message)), Ok(signature));
+            assert_eq!(Ed25519.verify(&pair.public, SignatureInput::Message(&message), &signature), Ok(()));
+            assert_eq!(Ed25519.sign(pair.private.expose(), SignatureInput::Message(&message)), Ok(signature));
         }
     }
 }

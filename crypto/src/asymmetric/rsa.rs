@@ -1,5 +1,5 @@
-//! RSA (RFC 8017): PSS and PKCS#1 v1.5 signatures, OAEP encryption with SHA-256. AWS-LC blinds each private operation and checks its
-//! result with the public key, so that neither its duration nor a fault gives the key away.
+//! RSA (RFC 8017): PSS and PKCS#1 v1.5 signatures, and OAEP encryption with SHA-256. AWS-LC blinds each private-key
+//! operation and checks the result with the public key, which protects against timing and fault attacks.
 
 use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::rand::SystemRandom;
@@ -13,64 +13,65 @@ use aws_lc_rs::signature::{
     RSA_PSS_SHA256, RSA_PSS_SHA384, RSA_PSS_SHA512, RsaEncoding, RsaPssSaltLength, VerificationAlgorithm,
 };
 
-use super::{HashFunction, NewPair, Signed, imported};
-use crate::{SecretBytes, TooLong, Unverified};
+use super::{EncodedKeyPair, HashFunction, SignatureInput, import_digest};
+use crate::{LengthError, SecretBytes, VerificationError};
 
-/// 65,537.
+/// The public exponent, 65,537.
 const EXPONENT: [u8; 3] = [1, 0, 1];
 
-/// Draws a pair of that size.
-pub(super) fn generate(size: KeySize) -> Result<NewPair, Unverified> {
-    written(size, &KeyPair::generate(size).map_err(|_| Unverified)?)
+/// Generates a key pair of the given size.
+pub(super) fn generate(size: KeySize) -> Result<EncodedKeyPair, VerificationError> {
+    encode_pair(size, &KeyPair::generate(size).map_err(|_| VerificationError)?)
 }
 
-pub(super) fn import(size: KeySize, private: &[u8]) -> Result<NewPair, Unverified> {
-    written(size, &KeyPair::from_pkcs8(private).map_err(|_| Unverified)?)
+pub(super) fn import(size: KeySize, private: &[u8]) -> Result<EncodedKeyPair, VerificationError> {
+    encode_pair(size, &KeyPair::from_pkcs8(private).map_err(|_| VerificationError)?)
 }
 
-pub(super) fn import_numbers(size: KeySize, numbers: [&[u8]; 8]) -> Result<NewPair, Unverified> {
-    let [n, e, d, p, q, dp, dq, inverse] = numbers;
-    let numbers =
+pub(super) fn import_components(size: KeySize, components: [&[u8]; 8]) -> Result<EncodedKeyPair, VerificationError> {
+    let [n, e, d, p, q, dp, dq, inverse] = components;
+    let components =
         KeyPairComponents { public_key: PublicKeyComponents { n, e }, d, p, q, dP: dp, dQ: dq, qInv: inverse };
-    written(size, &KeyPair::from_components(&numbers).map_err(|_| Unverified)?)
+    encode_pair(size, &KeyPair::from_components(&components).map_err(|_| VerificationError)?)
 }
 
-/// Whoever made it, its modulus has exactly so many bits and its exponent is the one that every key here has.
-fn written(size: KeySize, pair: &KeyPair) -> Result<NewPair, Unverified> {
-    let private: Pkcs8V1Der<'_> = pair.as_der().map_err(|_| Unverified)?;
-    let public: PublicKeyX509Der<'_> = pair.public_key().as_der().map_err(|_| Unverified)?;
-    let (modulus, exponent) = rsa_numbers(public.as_ref()).ok_or(Unverified)?;
+/// Encodes a generated or imported pair, after checking that the modulus has exactly `size` bits and the exponent is
+/// 65,537.
+fn encode_pair(size: KeySize, pair: &KeyPair) -> Result<EncodedKeyPair, VerificationError> {
+    let private: Pkcs8V1Der<'_> = pair.as_der().map_err(|_| VerificationError)?;
+    let public: PublicKeyX509Der<'_> = pair.public_key().as_der().map_err(|_| VerificationError)?;
+    let (modulus, exponent) = rsa_components(public.as_ref()).ok_or(VerificationError)?;
     if modulus.len() != size.len() || modulus.first().is_none_or(|first| *first < 0x80) || exponent != EXPONENT {
-        return Err(Unverified);
+        return Err(VerificationError);
     }
-    Ok(NewPair { private: SecretBytes::from_vec(private.as_ref().to_vec()), public: public.as_ref().to_vec() })
+    Ok(EncodedKeyPair { private: SecretBytes::from_vec(private.as_ref().to_vec()), public: public.as_ref().to_vec() })
 }
 
-/// The public half, if the key is of that size.
-pub(super) fn public_of(size: KeySize, private: &[u8]) -> Result<Vec<u8>, Unverified> {
-    let pair = KeyPair::from_pkcs8(private).map_err(|_| Unverified)?;
-    let public: PublicKeyX509Der<'_> = pair.public_key().as_der().map_err(|_| Unverified)?;
-    (pair.public_modulus_len() == size.len()).then(|| public.as_ref().to_vec()).ok_or(Unverified)
+/// Returns the public key, or an error if the key has a different size.
+pub(super) fn public_key(size: KeySize, private: &[u8]) -> Result<Vec<u8>, VerificationError> {
+    let pair = KeyPair::from_pkcs8(private).map_err(|_| VerificationError)?;
+    let public: PublicKeyX509Der<'_> = pair.public_key().as_der().map_err(|_| VerificationError)?;
+    (pair.public_modulus_len() == size.len()).then(|| public.as_ref().to_vec()).ok_or(VerificationError)
 }
 
-/// Signs; the encoding and the hash are one scheme's.
+/// Signs the input. `encoding` and `hash` must belong to the same scheme.
 pub(super) fn sign(
     (encoding, hash): (&'static dyn RsaEncoding, HashFunction),
     private: &[u8],
-    signed: Signed<'_>,
-) -> Result<Vec<u8>, Unverified> {
-    let pair = KeyPair::from_pkcs8(private).map_err(|_| Unverified)?;
+    input: SignatureInput<'_>,
+) -> Result<Vec<u8>, VerificationError> {
+    let pair = KeyPair::from_pkcs8(private).map_err(|_| VerificationError)?;
     let mut signature = vec![0; pair.public_modulus_len()];
-    match signed {
-        // AWS-LC draws its own random bytes.
-        Signed::Message(message) => pair.sign(encoding, &SystemRandom::new(), message, &mut signature),
-        Signed::Digest(digest) => pair.sign_digest(encoding, &imported(hash, digest)?, &mut signature),
+    match input {
+        // AWS-LC ignores this argument and uses its own random generator.
+        SignatureInput::Message(message) => pair.sign(encoding, &SystemRandom::new(), message, &mut signature),
+        SignatureInput::Digest(digest) => pair.sign_digest(encoding, &import_digest(hash, digest)?, &mut signature),
     }
-    .map_err(|_| Unverified)?;
+    .map_err(|_| VerificationError)?;
     Ok(signature)
 }
 
-/// How PSS signs and verifies with a hash.
+/// Returns the PSS signing and verification algorithms for a hash function.
 pub(super) const fn pss(hash: HashFunction) -> (&'static dyn RsaEncoding, &'static dyn VerificationAlgorithm) {
     match hash {
         HashFunction::Sha256 => (&RSA_PSS_SHA256, &RSA_PSS_2048_8192_SHA256),
@@ -79,7 +80,7 @@ pub(super) const fn pss(hash: HashFunction) -> (&'static dyn RsaEncoding, &'stat
     }
 }
 
-/// Verification of PSS signatures whose salt fills the modulus.
+/// Returns the algorithm that verifies PSS signatures with the maximum salt length.
 pub(super) const fn pss_max_salt(hash: HashFunction) -> &'static dyn VerificationAlgorithm {
     match hash {
         HashFunction::Sha256 => &const { RSA_PSS_2048_8192_SHA256.with_pss_salt_length(RsaPssSaltLength::Max) },
@@ -88,7 +89,7 @@ pub(super) const fn pss_max_salt(hash: HashFunction) -> &'static dyn Verificatio
     }
 }
 
-/// How PKCS#1 v1.5 does.
+/// Returns the PKCS#1 v1.5 signing and verification algorithms for a hash function.
 pub(super) const fn pkcs1(hash: HashFunction) -> (&'static dyn RsaEncoding, &'static dyn VerificationAlgorithm) {
     match hash {
         HashFunction::Sha256 => (&RSA_PKCS1_SHA256, &RSA_PKCS1_2048_8192_SHA256),
@@ -97,57 +98,62 @@ pub(super) const fn pkcs1(hash: HashFunction) -> (&'static dyn RsaEncoding, &'st
     }
 }
 
-/// Encrypts to the key in a DER SubjectPublicKeyInfo: RSAES-OAEP with SHA-256 and MGF1-SHA-256 (RFC 8017 §7.1).
+/// Encrypts to a DER SubjectPublicKeyInfo using RSAES-OAEP with SHA-256 and MGF1-SHA-256 (RFC 8017 §7.1).
 ///
 /// # Errors
-/// When it is no RSA key of at least 2,048 bits, or the plaintext is longer than the modulus less 66 bytes.
-pub fn oaep_encrypt(public: &[u8], label: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, TooLong> {
+/// Fails if the key is not an RSA key of at least 2,048 bits, or the plaintext is longer than the modulus minus 66
+/// bytes.
+pub fn oaep_encrypt(public: &[u8], label: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, LengthError> {
     let key =
         PublicEncryptingKey::from_der(public).and_then(|key| OaepPublicEncryptingKey::new(key).map_err(Into::into));
-    let key = key.map_err(|_| TooLong)?;
+    let key = key.map_err(|_| LengthError)?;
     let mut out = vec![0; key.ciphertext_size()];
-    let sealed = key.encrypt(&OAEP_SHA256_MGF1SHA256, plaintext, &mut out, given(label)).map_err(|_| TooLong)?;
-    Ok(sealed.to_vec())
+    let ciphertext =
+        key.encrypt(&OAEP_SHA256_MGF1SHA256, plaintext, &mut out, non_empty(label)).map_err(|_| LengthError)?;
+    Ok(ciphertext.to_vec())
 }
 
-/// Opens what [`oaep_encrypt`] made, with a private key in PKCS#8 and the same label.
+/// Decrypts the output of [`oaep_encrypt`] with a PKCS#8 private key and the same label.
 ///
 /// # Errors
-/// When it does not open; why not is told to nobody (Manger 2001).
-pub fn oaep_decrypt(private: &[u8], label: &[u8], ciphertext: &[u8]) -> Result<SecretBytes, Unverified> {
-    let (opened, rest) = oaep_decrypt_front(private, label, ciphertext)?;
-    rest.is_empty().then_some(opened).ok_or(Unverified)
+/// Fails if decryption fails. The error does not reveal the cause, which would be an oracle (Manger 2001).
+pub fn oaep_decrypt(private: &[u8], label: &[u8], ciphertext: &[u8]) -> Result<SecretBytes, VerificationError> {
+    let (plaintext, rest) = oaep_decrypt_prefix(private, label, ciphertext)?;
+    rest.is_empty().then_some(plaintext).ok_or(VerificationError)
 }
 
-/// The same of a ciphertext that something follows, which is given back.
+/// Decrypts the OAEP ciphertext at the start of `bytes`, and returns the plaintext and the remaining bytes.
 ///
 /// # Errors
-/// As [`oaep_decrypt`].
-pub(crate) fn oaep_decrypt_front<'a>(
+/// Fails if decryption fails, like [`oaep_decrypt`].
+pub(crate) fn oaep_decrypt_prefix<'a>(
     private: &[u8],
     label: &[u8],
     bytes: &'a [u8],
-) -> Result<(SecretBytes, &'a [u8]), Unverified> {
-    let key = PrivateDecryptingKey::from_pkcs8(private).map_err(|_| Unverified)?;
-    let (ciphertext, rest) = bytes.split_at_checked(key.key_size_bytes()).ok_or(Unverified)?;
-    let key = OaepPrivateDecryptingKey::new(key).map_err(|_| Unverified)?;
+) -> Result<(SecretBytes, &'a [u8]), VerificationError> {
+    let key = PrivateDecryptingKey::from_pkcs8(private).map_err(|_| VerificationError)?;
+    let (ciphertext, rest) = bytes.split_at_checked(key.key_size_bytes()).ok_or(VerificationError)?;
+    let key = OaepPrivateDecryptingKey::new(key).map_err(|_| VerificationError)?;
     let mut out = SecretBytes::from_vec(vec![0; key.min_output_size()]);
-    let len =
-        key.decrypt(&OAEP_SHA256_MGF1SHA256, ciphertext, out.expose_mut(), given(label)).map(|opened| opened.len());
-    out.truncate(len.map_err(|_| Unverified)?);
+    let len = key
+        .decrypt(&OAEP_SHA256_MGF1SHA256, ciphertext, out.expose_mut(), non_empty(label))
+        .map(|plaintext| plaintext.len());
+    out.truncate(len.map_err(|_| VerificationError)?);
     Ok((out, rest))
 }
 
-/// The RSA key of at least 2,048 bits in a DER SubjectPublicKeyInfo, written anew: one key has one form, and so one hash, whatever stands around it.
+/// Re-encodes a DER SubjectPublicKeyInfo canonically, so that a key always has the same hash. Returns `None` unless it
+/// is an RSA key of at least 2,048 bits.
 #[must_use]
-pub fn rsa_public(given: &[u8]) -> Option<Vec<u8>> {
-    let public: PublicKeyX509Der<'_> = PublicEncryptingKey::from_der(given).ok()?.as_der().ok()?;
+pub fn canonical_rsa_spki(spki: &[u8]) -> Option<Vec<u8>> {
+    let public: PublicKeyX509Der<'_> = PublicEncryptingKey::from_der(spki).ok()?.as_der().ok()?;
     Some(public.as_ref().to_vec())
 }
 
-/// Modulus and exponent of the RSA key in a DER SubjectPublicKeyInfo, big-endian without leading zeros; `None` when it is none.
+/// Returns the modulus and exponent in a DER SubjectPublicKeyInfo, big-endian without leading zeros, or `None` if it is
+/// not an RSA key.
 #[must_use]
-pub fn rsa_numbers(public: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+pub fn rsa_components(public: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let key = PublicKey::from_der(public).ok()?;
     let trimmed = |bytes: &[u8]| bytes.iter().copied().skip_while(|byte| *byte == 0).collect();
     Some((
@@ -156,7 +162,7 @@ pub fn rsa_numbers(public: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     ))
 }
 
-fn given(label: &[u8]) -> Option<&[u8]> {
+fn non_empty(label: &[u8]) -> Option<&[u8]> {
     Some(label).filter(|label| !label.is_empty())
 }
 
@@ -165,8 +171,8 @@ mod tests {
     use super::super::SignatureScheme;
     use super::*;
 
-    /// Keys as SubjectPublicKeyInfo (RFC 8017 appendix A.1): what stands before the modulus, n, what stands before the
-    /// exponent, e.
+    /// A SubjectPublicKeyInfo (RFC 8017 appendix A.1) in four parts: the DER prefix, n, the exponent's DER header, and
+    /// e.
     const KEY_2048: [&str; 4] = [
         "30820122300d06092a864886f70d01010105000382010f003082010a0282010100",
         "cea80475324c1dc8347827818da58bac069d3419c614a6ea1ac6a3b510dcd72cc516954905e9fef908d45e13006adf27d467\
@@ -192,8 +198,8 @@ mod tests {
         "1415a7",
     ];
 
-    /// NIST CAVP, FIPS 186-3: message and signature, the first of each hash under the key. Of `SigGen15_186-3.txt`, and
-    /// of `SigGenPSS_186-3.txt` where the salt is as long as the hash.
+    /// NIST CAVP vectors (FIPS 186-3): the first message and signature for each hash and key, from `SigGen15_186-3.txt`
+    /// and from the cases in `SigGenPSS_186-3.txt` whose salt is as long as the hash.
     const SIG_GEN: [(SignatureScheme, [&str; 4], &str, &str); 5] = [
         (
             SignatureScheme::RsaPkcs1(HashFunction::Sha256),
@@ -267,34 +273,35 @@ mod tests {
     ];
 
     #[test]
-    fn the_answers_of_nist() {
+    fn matches_nist_vectors() {
         let bytes = |text: &str| hex::decode(text).expect("hex");
         for (scheme, key, message, signature) in SIG_GEN {
             let (key, message) = (bytes(&key.concat()), bytes(message));
-            assert_eq!(scheme.verify(&key, Signed::Message(&message), &bytes(signature)), Ok(()), "{scheme:?}");
+            assert_eq!(scheme.verify(&key, SignatureInput::Message(&message), &bytes(signature)), Ok(()), "{scheme:?}");
         }
     }
 
     #[test]
-    fn what_was_encrypted_to_a_key_opens_with_it_and_its_label_only() {
-        let (pair, other) = (generate(KeySize::Rsa2048).expect("draws"), generate(KeySize::Rsa2048).expect("draws"));
-        let sealed = oaep_encrypt(&pair.public, b"label", b"secret").expect("encrypts");
-        assert_eq!(sealed.len(), 256);
-        assert_eq!(oaep_decrypt(pair.private.expose(), b"label", &sealed).expect("opens").expose(), b"secret");
-        assert!(oaep_decrypt(pair.private.expose(), b"", &sealed).is_err());
-        assert!(oaep_decrypt(other.private.expose(), b"label", &sealed).is_err());
-        assert!(oaep_decrypt(pair.private.expose(), b"label", &sealed[1..]).is_err());
+    fn oaep_requires_matching_key_and_label() {
+        let (pair, other) =
+            (generate(KeySize::Rsa2048).expect("generates"), generate(KeySize::Rsa2048).expect("generates"));
+        let ciphertext = oaep_encrypt(&pair.public, b"label", b"secret").expect("encrypts");
+        assert_eq!(ciphertext.len(), 256);
+        assert_eq!(oaep_decrypt(pair.private.expose(), b"label", &ciphertext).expect("opens").expose(), b"secret");
+        assert!(oaep_decrypt(pair.private.expose(), b"", &ciphertext).is_err());
+        assert!(oaep_decrypt(other.private.expose(), b"label", &ciphertext).is_err());
+        assert!(oaep_decrypt(pair.private.expose(), b"label", &ciphertext[1..]).is_err());
         assert!(oaep_encrypt(&pair.public, b"", &[0; 190]).is_ok());
-        assert!(oaep_encrypt(&pair.public, b"", &[0; 191]).is_err(), "66 bytes less than the modulus");
+        assert!(oaep_encrypt(&pair.public, b"", &[0; 191]).is_err(), "the limit is the modulus size minus 66 bytes");
         assert!(oaep_encrypt(b"no key", b"", b"").is_err());
     }
 
     #[test]
-    fn sizes_are_those_asked_for() {
+    fn generated_keys_have_requested_size() {
         for (kind, bytes) in [(KeySize::Rsa2048, 256), (KeySize::Rsa3072, 384)] {
-            let (n, e) = rsa_numbers(&generate(kind).expect("draws").public).expect("an RSA key");
+            let (n, e) = rsa_components(&generate(kind).expect("generates").public).expect("valid RSA key");
             assert_eq!((n.len(), e.as_slice(), n[0] >> 7), (bytes, &[1, 0, 1][..], 1));
         }
-        assert!(rsa_numbers(&super::super::ed25519::generate().expect("draws").public).is_none());
+        assert!(rsa_components(&super::super::ed25519::generate().expect("generates").public).is_none());
     }
 }

@@ -34,7 +34,7 @@ fn private_keys_are_read_in_every_format() {
     let p256 = ["p256.key", "p256-sec1.key", "p256-sec1.der", "p256-pkcs8.der"].as_slice();
     let rsa = ["rsa2048.key", "rsa2048-pkcs1.key", "rsa2048-pkcs1.der", "pkcs12-key.pem", "pkcs12-all.pem"].as_slice();
     for (kind, public, names) in [(KeyType::P256, "p256.pub", p256), (KeyType::Rsa2048, "rsa2048.pub", rsa)] {
-        let public = public_key(&fixture(public)).expect("a public key");
+        let public = public_key(&fixture(public)).expect("valid public key");
         for name in names {
             for file in variants(fixture(name)) {
                 assert!(is_pem_or_der(&file), "{name}");
@@ -66,7 +66,7 @@ fn unusable_private_keys_have_specific_errors() {
 }
 
 #[test]
-fn only_the_request_is_returned() {
+fn request_is_extracted_from_mixed_file() {
     let (key, request) = (text("rsa2048.key"), text("rsa2048.csr"));
     let der = fixture("rsa2048-csr.der");
     for file in [
@@ -84,7 +84,7 @@ fn only_the_request_is_returned() {
 }
 
 #[test]
-fn a_private_key_is_never_returned_as_something_public() {
+fn private_key_is_never_returned_as_public() {
     let mislabeled = ["CERTIFICATE REQUEST", "CERTIFICATE", "PUBLIC KEY"]
         .map(|label| text("p256.key").replace("PRIVATE KEY", label).into_bytes());
     let keys = ["p256.key", "p256-sec1.der", "p256-pkcs8.der", "rsa2048-pkcs1.der", "localhost.p12"].map(fixture);

@@ -1,12 +1,13 @@
-//! What unprivileged processes, the kubelet and the cluster send to an agent.
+//! Fuzz targets for input that an agent receives from unprivileged processes, the kubelet and the cluster.
 
 use prost::Message as _;
 use serde_json::Value;
 
-use super::{elements, field, texts};
+use super::{json_elements, json_field, text_seeds};
 use crate::engine::Target;
 
-/// A connection to the agent's socket, before the HTTP/2 library sees it: `:authority` is mended, all else passes as it came.
+/// Raw HTTP/2 bytes sent to the agent's socket. The agent rewrites `:authority` and passes everything else through
+/// unchanged.
 pub(super) const AUTHORITY: Target = Target::new("agent-authority", authority, || {
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let frame = |flags: u8, payload: &[u8]| [&[0, 0, payload.len() as u8, 1, flags, 0, 0, 0, 1], payload].concat();
@@ -19,7 +20,7 @@ pub(super) const AUTHORITY: Target = Target::new("agent-authority", authority, |
 })
 .tokens(&[b"%", b":authority", b"\x00\x00\x20\x01\x2c\x00\x00\x00\x01", b"\x7f\xff\xff\xff\xff\x0f", b"\x41"]);
 
-/// What the cluster tells an agent, and what the kernel tells it of a process.
+/// Cluster responses to an agent, and the process status reported by the kernel.
 pub(super) const CLUSTER: Target = Target::new("agent-cluster", cluster, || {
     let entry = ::proto::ca::v1::Entry {
         name: "namespaces/pay/entries/api".into(),
@@ -36,12 +37,13 @@ pub(super) const CLUSTER: Target = Target::new("agent-cluster", cluster, || {
     ]
 });
 
-/// The kubelet's list, with names and labels by whoever may make a pod. Each container holds its own copy of the labels.
-pub(super) const PODS: Target = Target::new("agent-pods", pods, || texts(&[POD_LIST, r#"{"items":[]}"#]))
+/// The kubelet's pod list. Anyone who can create a pod controls its names and labels. Each container stores its own
+/// copy of the labels, which needs extra memory.
+pub(super) const PODS: Target = Target::new("agent-pods", pods, || text_seeds(&[POD_LIST, r#"{"items":[]}"#]))
     .tokens(&[b"://", b":", b"/", b"\"labels\":{", b"\"containerID\":", b"\\u003a", b"null", b"[[[["])
     .spare_bytes(4 << 20);
 
-/// The control groups of a process, which names those below its own as it likes.
+/// A process's cgroup file. The process can give any name to cgroups below its own.
 pub(super) const CGROUP: Target = Target::new("agent-cgroup", cgroup, || {
     let id = "0f".repeat(32);
     vec![
@@ -63,79 +65,94 @@ const POD_LIST: &str = r#"{"kind":"PodList","items":[
  "status":{"ephemeralContainerStatuses":[{"name":"debug","containerID":"cri-o://0e"}]}}]}"#;
 
 fn authority(input: &[u8]) {
-    let Some((piece, bytes)) = input.split_first() else { return };
-    let mended = ::agent::fuzzing::mended(bytes, bytes.len());
+    let Some((chunk_len, bytes)) = input.split_first() else { return };
+    let rewritten = ::agent::fuzzing::rewrite_connection(bytes, bytes.len());
     assert_eq!(
-        mended,
-        ::agent::fuzzing::mended(bytes, usize::from(*piece)),
-        "what arrives in pieces is another connection"
+        rewritten,
+        ::agent::fuzzing::rewrite_connection(bytes, usize::from(*chunk_len)),
+        "output depends on how the input is chunked"
     );
-    assert_eq!(::agent::fuzzing::mended(&mended, mended.len()), mended, "a second pass changed the connection");
-    // An empty authority takes two bytes, and three once it is replaced.
-    assert!(mended.len() <= bytes.len() + bytes.len() / 2, "the connection grew by more than its placeholders");
+    assert_eq!(
+        ::agent::fuzzing::rewrite_connection(&rewritten, rewritten.len()),
+        rewritten,
+        "rewriting is not idempotent"
+    );
+    // An empty authority grows from two bytes to three when it is replaced.
+    assert!(rewritten.len() <= bytes.len() + bytes.len() / 2, "output grew by more than the placeholders");
 }
 
 fn cluster(input: &[u8]) {
-    let Some((which, bytes)) = input.split_first() else { return };
-    match which % 3 {
+    let Some((variant, bytes)) = input.split_first() else { return };
+    match variant % 3 {
         0 => {
             let state = ::proto::ca::v1::WatchResponse::decode(bytes);
             let _ = state.ok().map(|state| {
-                let most = state.entries.len();
-                assert!(::agent::fuzzing::snapshot(state).is_none_or(|read| read <= most));
+                let entry_count = state.entries.len();
+                assert!(
+                    ::agent::fuzzing::decode_snapshot(state).is_none_or(|parsed_count| parsed_count <= entry_count)
+                );
             });
         }
-        1 => drop(::proto::ca::v1::IssueX509SvidResponse::decode(bytes).ok().and_then(::agent::fuzzing::issued)),
-        _ => drop(super::text(bytes).map(::agent::fuzzing::credentials)),
+        1 => drop(
+            ::proto::ca::v1::IssueX509SvidResponse::decode(bytes).ok().and_then(::agent::fuzzing::decode_svid_expiry),
+        ),
+        _ => drop(super::text(bytes).map(::agent::fuzzing::parse_credentials)),
     }
 }
 
 fn pods(input: &[u8]) {
-    let Some(containers) = ::agent::fuzzing::listed(input) else { return };
-    // A field that is passed over may hold what no `Value` can.
+    let Some(containers) = ::agent::fuzzing::parse_pods(input) else { return };
+    // Fields that the decoder ignores may contain JSON that `Value` rejects.
     let Ok(list) = serde_json::from_slice::<Value>(input) else { return };
-    for (id, facts) in &containers {
-        let mut all = elements(field(&list, "items", 0)).iter().flat_map(|pod| containers_of(pod, id));
-        let holds = all.any(|(pod, container)| facts.iter().all(|fact| is_said(&fact.to_string(), pod, container)));
-        assert!(holds, "`{id}` is what no one pod says of it: {facts:?}");
+    for (id, selectors) in &containers {
+        let mut candidates =
+            json_elements(json_field(&list, "items", 0)).iter().flat_map(|pod| find_containers(pod, id));
+        let is_match = candidates.any(|(pod, container)| {
+            selectors.iter().all(|selector| selector_matches(&selector.to_string(), pod, container))
+        });
+        assert!(is_match, "selectors of container `{id}` match no single pod: {selectors:?}");
     }
 }
 
-/// The containers of a pod that have this id, each beside the pod.
-fn containers_of<'a>(pod: &'a Value, id: &str) -> Vec<(&'a Value, &'a Value)> {
+/// Returns a `(pod, container)` pair for each container in `pod` with this ID.
+fn find_containers<'a>(pod: &'a Value, id: &str) -> Vec<(&'a Value, &'a Value)> {
     let kinds = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
-    let status = field(pod, "status", 2);
-    let all = kinds.into_iter().enumerate().flat_map(|(place, kind)| elements(field(status, kind, place)));
+    let status = json_field(pod, "status", 2);
+    let statuses =
+        kinds.into_iter().enumerate().flat_map(|(position, kind)| json_elements(json_field(status, kind, position)));
     let has_id = |container: &&Value| {
-        let whole = field(container, "containerID", 1).as_str().unwrap_or_default();
-        whole.split_once("://").is_some_and(|(_, own)| own == id)
+        let full_id = json_field(container, "containerID", 1).as_str().unwrap_or_default();
+        full_id.split_once("://").is_some_and(|(_, short_id)| short_id == id)
     };
-    all.filter(has_id).map(|container| (pod, container)).collect()
+    statuses.filter(has_id).map(|container| (pod, container)).collect()
 }
 
-fn is_said(fact: &str, pod: &Value, container: &Value) -> bool {
-    let metadata = field(pod, "metadata", 0);
-    let parts: Vec<&str> = fact.split(':').collect();
-    let (said, value) = match parts[..] {
-        ["k8s", "pod", value] => (field(metadata, "name", 0), value),
-        ["k8s", "ns", value] => (field(metadata, "namespace", 1), value),
-        ["k8s", "label", key, value] => (&field(metadata, "labels", 2)[key], value),
-        ["k8s", "sa", value] => (field(field(pod, "spec", 1), "serviceAccountName", 0), value),
-        ["k8s", "container", value] => (field(container, "name", 0), value),
+fn selector_matches(selector: &str, pod: &Value, container: &Value) -> bool {
+    let metadata = json_field(pod, "metadata", 0);
+    let parts: Vec<&str> = selector.split(':').collect();
+    let (actual, value) = match parts[..] {
+        ["k8s", "pod", value] => (json_field(metadata, "name", 0), value),
+        ["k8s", "ns", value] => (json_field(metadata, "namespace", 1), value),
+        ["k8s", "label", key, value] => (&json_field(metadata, "labels", 2)[key], value),
+        ["k8s", "sa", value] => (json_field(json_field(pod, "spec", 1), "serviceAccountName", 0), value),
+        ["k8s", "container", value] => (json_field(container, "name", 0), value),
         _ => return false,
     };
-    said.as_str() == Some(value)
+    actual.as_str() == Some(value)
 }
 
 fn cgroup(input: &[u8]) {
     let Some(text) = super::text(input) else { return };
-    let Some(manager) = ::agent::fuzzing::manager(text) else { return };
-    let line = text.lines().find(|line| line.starts_with("0::")).expect("only cgroup v2 is believed");
-    let written = manager.to_string();
-    let name = written.strip_prefix("systemd:unit:").or_else(|| written.strip_prefix("container:id:"));
-    assert!(line.contains(name.expect("a service or a container")), "a manager that is not in the path");
-    for below in ["forged.service".to_owned(), format!("docker-{}.scope", "1e".repeat(32))] {
-        let forged = ::agent::fuzzing::manager(&format!("{line}/{below}\n"));
-        assert_eq!(forged.as_ref(), Some(&manager), "a group that the process made itself is believed");
+    let Some(manager) = ::agent::fuzzing::parse_cgroup(text) else { return };
+    let line = text.lines().find(|line| line.starts_with("0::")).expect("only cgroup v2 is trusted");
+    let selector = manager.to_string();
+    let name = selector.strip_prefix("systemd:unit:").or_else(|| selector.strip_prefix("container:id:"));
+    assert!(
+        line.contains(name.expect("manager is a systemd service or a container")),
+        "manager is not in the cgroup path"
+    );
+    for child in ["forged.service".to_owned(), format!("docker-{}.scope", "1e".repeat(32))] {
+        let forged = ::agent::fuzzing::parse_cgroup(&format!("{line}/{child}\n"));
+        assert_eq!(forged.as_ref(), Some(&manager), "a child cgroup changed the process's manager");
     }
 }

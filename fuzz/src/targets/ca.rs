@@ -1,52 +1,54 @@
-//! Requests, certificates and bundles: DER and JSON by people who want to be believed.
+//! Fuzz targets for untrusted DER and JSON: certificate requests, certificates, JWT-SVIDs and bundles.
 
 use std::sync::OnceLock;
 
 use ::ca::{
-    Authority, Bundle, Bundles, DnsName, Entry, EntrySpec, Grant, Issuer, JwtKey, Parent, Pattern, RequestedKey,
-    Selector, Serial, Step, SvidOrder, Values, certificate_request, generate_authority, self_signed, verify_peer,
+    Authority, Bundle, Bundles, DnsName, Entry, EntrySpec, Issuer, JwtKey, NamespaceGrant, Parent, Pattern,
+    RequestedKey, Selector, Serial, Step, SvidSigningRequest, TemplateValues, certificate_request, generate_authority,
+    self_signed, verify_peer,
 };
 use ::types::{NamespaceName, NodeId, Revision, Time, TrustDomain};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use super::{signer, text, texts};
+use super::{test_signer, text, text_seeds};
 use crate::engine::Target;
 
-/// PKCS#10 by a workload's agent.
+/// A PKCS#10 certificate request from a workload's agent.
 pub(super) const REQUEST: Target =
-    Target::new("ca-request", request, || vec![certificate_request(&signer()).unwrap()]).tokens(DER);
+    Target::new("ca-request", request, || vec![certificate_request(&test_signer()).unwrap()]).tokens(DER_TOKENS);
 
-/// Certificates of members, authorities, agents; one or several in a row.
+/// One or more concatenated node, authority or agent certificates.
 pub(super) const CERTIFICATE: Target = Target::new("ca-certificate", certificate, || {
-    let own = self_signed(&signer(), "operators/root", Time(60_000), Time(120_000)).unwrap();
-    vec![own.clone(), office().authority.certificate.clone(), [own.clone(), own].concat()]
+    let cert = self_signed(&test_signer(), "operators/root", Time(60_000), Time(120_000)).unwrap();
+    vec![cert.clone(), ca_fixture().authority.certificate.clone(), [cert.clone(), cert].concat()]
 })
-.tokens(DER);
+.tokens(DER_TOKENS);
 
-/// A chain by whoever presents an SVID: the only check that a peer has to pass.
+/// An X509-SVID chain presented by a peer. Chain verification is the only check that the peer must pass.
 pub(super) const PEER: Target =
-    Target::new("ca-peer", peer, || vec![office().svid.clone(), office().authority.certificate.clone()]).tokens(DER);
+    Target::new("ca-peer", peer, || vec![ca_fixture().svid.clone(), ca_fixture().authority.certificate.clone()])
+        .tokens(DER_TOKENS);
 
-/// The bundle document of another trust domain.
+/// The SPIFFE bundle of a federated trust domain.
 pub(super) const BUNDLE: Target = Target::new("ca-bundle", bundle, || {
-    vec![office().bundle.to_json().unwrap().into_bytes(), br#"{"keys":[]}"#.to_vec(), br#"{"keys":[{"kty":"EC","use":"x509-svid","x5c":[""]}],"spiffe_sequence":18446744073709551615,"spiffe_refresh_hint":18446744073709551615}"#.to_vec()]
+    vec![ca_fixture().bundle.to_json().unwrap().into_bytes(), br#"{"keys":[]}"#.to_vec(), br#"{"keys":[{"kty":"EC","use":"x509-svid","x5c":[""]}],"spiffe_sequence":18446744073709551615,"spiffe_refresh_hint":18446744073709551615}"#.to_vec()]
 })
 .tokens(&[b"\"spiffe_refresh_hint\":", b"\"spiffe_sequence\":", b"\"x5c\":[", b"\"use\":\"x509-svid\"", b"\"kty\":\"EC\"", b"[[[[", b"{\"a\":"]);
 
-/// A JWT-SVID by whoever presents one.
+/// A JWT-SVID presented by a caller.
 pub(super) const JWT: Target = Target::new("ca-jwt", jwt, || {
     let claims = r#"{"sub":"spiffe://example.org/ns/pay/api","aud":["db"],"exp":1795358300}"#;
-    let header = format!(r#"{{"alg":"ES256","kid":"{}","typ":"JWT"}}"#, token_keys().jwt_keys[0].key_id);
+    let header = format!(r#"{{"alg":"ES256","kid":"{}","typ":"JWT"}}"#, jwt_bundle().jwt_keys[0].key_id);
     let signed = [header.as_str(), claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
-    let signature = URL_SAFE_NO_PAD.encode(::crypto::jws::sign_es256(&signer(), signed.as_bytes()));
+    let signature = URL_SAFE_NO_PAD.encode(::crypto::jws::sign_es256(&test_signer(), signed.as_bytes()));
     vec![format!("{signed}.{signature}").into_bytes(), b"e30.e30.".to_vec()]
 })
 .tokens(&[b".", b"eyJ", b"e30", b"ImFsZyI6", b"==", b"bm9uZQ"]);
 
-/// DNS names, selectors and paths of registrations.
+/// DNS names, selectors and paths of registration entries.
 pub(super) const TEXT: Target = Target::new("ca-text", registration, || {
-    texts(&[
+    text_seeds(&[
         "pay.example",
         "*.pay.example",
         "unix:uid:1000",
@@ -61,7 +63,7 @@ pub(super) const TEXT: Target = Target::new("ca-text", registration, || {
 .tokens(&[b"unix:uid:", b"unix:gid:", b"unix:path:", b"unix:sha256:", b"*.", b".", b"-", b"xn--", b"/ns/pay/", b"{a}"])
 .bytes_max(600);
 
-pub(super) const DER: &[&[u8]] = &[
+pub(super) const DER_TOKENS: &[&[u8]] = &[
     b"\x30\x82",
     b"\x30\x80",
     b"\x02\x01",
@@ -73,7 +75,7 @@ pub(super) const DER: &[&[u8]] = &[
     b"\x04\x00",
 ];
 
-pub(super) struct Office {
+pub(super) struct CaFixture {
     bundle: Bundle,
     pub(super) authority: Authority,
     pub(super) svid: Vec<u8>,
@@ -81,53 +83,53 @@ pub(super) struct Office {
 
 pub(super) const NOW: Time = Time(1_795_358_000_000);
 
-/// Of a key for tokens that nobody has.
+/// Returns a placeholder JWT public key that has no known private key.
 fn jwt_point() -> Vec<u8> {
     [&[4_u8][..], &[7; 64]].concat()
 }
 
-/// One authority and one SVID by it.
-pub(super) fn office() -> &'static Office {
-    static OFFICE: OnceLock<Office> = OnceLock::new();
-    OFFICE.get_or_init(|| {
+/// Returns a shared authority, its bundle and one SVID that it issued.
+pub(super) fn ca_fixture() -> &'static CaFixture {
+    static FIXTURE: OnceLock<CaFixture> = OnceLock::new();
+    FIXTURE.get_or_init(|| {
         let domain = TrustDomain::parse("example.org").unwrap();
         let namespace = NamespaceName::parse("pay").unwrap();
-        let (key, serial) = (signer(), |byte| Serial::from_random([byte; 32]));
+        let (key, serial) = (test_signer(), |byte| Serial::from_random([byte; 32]));
         let certificate = generate_authority(NodeId(1), &domain, &key, serial(1), NOW).unwrap().into_der();
         let mut authority = Authority::generated(NodeId(1), certificate, jwt_point(), &domain, NOW).unwrap();
         authority.advance(Step::Publish, NOW, 1).unwrap();
         authority.advance(Step::Activate, NOW, 1).unwrap();
-        let grant = Grant { trust_domain: &domain, namespace: &namespace, dns_suffixes: &[] };
+        let grant = NamespaceGrant { trust_domain: &domain, namespace: &namespace, dns_suffixes: &[] };
         let id = domain.workload("/ns/pay/api").unwrap();
-        let spec = EntrySpec::new(&id, Parent::Every, [Selector::UnixUid(1000).into()]);
+        let spec = EntrySpec::new(&id, Parent::AnyAgent, [Selector::UnixUid(1000).into()]);
         let entry = Entry::new(spec, grant, NOW, Revision(1)).unwrap();
         let requested = RequestedKey::from_csr(&certificate_request(&key).unwrap()).unwrap();
-        let identity = entry.identity(&Values::default()).unwrap();
-        let order = SvidOrder { identity: &identity, grant, key: &requested, serial: serial(2), now: NOW };
-        let svid = Issuer::new(&authority, &key, NOW).unwrap().svid(&order).unwrap().certificate.der().to_vec();
-        Office { bundle: Bundle::of_authorities(domain, 7, [&authority]), authority, svid }
+        let identity = entry.identity(&TemplateValues::default()).unwrap();
+        let order = SvidSigningRequest { identity: &identity, grant, key: &requested, serial: serial(2), now: NOW };
+        let svid = Issuer::new(&authority, &key, NOW).unwrap().issue_svid(&order).unwrap().certificate.der().to_vec();
+        CaFixture { bundle: Bundle::from_authorities(domain, 7, [&authority]), authority, svid }
     })
 }
 
 fn request(input: &[u8]) {
     let Ok(key) = RequestedKey::from_csr(input) else { return };
     let spki = key.spki_der();
-    assert!(input.windows(spki.len()).any(|part| part == spki), "a key that is not in the request");
-    assert!(RequestedKey::from_csr(&[input, &[0]].concat()).is_err(), "something follows");
+    assert!(input.windows(spki.len()).any(|part| part == spki), "parsed key is not in the request");
+    assert!(RequestedKey::from_csr(&[input, &[0]].concat()).is_err(), "accepted trailing data");
 }
 
 fn certificate(input: &[u8]) {
-    let one = ::ca::spki_hash_of_cert(input);
+    let spki_hash = ::ca::spki_hash_of_cert(input);
     if let Ok(split) = ::ca::keys::split_certificates(input) {
-        let whole: Vec<u8> = split.iter().flat_map(|(der, _)| der.clone()).collect();
-        assert_eq!(whole, input, "a certificate that is not what stood there");
-        assert_eq!(one.is_ok(), split.len() == 1);
+        let joined: Vec<u8> = split.iter().flat_map(|(der, _)| der.clone()).collect();
+        assert_eq!(joined, input, "split certificates differ from the input");
+        assert_eq!(spki_hash.is_ok(), split.len() == 1);
     }
     let domain = TrustDomain::parse("example.org").unwrap();
-    if let Ok(facts) = ::ca::lint::authority(input, &domain) {
-        assert_eq!(one.ok(), Some(facts.key));
-        // An authority signs itself, and nobody has its key: only what we made is one.
-        assert_eq!(facts.key, office().authority.key, "an authority that nobody made");
+    if let Ok(facts) = ::ca::lint::check_authority(input, &domain) {
+        assert_eq!(spki_hash.ok(), Some(facts.key));
+        // Authority certificates are self-signed and the fuzzer cannot forge signatures, so only the fixture can pass.
+        assert_eq!(facts.key, ca_fixture().authority.key, "accepted a forged authority certificate");
     }
     if let Ok(authority) = Authority::generated(NodeId(1), input.to_vec(), jwt_point(), &domain, NOW) {
         assert_eq!(authority.certificate, input);
@@ -135,32 +137,32 @@ fn certificate(input: &[u8]) {
 }
 
 fn peer(input: &[u8]) {
-    let bundles = Bundles::new([office().bundle.clone()]);
+    let bundles = Bundles::new([ca_fixture().bundle.clone()]);
     let (leaf, rest) = ::ca::keys::split_certificates(input)
         .ok()
-        .filter(|all| !all.is_empty())
-        .map_or((input, &[][..]), |all| input.split_at(all[0].0.len()));
+        .filter(|certs| !certs.is_empty())
+        .map_or((input, &[][..]), |certs| input.split_at(certs[0].0.len()));
     let chain = [leaf.to_vec().into(), rest.to_vec().into()];
     let chain = if rest.is_empty() { &chain[..1] } else { &chain[..] };
     if let Ok(id) = verify_peer(chain, &bundles, NOW) {
-        assert_eq!(id.to_string(), "spiffe://example.org/ns/pay/api", "a peer whom nobody certified");
+        assert_eq!(id.to_string(), "spiffe://example.org/ns/pay/api", "accepted a forged X509-SVID");
         assert!(verify_peer(chain, &bundles, Time(0)).is_err() && verify_peer(chain, &bundles, Time::NEVER).is_err());
         assert!(verify_peer(chain, &Bundles::new([]), NOW).is_err());
     }
 }
 
-/// What one key vouches for that only the seeds are signed with.
-pub(super) fn token_keys() -> Bundle {
-    let mut bundle = Bundle::of_authorities(TrustDomain::parse("example.org").unwrap(), 7, []);
-    bundle.jwt_keys = vec![JwtKey::of_point(signer().public_point())];
+/// Returns a bundle whose only JWT key is the test key that signs the seeds.
+pub(super) fn jwt_bundle() -> Bundle {
+    let mut bundle = Bundle::from_authorities(TrustDomain::parse("example.org").unwrap(), 7, []);
+    bundle.jwt_keys = vec![JwtKey::from_point(test_signer().public_point())];
     bundle
 }
 
 fn jwt(input: &[u8]) {
     let Some(text) = text(input) else { return };
-    let keys = token_keys();
+    let keys = jwt_bundle();
     if let Ok(svid) = ::ca::jwt::verify(text, "db", &[&keys], NOW) {
-        assert_eq!(svid.spiffe_id.to_string(), "spiffe://example.org/ns/pay/api", "a token that nobody signed");
+        assert_eq!(svid.spiffe_id.to_string(), "spiffe://example.org/ns/pay/api", "accepted a forged JWT-SVID");
         for (audience, bundles, now) in [("api", &[&keys][..], NOW), ("db", &[], NOW), ("db", &[&keys], Time::NEVER)] {
             assert!(::ca::jwt::verify(text, audience, bundles, now).is_err());
         }
@@ -173,10 +175,10 @@ fn bundle(input: &[u8]) {
     let Ok(bundle) = Bundle::from_json(domain.clone(), text) else { return };
     let _ = Bundles::new([bundle.clone()]);
     assert_eq!(bundle.trust_domain, domain);
-    // What can be written is read as the same roots in the same order.
-    if let Ok(written) = bundle.to_json() {
-        let again = Bundle::from_json(domain, &written).unwrap();
-        assert_eq!((again.roots, again.sequence), (bundle.roots, bundle.sequence));
+    // An encodable bundle must round-trip with the same roots in the same order.
+    if let Ok(json) = bundle.to_json() {
+        let reparsed = Bundle::from_json(domain, &json).unwrap();
+        assert_eq!((reparsed.roots, reparsed.sequence), (bundle.roots, bundle.sequence));
     }
 }
 
@@ -193,14 +195,14 @@ fn registration(input: &[u8]) {
     }
     let domain = TrustDomain::parse("example.org").unwrap();
     let (namespace, list) = (NamespaceName::parse("pay").unwrap(), [text.to_owned()]);
-    let grant = Grant { trust_domain: &domain, namespace: &namespace, dns_suffixes: &[] };
+    let grant = NamespaceGrant { trust_domain: &domain, namespace: &namespace, dns_suffixes: &[] };
     for (selector, values) in [("unix:uid:1", vec![]), ("unix:path:/{a}", vec![("a".to_owned(), "x.y".to_owned())])] {
-        let spec = EntrySpec::parse(&domain, text, Parent::Every, &[selector.to_owned()], &[]);
+        let spec = EntrySpec::parse(&domain, text, Parent::AnyAgent, &[selector.to_owned()], &[]);
         let Ok(entry) = spec.and_then(|spec| Entry::new(spec, grant, NOW, Revision(1))) else { continue };
-        // Invariant 13, whatever the variable stands for.
-        if let Ok(identity) = entry.identity(&Values::new(values.into_iter().collect()).unwrap()) {
+        // Invariant 13: the identity stays in its namespace for any variable value.
+        if let Ok(identity) = entry.identity(&TemplateValues::new(values.into_iter().collect()).unwrap()) {
             assert!(identity.spiffe_id.is_owned_by(&namespace));
         }
     }
-    let _ = EntrySpec::parse(&domain, "/ns/pay/api", Parent::Every, &list, &list);
+    let _ = EntrySpec::parse(&domain, "/ns/pay/api", Parent::AnyAgent, &list, &list);
 }

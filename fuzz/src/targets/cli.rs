@@ -1,6 +1,7 @@
-//! Files that declare keys and entries: whoever applies one has often not written it.
+//! Fuzz targets for declarative key and entry files, which are often written by someone other than the operator who
+//! applies them.
 //!
-//! The same file twice changes nothing, and none prunes what has no owner.
+//! Applying the same file twice must change nothing, and no file may prune a resource that has no owner.
 
 use std::path::PathBuf;
 
@@ -9,29 +10,35 @@ use ::types::limits::SVID_TTL_DEFAULT;
 use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry};
 use chancery_client::proto::kms::v1::{CreateKeyRequest, Key};
 
-use super::{scratch, texts};
+use super::{scratch_dir, text_seeds};
 use crate::engine::Target;
 
-/// The file of `key apply`.
+/// The input file of `key apply`.
 pub(super) const KEYS: Target = Target::new("cli-keys", keys, || {
-    assert!(::cli::fuzzing::keys(&file(KEY_FILE.as_bytes()), PARENT, Vec::new()).is_some(), "the seed is read");
-    texts(&[KEY_FILE, "keys: {a: &a {rotation_period: none}, b: *a}", r#"{"keys":{"a":{"min_version":1}}}"#])
+    assert!(
+        ::cli::fuzzing::keys(&write_input_file(KEY_FILE.as_bytes()), PARENT, Vec::new()).is_some(),
+        "seed should parse"
+    );
+    text_seeds(&[KEY_FILE, "keys: {a: &a {rotation_period: none}, b: *a}", r#"{"keys":{"a":{"min_version":1}}}"#])
 })
-.tokens(YAML)
-.spare_bytes(ALIASES_BYTES);
+.tokens(YAML_TOKENS)
+.spare_bytes(ALIAS_EXPANSION_BYTES);
 
-/// The file of `entry apply`.
+/// The input file of `entry apply`.
 pub(super) const ENTRIES: Target = Target::new("cli-entries", entries, || {
-    assert!(::cli::fuzzing::entries(&file(ENTRY_FILE.as_bytes()), &pay(), Vec::new()).is_some(), "the seed is read");
-    texts(&[ENTRY_FILE, "entries: {a: &a {parent_agent: edge-7, svid_ttl: none, expire_time: none}, b: *a}"])
+    assert!(
+        ::cli::fuzzing::entries(&write_input_file(ENTRY_FILE.as_bytes()), &namespace(), Vec::new()).is_some(),
+        "seed should parse"
+    );
+    text_seeds(&[ENTRY_FILE, "entries: {a: &a {parent_agent: edge-7, svid_ttl: none, expire_time: none}, b: *a}"])
 })
-.tokens(YAML)
-.spare_bytes(ALIASES_BYTES);
+.tokens(YAML_TOKENS)
+.spare_bytes(ALIAS_EXPANSION_BYTES);
 
 const PARENT: &str = "namespaces/pay";
-/// An alias of a few bytes is a copy of all that it names.
-const ALIASES_BYTES: usize = 32 << 20;
-const YAML: &[&[u8]] = &[
+/// Extra memory allowance: a short YAML alias expands to a full copy of its anchor.
+const ALIAS_EXPANSION_BYTES: usize = 32 << 20;
+const YAML_TOKENS: &[&[u8]] = &[
     b"&a ",
     b"*a",
     b"<<: ",
@@ -57,7 +64,7 @@ keys:
     labels: {env: prod}
     deletion_protection: true
     waiting_period: 7d
-  releases: {algorithm: ed25519, ceiling: {uses: 10000}}
+  releases: {algorithm: ed25519, usage_limit: {uses: 10000}}
   plain:
 ";
 
@@ -78,35 +85,36 @@ entries:
     expire_time: 2027-01-01T00:00:00Z
 ";
 
-fn pay() -> NamespaceName {
+fn namespace() -> NamespaceName {
     NamespaceName::parse("pay").unwrap()
 }
 
-fn file(input: &[u8]) -> PathBuf {
-    let path = scratch().join("declared.yaml");
+fn write_input_file(input: &[u8]) -> PathBuf {
+    let path = scratch_dir().join("declared.yaml");
     std::fs::write(&path, input).unwrap();
     path
 }
 
 fn keys(input: &[u8]) {
-    let path = file(input);
+    let path = write_input_file(input);
     let Some(steps) = ::cli::fuzzing::keys(&path, PARENT, Vec::new()) else { return };
-    let mut held: Vec<Key> = steps.into_iter().map(|step| made_key(step.expect("all are new"))).collect();
-    // Under a name that no file can have declared.
-    held.push(Key { name: format!("{PARENT}/keys/no name"), ..Key::default() });
-    let again = ::cli::fuzzing::keys(&path, PARENT, held).expect("it could be a moment ago");
-    assert!(again.is_empty(), "the same file again changes something");
+    let mut existing: Vec<Key> =
+        steps.into_iter().map(|step| key_from_request(step.expect("every step should be a create"))).collect();
+    // Add an unowned key under a name that no file can declare.
+    existing.push(Key { name: format!("{PARENT}/keys/no name"), ..Key::default() });
+    let second_plan = ::cli::fuzzing::keys(&path, PARENT, existing).expect("file should parse a second time");
+    assert!(second_plan.is_empty(), "applying the file twice is not idempotent");
 }
 
-/// The key that a cluster makes of a request.
-fn made_key(request: CreateKeyRequest) -> Key {
+/// Returns the key that a cluster would create for this request.
+fn key_from_request(request: CreateKeyRequest) -> Key {
     Key {
         name: format!("{}/keys/{}", request.parent, request.key_id),
         algorithm: request.algorithm,
         rotation_period: request.rotation_period,
         rotation_jitter: request.rotation_jitter,
         rotate_after: request.rotate_after,
-        ceiling: request.ceiling,
+        usage_limit: request.usage_limit,
         labels: request.labels,
         deletion_protection: request.deletion_protection,
         exportable: request.exportable,
@@ -117,16 +125,17 @@ fn made_key(request: CreateKeyRequest) -> Key {
 }
 
 fn entries(input: &[u8]) {
-    let path = file(input);
-    let Some(steps) = ::cli::fuzzing::entries(&path, &pay(), Vec::new()) else { return };
-    let mut held: Vec<Entry> = steps.into_iter().map(|step| made_entry(step.expect("all are new"))).collect();
-    held.push(Entry { name: format!("{PARENT}/entries/no name"), ..Entry::default() });
-    let again = ::cli::fuzzing::entries(&path, &pay(), held).expect("it could be a moment ago");
-    assert!(again.is_empty(), "the same file again changes something");
+    let path = write_input_file(input);
+    let Some(steps) = ::cli::fuzzing::entries(&path, &namespace(), Vec::new()) else { return };
+    let mut existing: Vec<Entry> =
+        steps.into_iter().map(|step| entry_from_request(step.expect("every step should be a create"))).collect();
+    existing.push(Entry { name: format!("{PARENT}/entries/no name"), ..Entry::default() });
+    let second_plan = ::cli::fuzzing::entries(&path, &namespace(), existing).expect("file should parse a second time");
+    assert!(second_plan.is_empty(), "applying the file twice is not idempotent");
 }
 
-/// The entry that a cluster makes of a request.
-fn made_entry(request: CreateEntryRequest) -> Entry {
+/// Returns the entry that a cluster would create for this request.
+fn entry_from_request(request: CreateEntryRequest) -> Entry {
     let mut entry = request.entry.unwrap();
     entry.name = format!("{}/entries/{}", request.parent, request.entry_id);
     entry.selectors.sort();

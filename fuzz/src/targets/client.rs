@@ -1,20 +1,20 @@
-//! What the SDK, operators and agents are handed: tokens, trust documents, key files, addresses.
+//! Fuzz targets for input to the SDK, CLI and agent: join tokens, trust documents, key files and addresses.
 
 use ::crypto::{Secret, SecretBytes};
 use ::types::{ClusterId, NodeId, SpkiHash, Time, TokenId, TrustDomain};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_client::Address;
+use chancery_client::credentials::{Protection, decode_key, encode_key};
 use chancery_client::freshness::IndexToken;
-use chancery_client::identity::{Protection, open_key, seal_key};
 use chancery_client::token::{JoinToken, TokenKind};
-use chancery_client::trust::{self, Statement, TrustDocument, TrustedNode};
+use chancery_client::trust::{self, TrustDocument, TrustStatement, TrustedNode};
 use prost::Message as _;
 
-use super::{signer, text, texts};
+use super::{test_signer, text, text_seeds};
 use crate::engine::Target;
 
-/// Join tokens: what stands in them, with a checksum that is right.
+/// A join token payload. The target appends a valid checksum.
 pub(super) const TOKEN: Target = Target::new("client-token", token, || {
     let token = |kind, endpoint| JoinToken {
         cluster_id: ClusterId([1; 16]),
@@ -25,28 +25,29 @@ pub(super) const TOKEN: Target = Target::new("client-token", token, || {
         secret: Secret::from_bytes([4; 32]),
         expires: Time(1_795_358_000_000),
     };
-    let inside = |token: JoinToken| {
+    let payload = |token: JoinToken| {
         let bytes = URL_SAFE_NO_PAD.decode(&token.encode().unwrap().as_str()[5..]).unwrap();
         bytes[..bytes.len() - 4].to_vec()
     };
-    vec![inside(token(TokenKind::Node, "127.0.0.1:7443")), inside(token(TokenKind::Node, "[::1]:7443"))]
+    vec![payload(token(TokenKind::Node, "127.0.0.1:7443")), payload(token(TokenKind::Node, "[::1]:7443"))]
 })
 .tokens(&[b"localhost:7443", b"[::1]", b"\x80\x00", b":443"]);
 
-/// What a server that is not trusted yet hands out.
+/// A trust document from a server that is not trusted yet.
 pub(super) const TRUST: Target = Target::new("client-trust", trust_document, || {
-    let document = trust::sign(&statement(), &signer());
+    let document = trust::sign(&statement(), &test_signer());
     vec![document.encode_to_vec(), statement().encode()]
 });
 
-/// Private key files, up to where a passphrase would be needed.
+/// Private key files, up to the point where a passphrase is required.
 pub(super) const KEY_FILE: Target = Target::new("client-key-file", key_file, || {
-    let plain = seal_key(&signer(), &Protection::DangerousUnencrypted).unwrap();
-    let cheap =
+    let plain = encode_key(&test_signer(), &Protection::DangerousUnencrypted).unwrap();
+    let cheap_params =
         ::crypto::password::Params::new(8, 1, 1).or_else(|_| ::crypto::password::Params::new(19_456, 2, 1)).unwrap();
-    let sealed =
-        seal_key(&signer(), &Protection::Passphrase(&SecretBytes::from_vec(b"words".to_vec()), cheap)).unwrap();
-    vec![plain.as_bytes().to_vec(), sealed.as_bytes().to_vec()]
+    let encrypted =
+        encode_key(&test_signer(), &Protection::Encrypted(&SecretBytes::from_vec(b"words".to_vec()), cheap_params))
+            .unwrap();
+    vec![plain.as_bytes().to_vec(), encrypted.as_bytes().to_vec()]
 })
 .tokens(&[
     b"-----BEGIN ",
@@ -58,9 +59,9 @@ pub(super) const KEY_FILE: Target = Target::new("client-key-file", key_file, || 
     b"Proc-Type: 4,ENCRYPTED\n\n",
 ]);
 
-/// Addresses, index tokens, socket paths.
-pub(super) const TEXT: Target = Target::new("client-text", words, || {
-    texts(&[
+/// Addresses, index tokens and socket paths.
+pub(super) const TEXT: Target = Target::new("client-text", parse_text, || {
+    text_seeds(&[
         "127.0.0.1:7443",
         "[::1]:7443,node.example",
         "node.example:443",
@@ -74,17 +75,17 @@ pub(super) const TEXT: Target = Target::new("client-text", words, || {
 
 fn token(input: &[u8]) {
     let digest = ::crypto::hash::sha256(input);
-    let whole = [input, &digest[..4]].concat();
-    for encoded in [URL_SAFE_NO_PAD.encode(whole), String::from_utf8_lossy(input).into_owned()] {
+    let with_checksum = [input, &digest[..4]].concat();
+    for encoded in [URL_SAFE_NO_PAD.encode(with_checksum), String::from_utf8_lossy(input).into_owned()] {
         let text = format!("chy1.{encoded}");
         if let Ok(token) = JoinToken::parse(&text) {
-            assert_eq!(token.encode().unwrap().as_str(), text.trim(), "a second encoding of a token");
+            assert_eq!(token.encode().unwrap().as_str(), text.trim(), "accepted a non-canonical join token encoding");
         }
     }
 }
 
-fn statement() -> Statement {
-    Statement {
+fn statement() -> TrustStatement {
+    TrustStatement {
         cluster_id: ClusterId([1; 16]),
         generation: 1,
         sequence: 7,
@@ -99,31 +100,31 @@ fn statement() -> Statement {
 }
 
 fn trust_document(input: &[u8]) {
-    if let Ok(statement) = Statement::decode(input) {
-        assert_eq!(Statement::decode(&statement.encode()).as_ref().ok(), Some(&statement));
+    if let Ok(statement) = TrustStatement::decode(input) {
+        assert_eq!(TrustStatement::decode(&statement.encode()).as_ref().ok(), Some(&statement));
     }
     let Ok(wire) = ::proto::cluster::v1::TrustDocument::decode(input) else { return };
-    let ours = ::ca::spki_hash(&signer().spki_der());
-    if let Ok(document) = TrustDocument::verify(wire, ours) {
-        assert_eq!(*document.statement(), statement(), "a statement that nobody signed");
+    let key_hash = ::ca::spki_hash(&test_signer().spki_der());
+    if let Ok(document) = TrustDocument::verify(wire, key_hash) {
+        assert_eq!(*document.statement(), statement(), "accepted a forged trust statement");
         assert!(TrustDocument::verify(document.wire().clone(), SpkiHash([0; 32])).is_err());
     }
 }
 
 fn key_file(input: &[u8]) {
-    let asked = std::cell::Cell::new(false);
-    let nobody = || {
-        asked.set(true);
-        Err("nobody is asked".to_owned())
+    let was_prompted = std::cell::Cell::new(false);
+    let prompt = || {
+        was_prompted.set(true);
+        Err("no passphrase available".to_owned())
     };
-    if let Ok(key) = open_key(input, &nobody) {
-        assert!(!asked.get());
-        let written = seal_key(&key, &Protection::DangerousUnencrypted).unwrap();
-        assert_eq!(open_key(written.as_bytes(), &nobody).unwrap().spki_der(), key.spki_der());
+    if let Ok(key) = decode_key(input, &prompt) {
+        assert!(!was_prompted.get());
+        let encoded = encode_key(&key, &Protection::DangerousUnencrypted).unwrap();
+        assert_eq!(decode_key(encoded.as_bytes(), &prompt).unwrap().spki_der(), key.spki_der());
     }
 }
 
-fn words(input: &[u8]) {
+fn parse_text(input: &[u8]) {
     let Some(text) = text(input) else { return };
     if let Ok(address) = Address::parse(text) {
         assert_eq!(Address::parse(address.as_str()).as_ref(), Ok(&address));

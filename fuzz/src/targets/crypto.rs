@@ -1,4 +1,4 @@
-//! What is sealed to somebody, split among several, or a key.
+//! Fuzz targets for age files, sealed boxes, Shamir shares and key files.
 
 use std::io::{Read as _, Write as _};
 use std::sync::OnceLock;
@@ -9,10 +9,10 @@ use ::crypto::shamir::{self, Share};
 use ::crypto::sign::P256Signer;
 use ::crypto::{Secret, pki_file, sealed_box};
 
-use super::{text, texts};
+use super::{text, text_seeds};
 use crate::engine::Target;
 
-/// Backups as age files, by whoever has the recipient's public key.
+/// An age-encrypted backup. Anyone who has the recipient's public key can create one.
 pub(super) const AGE_FILE: Target = Target::new("crypto-age-file", age_file, age_seeds).tokens(&[
     b"age-encryption.org/v1\n",
     b"-> X25519 ",
@@ -21,33 +21,33 @@ pub(super) const AGE_FILE: Target = Target::new("crypto-age-file", age_file, age
     b"\n-> a-grease ",
 ]);
 
-/// Identities and recipients as people paste them.
+/// Age identities and recipients in text form.
 pub(super) const AGE_TEXT: Target = Target::new("crypto-age-text", age_text, || {
-    texts(&[IDENTITY, "# a comment\nAGE-SECRET-KEY-1", &identity().recipient().to_string(), "age1"])
+    text_seeds(&[IDENTITY, "# a comment\nAGE-SECRET-KEY-1", &identity().recipient().to_string(), "age1"])
 })
 .tokens(&[b"AGE-SECRET-KEY-1", b"age1", b"\n", b"# "]);
 
-/// Root keys as they are sealed.
+/// A root key in a sealed box.
 pub(super) const SEALED_BOX: Target = Target::new("crypto-sealed-box", open_box, || {
-    let public = sealed_box::public_of(&Secret::from_bytes([7; 32])).unwrap();
+    let public = sealed_box::public_key(&Secret::from_bytes([7; 32])).unwrap();
     vec![sealed_box::seal(&public, b"here", &[9; 32]).unwrap()]
 });
 
-/// Shares in any number and order.
+/// Any number of Shamir shares in any order.
 pub(super) const SHARES: Target = Target::new("crypto-shares", shares, || {
     let split = shamir::split(&Secret::from_bytes([5; 32]), 2, 3).unwrap();
     let all = split.iter().flat_map(|share| [&[share.index][..], share.value.expose()].concat());
     vec![[2].into_iter().chain(all).collect()]
 });
 
-/// Private keys of every kind.
+/// Private keys of every supported type.
 pub(super) const PRIVATE_KEY: Target = Target::new("crypto-private-key", private_key, || {
     let pairs = [KeyType::Ed25519, KeyType::P256, KeyType::P384, KeyType::Rsa2048];
-    let made = pairs.into_iter().filter_map(|kind| kind.generate().ok());
-    made.map(|pair| pair.private.expose().to_vec()).chain([include_bytes!("nobody.pk8").to_vec()]).collect()
+    let generated = pairs.into_iter().filter_map(|kind| kind.generate().ok());
+    generated.map(|pair| pair.private.expose().to_vec()).chain([include_bytes!("nobody.pk8").to_vec()]).collect()
 });
 
-/// Files of keys, certificates and certificate requests from other tools.
+/// Key, certificate and certificate request files written by other tools.
 pub(super) const PKI_FILE: Target = Target::new("crypto-pki-file", read_pki_file, || {
     vec![
         include_bytes!("../../../tests/fixtures/openssl/p256-sec1.key").to_vec(),
@@ -59,7 +59,7 @@ pub(super) const PKI_FILE: Target = Target::new("crypto-pki-file", read_pki_file
 })
 .tokens(&[b"-----BEGIN ", b"-----END ", b"-----", b"\xff\xfe", b"\xef\xbb\xbf", b"Proc-Type:"]);
 
-/// Of nobody.
+/// Age identity used only for tests.
 const IDENTITY: &str = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
 
 fn identity() -> &'static Identity {
@@ -69,18 +69,18 @@ fn identity() -> &'static Identity {
 }
 
 fn age_seeds() -> Vec<Vec<u8>> {
-    let sealed = |content: &[u8]| {
-        let mut sealing = recipients::seal(&[identity().recipient()], Vec::new()).unwrap();
-        sealing.write_all(content).unwrap();
-        sealing.finish().unwrap()
+    let encrypt = |content: &[u8]| {
+        let mut writer = recipients::encrypt(&[identity().recipient()], Vec::new()).unwrap();
+        writer.write_all(content).unwrap();
+        writer.finish().unwrap()
     };
-    vec![sealed(b""), sealed(b"a backup's body"), b"age-encryption.org/v1\n-> scrypt bm9ib2R5 22\n--- AA\n".to_vec()]
+    vec![encrypt(b""), encrypt(b"a backup's body"), b"age-encryption.org/v1\n-> scrypt bm9ib2R5 22\n--- AA\n".to_vec()]
 }
 
 fn age_file(input: &[u8]) {
-    let Ok(mut opened) = recipients::open(input, std::slice::from_ref(identity())) else { return };
+    let Ok(mut reader) = recipients::decrypt(input, std::slice::from_ref(identity())) else { return };
     let mut content = Vec::new();
-    if opened.read_to_end(&mut content).is_ok() {
+    if reader.read_to_end(&mut content).is_ok() {
         assert!(content.len() < input.len());
     }
 }
@@ -94,31 +94,31 @@ fn age_text(input: &[u8]) {
         assert!(!identities.is_empty() && identities.len() <= text.len() / 70 + 1);
         for identity in &identities {
             let line = identity.to_line();
-            let again = Identity::parse_all(std::str::from_utf8(line.expose()).unwrap()).unwrap();
-            assert_eq!(again[0].recipient().to_string(), identity.recipient().to_string());
+            let reparsed = Identity::parse_all(std::str::from_utf8(line.expose()).unwrap()).unwrap();
+            assert_eq!(reparsed[0].recipient().to_string(), identity.recipient().to_string());
         }
     }
 }
 
 fn open_box(input: &[u8]) {
     if let Ok(secret) = sealed_box::open(&Secret::from_bytes([7; 32]), b"here", input) {
-        assert_eq!(secret.expose(), [9; 32], "a box that nobody sealed");
+        assert_eq!(secret.expose(), [9; 32], "accepted a forged sealed box");
         assert!(sealed_box::open(&Secret::from_bytes([7; 32]), b"there", input).is_err());
     }
 }
 
 fn shares(input: &[u8]) {
     let Some((threshold, rest)) = input.split_first() else { return };
-    let of = |chunk: &[u8]| {
+    let parse_share = |chunk: &[u8]| {
         let (index, value) = chunk.split_first().unwrap();
         Share { index: *index, value: Secret::from_slice(value).unwrap() }
     };
-    let given: Vec<Share> = rest.chunks_exact(33).map(of).collect();
-    let backwards: Vec<Share> = rest.chunks_exact(33).rev().map(of).collect();
-    let (one, other) = (shamir::combine(*threshold, &given), shamir::combine(*threshold, &backwards));
-    assert_eq!(one.is_ok(), other.is_ok(), "the order of shares matters");
-    if let (Ok(one), Ok(other)) = (one, other) {
-        assert_eq!(one.expose(), other.expose(), "the order of shares matters");
+    let in_order: Vec<Share> = rest.chunks_exact(33).map(parse_share).collect();
+    let reversed: Vec<Share> = rest.chunks_exact(33).rev().map(parse_share).collect();
+    let (first, second) = (shamir::combine(*threshold, &in_order), shamir::combine(*threshold, &reversed));
+    assert_eq!(first.is_ok(), second.is_ok(), "result depends on the order of shares");
+    if let (Ok(first), Ok(second)) = (first, second) {
+        assert_eq!(first.expose(), second.expose(), "result depends on the order of shares");
     }
 }
 
@@ -142,13 +142,13 @@ fn read_pki_file(input: &[u8]) {
 
 fn private_key(input: &[u8]) {
     if let Ok(signer) = P256Signer::from_pkcs8(input) {
-        assert_eq!(signer.to_pkcs8().expose(), input, "another encoding of a key");
+        assert_eq!(signer.to_pkcs8().expose(), input, "accepted a non-canonical key encoding");
         let signature = signer.sign(b"message");
         ::crypto::sign::verify_p256_spki(&signer.spki_der(), b"message", &signature).unwrap();
     }
     for kind in [KeyType::Ed25519, KeyType::P256, KeyType::P384, KeyType::Rsa2048, KeyType::Rsa3072] {
-        if let Ok(public) = kind.public_of(input) {
-            assert!(public.len() <= ::kms::public::PUBLIC_BYTES_MAX);
+        if let Ok(public) = kind.public_key(input) {
+            assert!(public.len() <= ::kms::public_key::PUBLIC_BYTES_MAX);
         }
     }
 }

@@ -1,7 +1,8 @@
-//! What is decoded, crate by crate, and what must hold of it. Each target is one line in [`ALL`].
+//! Fuzz targets, grouped by crate. Every target is listed in [`ALL`].
 //!
-//! A decoder is here when its bytes come from outside of a trust boundary (a caller, a process on the machine, another member, somebody's file) or
-//! from a disk. What is only read after a cipher's tag has held is here as well where the format is ours: a bug there is one step away.
+//! A decoder has a target if its input crosses a trust boundary (from a caller, a local process, another node or a
+//! user-supplied file) or comes from disk. Chancery's own formats have targets even if they are parsed only after AEAD
+//! authentication, as defense in depth.
 
 #[cfg(fuzzing)]
 mod agent;
@@ -26,7 +27,7 @@ use serde_json::Value;
 
 use crate::engine::Target;
 
-/// Every target, in the order in which they run.
+/// All fuzz targets, in the order in which they run.
 pub const ALL: &[Target] = &[
     types::NAMES,
     types::SPIFFE_ID,
@@ -43,7 +44,7 @@ pub const ALL: &[Target] = &[
     kms::WRAPPED,
     kms::SIGNATURE,
     kms::IMPORT,
-    kms::BROUGHT,
+    kms::WRAPPED_IMPORT,
     kms::RECIPIENT,
     kms::PAIRS,
     ca::REQUEST,
@@ -60,7 +61,7 @@ pub const ALL: &[Target] = &[
     audit::LEAF,
     audit::CHECKPOINT,
     audit::PROOF,
-    audit::LEDGER,
+    audit::JOURNAL,
     state::PROPOSAL,
     state::SNAPSHOT,
     client::TOKEN,
@@ -97,11 +98,11 @@ pub const ALL: &[Target] = &[
     #[cfg(fuzzing)]
     server::BACKUP_BODY,
     #[cfg(fuzzing)]
-    server::SEAL,
+    server::DATA_DIR_FILES,
     #[cfg(fuzzing)]
     server::SHARE,
     #[cfg(fuzzing)]
-    server::WIRE,
+    server::REQUEST,
     #[cfg(fuzzing)]
     server::REPLY,
     #[cfg(fuzzing)]
@@ -111,47 +112,48 @@ pub const ALL: &[Target] = &[
     server_config::CONFIG,
 ];
 
-/// Text, or nothing to do.
+/// Returns the input as a string if it is valid UTF-8.
 fn text(input: &[u8]) -> Option<&str> {
     std::str::from_utf8(input).ok()
 }
 
-/// The seeds of a target whose inputs are texts.
-fn texts(of: &[&str]) -> Vec<Vec<u8>> {
-    of.iter().map(|text| text.as_bytes().to_vec()).collect()
+/// Converts strings to seeds.
+fn text_seeds(strings: &[&str]) -> Vec<Vec<u8>> {
+    strings.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
-/// A piece of an input, by a length in its first two bytes; what is there when the input is shorter.
-fn piece(input: &[u8]) -> (&[u8], &[u8]) {
+/// Splits off a chunk with a two-byte big-endian length prefix. The chunk is truncated if the input is too short.
+fn split_chunk(input: &[u8]) -> (&[u8], &[u8]) {
     let Some((length, rest)) = input.split_first_chunk::<2>() else { return (&[], &[]) };
     rest.split_at(usize::from(u16::from_be_bytes(*length)).min(rest.len()))
 }
 
-/// Pieces as [`piece`] takes them.
-fn pieces(of: &[&[u8]]) -> Vec<u8> {
-    of.iter().flat_map(|piece| [&(piece.len() as u16).to_be_bytes(), *piece].concat()).collect()
+/// Encodes chunks in the format that [`split_chunk`] reads.
+fn join_chunks(chunks: &[&[u8]]) -> Vec<u8> {
+    chunks.iter().flat_map(|chunk| [&(chunk.len() as u16).to_be_bytes(), *chunk].concat()).collect()
 }
 
-/// A field of a structure in JSON, or null. Serde also takes a list for a structure, and then goes by the place.
-fn field<'a>(of: &'a Value, name: &str, place: usize) -> &'a Value {
-    if of.is_array() { &of[place] } else { &of[name] }
+/// Returns a JSON struct field, or null if it is missing. Serde also accepts an array as a struct, so arrays are
+/// indexed by `position`.
+fn json_field<'a>(value: &'a Value, name: &str, position: usize) -> &'a Value {
+    if value.is_array() { &value[position] } else { &value[name] }
 }
 
-/// What a list in JSON holds; nothing when it is none.
-fn elements(of: &Value) -> &[Value] {
-    of.as_array().map(Vec::as_slice).unwrap_or_default()
+/// Returns the elements of a JSON array, or an empty slice for any other value.
+fn json_elements(value: &Value) -> &[Value] {
+    value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Where files lie that are written for each input.
+/// Creates and returns the directory for temporary input files.
 #[cfg(fuzzing)]
-fn scratch() -> std::path::PathBuf {
+fn scratch_dir() -> std::path::PathBuf {
     use std::os::unix::fs::DirBuilderExt as _;
-    let folder = crate::engine::scratch(std::process::id());
-    std::fs::DirBuilder::new().mode(0o700).recursive(true).create(&folder).unwrap();
-    folder
+    let dir = crate::engine::scratch(std::process::id());
+    std::fs::DirBuilder::new().mode(0o700).recursive(true).create(&dir).unwrap();
+    dir
 }
 
-/// A key that is nobody's and the same in every run, so that committed seeds verify.
-fn signer() -> ::crypto::sign::P256Signer {
-    ::crypto::sign::P256Signer::from_pkcs8(include_bytes!("nobody.pk8")).expect("the file beside this one is a key")
+/// Returns a fixed test key, so that signatures in committed seeds verify in every run.
+fn test_signer() -> ::crypto::sign::P256Signer {
+    ::crypto::sign::P256Signer::from_pkcs8(include_bytes!("nobody.pk8")).expect("test key should be valid PKCS#8")
 }

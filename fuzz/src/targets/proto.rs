@@ -1,4 +1,4 @@
-//! Every request of every service as it comes from the wire. What decodes is encoded, and decodes to the same.
+//! Fuzz target for the protobuf messages of all services. Any message that decodes must round-trip.
 
 use ::proto::{
     audit::v1 as audit, ca::v1 as ca, cluster::v1 as cluster, envoy, kms::v1 as kms, member::v1 as member, workload,
@@ -7,7 +7,7 @@ use prost::Message;
 
 use crate::engine::Target;
 
-/// The number of a message, then the message.
+/// One byte that selects the message type, followed by the encoded message.
 pub(super) const MESSAGE: Target = Target::new("proto-message", message, || {
     let request = kms::EncryptRequest {
         name: "namespaces/default/keys/orders".into(),
@@ -16,10 +16,10 @@ pub(super) const MESSAGE: Target = Target::new("proto-message", message, || {
         ..Default::default()
     };
     let encoded = request.encode_to_vec();
-    (0..MESSAGES.len()).map(|at| [&[at as u8][..], &encoded].concat()).collect()
+    (0..MESSAGES.len()).map(|index| [&[index as u8][..], &encoded].concat()).collect()
 });
 
-/// Decodes one message.
+/// A function that decodes and checks one message type.
 type Decode = fn(&[u8]);
 
 macro_rules! messages {
@@ -33,34 +33,34 @@ messages! {
         DisableKeyRequest DestroyKeyRequest GetPublicKeyRequest EncryptRequest DecryptRequest GenerateDataKeyRequest ReEncryptRequest
         SignRequest VerifyRequest GenerateMacRequest VerifyMacRequest AsymmetricDecryptRequest Key PublicKey
         ImportKeyRequest ImportKeyVersionRequest ExportKeyVersionRequest ExportKeyVersionResponse;
-    ca: CreateEntryRequest UpdateEntryRequest DeleteEntryRequest GetEntryRequest ListEntriesRequest RedeemAgentTokenRequest ListAgentsRequest
+    ca: CreateEntryRequest UpdateEntryRequest DeleteEntryRequest GetEntryRequest ListEntriesRequest RedeemTokenRequest ListAgentsRequest
         RevokeAgentRequest WatchRequest WatchResponse AckBundleRequest IssueX509SvidRequest IssueX509SvidResponse GetBundleRequest;
     cluster: InitRequest GetStatusRequest ClusterStatus CreateJoinTokenRequest ListJoinTokensRequest RevokeJoinTokenRequest RedeemNodeTokenRequest RedeemNodeTokenResponse SetLeaseRequest
         ResetTimeRequest TrustDocument TrustStatement TransferLeaderRequest DrainNodeRequest RemoveNodeRequest PromoteNodeRequest UpgradeRequest
-        UnsealRequest SealRequest AddSealRequest DropSealRequest RekeyRequest RecoverOperatorRequest SetPeerUnsealRequest ApproveUnsealRequest
-        CreateNamespaceRequest UpdateNamespaceRequest ReleaseNamespaceRequest CreateBackupRequest EnrolOperatorRequest RevokeOperatorRequest
+        UnsealRequest SealRequest AddSealRequest DeleteSealRequest RotateRootKeyRequest RecoverOperatorRequest SetPeerUnsealRequest ApproveUnsealRequest
+        CreateNamespaceRequest UpdateNamespaceRequest ReleaseNamespaceRequest CreateBackupRequest EnrollOperatorRequest RevokeOperatorRequest
         GrantRoleRequest RevokeRoleRequest ListBindingsRequest;
     audit: ListRecordsRequest TailRequest SearchRequest Record GetHeadsRequest GetInclusionProofRequest InclusionProof;
-    member: HelloRequest HelloResponse ListMembersResponse ForwardRequest ForwardResponse ReleaseRootRequest FetchRootRequest UnsealPeerRequest
-        RenewLeaseRequest RenewLeaseResponse AwaitAppliedRequest FetchLeavesRequest FetchLeavesResponse ProposeRequest ProposeResponse RetireRequest;
+    member: HelloRequest HelloResponse ListMembersResponse ForwardRequest ForwardResponse FetchInitialRootKeyRequest FetchStagedRootKeyRequest UnsealPeerRequest
+        RenewLeaseRequest RenewLeaseResponse AwaitAppliedRequest FetchAuditLeavesRequest FetchAuditLeavesResponse ProposeRequest ProposeResponse DecommissionRequest;
     workload: X509svidRequest X509svidResponse X509BundlesResponse JwtsvidRequest ValidateJwtsvidRequest;
     kms: BatchEncryptRequest BatchDecryptRequest BatchGenerateDataKeysRequest BatchReEncryptRequest BatchSignRequest BatchVerifyRequest
         BatchGenerateMacsRequest BatchVerifyMacsRequest BatchAsymmetricDecryptRequest BatchEncryptResponse BatchDecryptResponse
         GenerateRandomRequest EncryptStreamRequest DecryptStreamRequest;
     ca: IssueJwtSvidRequest IssueJwtSvidResponse RotateAuthoritiesRequest TaintAuthorityRequest SetAttestorRequest AttestRequest
-        QuarantineIdentityRequest ReleaseIdentityRequest RevokeSvidsRequest ListDistrustedResponse SetRelationshipRequest ListRelationshipsResponse
+        QuarantineIdentityRequest ReleaseIdentityRequest RevokeSvidsRequest ListRevocationsResponse SetRelationshipRequest ListRelationshipsResponse
         WatchEntriesResponse IssueCertificateRequest IssueCertificateResponse DeleteAgentRequest BatchWriteEntriesRequest;
     envoy: DiscoveryRequest DeltaDiscoveryRequest Secret;
     cluster: SuspendOperatorRequest ResumeOperatorRequest RenewOperatorRequest;
     cluster: CreateApprovalRequest ApproveRequest SetApprovalRulesRequest Approval;
     kms: ActivateKeyVersionRequest RestoreKeyRequest CreateAliasRequest UpdateAliasRequest DeleteAliasRequest GetAliasRequest
         ListAliasesRequest;
-    ca: WatchEntriesRequest ListDistrustedRequest DeleteAttestorRequest ListAttestorsRequest ListAuthoritiesRequest
+    ca: WatchEntriesRequest ListRevocationsRequest DeleteAttestorRequest ListAttestorsRequest ListAuthoritiesRequest
         DeleteRelationshipRequest ListRelationshipsRequest;
     cluster: DeleteApprovalRequest GetApprovalRequest ListApprovalsRequest GetApprovalRulesRequest ListBackupsRequest ListOperatorsRequest
-        ConfirmTimeRequest WhoAmIRequest GetTrustDocumentRequest GetSealStatusRequest CancelApprovalRequest CancelRekeyRequest
+        ConfirmTimeRequest WhoAmIRequest GetTrustDocumentRequest SealServiceGetStatusRequest CancelUnsealGrantRequest CancelRootKeyRotationRequest
         GetRootKeyRequest DestroyNamespaceRequest RestoreNamespaceRequest GetNamespaceRequest ListNamespacesRequest;
-    member: ListMembersRequest FindAgentRequest CountUsesRequest;
+    member: ListMembersRequest FindAgentRequest FlushActivityRequest;
     ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
     member: SignNodeSvidRequest;
 }
@@ -73,7 +73,7 @@ fn again<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) {
 }
 
 fn message(input: &[u8]) {
-    if let Some((which, bytes)) = input.split_first() {
-        MESSAGES[usize::from(*which) % MESSAGES.len()](bytes);
+    if let Some((variant, bytes)) = input.split_first() {
+        MESSAGES[usize::from(*variant) % MESSAGES.len()](bytes);
     }
 }

@@ -1,20 +1,21 @@
-//! Names, ids and principals: what every request carries.
+//! Fuzz targets for the names, IDs and principals that appear in requests.
 
 use ::types::{
     Action, AgentName, AliasName, ClusterId, EntryName, KeyId, KeyName, NamespaceName, OperatorName, Principal, Reason,
     RequestId, Role, SpiffeId, SpkiHash, TrustDomain,
 };
 
-use super::{text, texts};
+use super::{text, text_seeds};
 use crate::engine::Target;
 
-/// A name is its text, by every door.
+/// Resource names. Parsing and deserialization must accept the same strings and preserve them.
 pub(super) const NAMES: Target =
-    Target::new("types-names", names, || texts(&["default", "a", "pay-2", "a--b", "-a", "A", "a_b"])).bytes_max(200);
+    Target::new("types-names", names, || text_seeds(&["default", "a", "pay-2", "a--b", "-a", "A", "a_b"]))
+        .bytes_max(200);
 
-/// The SPIFFE ID specification, §2.
+/// SPIFFE IDs (SPIFFE ID specification, §2).
 pub(super) const SPIFFE_ID: Target = Target::new("types-spiffe-id", spiffe_id, || {
-    texts(&[
+    text_seeds(&[
         "spiffe://example.org/ns/pay/api",
         "spiffe://example.org",
         "example.org",
@@ -25,9 +26,9 @@ pub(super) const SPIFFE_ID: Target = Target::new("types-spiffe-id", spiffe_id, |
 })
 .tokens(&[b"spiffe://", b"/ns/", b"..", b"//", b"%2f", b"example.org", b"@", b":443", b"?", b"#"]);
 
-/// Principals, ids and closed sets.
+/// Principals, IDs and string-valued enums.
 pub(super) const PRINCIPAL: Target = Target::new("types-principal", principal, || {
-    texts(&[
+    text_seeds(&[
         "operators/root",
         "agents/node-1",
         "nodes/1",
@@ -44,7 +45,7 @@ pub(super) const PRINCIPAL: Target = Target::new("types-principal", principal, |
 .tokens(&[b"operators/", b"agents/", b"nodes/", b"urn:uuid:", b"{", b"}", b"-", b"+", b"0", b"node-"])
 .bytes_max(300);
 
-macro_rules! same_by_every_door {
+macro_rules! assert_parse_matches_deserialize {
     ($text:expr, $($name:ty),*) => {$(
         let parsed = <$name>::parse($text);
         let read: Result<$name, _> = postcard::from_bytes(&postcard::to_stdvec($text).unwrap());
@@ -59,7 +60,7 @@ macro_rules! same_by_every_door {
 
 fn names(input: &[u8]) {
     if let Some(text) = text(input) {
-        same_by_every_door!(text, NamespaceName, KeyName, AliasName, EntryName, OperatorName, AgentName);
+        assert_parse_matches_deserialize!(text, NamespaceName, KeyName, AliasName, EntryName, OperatorName, AgentName);
     }
 }
 
@@ -72,15 +73,15 @@ fn spiffe_id(input: &[u8]) {
     let domain = TrustDomain::parse("example.org").unwrap();
     let ids = [SpiffeId::parse(text), domain.workload(text)];
     for id in ids.into_iter().flatten() {
-        let written = id.to_string();
-        assert!(written.len() <= 2_048, "{written}");
-        assert_eq!(SpiffeId::parse(&written).as_ref(), Ok(&id));
+        let formatted = id.to_string();
+        assert!(formatted.len() <= 2_048, "{formatted}");
+        assert_eq!(SpiffeId::parse(&formatted).as_ref(), Ok(&id));
         let path = id.path();
         assert!(
             path.is_empty()
                 || path.starts_with('/') && path.split('/').skip(1).all(|part| !["", ".", ".."].contains(&part))
         );
-        // Invariant 13: whoever owns it, its path says so.
+        // Invariant 13: the path of an ID determines the namespace that owns it.
         if let Some(namespace) = id.namespace() {
             assert!(id.is_owned_by(&namespace) && path.starts_with(&format!("/ns/{namespace}/")));
         }
@@ -103,5 +104,5 @@ fn principal(input: &[u8]) {
     assert!(Action::parse(text).is_none_or(|action| action.as_str() == text));
     assert!(Reason::parse(text).is_none_or(|reason| reason.as_str() == text));
     assert!(::audit::LogName::parse(text).is_none_or(|log| log.to_string() == text));
-    assert!(::audit::Text::parse(text).is_ok() == (::audit::Text::clipped(text).as_str() == text));
+    assert!(::audit::Text::parse(text).is_ok() == (::audit::Text::sanitize(text).as_str() == text));
 }

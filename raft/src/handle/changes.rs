@@ -1,4 +1,4 @@
-//! Who is a member and who leads, changed: one change at a time, by the leader, each with a deadline.
+//! Membership changes and leadership transfer. The leader makes one change at a time, each with a timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,153 +15,169 @@ use crate::member::Member;
 use crate::status::Role;
 use crate::type_config::TypeConfig;
 
-/// A learner within this many entries of the leader has caught up.
+/// A learner is considered caught up when it is within this many entries of the leader.
 const CAUGHT_UP_ENTRIES: u64 = 64;
-/// How soon a change is tried again that had to wait for another.
-const CHANGE_RETRY: Duration = Duration::from_millis(20);
+/// Delay before retrying a change that could not be made yet.
+const CHANGE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<M: Machine> RaftHandle<M> {
-    /// Adds a member that receives the log and does not vote; returns when that is committed.
+    /// Adds a learner, which receives the log but does not vote. Returns once the change is committed.
     ///
     /// # Errors
-    /// Only the leader can; one change at a time.
-    pub async fn add_learner(&self, id: NodeId, member: Member, deadline: Duration) -> Result<(), ChangeError> {
+    /// Fails if this node is not the leader, or on timeout. The timeout includes waiting for an earlier change.
+    pub async fn add_learner(&self, id: NodeId, member: Member, timeout: Duration) -> Result<(), ChangeError> {
         let change = ChangeMembers::AddNodes(BTreeMap::from([(id.0, member)]));
-        self.change(change, Instant::now() + deadline).await
+        self.change_membership(change, Instant::now() + timeout).await
     }
 
-    /// Waits until a learner has caught up and answers, then makes it a voter.
+    /// Waits until a learner is caught up and responsive, then promotes it to voter.
     ///
     /// # Errors
-    /// Only the leader can; the learner must be there and catch up in time. Cut off half way, the change stays begun
-    /// ([`Members::changing`]): [`RaftHandle::finish_change`].
-    pub async fn promote(&self, id: NodeId, deadline: Duration) -> Result<(), ChangeError> {
-        let by = Instant::now() + deadline;
+    /// Fails if this node is not the leader, or if the learner is unknown or does not catch up in time. An interrupted
+    /// promotion leaves the cluster in joint consensus ([`Members::is_joint`]). Call
+    /// [`RaftHandle::finish_membership_change`] to complete it.
+    pub async fn promote(&self, id: NodeId, timeout: Duration) -> Result<(), ChangeError> {
+        let expires_at = Instant::now() + timeout;
         if self.membership().get(id).is_none() {
-            return Err(ChangeError::Refused(format!("{id} is not a member; add it as a learner first")));
+            return Err(ChangeError::Refused(format!("{id} is not in the cluster; add it as a learner first")));
         }
-        // One that has caught up and died would take the quorum with it, and so would one that does not know yet whom to obey.
+        // Promoting a learner that has died since catching up, or that has not received the current membership, could
+        // cost the cluster its quorum.
         while !self.has_caught_up(id) {
             let status = self.status();
             if status.role != Role::Leader {
                 return Err(ChangeError::NotLeader { leader: status.leader });
             }
-            tokio::time::timeout_at(by, tokio::time::sleep(CHANGE_RETRY)).await.map_err(|_| ChangeError::NoQuorum)?;
+            tokio::time::timeout_at(expires_at, tokio::time::sleep(CHANGE_RETRY_INTERVAL))
+                .await
+                .map_err(|_| ChangeError::NoQuorum)?;
         }
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id.0])), by).await
+        self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id.0])), expires_at).await
     }
 
-    /// Whether this node leads, and the other lacks little, has read the members as they are now, and answers: it can become a
-    /// voter.
+    /// Returns whether node `id` is ready to become a voter: it is close to the end of the log, has the current
+    /// membership and is responsive. Always false if this node is not the leader.
     #[must_use]
     pub fn has_caught_up(&self, id: NodeId) -> bool {
         let metrics = self.inner.raft.metrics();
         let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
         let matched = metrics.replication.as_ref().and_then(|all| all.get(&id.0).copied().flatten());
-        let matched = matched.map(|place| place.index);
-        let members_at = metrics.membership_config.log_id().map(|place| place.index);
-        let lacks_little =
-            matched.is_some_and(|at| metrics.last_log_index.is_none_or(|last| last <= at + CAUGHT_UP_ENTRIES));
-        lacks_little && matched >= members_at && self.answers(id, &metrics)
+        let matched = matched.map(|log_id| log_id.index);
+        let membership_index = metrics.membership_config.log_id().map(|log_id| log_id.index);
+        let is_near_end =
+            matched.is_some_and(|index| metrics.last_log_index.is_none_or(|last| last <= index + CAUGHT_UP_ENTRIES));
+        is_near_end && matched >= membership_index && self.has_recent_ack(id, &metrics)
     }
 
-    /// Whether this node leads and the other has answered it lately.
+    /// Returns whether this node is the leader and node `id` has responded to it recently.
     #[must_use]
-    pub fn hears(&self, id: NodeId) -> bool {
+    pub fn is_responsive(&self, id: NodeId) -> bool {
         let metrics = self.inner.raft.metrics();
         let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
-        self.answers(id, &metrics)
+        self.has_recent_ack(id, &metrics)
     }
 
-    fn answers(&self, id: NodeId, metrics: &RaftMetrics<TypeConfig>) -> bool {
-        let answered = metrics.heartbeat.as_ref().and_then(|answered| answered.get(&id.0).copied().flatten());
-        answered.is_some_and(|at| openraft::Instant::elapsed(&*at) <= self.inner.config.election_max)
+    fn has_recent_ack(&self, id: NodeId, metrics: &RaftMetrics<TypeConfig>) -> bool {
+        let acks = metrics.heartbeat.as_ref().and_then(|acks| acks.get(&id.0).copied().flatten());
+        acks.is_some_and(|last_ack_at| {
+            openraft::Instant::elapsed(&*last_ack_at) <= self.inner.config.election_timeout_max
+        })
     }
 
-    /// Takes the second step of a change of voters whose first was taken: whoever began it may have gone away, or led no
-    /// more. Without it the members could not be changed again.
+    /// Completes a voter change that is stuck in joint consensus, for example because its initiator crashed or lost
+    /// leadership. No other membership change is possible until then.
     ///
     /// # Errors
-    /// Only the leader can, and only if it votes afterwards: otherwise it hands leadership over first.
-    pub async fn finish_change(&self, deadline: Duration) -> Result<(), ChangeError> {
-        if !self.membership().changing {
+    /// Fails if this node is not the leader, or is not a voter in the new configuration. In the latter case, transfer
+    /// leadership first.
+    pub async fn finish_membership_change(&self, timeout: Duration) -> Result<(), ChangeError> {
+        if !self.membership().is_joint {
             return Ok(());
         }
-        let own = self.inner.config.node;
-        let stays = {
+        let own_id = self.inner.config.node;
+        let remains_voter = {
             let metrics = self.inner.raft.metrics();
             let metrics = openraft::async_runtime::WatchReceiver::borrow_watched(&metrics);
-            let sets = metrics.membership_config.membership().get_joint_config();
-            sets.last().is_some_and(|newer| newer.contains(&own.0))
+            let configs = metrics.membership_config.membership().get_joint_config();
+            configs.last().is_some_and(|new_config| new_config.contains(&own_id.0))
         };
-        if !stays {
+        if !remains_voter {
             return Err(ChangeError::Refused(format!(
-                "{own} is on its way out; hand leadership to another voter first"
+                "{own_id} is being removed; transfer leadership to another voter first"
             )));
         }
-        // Nothing more than what is under way: openraft then goes on to the newer of the two sets.
-        self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), Instant::now() + deadline).await
+        // An empty change makes openraft move from the joint configuration to the new one.
+        self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), Instant::now() + timeout).await
     }
 
-    /// Removes a member, voter or learner. Its number must not be given to another node.
+    /// Removes a voter or learner. Its ID must never be reused for another node.
     ///
     /// # Errors
-    /// Only the leader can, and not itself: it hands leadership over first. The last voter cannot be removed.
-    pub async fn remove(&self, id: NodeId, deadline: Duration) -> Result<(), ChangeError> {
-        let by = Instant::now() + deadline;
+    /// Fails if this node is not the leader, or if `id` is the last voter. The leader cannot remove itself: transfer
+    /// leadership first.
+    pub async fn remove(&self, id: NodeId, timeout: Duration) -> Result<(), ChangeError> {
+        let expires_at = Instant::now() + timeout;
         let status = self.status();
         if status.role == Role::Leader && id == status.node {
-            // Between the two steps it would lead without a vote; openraft takes no further change from such a leader.
-            return Err(ChangeError::Refused(format!("{id} leads; hand leadership to another voter first")));
+            // Between the two steps this node would be a non-voting leader, from which openraft accepts no further
+            // changes.
+            return Err(ChangeError::Refused(format!(
+                "{id} is the leader; transfer leadership to another voter first"
+            )));
         }
         if status.members.is_voter(id) {
-            self.change(ChangeMembers::RemoveVoters(BTreeSet::from([id.0])), by).await?;
+            self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id.0])), expires_at).await?;
         }
-        self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id.0])), by).await
+        self.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id.0])), expires_at).await
     }
 
-    /// Hands leadership to another voter and waits until it leads.
+    /// Transfers leadership to another voter and waits until that voter is the leader.
     ///
     /// # Errors
-    /// Only the leader can; when the other does not take over in time this node may lead on.
-    pub async fn transfer_leader(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError> {
+    /// Fails if this node is not the leader, or if the target does not take over in time. After a timeout, this node
+    /// may still be the leader.
+    pub async fn transfer_leader(&self, to: NodeId, timeout: Duration) -> Result<(), ChangeError> {
         let status = self.status();
         if status.role != Role::Leader {
             return Err(ChangeError::NotLeader { leader: status.leader });
         }
         if !status.members.is_voter(to) {
-            return Err(ChangeError::Refused(format!("{to} does not vote")));
+            return Err(ChangeError::Refused(format!("{to} is not a voter")));
         }
         if to == status.node {
-            // openraft would wait for this node to take over from itself, and take no entry while it waits.
+            // openraft would wait for this node to take over from itself, and reject entries in the meantime.
             return Ok(());
         }
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|error| ChangeError::Fatal(error.to_string()))?;
-        self.until(Instant::now() + deadline, |status| status.leader == Some(to)).await?;
+        self.wait_for_status(Instant::now() + timeout, |status| status.leader == Some(to)).await?;
         Ok(())
     }
 
-    /// The other voters, those that lack the least first: whom to hand leadership to. Only the leader knows what they
-    /// lack; elsewhere there are none.
+    /// Returns the other voters as candidates for a leadership transfer, ordered by increasing replication lag. The
+    /// list is empty on any node but the leader.
     #[must_use]
-    pub fn successors(&self) -> Vec<NodeId> {
+    pub fn transfer_candidates(&self) -> Vec<NodeId> {
         let status = self.status();
         let lag = |id: &NodeId| status.lag.get(id).copied().flatten();
         let others = status.members.voters.iter().filter(|id| **id != status.node);
-        let mut others: Vec<_> = others.filter_map(|id| lag(id).map(|behind| (behind, *id))).collect();
+        let mut others: Vec<_> = others.filter_map(|id| lag(id).map(|lag_entries| (lag_entries, *id))).collect();
         others.sort_unstable();
         others.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Changes the members, waiting its turn while an earlier change, or a new leader's first entry, is not committed.
-    async fn change(&self, change: ChangeMembers<u64, Member>, by: Instant) -> Result<(), ChangeError> {
+    /// Changes the membership. Retries while an earlier change, or a new leader's first entry, is uncommitted.
+    async fn change_membership(
+        &self,
+        change: ChangeMembers<u64, Member>,
+        expires_at: Instant,
+    ) -> Result<(), ChangeError> {
         loop {
             let attempt = self.inner.raft.change_membership(change.clone(), true);
-            let done = tokio::time::timeout_at(by, attempt).await.map_err(|_| ChangeError::NoQuorum)?;
-            let error = match done {
+            let result = tokio::time::timeout_at(expires_at, attempt).await.map_err(|_| ChangeError::NoQuorum)?;
+            let error = match result {
                 Ok(response) => {
-                    // The status follows a moment later; whoever asks for the members next must find the change.
-                    self.until(by, |status| status.applied >= Some(response.log_id.index)).await?;
+                    // The status is updated asynchronously. Wait for it, so that the caller sees the new membership.
+                    self.wait_for_status(expires_at, |status| status.applied >= Some(response.log_id.index)).await?;
                     return Ok(());
                 }
                 Err(RaftError::Fatal(fatal)) => return Err(ChangeError::Fatal(fatal.to_string())),
@@ -178,7 +194,9 @@ impl<M: Machine> RaftHandle<M> {
                 ) => {}
                 error => return Err(ChangeError::Refused(error.to_string())),
             }
-            tokio::time::timeout_at(by, tokio::time::sleep(CHANGE_RETRY)).await.map_err(|_| ChangeError::NoQuorum)?;
+            tokio::time::timeout_at(expires_at, tokio::time::sleep(CHANGE_RETRY_INTERVAL))
+                .await
+                .map_err(|_| ChangeError::NoQuorum)?;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Doors for `fuzz/` to the stored form of the log and to the witness. Only with `--cfg fuzzing`.
+//! Entry points for `fuzz/` into the parsers of log records and the watermark file. Only built with `--cfg fuzzing`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,46 +6,50 @@ use std::sync::Arc;
 use raft_log::codeq::{Decode, Encode};
 use types::{ClusterId, NodeId};
 
-use super::record::{Ballot, Place, Sealed};
-use super::witness::{Seen, Witness};
-use crate::envelope::Owner;
+use super::record::{EncryptedPayload, LogPosition, StoredVote};
+use super::watermark::{Watermark, WatermarkFile};
+use crate::cipher::LocalNode;
 
-/// As many records as there are (a position, a vote, a payload, in turn), written again.
+/// Decodes and re-encodes as many records as possible, cycling through position, vote and payload.
 #[must_use]
 pub fn records(bytes: &[u8]) -> Vec<u8> {
-    fn again<T: Decode + Encode>(input: &mut &[u8], out: &mut Vec<u8>) -> bool {
+    fn reencode<T: Decode + Encode>(input: &mut &[u8], out: &mut Vec<u8>) -> bool {
         T::decode(&mut *input).is_ok_and(|value| value.encode(out).is_ok())
     }
     let (mut input, mut out) = (bytes, Vec::new());
     while !input.is_empty()
-        && again::<Place>(&mut input, &mut out)
-        && again::<Ballot>(&mut input, &mut out)
-        && again::<Sealed>(&mut input, &mut out)
+        && reencode::<LogPosition>(&mut input, &mut out)
+        && reencode::<StoredVote>(&mut input, &mut out)
+        && reencode::<EncryptedPayload>(&mut input, &mut out)
     {}
     out
 }
 
-/// Reads a witness; when that succeeds, writes it again and reads that.
+/// Reads a watermark file and, if it is valid, rewrites and rereads it. Returns whether it was valid.
 ///
 /// # Panics
-/// When what was written does not read as the same.
-pub fn witness(path: &Path) -> bool {
-    let owner = Owner { cluster: ClusterId([1; 16]), node: NodeId(1) };
-    let new = || Witness::new(path.to_owned(), owner, Arc::new(crate::fuzzing::Open));
-    let Ok(Some(seen)) = new().read() else { return false };
-    let mut fresh = new();
-    fresh.create(&seen).expect("writes");
-    assert_eq!(new().read().ok(), Some(Some(seen)), "what was written is not what is read");
+/// Panics if the watermark does not round-trip.
+pub fn watermark_file(path: &Path) -> bool {
+    let local_node = LocalNode { cluster: ClusterId([1; 16]), node: NodeId(1) };
+    let new = || WatermarkFile::new(path.to_owned(), local_node, Arc::new(crate::fuzzing::PlaintextCipher));
+    let Ok(Some(watermark)) = new().read() else { return false };
+    let mut new_file = new();
+    new_file.create(&watermark).expect("writes");
+    assert_eq!(new().read().ok(), Some(Some(watermark)), "the watermark did not round-trip");
     true
 }
 
-/// A witness that has seen that.
+/// Writes a sample watermark file.
 ///
 /// # Panics
-/// When the disk refuses.
-pub fn write_witness(path: &Path) {
-    let owner = Owner { cluster: ClusterId([1; 16]), node: NodeId(1) };
-    let seen =
-        Seen { vote: Some(Ballot(crate::type_config::Vote::new(3, 1))), synced: Some(Place { term: 3, index: 17 }) };
-    Witness::new(path.to_owned(), owner, Arc::new(crate::fuzzing::Open)).create(&seen).expect("writes");
+/// Panics if the file cannot be written.
+pub fn write_watermark_file(path: &Path) {
+    let local_node = LocalNode { cluster: ClusterId([1; 16]), node: NodeId(1) };
+    let watermark = Watermark {
+        vote: Some(StoredVote(crate::type_config::Vote::new(3, 1))),
+        synced: Some(LogPosition { term: 3, index: 17 }),
+    };
+    WatermarkFile::new(path.to_owned(), local_node, Arc::new(crate::fuzzing::PlaintextCipher))
+        .create(&watermark)
+        .expect("writes");
 }

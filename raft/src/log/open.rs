@@ -1,79 +1,94 @@
-//! Opening the log: trust it, cut a torn tail, or refuse.
+//! Opens the log and decides whether to accept it, truncate a torn tail, or reject it.
 //!
-//! A log may end in a record that was being written when the power went; nobody was told that it was stored, so it may
-//! be cut. A log that ends below what the witness saw synced, or whose vote is older, has lost something that others
-//! were told: such a node must not vote again. raft-log on its own would cut both with a warning.
+//! After a power failure, the log may end in a partially written record. That record was never acknowledged, so it can
+//! be truncated. But if the log ends before the durable watermark, or its vote is older, the node has lost acknowledged
+//! data and must not vote again. raft-log alone would truncate the log with a warning in both cases.
 
 use std::sync::Arc;
 
-use super::record::{Ballot, Place};
+use super::record::{LogPosition, StoredVote};
 use super::store::LogStore;
 use super::wal;
-use super::witness::{Seen, Witness};
+use super::watermark::{Watermark, WatermarkFile};
+use crate::cipher::{LocalNode, RecordCipher};
 use crate::config::Config;
-use crate::envelope::{Envelope, Owner};
 use crate::error::OpenError;
 use crate::system::fs;
 
-/// Opens or makes the log of this member; blocks.
-pub(crate) fn open(config: &Config, envelope: Arc<dyn Envelope>) -> Result<LogStore, OpenError> {
-    let folder = config.log_folder();
-    fs::create_dir_all(&folder).map_err(OpenError::io(format!("cannot make the log folder `{}`", folder.display())))?;
-    let owner = Owner { cluster: config.cluster, node: config.node };
-    let mut witness = Witness::new(config.witness.clone(), owner, Arc::clone(&envelope));
-    let seen = witness.read()?;
+/// Opens this node's log, creating it if necessary. Blocks.
+pub(crate) fn open(config: &Config, cipher: Arc<dyn RecordCipher>) -> Result<LogStore, OpenError> {
+    let dir = config.log_dir();
+    fs::create_dir_all(&dir).map_err(OpenError::io(format!("cannot create the log directory `{}`", dir.display())))?;
+    let local_node = LocalNode { cluster: config.cluster, node: config.node };
+    let mut watermark_file = WatermarkFile::new(config.watermark_path.clone(), local_node, Arc::clone(&cipher));
+    let watermark = watermark_file.read()?;
 
-    let log = wal::open(config, |ends| check(config, seen.as_ref(), ends))?;
+    let log = wal::open(config, |log_end| check_watermark(config, watermark.as_ref(), log_end))?;
     let state = log.log_state();
-    let ends = Seen { vote: state.vote().copied(), synced: state.last().copied() };
-    check(config, seen.as_ref(), &ends)?;
+    let log_end = Watermark { vote: state.vote().copied(), synced: state.last().copied() };
+    check_watermark(config, watermark.as_ref(), &log_end)?;
 
-    if seen.is_none() {
-        // Before the first record: from here on a missing witness, or a missing log, is noticed.
-        witness
-            .create(&Seen::default())
-            .map_err(OpenError::io(format!("cannot write the witness `{}`", config.witness.display())))?;
+    if watermark.is_none() {
+        // Create the watermark file before the first record, so that the loss of either the file or the log is
+        // detected.
+        watermark_file
+            .create(&Watermark::default())
+            .map_err(OpenError::io(format!("cannot write the watermark file `{}`", config.watermark_path.display())))?;
     }
-    Ok(LogStore::new(log, witness, seen.unwrap_or_default(), owner, envelope))
+    Ok(LogStore::new(log, watermark_file, watermark.unwrap_or_default(), local_node, cipher))
 }
 
-/// Refuses a log that has forgotten.
-fn check(config: &Config, seen: Option<&Seen>, ends: &Seen) -> Result<(), OpenError> {
-    let Some(seen) = seen else {
-        if ends.vote.is_none() && ends.synced.is_none() {
+/// Rejects a log that is behind the watermark, or that has data but no watermark.
+fn check_watermark(config: &Config, watermark: Option<&Watermark>, log_end: &Watermark) -> Result<(), OpenError> {
+    let Some(watermark) = watermark else {
+        if log_end.vote.is_none() && log_end.synced.is_none() {
             return Ok(());
         }
-        return Err(damaged(
+        return Err(corrupt_log_error(
             config,
-            format!("there is a log but no witness at `{}` to vouch for its end", config.witness.display()),
+            format!(
+                "the log exists but there is no watermark file at `{}` to verify its end",
+                config.watermark_path.display()
+            ),
         ));
     };
-    if ends.synced < seen.synced {
-        return Err(damaged(
+    if log_end.synced < watermark.synced {
+        return Err(corrupt_log_error(
             config,
-            format!("it ends at {} but had been synced up to {}", place(ends.synced), place(seen.synced)),
+            format!(
+                "it ends at {} but was synced up to {}",
+                format_position(log_end.synced),
+                format_position(watermark.synced)
+            ),
         ));
     }
-    // Votes are partially ordered: `None` from the comparison is a vote for another node in the same term.
-    let kept = match (&ends.vote, &seen.vote) {
+    // Votes are partially ordered. A vote for another node in the same term is incomparable, and so fails this check.
+    let is_vote_intact = match (&log_end.vote, &watermark.vote) {
         (_, None) => true,
         (None, Some(_)) => false,
-        (Some(held), Some(seen)) => held >= seen,
+        (Some(log_vote), Some(watermark)) => log_vote >= watermark,
     };
-    if kept {
+    if is_vote_intact {
         return Ok(());
     }
-    Err(damaged(config, format!("its vote is {} but {} had been saved", ballot(ends.vote), ballot(seen.vote))))
+    Err(corrupt_log_error(
+        config,
+        format!(
+            "its vote is {} but the last saved vote was {}",
+            format_vote(log_end.vote),
+            format_vote(watermark.vote)
+        ),
+    ))
 }
 
-pub(super) fn damaged(config: &Config, why: impl Into<String>) -> OpenError {
-    OpenError::Damaged { folder: config.log_folder(), why: why.into() }
+pub(super) fn corrupt_log_error(config: &Config, reason: impl Into<String>) -> OpenError {
+    OpenError::Corrupt { dir: config.log_dir(), reason: reason.into() }
 }
 
-fn place(place: Option<Place>) -> String {
-    place.map_or_else(|| "nothing".to_owned(), |p| format!("entry {} of term {}", p.index, p.term))
+fn format_position(position: Option<LogPosition>) -> String {
+    position.map_or_else(|| "nothing".to_owned(), |p| format!("entry {} of term {}", p.index, p.term))
 }
 
-fn ballot(ballot: Option<Ballot>) -> String {
-    ballot.map_or_else(|| "none".to_owned(), |Ballot(vote)| format!("`{vote}`"))
+fn format_vote(stored_vote: Option<StoredVote>) -> String {
+    stored_vote.map_or_else(|| "none".to_owned(), |StoredVote(vote)| format!("`{vote}`"))
 }

@@ -1,7 +1,7 @@
-//! What openraft calls to store and read entries and votes.
+//! Implements openraft's storage traits for entries and votes.
 //!
-//! Entries are sealed on the way in and opened on the way out. A failed write or sync is for ever: nothing that this
-//! process is told afterwards counts, so the store refuses everything from then on and openraft stops the node.
+//! Entries are encrypted when written and decrypted when read. A failed write or sync is permanent, because later
+//! results from the disk cannot be trusted. The store rejects all further writes, and openraft stops the node.
 
 use std::fmt::Debug;
 use std::io;
@@ -13,17 +13,17 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use tokio::sync::oneshot;
 
-use super::record::{Ballot, Flushed, Place, Sealed};
+use super::record::{EncryptedPayload, FlushCallback, LogPosition, StoredVote};
 use super::wal::{self, Wal};
-use super::witness::{Seen, Witness};
+use super::watermark::{Watermark, WatermarkFile};
+use crate::cipher::{FileKind, LocalNode, RecordCipher};
 use crate::codec;
 use crate::config::{APPLY_BATCH, BATCH_BYTES};
-use crate::envelope::{Envelope, FileKind, Owner};
-use crate::erase::Closed;
+use crate::erase::ClosedLogFile;
 use crate::system::blocking;
 use crate::type_config::{Entry, LogId, TypeConfig, Vote};
 
-/// The log of this member; clones share it.
+/// This node's log. Clones share the same log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
@@ -31,160 +31,170 @@ pub(crate) struct LogStore {
 
 struct Shared {
     log: Mutex<Wal>,
-    witness: Mutex<(Witness, Seen)>,
-    synced: Synced,
-    owner: Owner,
-    envelope: Arc<dyn Envelope>,
-    /// Dropped after `log`, because fields are dropped in order: when it is gone, so is the lock on the folder.
-    open: Arc<()>,
+    watermark: Mutex<(WatermarkFile, Watermark)>,
+    sync_tracker: SyncTracker,
+    local_node: LocalNode,
+    cipher: Arc<dyn RecordCipher>,
+    /// Must be declared after `log`. Fields are dropped in order, so once this is dropped, the directory lock has been
+    /// released.
+    open_token: Arc<()>,
 }
 
-/// Tells when the last user of a log is gone and its folder may be opened again.
-pub(crate) struct Released {
-    open: Weak<()>,
+/// A weak reference to the log that also reports when its directory can be opened again.
+pub(crate) struct WeakLogStore {
+    open_token: Weak<()>,
     shared: Weak<Shared>,
 }
 
-impl Released {
+impl WeakLogStore {
     pub(crate) fn is_released(&self) -> bool {
-        self.open.strong_count() == 0
+        self.open_token.strong_count() == 0
     }
 
-    /// The log, unless it was let go.
-    pub(crate) fn get(&self) -> Option<LogStore> {
+    /// Returns the log, unless it has been dropped.
+    pub(crate) fn upgrade(&self) -> Option<LogStore> {
         self.shared.upgrade().map(|shared| LogStore { shared })
     }
 }
 
-/// What the disk has confirmed, updated by raft-log's flush thread.
+/// Tracks the results of syncs. Updated by raft-log's flush thread.
 #[derive(Clone, Default)]
-pub(crate) struct Synced(Arc<Mutex<SyncedState>>);
+pub(crate) struct SyncTracker(Arc<Mutex<SyncState>>);
 
 #[derive(Default)]
-struct SyncedState {
-    highest: Option<Place>,
-    failed: Option<String>,
+struct SyncState {
+    highest: Option<LogPosition>,
+    failure: Option<String>,
     appended_bytes: u64,
 }
 
-impl Synced {
-    /// A batch ended, with entries up to `place` in it.
-    pub(crate) fn record(&self, place: Option<Place>, result: &io::Result<()>) {
+impl SyncTracker {
+    /// Records the result of flushing a batch that contains entries up to `position`.
+    pub(crate) fn record(&self, position: Option<LogPosition>, result: &io::Result<()>) {
         let mut state = lock(&self.0);
         match result {
-            Ok(()) => state.highest = state.highest.max(place),
-            Err(error) => state.failed = Some(error.to_string()),
+            Ok(()) => state.highest = state.highest.max(position),
+            Err(error) => state.failure = Some(error.to_string()),
         }
     }
 }
 
 impl LogStore {
-    pub(super) fn new(log: Wal, witness: Witness, seen: Seen, owner: Owner, envelope: Arc<dyn Envelope>) -> Self {
-        let state = SyncedState { highest: None, failed: None, appended_bytes: log.on_disk_size() };
-        let synced = Synced(Arc::new(Mutex::new(state)));
+    pub(super) fn new(
+        log: Wal,
+        watermark_file: WatermarkFile,
+        watermark: Watermark,
+        local_node: LocalNode,
+        cipher: Arc<dyn RecordCipher>,
+    ) -> Self {
+        let state = SyncState { highest: None, failure: None, appended_bytes: log.on_disk_size() };
+        let sync_tracker = SyncTracker(Arc::new(Mutex::new(state)));
         let shared = Shared {
             log: Mutex::new(log),
-            witness: Mutex::new((witness, seen)),
-            synced,
-            owner,
-            envelope,
-            open: Arc::default(),
+            watermark: Mutex::new((watermark_file, watermark)),
+            sync_tracker,
+            local_node,
+            cipher,
+            open_token: Arc::default(),
         };
         Self { shared: Arc::new(shared) }
     }
 
-    /// Bytes appended in this process, counting what was there when it started: how much the log has grown.
+    /// Returns the size of the log at startup plus the bytes appended since then.
     pub(crate) fn appended_bytes(&self) -> u64 {
-        lock(&self.shared.synced.0).appended_bytes
+        lock(&self.shared.sync_tracker.0).appended_bytes
     }
 
-    /// The last entry that the log no longer holds.
+    /// Returns the ID of the last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.log().log_state().purged().copied().map(LogId::from)
     }
 
-    /// Closes the file that is being written.
-    pub(crate) async fn close_file(&self) -> io::Result<Closed> {
-        // Before the file is looked for: this entry is in it, or in one before.
-        let covers = self.last_index();
-        let from = wal::open_file(&self.log());
+    /// Closes the active log file.
+    pub(crate) async fn close_file(&self) -> io::Result<ClosedLogFile> {
+        // Read the last index first, so that this entry is in the file we close or in an earlier one.
+        let covered_index = self.last_index();
+        let active_file = wal::active_file(&self.log());
         let store = self.clone();
         blocking(move || {
-            while !wal::fill_up(&mut *store.writable()?, from)? {}
+            while !wal::pad_file(&mut *store.lock_for_write()?, active_file)? {}
             Ok::<(), io::Error>(())
         })
         .await?;
         self.sync(|_| Ok(())).await?;
-        Ok(Closed { covers, ends_by: self.last_index() })
+        Ok(ClosedLogFile { covered_index, end_index: self.last_index() })
     }
 
-    /// The last entry of the log; 0 for none.
+    /// Returns the index of the last entry, or 0 if the log is empty.
     pub(crate) fn last_index(&self) -> u64 {
-        self.log().log_state().last().map_or(0, |place| place.index)
+        self.log().log_state().last().map_or(0, |position| position.index)
     }
 
-    /// Hands what is still in memory to the system, without a sync: nobody was promised it.
-    pub(crate) fn write_out(&self) {
-        let written = self.writable().and_then(|mut log| log.flush(false, None));
-        if let Err(error) = written {
-            tracing::debug!(%error, "the hint of what is committed was not written");
+    /// Writes buffered records to the OS without syncing. They were never acknowledged, so they need not be durable.
+    pub(crate) fn flush_without_sync(&self) {
+        let result = self.lock_for_write().and_then(|mut log| log.flush(false, None));
+        if let Err(error) = result {
+            tracing::debug!(%error, "failed to write the commit index hint");
         }
     }
 
-    /// Waits until the files are gone that the last purge has freed: raft-log removes them after the purge is synced, and before
-    /// whatever is synced next.
-    pub(crate) async fn settle(&self) -> io::Result<()> {
+    /// Waits until the files freed by the last purge have been removed. This takes two syncs, because raft-log removes
+    /// the files after syncing the purge and before the next sync.
+    pub(crate) async fn wait_for_file_removal(&self) -> io::Result<()> {
         self.sync(|_| Ok(())).await?;
         self.sync(|_| Ok(())).await
     }
 
-    /// A reference that does not keep the log open.
-    pub(crate) fn released(&self) -> Released {
-        Released { open: Arc::downgrade(&self.shared.open), shared: Arc::downgrade(&self.shared) }
+    /// Returns a reference that does not keep the log open.
+    pub(crate) fn downgrade(&self) -> WeakLogStore {
+        WeakLogStore { open_token: Arc::downgrade(&self.shared.open_token), shared: Arc::downgrade(&self.shared) }
     }
 
-    /// Opens every entry that the log holds, and the witness; blocks.
-    pub(crate) fn read_back(&self) -> io::Result<()> {
+    /// Checks that every log entry and the watermark file can be decrypted. Blocks.
+    pub(crate) fn verify(&self) -> io::Result<()> {
         let (mut from, end) = {
             let log = self.log();
             let state = log.log_state();
-            let after = |place: Option<&Place>| place.map_or(0, |place| place.index.saturating_add(1));
-            (after(state.purged()), after(state.last()))
+            let next_index =
+                |position: Option<&LogPosition>| position.map_or(0, |position| position.index.saturating_add(1));
+            (next_index(state.purged()), next_index(state.last()))
         };
         while from < end {
             let batch = self.read(from, end.min(from.saturating_add(APPLY_BATCH)), BATCH_BYTES)?;
-            // What was purged meanwhile need not be read.
+            // Entries purged in the meantime are skipped.
             from = batch.last().map_or(end, |entry| entry.log_id.index.saturating_add(1));
         }
-        let mut guard = lock(&self.shared.witness);
+        let mut guard = lock(&self.shared.watermark);
         guard.0.read().map(drop).map_err(io::Error::other)
     }
 
-    /// Why writing failed, once it has.
+    /// Returns the error message if a write or sync has failed.
     pub(crate) fn failure(&self) -> Option<String> {
-        lock(&self.shared.synced.0).failed.clone()
+        lock(&self.shared.sync_tracker.0).failure.clone()
     }
 
-    /// Lets the witness follow the log; blocks. Cheap when nothing has changed.
-    pub(crate) fn follow(&self) -> io::Result<()> {
-        // Read under the witness's lock: a truncation holds it while it takes both back.
-        self.witness(|seen| seen.synced = seen.synced.max(lock(&self.shared.synced.0).highest))
+    /// Advances the durable watermark to the highest synced position. Blocks, but does no I/O if nothing has changed.
+    pub(crate) fn advance_watermark(&self) -> io::Result<()> {
+        // Read `highest` under the watermark lock, which a truncation holds while it lowers both values.
+        self.update_watermark(|watermark| {
+            watermark.synced = watermark.synced.max(lock(&self.shared.sync_tracker.0).highest)
+        })
     }
 
-    /// Changes what the witness remembers and syncs it, unless it remembers it already.
-    fn witness(&self, change: impl FnOnce(&mut Seen)) -> io::Result<()> {
-        let mut guard = lock(&self.shared.witness);
-        let (witness, seen) = &mut *guard;
-        let mut next = *seen;
+    /// Applies `change` to the watermark, then writes and syncs the file if the value changed.
+    fn update_watermark(&self, change: impl FnOnce(&mut Watermark)) -> io::Result<()> {
+        let mut guard = lock(&self.shared.watermark);
+        let (watermark_file, watermark) = &mut *guard;
+        let mut next = *watermark;
         change(&mut next);
-        if next == *seen {
+        if next == *watermark {
             return Ok(());
         }
-        if let Err(error) = witness.write(&next) {
-            self.fail(&error);
+        if let Err(error) = watermark_file.write(&next) {
+            self.mark_failed(&error);
             return Err(error);
         }
-        *seen = next;
+        *watermark = next;
         Ok(())
     }
 
@@ -192,68 +202,71 @@ impl LogStore {
         lock(&self.shared.log)
     }
 
-    /// The log for writing: not after a failure.
-    fn writable(&self) -> io::Result<MutexGuard<'_, Wal>> {
+    /// Locks the log for writing. Fails if an earlier write or sync has failed.
+    fn lock_for_write(&self) -> io::Result<MutexGuard<'_, Wal>> {
         match self.failure() {
             None => Ok(self.log()),
             Some(failure) => Err(io::Error::other(format!("an earlier write or sync failed: {failure}"))),
         }
     }
 
-    /// From now on nothing is written: what the disk says after a failed sync proves nothing.
-    pub(crate) fn fail(&self, error: &io::Error) {
-        self.shared.synced.record(None, &Err(io::Error::new(error.kind(), error.to_string())));
+    /// Marks the log as failed, which rejects all further writes. The disk cannot be trusted after a failed sync.
+    pub(crate) fn mark_failed(&self, error: &io::Error) {
+        self.shared.sync_tracker.record(None, &Err(io::Error::new(error.kind(), error.to_string())));
     }
 
-    /// Drops the end of the log if it holds another entry than `committed` at that place, which was then never committed.
-    pub(crate) async fn drop_conflicting(&mut self, committed: LogId) -> io::Result<()> {
-        let held = self.read(committed.index, committed.index.saturating_add(1), 1)?;
-        let Some(before) = committed.index.checked_sub(1).filter(|_| held.iter().any(|e| e.log_id != committed)) else {
+    /// Truncates the log at `committed.index` if it has a different entry there. Such an entry was never committed.
+    pub(crate) async fn truncate_conflicting(&mut self, committed: LogId) -> io::Result<()> {
+        let existing = self.read(committed.index, committed.index.saturating_add(1), 1)?;
+        let Some(previous_index) =
+            committed.index.checked_sub(1).filter(|_| existing.iter().any(|e| e.log_id != committed))
+        else {
             return Ok(());
         };
-        let keep = self.read(before, committed.index, 1)?.first().map(|entry| entry.log_id).or(self.purged());
+        let keep = self.read(previous_index, committed.index, 1)?.first().map(|entry| entry.log_id).or(self.purged());
         self.truncate_after(keep).await
     }
 
-    fn seal(&self, entry: &Entry) -> io::Result<(Place, Sealed)> {
-        let place = Place::from(&entry.log_id);
-        let plain = codec::encode_payload(&entry.payload)?;
-        let aad = self.shared.owner.aad(FileKind::Log, &[place.term, place.index]);
-        Ok((place, Sealed(self.shared.envelope.seal(FileKind::Log, &aad, &plain).into())))
+    fn encrypt_entry(&self, entry: &Entry) -> io::Result<(LogPosition, EncryptedPayload)> {
+        let position = LogPosition::from(&entry.log_id);
+        let plaintext = codec::encode_payload(&entry.payload)?;
+        let aad = self.shared.local_node.aad(FileKind::Log, &[position.term, position.index]);
+        Ok((position, EncryptedPayload(self.shared.cipher.encrypt(FileKind::Log, &aad, &plaintext).into())))
     }
 
-    fn open(&self, place: Place, sealed: &Sealed) -> io::Result<Entry> {
-        let aad = self.shared.owner.aad(FileKind::Log, &[place.term, place.index]);
-        let plain = self.shared.envelope.open(FileKind::Log, &aad, &sealed.0).map_err(|error| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("log entry {}: {error}", place.index))
+    fn decrypt_entry(&self, position: LogPosition, encrypted: &EncryptedPayload) -> io::Result<Entry> {
+        let aad = self.shared.local_node.aad(FileKind::Log, &[position.term, position.index]);
+        let plaintext = self.shared.cipher.decrypt(FileKind::Log, &aad, &encrypted.0).map_err(|error| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("log entry {}: {error}", position.index))
         })?;
-        Ok(Entry { log_id: place.into(), payload: codec::decode_payload(&plain)? })
+        Ok(Entry { log_id: position.into(), payload: codec::decode_payload(&plaintext)? })
     }
 
-    /// Entries from `from` up to before `to`, cut after `bytes_max` but never empty if there is one.
+    /// Reads the entries in `from..to`, stopping once `bytes_max` is reached. Returns at least one entry if the range
+    /// has any.
     pub(crate) fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let mut sealed = Vec::new();
+        let mut encrypted = Vec::new();
         let mut bytes = 0;
         for record in self.log().read(from, to) {
-            let (place, payload) = record?;
+            let (position, payload) = record?;
             bytes += payload.0.len();
-            sealed.push((place, payload));
+            encrypted.push((position, payload));
             if bytes >= bytes_max {
                 break;
             }
         }
-        sealed.iter().map(|(place, payload)| self.open(*place, payload)).collect()
+        encrypted.iter().map(|(position, payload)| self.decrypt_entry(*position, payload)).collect()
     }
 
-    /// Flushes with a sync and waits for it.
+    /// Runs `write`, then flushes and waits for the sync to complete.
     async fn sync(&self, write: impl FnOnce(&mut Wal) -> io::Result<()>) -> io::Result<()> {
-        let (done, wait) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         {
-            let mut log = self.writable()?;
+            let mut log = self.lock_for_write()?;
             write(&mut log)?;
-            log.flush(true, Some(Flushed::Other(self.shared.synced.clone(), done)))?;
+            log.flush(true, Some(FlushCallback::Other(self.shared.sync_tracker.clone(), sender)))?;
         }
-        wait.await.map_err(|_| io::Error::other("the log's flush thread has stopped"))?
+        receiver.await.map_err(|_| io::Error::other("the log's flush thread has stopped"))?
     }
 }
 
@@ -267,7 +280,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.log().log_state().vote().map(|Ballot(vote)| *vote))
+        Ok(self.log().log_state().vote().map(|StoredVote(vote)| *vote))
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -280,7 +293,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     {
         let (from, to) = bounds(&range);
         let store = self.clone();
-        // A few hundred entries at a time: what a node has to catch up with may not fit in memory.
+        // Read in batches, because the entries that a node needs to catch up may not fit in memory.
         let batches = futures::stream::unfold(Some(from), move |next| {
             let store = store.clone();
             async move {
@@ -317,25 +330,27 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let ballot = Ballot(*vote);
-        self.sync(|log| log.save_vote(ballot).map(drop)).await?;
-        // After the log, so that the witness is never ahead; before the answer, so that no vote is forgotten.
+        let stored_vote = StoredVote(*vote);
+        self.sync(|log| log.save_vote(stored_vote).map(drop)).await?;
+        // Update the watermark after the log, so that it is never ahead, and before responding, so that a lost vote is
+        // always detected.
         let store = self.clone();
-        blocking(move || store.witness(|seen| seen.vote = Some(ballot))).await
+        blocking(move || store.update_watermark(|watermark| watermark.vote = Some(stored_vote))).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let Some(committed) = committed else { return Ok(()) };
-        let place = Place::from(&committed);
-        let mut log = self.writable()?;
+        let position = LogPosition::from(&committed);
+        let mut log = self.lock_for_write()?;
         let state = log.log_state();
-        // A hint for the next start: raft-log refuses one beyond its end or behind an earlier one.
-        if Some(&place) > state.last() || Some(&place) < state.committed() {
+        // The commit index is only a hint for the next startup. raft-log rejects one that is past the end of the log or
+        // before the previous one.
+        if Some(&position) > state.last() || Some(&position) < state.committed() {
             return Ok(());
         }
-        // Kept in memory until something else is written, or this member stops: whoever opens with an older one is told
-        // by the leader.
-        log.commit(place).map(drop)
+        // The hint stays buffered until the next write or shutdown. A node that restarts with a stale hint learns the
+        // current value from the leader.
+        log.commit(position).map(drop)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -347,41 +362,43 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + openraft::OptionalSend,
         I::IntoIter: openraft::OptionalSend,
     {
-        let sealed = entries.into_iter().map(|entry| self.seal(&entry)).collect::<io::Result<Vec<_>>>()?;
-        let Some((last, _)) = sealed.last() else {
+        let encrypted = entries.into_iter().map(|entry| self.encrypt_entry(&entry)).collect::<io::Result<Vec<_>>>()?;
+        let Some((last, _)) = encrypted.last() else {
             callback.io_completed(Ok(()));
             return Ok(());
         };
         let last = *last;
-        let bytes: usize = sealed.iter().map(|(_, payload)| payload.0.len() + 48).sum();
-        let mut log = self.writable()?;
-        log.append(sealed)?;
-        lock(&self.shared.synced.0).appended_bytes += u64::try_from(bytes).unwrap_or(0);
-        log.flush(true, Some(Flushed::Entries(last, self.shared.synced.clone(), callback)))
+        let bytes: usize = encrypted.iter().map(|(_, payload)| payload.0.len() + 48).sum();
+        let mut log = self.lock_for_write()?;
+        log.append(encrypted)?;
+        lock(&self.shared.sync_tracker.0).appended_bytes += u64::try_from(bytes).unwrap_or(0);
+        log.flush(true, Some(FlushCallback::Entries(last, self.shared.sync_tracker.clone(), callback)))
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
-        let keep = last_log_id.as_ref().map(Place::from);
+        let keep = last_log_id.as_ref().map(LogPosition::from);
         if self.log().log_state().last().copied() <= keep {
             return Ok(());
         }
-        // Earlier appends report first (the flush thread keeps the order), else they would put `highest` back.
+        // Wait for earlier appends to complete (the flush thread preserves order), or their callbacks would raise
+        // `highest` again.
         self.sync(|_| Ok(())).await?;
-        // The witness goes back before the log: between the two the log is ahead of it, which is harmless.
+        // Lower the watermark before truncating. A crash in between leaves the log ahead of the watermark, which is
+        // harmless.
         let store = self.clone();
         blocking(move || {
-            store.witness(|seen| {
-                lock(&store.shared.synced.0).highest = keep;
-                seen.synced = seen.synced.min(keep);
+            store.update_watermark(|watermark| {
+                lock(&store.shared.sync_tracker.0).highest = keep;
+                watermark.synced = watermark.synced.min(keep);
             })
         })
         .await?;
-        self.sync(|log| log.truncate(keep.map_or(0, |place| place.index + 1)).map(drop)).await
+        self.sync(|log| log.truncate(keep.map_or(0, |position| position.index + 1)).map(drop)).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        let place = Place::from(&log_id);
-        self.sync(|log| log.purge(place).map(drop)).await
+        let position = LogPosition::from(&log_id);
+        self.sync(|log| log.purge(position).map(drop)).await
     }
 }
 
@@ -400,8 +417,8 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (from, to.max(from))
 }
 
-/// Locks; a panic elsewhere while it was held leaves data that is still whole (each change is one assignment or one
-/// call into raft-log, which checks before it changes).
+/// Locks a mutex, ignoring poisoning. The data stays consistent after a panic, because each change is a single
+/// assignment or a single raft-log call that validates before it mutates.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,7 @@
-//! raft-log's files: their settings, and a torn tail told from damage.
+//! Configures and opens raft-log's files, distinguishing a torn tail from corruption.
 //!
-//! raft-log on its own would cut both with a warning. Whether the readable part may be trusted is `open`'s to say.
+//! raft-log alone would truncate the log with a warning in both cases. The `open` module decides whether the readable
+//! part is acceptable.
 
 use std::fs;
 use std::io::{self, BufReader};
@@ -12,56 +13,57 @@ use raft_log::codeq::Decode;
 use raft_log::{ChunkId, Dump, DumpApi, RaftLog, RaftLogAction, RaftLogRecord, WALRecord};
 use types::limits;
 
-use super::open::damaged;
+use super::open::corrupt_log_error;
 use super::record::LogTypes;
-use super::witness::Seen;
+use super::watermark::Watermark;
 use crate::config::Config;
 use crate::error::OpenError;
 
-/// Records after which a file of the log is closed.
+/// Number of records after which a log file is closed.
 const RECORDS_MAX: usize = 32_768;
-/// Records that are written while the log is held, so that nobody waits for long.
-const FILLED_BETWEEN_LOOKS: usize = 256;
-const FILLED_AT_ONCE: usize = 8;
+/// Padding records written per batch. Padding is done in small steps so that the log is not locked for long.
+const PADDING_BATCH_RECORDS: usize = 256;
+const PADDING_BATCHES_PER_CALL: usize = 8;
 
 /// The write-ahead log.
 pub(super) type Wal = RaftLog<LogTypes>;
 
-/// Opens or makes the files. What does not read at the end is cut only after `check` has accepted what precedes it, and
-/// what is missing at the beginning is noticed; blocks.
-pub(super) fn open(config: &Config, check: impl Fn(&Seen) -> Result<(), OpenError>) -> Result<Wal, OpenError> {
-    // raft-log removes a last file whose first record does not read, even where it must not cut, and cannot cope with any
-    // other: so judge before it does.
-    if !last_file_begins(config)? {
-        check(&readable(config).map_err(|why| damaged(config, why))?)?;
+/// Opens or creates the log files. An unreadable tail is truncated only if `check` accepts the part before it. Missing
+/// files at the start of the log are detected. Blocks.
+pub(super) fn open(config: &Config, check: impl Fn(&Watermark) -> Result<(), OpenError>) -> Result<Wal, OpenError> {
+    // Check before opening: raft-log deletes the last file if its first record is unreadable, even with truncation
+    // disabled, and cannot handle this in any other file.
+    if !is_last_file_start_valid(config)? {
+        check(&scan_readable_end(config).map_err(|reason| corrupt_log_error(config, reason))?)?;
     }
     let log = open_files(config, check)?;
-    check_beginning(config, &log)?;
+    check_first_entry(config, &log)?;
     Ok(log)
 }
 
-fn open_files(config: &Config, check: impl Fn(&Seen) -> Result<(), OpenError>) -> Result<Wal, OpenError> {
-    let folder = config.log_folder();
+fn open_files(config: &Config, check: impl Fn(&Watermark) -> Result<(), OpenError>) -> Result<Wal, OpenError> {
+    let dir = config.log_dir();
     match RaftLog::open(wal_config(config, false)) {
         Ok(log) => Ok(log),
         Err(error) if is_locked(&error) => {
-            Err(OpenError::io(format!("the raft log `{}` is in use by another process", folder.display()))(error))
+            Err(OpenError::io(format!("the raft log `{}` is in use by another process", dir.display()))(error))
         }
         Err(error) => {
-            let ends = readable(config).map_err(|why| damaged(config, format!("{error}; {why}")))?;
-            check(&ends)?;
-            tracing::warn!(%error, folder = %folder.display(), "the log ends in a record that was never acknowledged; it is cut");
-            RaftLog::open(wal_config(config, true)).map_err(|error| damaged(config, error.to_string()))
+            let log_end =
+                scan_readable_end(config).map_err(|reason| corrupt_log_error(config, format!("{error}; {reason}")))?;
+            check(&log_end)?;
+            tracing::warn!(%error, dir = %dir.display(), "truncating an incomplete, unacknowledged record at the end of the log");
+            RaftLog::open(wal_config(config, true)).map_err(|error| corrupt_log_error(config, error.to_string()))
         }
     }
 }
 
-fn wal_config(config: &Config, cut_torn_tail: bool) -> Arc<raft_log::Config> {
-    let mut settings = raft_log::Config::new(config.log_folder().display());
+fn wal_config(config: &Config, truncate_torn_tail: bool) -> Arc<raft_log::Config> {
+    let mut settings = raft_log::Config::new(config.log_dir().display());
     settings.wal.chunk_max_records = Some(RECORDS_MAX);
     settings.wal.chunk_max_size = Some(config.log_chunk_bytes);
-    settings.wal.truncate_incomplete_record = Some(cut_torn_tail);
-    // The default of 1 ms delays every lone append; zero turns group commit off.
+    settings.wal.truncate_incomplete_record = Some(truncate_torn_tail);
+    // The default of 1 ms delays every isolated append, and zero disables group commit.
     settings.wal.flush_batch_wait = Some(std::time::Duration::from_micros(5));
     settings.wal.read_buffer_size = Some(1_024 * 1_024);
     settings.log_cache_capacity = Some(limits::LOG_CACHE_BYTES);
@@ -69,15 +71,15 @@ fn wal_config(config: &Config, cut_torn_tail: bool) -> Arc<raft_log::Config> {
     Arc::new(settings)
 }
 
-/// Closes the file that is being written, so that what was purged goes with it: raft-log removes whole files only, and closes
-/// one when it has so many records. So it is filled up with checkpoints, which say nothing new, a piece at a time; returns
-/// whether it is closed.
-pub(super) fn fill_up(log: &mut Wal, from: ChunkId) -> io::Result<bool> {
-    for _ in 0..FILLED_AT_ONCE {
-        if log.stat().open_chunk.chunk_id != from {
+/// Pads the file `file_id` to make raft-log close it, so that a purge can remove it. raft-log only removes whole files,
+/// and closes a file when it reaches its record limit. Each call writes a limited number of no-op checkpoints, and
+/// returns whether the file is closed.
+pub(super) fn pad_file(log: &mut Wal, file_id: ChunkId) -> io::Result<bool> {
+    for _ in 0..PADDING_BATCHES_PER_CALL {
+        if log.stat().open_chunk.chunk_id != file_id {
             return Ok(true);
         }
-        for _ in 0..FILLED_BETWEEN_LOOKS {
+        for _ in 0..PADDING_BATCH_RECORDS {
             log.save_user_data(None)?;
         }
         log.flush(false, None)?;
@@ -85,18 +87,19 @@ pub(super) fn fill_up(log: &mut Wal, from: ChunkId) -> io::Result<bool> {
     Ok(false)
 }
 
-/// The file that is being written.
-pub(super) fn open_file(log: &Wal) -> ChunkId {
+/// Returns the ID of the active log file.
+pub(super) fn active_file(log: &Wal) -> ChunkId {
     log.stat().open_chunk.chunk_id
 }
 
-/// Whether the last file of the log begins with a record that reads, or there is no file. The others must.
-fn last_file_begins(config: &Config) -> Result<bool, OpenError> {
-    let folder = config.log_folder();
-    let failed = |error| OpenError::io(format!("cannot read the log folder `{}`", folder.display()))(error);
+/// Returns whether the last log file starts with a readable record, or true if there are no files. Fails if any earlier
+/// file does not.
+fn is_last_file_start_valid(config: &Config) -> Result<bool, OpenError> {
+    let dir = config.log_dir();
+    let read_error = |error| OpenError::io(format!("cannot read the log directory `{}`", dir.display()))(error);
     let mut files = Vec::new();
-    for entry in fs::read_dir(&folder).map_err(failed)? {
-        let path = entry.map_err(failed)?.path();
+    for entry in fs::read_dir(&dir).map_err(read_error)? {
+        let path = entry.map_err(read_error)?.path();
         if path.extension().is_some_and(|extension| extension == "wal") {
             files.push(path);
         }
@@ -104,60 +107,61 @@ fn last_file_begins(config: &Config) -> Result<bool, OpenError> {
     files.sort_unstable();
     let last = files.pop();
     for path in files {
-        if !begins(&path).map_err(failed)? {
-            return Err(damaged(config, format!("`{}` does not begin as it should", path.display())));
+        if !has_valid_first_record(&path).map_err(read_error)? {
+            return Err(corrupt_log_error(config, format!("`{}` does not start with a valid record", path.display())));
         }
     }
-    last.map_or(Ok(true), |last| begins(&last).map_err(failed))
+    last.map_or(Ok(true), |last| has_valid_first_record(&last).map_err(read_error))
 }
 
-fn begins(path: &Path) -> io::Result<bool> {
+fn has_valid_first_record(path: &Path) -> io::Result<bool> {
     Ok(RaftLogRecord::<LogTypes>::decode(BufReader::new(fs::File::open(path)?)).is_ok())
 }
 
-/// Refuses a log whose first files are gone: raft-log knows from a later file where it begins, and does not look for it.
-fn check_beginning(config: &Config, log: &Wal) -> Result<(), OpenError> {
+/// Rejects a log whose first files are missing. raft-log reads the start index from a later file and does not check
+/// that the entry exists.
+fn check_first_entry(config: &Config, log: &Wal) -> Result<(), OpenError> {
     let state = log.log_state();
     if state.last() <= state.purged() {
         return Ok(());
     }
-    let first = state.purged().map_or(0, |place| place.index + 1);
+    let first = state.purged().map_or(0, |position| position.index + 1);
     match log.read(first, first.saturating_add(1)).next() {
         Some(Ok(_)) => Ok(()),
-        Some(Err(error)) => Err(damaged(config, format!("entry {first} cannot be read: {error}"))),
-        None => Err(damaged(config, format!("it should begin with entry {first}, which is missing"))),
+        Some(Err(error)) => Err(corrupt_log_error(config, format!("cannot read entry {first}: {error}"))),
+        None => Err(corrupt_log_error(config, format!("its first entry, {first}, is missing"))),
     }
 }
 
-/// Where the readable part of the log ends, without changing a byte.
-fn readable(config: &Config) -> Result<Seen, String> {
+/// Returns the vote and last position in the readable part of the log, without modifying any file.
+fn scan_readable_end(config: &Config) -> Result<Watermark, String> {
     let dump = Dump::<LogTypes>::new(wal_config(config, false)).map_err(|error| error.to_string())?;
-    let mut ends = Seen::default();
+    let mut log_end = Watermark::default();
     let mut broken = false;
-    let walked = dump.write_with(|_, _, record| {
+    let result = dump.write_with(|_, _, record| {
         let Ok((_, record)) = record else {
             broken = true;
             return Ok(());
         };
-        // A record after a broken one is not a torn tail: something in the middle is gone.
+        // A valid record after a broken one means corruption in the middle of the log, not a torn tail.
         if broken {
-            return Err(io::Error::other("a record in the middle does not read"));
+            return Err(io::Error::other("a record in the middle of the log is unreadable"));
         }
-        follow(&mut ends, record);
+        apply_record(&mut log_end, record);
         Ok(())
     });
-    walked.map(|()| ends).map_err(|error| error.to_string())
+    result.map(|()| log_end).map_err(|error| error.to_string())
 }
 
-fn follow(ends: &mut Seen, record: RaftLogRecord<LogTypes>) {
+fn apply_record(log_end: &mut Watermark, record: RaftLogRecord<LogTypes>) {
     match record {
-        WALRecord::Action(RaftLogAction::SaveVote(vote)) => ends.vote = Some(vote),
-        WALRecord::Action(RaftLogAction::Append(place, _)) => ends.synced = Some(place),
-        WALRecord::Action(RaftLogAction::TruncateAfter(place)) => ends.synced = place,
-        WALRecord::Action(RaftLogAction::PurgeUpto(place)) => ends.synced = ends.synced.max(Some(place)),
+        WALRecord::Action(RaftLogAction::SaveVote(vote)) => log_end.vote = Some(vote),
+        WALRecord::Action(RaftLogAction::Append(position, _)) => log_end.synced = Some(position),
+        WALRecord::Action(RaftLogAction::TruncateAfter(position)) => log_end.synced = position,
+        WALRecord::Action(RaftLogAction::PurgeUpto(position)) => log_end.synced = log_end.synced.max(Some(position)),
         WALRecord::Action(RaftLogAction::Commit(_)) => {}
         WALRecord::Checkpoint(state) => {
-            *ends = Seen { vote: state.vote().copied(), synced: state.last().copied() };
+            *log_end = Watermark { vote: state.vote().copied(), synced: state.last().copied() };
         }
     }
 }

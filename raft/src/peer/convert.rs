@@ -1,6 +1,7 @@
-//! Wire types to openraft's and back: the one conversion file of this crate.
+//! Conversions between wire types and openraft types.
 //!
-//! What a peer sends is checked for form only; whether it is allowed is the gate's and openraft's business.
+//! Incoming messages are only checked for well-formedness here. `admission` and openraft decide whether they are
+//! allowed.
 
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
@@ -26,7 +27,7 @@ pub(super) fn to_ballot(vote: &Vote) -> wire::Ballot {
 }
 
 pub(super) fn from_ballot(ballot: Option<wire::Ballot>) -> Result<Vote, Status> {
-    let wire::Ballot { term, node, committed } = ballot.ok_or_else(|| missing("a ballot"))?;
+    let wire::Ballot { term, node, committed } = ballot.ok_or_else(|| missing_field("ballot"))?;
     Ok(if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
 
@@ -36,16 +37,16 @@ pub(super) fn to_append(request: &AppendEntriesRequest<TypeConfig>) -> std::io::
     };
     Ok(wire::AppendRequest {
         ballot: Some(to_ballot(&request.vote)),
-        previous: request.prev_log_id.as_ref().map(to_log_id),
+        prev_log_id: request.prev_log_id.as_ref().map(to_log_id),
         entries: request.entries.iter().map(entry).collect::<std::io::Result<_>>()?,
-        committed: request.leader_commit.as_ref().map(to_log_id),
+        leader_commit: request.leader_commit.as_ref().map(to_log_id),
     })
 }
 
 pub(super) fn from_append(request: wire::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
-    let wire::AppendRequest { ballot, previous, entries, committed } = request;
+    let wire::AppendRequest { ballot, prev_log_id: previous, entries, leader_commit: committed } = request;
     let entry = |entry: wire::Entry| {
-        let log_id = from_log_id(entry.log_id.ok_or_else(|| missing("an entry's position"))?);
+        let log_id = from_log_id(entry.log_id.ok_or_else(|| missing_field("entry log id"))?);
         let payload =
             codec::decode_payload(&entry.payload).map_err(|error| Status::invalid_argument(error.to_string()))?;
         Ok(Entry { log_id, payload })
@@ -58,48 +59,48 @@ pub(super) fn from_append(request: wire::AppendRequest) -> Result<AppendEntriesR
     })
 }
 
-pub(super) fn to_append_reply(result: &StreamAppendResult<TypeConfig>) -> wire::AppendReply {
-    use wire::append_reply::Result as R;
+pub(super) fn to_append_reply(result: &StreamAppendResult<TypeConfig>) -> wire::AppendResponse {
+    use wire::append_response::Result as R;
     let result = match result {
-        Ok(last) => R::Accepted(wire::Position { log_id: last.as_ref().map(to_log_id) }),
+        Ok(last) => R::Accepted(wire::OptionalLogId { log_id: last.as_ref().map(to_log_id) }),
         Err(StreamAppendError::Conflict(id)) => R::Conflict(to_log_id(id)),
-        Err(StreamAppendError::HigherVote(vote)) => R::Higher(to_ballot(vote)),
+        Err(StreamAppendError::HigherVote(vote)) => R::HigherVote(to_ballot(vote)),
     };
-    wire::AppendReply { result: Some(result) }
+    wire::AppendResponse { result: Some(result) }
 }
 
-pub(super) fn from_append_reply(reply: wire::AppendReply) -> Result<StreamAppendResult<TypeConfig>, Status> {
-    use wire::append_reply::Result as R;
-    Ok(match reply.result.ok_or_else(|| missing("a result"))? {
+pub(super) fn from_append_reply(reply: wire::AppendResponse) -> Result<StreamAppendResult<TypeConfig>, Status> {
+    use wire::append_response::Result as R;
+    Ok(match reply.result.ok_or_else(|| missing_field("result"))? {
         R::Accepted(position) => Ok(position.log_id.map(from_log_id)),
         R::Conflict(id) => Err(StreamAppendError::Conflict(from_log_id(id))),
-        R::Higher(ballot) => Err(StreamAppendError::HigherVote(from_ballot(Some(ballot))?)),
+        R::HigherVote(ballot) => Err(StreamAppendError::HigherVote(from_ballot(Some(ballot))?)),
     })
 }
 
 pub(super) fn to_vote(request: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
     wire::VoteRequest {
         ballot: Some(to_ballot(&request.vote)),
-        last: request.last_log_id.as_ref().map(to_log_id),
+        last_log_id: request.last_log_id.as_ref().map(to_log_id),
         leadership_transfer: request.leadership_transfer,
     }
 }
 
 pub(super) fn from_vote(request: wire::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
-    let wire::VoteRequest { ballot, last, leadership_transfer } = request;
+    let wire::VoteRequest { ballot, last_log_id: last, leadership_transfer } = request;
     Ok(VoteRequest { vote: from_ballot(ballot)?, last_log_id: last.map(from_log_id), leadership_transfer })
 }
 
-pub(super) fn to_vote_reply(response: &VoteResponse<TypeConfig>) -> wire::VoteReply {
-    wire::VoteReply {
+pub(super) fn to_vote_reply(response: &VoteResponse<TypeConfig>) -> wire::VoteResponse {
+    wire::VoteResponse {
         ballot: Some(to_ballot(&response.vote)),
         granted: response.vote_granted,
-        last: response.last_log_id.as_ref().map(to_log_id),
+        last_log_id: response.last_log_id.as_ref().map(to_log_id),
     }
 }
 
-pub(super) fn from_vote_reply(reply: wire::VoteReply) -> Result<VoteResponse<TypeConfig>, Status> {
-    let wire::VoteReply { ballot, granted, last } = reply;
+pub(super) fn from_vote_reply(reply: wire::VoteResponse) -> Result<VoteResponse<TypeConfig>, Status> {
+    let wire::VoteResponse { ballot, granted, last_log_id: last } = reply;
     Ok(VoteResponse { vote: from_ballot(ballot)?, vote_granted: granted, last_log_id: last.map(from_log_id) })
 }
 
@@ -107,17 +108,17 @@ pub(super) fn to_snapshot_offer(
     vote: &Vote,
     meta: &SnapshotMeta,
     disk_bytes: u64,
-) -> std::io::Result<wire::SnapshotOffer> {
-    Ok(wire::SnapshotOffer {
+) -> std::io::Result<wire::OfferSnapshotRequest> {
+    Ok(wire::OfferSnapshotRequest {
         ballot: Some(to_ballot(vote)),
-        last: meta.last_log_id.as_ref().map(to_log_id),
-        members: codec::encode_membership(&meta.last_membership)?,
+        last_log_id: meta.last_log_id.as_ref().map(to_log_id),
+        membership: codec::encode_membership(&meta.last_membership)?,
         disk_bytes,
     })
 }
 
-pub(super) fn from_snapshot_offer(offer: wire::SnapshotOffer) -> Result<(Vote, SnapshotMeta, u64), Status> {
-    let wire::SnapshotOffer { ballot, last, members, disk_bytes } = offer;
+pub(super) fn from_snapshot_offer(offer: wire::OfferSnapshotRequest) -> Result<(Vote, SnapshotMeta, u64), Status> {
+    let wire::OfferSnapshotRequest { ballot, last_log_id: last, membership: members, disk_bytes } = offer;
     Ok((from_ballot(ballot)?, from_snapshot_meta(last, &members)?, disk_bytes))
 }
 
@@ -131,19 +132,19 @@ pub(super) fn to_transfer(request: &TransferLeaderRequest<TypeConfig>) -> wire::
     wire::TransferLeaderRequest {
         from: Some(to_ballot(request.from_leader())),
         to: *request.to_node_id(),
-        last: request.last_log_id().map(to_log_id),
+        last_log_id: request.last_log_id().map(to_log_id),
     }
 }
 
 pub(super) fn from_transfer(request: wire::TransferLeaderRequest) -> Result<TransferLeaderRequest<TypeConfig>, Status> {
-    let wire::TransferLeaderRequest { from, to, last } = request;
+    let wire::TransferLeaderRequest { from, to, last_log_id: last } = request;
     Ok(TransferLeaderRequest::new(from_ballot(from)?, to, last.map(from_log_id)))
 }
 
-pub(super) fn to_transfer_reply(response: &TransferLeaderResponse<TypeConfig>) -> wire::TransferLeaderReply {
-    use wire::transfer_leader_reply::Result as R;
+pub(super) fn to_transfer_reply(response: &TransferLeaderResponse<TypeConfig>) -> wire::TransferLeaderResponse {
+    use wire::transfer_leader_response::Result as R;
     let result = match response {
-        Ok(()) => R::Accepted(wire::Nothing {}),
+        Ok(()) => R::Accepted(wire::Empty {}),
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
             R::VoteChanged(wire::VoteChanged { expected: Some(to_ballot(expected)), actual: Some(to_ballot(actual)) })
         }
@@ -152,15 +153,15 @@ pub(super) fn to_transfer_reply(response: &TransferLeaderResponse<TypeConfig>) -
             actual: actual.as_ref().map(to_log_id),
         }),
     };
-    wire::TransferLeaderReply { result: Some(result) }
+    wire::TransferLeaderResponse { result: Some(result) }
 }
 
 pub(super) fn from_transfer_reply(
-    reply: wire::TransferLeaderReply,
+    reply: wire::TransferLeaderResponse,
 ) -> Result<TransferLeaderResponse<TypeConfig>, Status> {
-    use wire::transfer_leader_reply::Result as R;
-    Ok(match reply.result.ok_or_else(|| missing("a result"))? {
-        R::Accepted(wire::Nothing {}) => Ok(()),
+    use wire::transfer_leader_response::Result as R;
+    Ok(match reply.result.ok_or_else(|| missing_field("result"))? {
+        R::Accepted(wire::Empty {}) => Ok(()),
         R::VoteChanged(wire::VoteChanged { expected, actual }) => {
             Err(TransferLeaderError::VoteChanged { expected: from_ballot(expected)?, actual: from_ballot(actual)? })
         }
@@ -171,6 +172,6 @@ pub(super) fn from_transfer_reply(
     })
 }
 
-pub(super) fn missing(what: &str) -> Status {
-    Status::invalid_argument(format!("{what} is missing"))
+pub(super) fn missing_field(field: &str) -> Status {
+    Status::invalid_argument(format!("{field} is missing"))
 }

@@ -1,7 +1,7 @@
-//! A member whose own snapshots are damaged takes one from another member, before it takes part again.
+//! Fetches a snapshot from a peer at startup when the local snapshots are corrupt.
 //!
-//! Its vote and the end of its log are whole, so it has forgotten nothing that it promised; what it lacks is committed, so
-//! any member's snapshot will do that reaches up to where its own log begins.
+//! This is safe because the node's vote and the end of its log are intact, and the missing entries are all committed.
+//! Any peer's snapshot can be used if it reaches the start of the local log.
 
 use std::time::Duration;
 
@@ -10,76 +10,81 @@ use tokio::time::Instant;
 use tonic::Status;
 use types::NodeId;
 
+use super::admission::peer_request;
 use super::convert;
-use super::gate::stamp;
-use super::inbox::{Inbox, Received};
-use super::pool::Pool;
+use super::pool::ConnectionPool;
+use super::snapshot_receiver::{ReceivedSnapshot, SnapshotReceiver};
 use crate::config::PEER_CALL_TIMEOUT;
 use crate::member::{Member, Members};
-use crate::snapshot::{Shelf, SnapshotFile};
+use crate::snapshot::{SnapshotFile, SnapshotStore};
 use crate::system::blocking;
 use crate::type_config::LogId;
 
-/// How soon the members are asked again.
-const PAUSE: Duration = Duration::from_millis(250);
+/// Delay between rounds of requests to the peers.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Asks one member after the other, again and again until `patience` has passed, for a snapshot that reaches `at_least`;
-/// returns it from the shelf.
-pub(crate) async fn fetch(
-    pool: &Pool,
-    shelf: &Shelf,
+/// Asks each peer in turn for a snapshot that reaches `min_log_id`, retrying until `timeout`. Stores the snapshot and
+/// returns it.
+pub(crate) async fn fetch_snapshot(
+    pool: &ConnectionPool,
+    snapshots: &SnapshotStore,
     members: &Members,
-    at_least: LogId,
-    patience: Duration,
+    min_log_id: LogId,
+    timeout: Duration,
 ) -> Result<SnapshotFile, String> {
-    let others: Vec<_> = members.all.iter().filter(|(id, _)| **id != pool.owner().node).collect();
-    let inbox = Inbox::new(shelf.clone());
-    let by = Instant::now() + patience;
-    let mut last = "there is no other member to ask".to_owned();
+    let others: Vec<_> = members.all.iter().filter(|(id, _)| **id != pool.local_node().node).collect();
+    let receiver = SnapshotReceiver::new(snapshots.clone());
+    let expires_at = Instant::now() + timeout;
+    let mut last_error = "there is no other node to fetch it from".to_owned();
     while !others.is_empty() {
         for (id, member) in &others {
-            match tokio::time::timeout_at(by, from(pool, &inbox, **id, member, at_least)).await {
-                Ok(Ok(file)) => return put(shelf, file).await,
-                Ok(Err(status)) => last = format!("{id}: {}", status.message()),
-                Err(_) => return Err(last),
+            match tokio::time::timeout_at(expires_at, fetch_from_peer(pool, &receiver, **id, member, min_log_id)).await
+            {
+                Ok(Ok(file)) => return store_snapshot(snapshots, file).await,
+                Ok(Err(status)) => last_error = format!("{id}: {}", status.message()),
+                Err(_) => return Err(last_error),
             }
         }
-        if tokio::time::timeout_at(by, tokio::time::sleep(PAUSE)).await.is_err() {
+        if tokio::time::timeout_at(expires_at, tokio::time::sleep(RETRY_INTERVAL)).await.is_err() {
             break;
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
-async fn from(
-    pool: &Pool,
-    inbox: &Inbox,
+async fn fetch_from_peer(
+    pool: &ConnectionPool,
+    receiver: &SnapshotReceiver,
     id: NodeId,
     member: &Member,
-    at_least: LogId,
+    min_log_id: LogId,
 ) -> Result<SnapshotFile, Status> {
-    let partly = inbox.partly().await?;
-    let held = partly.map(|(_, sum)| wire::SnapshotHeld { ballot: None, chunks: sum.chunks, checksum: sum.checksum });
-    let query = wire::SnapshotQuery {
-        at_least: Some(convert::to_log_id(&at_least)),
-        partly: partly.and_then(|(last, _)| last).as_ref().map(convert::to_log_id),
-        held,
+    let partial = receiver.partial_snapshot().await?;
+    let received = partial.map(|(_, summary)| wire::SnapshotProgress {
+        ballot: None,
+        chunks: summary.chunks,
+        checksum: summary.checksum,
+    });
+    let query = wire::FetchSnapshotRequest {
+        min_log_id: Some(convert::to_log_id(&min_log_id)),
+        partial_log_id: partial.and_then(|(last, _)| last).as_ref().map(convert::to_log_id),
+        progress: received,
     };
-    let mut client = pool.client(id, pool.lanes(id, member).bulk);
-    let request = stamp(pool.owner(), id, query);
-    let asked = tokio::time::timeout(PEER_CALL_TIMEOUT, client.fetch_snapshot(request)).await;
-    let mut parts = asked.map_err(|_| Status::deadline_exceeded("no answer in time"))??.into_inner();
-    tracing::info!(from = %id, "taking a snapshot from a member, because none of this node's own reads");
-    let Received { file, .. } = inbox.receive(&mut parts).await?;
-    if file.meta().last_log_id < Some(at_least) {
-        return Err(Status::failed_precondition("its snapshot does not reach this node's log"));
+    let mut client = pool.client(id, pool.peer_channels(id, member).bulk);
+    let request = peer_request(pool.local_node(), id, query);
+    let response = tokio::time::timeout(PEER_CALL_TIMEOUT, client.fetch_snapshot(request)).await;
+    let mut parts = response.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner();
+    tracing::info!(from = %id, "fetching a snapshot from a peer because no local snapshot is usable");
+    let ReceivedSnapshot { file, .. } = receiver.receive(&mut parts).await?;
+    if file.meta().last_log_id < Some(min_log_id) {
+        return Err(Status::failed_precondition("the peer's snapshot does not reach the start of this node's log"));
     }
     Ok(file)
 }
 
-/// Reads it back and gives it its place.
-async fn put(shelf: &Shelf, file: SnapshotFile) -> Result<SnapshotFile, String> {
-    let shelf = shelf.clone();
-    let put = blocking(move || shelf.put(&file).inspect_err(|_| Shelf::discard(&file))).await;
-    put.map_err(|error| error.to_string())
+/// Verifies and stores a received snapshot, or discards it on failure.
+async fn store_snapshot(snapshots: &SnapshotStore, file: SnapshotFile) -> Result<SnapshotFile, String> {
+    let snapshots = snapshots.clone();
+    let result = blocking(move || snapshots.insert(&file).inspect_err(|_| SnapshotStore::discard(&file))).await;
+    result.map_err(|error| error.to_string())
 }

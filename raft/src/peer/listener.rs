@@ -1,6 +1,7 @@
-//! Accepts connections to the peer port: TLS with a deadline, one task a handshake, a bound on all.
+//! Accepts connections on the peer port. Each TLS handshake runs in its own task with a timeout, and the number of
+//! connections is limited.
 //!
-//! A node that is sealed serves on the same listener with other routes: [`serve_peers`] knows nothing of Raft.
+//! [`serve_peers`] is independent of Raft, so a sealed node can use it to serve other routes on the same listener.
 
 use std::future::Future;
 use std::io;
@@ -23,29 +24,29 @@ use tonic::service::Routes;
 use tonic::transport::server::Connected;
 use types::limits::{self, CONNECTION_IDLE_TIMEOUT, PEER_CONNECTIONS_MAX};
 
-use super::session::Sessions;
-use super::{KeyOf, PeerInfo};
+use super::session::SessionRegistry;
+use super::{PeerInfo, SpkiHasher};
 use crate::system::{TcpListener, TcpStream};
 
-/// Serves `routes` to members until `stop`, then closes every connection and returns when the last one is gone. Handshakes,
-/// which strangers can ask for, are done on `handshakes`.
+/// Serves `routes` to peers until `stop` completes, then closes all connections and waits for them to finish. TLS
+/// handshakes run on `handshake_runtime`, because unauthenticated clients can trigger them.
 ///
 /// # Errors
-/// When serving HTTP/2 fails as a whole; a single connection's failure ends that connection only.
+/// Fails if the HTTP/2 server as a whole fails. An error on one connection only closes that connection.
 pub async fn serve_peers(
     listener: Arc<TcpListener>,
     tls: Arc<rustls::ServerConfig>,
-    key_of: KeyOf,
+    spki_hasher: SpkiHasher,
     routes: Routes,
-    handshakes: Handle,
+    handshake_runtime: Handle,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), tonic::transport::Error> {
     let closing = CancellationToken::new();
     let (ready, incoming) = mpsc::channel(16);
-    let (tls, sessions) = (TlsAcceptor::from(tls), Sessions::default());
-    let acceptor = Acceptor { tls, key_of, closing: closing.clone(), ready, sessions, handshakes };
-    let accepting = acceptor.run(&listener);
-    let serving = tonic::transport::Server::builder()
+    let (tls, sessions) = (TlsAcceptor::from(tls), SessionRegistry::default());
+    let acceptor = Acceptor { tls, spki_hasher, closing: closing.clone(), ready, sessions, handshake_runtime };
+    let accept_loop = acceptor.run(&listener);
+    let server = tonic::transport::Server::builder()
         .max_concurrent_streams(Some(limits::STREAMS_PER_CONNECTION_MAX))
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
@@ -53,41 +54,41 @@ pub async fn serve_peers(
         .initial_connection_window_size(Some(8 * 1_024 * 1_024))
         .add_routes(routes)
         .serve_with_incoming_shutdown(ReceiverStream::new(incoming), closing.cancelled());
-    let mut serving = std::pin::pin!(serving);
+    let mut server = std::pin::pin!(server);
     tokio::select! {
-        result = &mut serving => result,
-        () = accepting => Ok(()),
+        result = &mut server => result,
+        () = accept_loop => Ok(()),
         () = stop => {
-            // Append streams live as long as their connection: they are cut, not waited for.
+            // Append streams never finish on their own, so abort the connections instead of draining them.
             closing.cancel();
-            serving.await
+            server.await
         }
     }
 }
 
 struct Acceptor {
     tls: TlsAcceptor,
-    key_of: KeyOf,
+    spki_hasher: SpkiHasher,
     closing: CancellationToken,
     ready: mpsc::Sender<io::Result<PeerStream>>,
-    sessions: Sessions,
-    handshakes: Handle,
+    sessions: SessionRegistry,
+    handshake_runtime: Handle,
 }
 
 impl Acceptor {
-    /// Accepts for ever. Running out of files or connections slows it down and never ends it.
+    /// Accepts connections forever. Running out of file descriptors or connection slots only delays the loop.
     async fn run(self, listener: &TcpListener) {
-        let home = self.handshakes.clone();
+        let runtime = self.handshake_runtime.clone();
         let this = Arc::new(self);
-        let idle = CONNECTION_IDLE_TIMEOUT.to_std();
-        let limiter = ConnectionLimiter::new("peer listener", PEER_CONNECTIONS_MAX, PEER_CONNECTIONS_MAX, idle);
+        let idle_timeout = CONNECTION_IDLE_TIMEOUT.to_std();
+        let limiter = ConnectionLimiter::new("peer listener", PEER_CONNECTIONS_MAX, PEER_CONNECTIONS_MAX, idle_timeout);
         let mut handshakes = JoinSet::new();
         loop {
             let (tcp, address) = tokio::select! {
                 accepted = listener.accept() => match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
-                        tracing::warn!(%error, "the peer port cannot accept");
+                        tracing::warn!(%error, "failed to accept a connection on the peer port");
                         tokio::time::sleep(Duration::from_millis(50)).await;
                         continue;
                     }
@@ -97,38 +98,38 @@ impl Acceptor {
             if let Err(error) = tcp.set_nodelay(true) {
                 tracing::debug!(%error, %address, "cannot set TCP_NODELAY on a peer connection");
             }
-            let tcp = limiter.admit(Source::of(address.ip()), tcp).await;
+            let tcp = limiter.admit(Source::from_ip(address.ip()), tcp).await;
             let this = Arc::clone(&this);
-            let shaking = async move {
-                let deadline = Duration::from_millis(limits::HANDSHAKE_TIMEOUT.0);
-                match tokio::time::timeout(deadline, this.handshake(tcp, address)).await {
+            let handshake_task = async move {
+                let timeout = Duration::from_millis(limits::HANDSHAKE_TIMEOUT.0);
+                match tokio::time::timeout(timeout, this.handshake(tcp, address)).await {
                     Ok(Ok(stream)) => {
-                        // The receiver is gone only when the port closes.
+                        // The receiver is only dropped when the port is closing.
                         let _ = this.ready.send(Ok(stream)).await;
                     }
-                    Ok(Err(error)) => tracing::debug!(%error, "a handshake on the peer port failed"),
-                    Err(_) => tracing::debug!("a handshake on the peer port took too long"),
+                    Ok(Err(error)) => tracing::debug!(%error, "TLS handshake on the peer port failed"),
+                    Err(_) => tracing::debug!("TLS handshake on the peer port timed out"),
                 }
             };
-            handshakes.spawn_on(shaking, &home);
+            handshakes.spawn_on(handshake_task, &runtime);
         }
     }
 
     async fn handshake(&self, tcp: LimitedStream<TcpStream>, address: SocketAddr) -> io::Result<PeerStream> {
         let tls = self.tls.accept(tcp).await?;
         let certificate = tls.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let spki = certificate
-            .and_then(|certificate| (self.key_of)(certificate))
-            .ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "the peer proved no key"))?;
+        let spki = certificate.and_then(|certificate| (self.spki_hasher)(certificate)).ok_or_else(|| {
+            io::Error::new(io::ErrorKind::PermissionDenied, "the peer presented no valid certificate")
+        })?;
         // The handshake succeeds only with the key of a cluster node.
         tls.get_ref().0.slot().protect();
         let closing = Box::pin(self.closing.clone().cancelled_owned());
-        let session = self.sessions.begin(spki);
+        let session = self.sessions.register(spki);
         Ok(PeerStream { tls, info: PeerInfo { address, spki, session }, closing })
     }
 }
 
-/// A connection that fails as soon as the port closes.
+/// A peer connection whose I/O fails as soon as the port closes.
 struct PeerStream {
     tls: TlsStream<LimitedStream<TcpStream>>,
     info: PeerInfo,

@@ -1,7 +1,7 @@
-//! What openraft calls to reach a member.
+//! Implements openraft's network traits for sending RPCs to peers.
 //!
-//! Appends are one pipelined stream; every unary call ends within openraft's time for it. Errors are told apart only as
-//! far as openraft acts on them: timed out, or unreachable (which backs off).
+//! Appends use a single pipelined stream, and unary calls use openraft's timeouts. Errors are mapped to the two cases
+//! that openraft distinguishes: timeout, and unreachable (which triggers a backoff).
 
 use std::time::Duration;
 
@@ -20,29 +20,29 @@ use tonic::{Code, Status};
 use types::NodeId;
 use wire::peer_service_client::PeerServiceClient;
 
+use super::admission::peer_request;
+use super::auth::AuthenticatedChannel;
 use super::convert;
-use super::gate::stamp;
-use super::pool::Pool;
-use super::vouch::Vouched;
+use super::pool::ConnectionPool;
 use crate::member::Member;
-use crate::snapshot::Shelf;
+use crate::snapshot::SnapshotStore;
 use crate::type_config::TypeConfig;
 
-/// Makes a [`Network`] per member and purpose.
+/// Creates a [`Network`] for each peer and kind of traffic.
 #[derive(Clone)]
 pub(crate) struct NetworkFactory {
-    pub(crate) pool: Pool,
-    pub(crate) shelf: Shelf,
-    /// How long a new append stream may take to open, dialling included.
+    pub(crate) pool: ConnectionPool,
+    pub(crate) snapshots: SnapshotStore,
+    /// Timeout for opening an append stream, including connection setup.
     pub(crate) open_timeout: Duration,
 }
 
-/// One member, reached over one connection.
+/// RPC client for one peer.
 pub(crate) struct Network {
     pub(super) target: NodeId,
     channel: Channel,
-    /// Votes, reads and hand-overs never queue behind entries.
-    control: Channel,
+    /// Separate channel, so that votes and leadership transfers never queue behind entries.
+    control_client: Channel,
     pub(super) factory: NetworkFactory,
 }
 
@@ -50,33 +50,38 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Network {
-        let lanes = self.pool.lanes(NodeId(target), node);
-        Network { target: NodeId(target), channel: lanes.bulk, control: lanes.control, factory: self.clone() }
+        let channels = self.pool.peer_channels(NodeId(target), node);
+        Network {
+            target: NodeId(target),
+            channel: channels.bulk,
+            control_client: channels.control,
+            factory: self.clone(),
+        }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Network {
-        let lanes = self.pool.lanes(NodeId(target), node);
-        let channel = lanes.control.clone();
-        Network { target: NodeId(target), channel, control: lanes.control, factory: self.clone() }
+        let channels = self.pool.peer_channels(NodeId(target), node);
+        let channel = channels.control.clone();
+        Network { target: NodeId(target), channel, control_client: channels.control, factory: self.clone() }
     }
 }
 
 impl Network {
-    pub(super) fn stamp<T>(&self, message: T) -> tonic::Request<T> {
-        stamp(self.factory.pool.owner(), self.target, message)
+    pub(super) fn request<T>(&self, message: T) -> tonic::Request<T> {
+        peer_request(self.factory.pool.local_node(), self.target, message)
     }
 
-    fn control(&self) -> PeerServiceClient<Vouched> {
-        self.factory.pool.client(self.target, self.control.clone())
+    fn control_client(&self) -> PeerServiceClient<AuthenticatedChannel> {
+        self.factory.pool.client(self.target, self.control_client.clone())
     }
 
-    pub(super) fn bulk(&self) -> PeerServiceClient<Vouched> {
+    pub(super) fn bulk_client(&self) -> PeerServiceClient<AuthenticatedChannel> {
         self.factory.pool.client(self.target, self.channel.clone())
     }
 
-    /// Runs a call within all of openraft's time for it: an answer may have cost the other side two syncs, and one that
-    /// comes late is an election more.
-    async fn within<T>(
+    /// Runs `call` with openraft's hard timeout. The peer may need two syncs to respond, and giving up early can cause
+    /// an extra election.
+    async fn call_with_timeout<T>(
         &self,
         action: RPCTypes,
         option: &RPCOption,
@@ -84,21 +89,22 @@ impl Network {
     ) -> Result<T, RPCError<TypeConfig>> {
         match tokio::time::timeout(option.hard_ttl(), call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(self.failed(action, option.hard_ttl(), &status)),
-            Err(_) => Err(self.timed_out(action, option.hard_ttl()).into()),
+            Ok(Err(status)) => Err(self.rpc_error(action, option.hard_ttl(), &status)),
+            Err(_) => Err(self.timeout_error(action, option.hard_ttl()).into()),
         }
     }
 
-    pub(super) fn failed(&self, action: RPCTypes, timeout: Duration, status: &Status) -> RPCError<TypeConfig> {
+    pub(super) fn rpc_error(&self, action: RPCTypes, timeout: Duration, status: &Status) -> RPCError<TypeConfig> {
         match status.code() {
-            Code::DeadlineExceeded => self.timed_out(action, timeout).into(),
-            // Transport failures arrive as `Unknown` as well as `Unavailable`; a refusal will not go away soon either.
-            _ => Unreachable::from_string(format!("{}: {}", self.target, reason(status))).into(),
+            Code::DeadlineExceeded => self.timeout_error(action, timeout).into(),
+            // Transport failures can be `LeaderChanged` as well as `Unavailable`. Back off for refusals too, since they
+            // are unlikely to clear soon.
+            _ => Unreachable::from_string(format!("{}: {}", self.target, format_status(status))).into(),
         }
     }
 
-    pub(super) fn timed_out(&self, action: RPCTypes, timeout: Duration) -> Timeout<TypeConfig> {
-        Timeout { action, id: self.factory.pool.owner().node.0, target: self.target.0, timeout }
+    pub(super) fn timeout_error(&self, action: RPCTypes, timeout: Duration) -> Timeout<TypeConfig> {
+        Timeout { action, id: self.factory.pool.local_node().node.0, target: self.target.0, timeout }
     }
 }
 
@@ -118,32 +124,32 @@ impl NetStreamAppend<TypeConfig> for Network {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            // The input is polled before anything can fail: an error before that makes openraft skip its backoff and
-            // spin on a dead member.
+            // Poll the input before doing anything that can fail. Otherwise openraft skips its backoff and spins on a
+            // dead peer.
             let Some(first) = input.next().await else {
                 return Ok(futures::stream::empty().boxed());
             };
             let requests = futures::stream::once(async move { first }).chain(input);
-            // An entry that does not encode ends the stream; openraft sends it again and the log tells why.
+            // End the stream and log the error if an entry cannot be encoded. openraft will resend it.
             let requests = requests.map(|request| convert::to_append(&request)).take_while(|request| {
                 if let Err(error) = request {
-                    tracing::error!(%error, "an entry was not sent: it does not encode");
+                    tracing::error!(%error, "failed to encode an entry for replication");
                 }
                 futures::future::ready(request.is_ok())
             });
-            let request = self.stamp(requests.filter_map(|request| futures::future::ready(request.ok())));
-            let mut client = self.bulk();
+            let request = self.request(requests.filter_map(|request| futures::future::ready(request.ok())));
+            let mut client = self.bulk_client();
             let timeout = self.factory.open_timeout.max(option.soft_ttl());
             let replies = match tokio::time::timeout(timeout, client.append(request)).await {
                 Ok(Ok(response)) => response.into_inner(),
-                Ok(Err(status)) => return Err(self.failed(RPCTypes::AppendEntries, timeout, &status)),
-                Err(_) => return Err(self.timed_out(RPCTypes::AppendEntries, timeout).into()),
+                Ok(Err(status)) => return Err(self.rpc_error(RPCTypes::AppendEntries, timeout, &status)),
+                Err(_) => return Err(self.timeout_error(RPCTypes::AppendEntries, timeout).into()),
             };
             let network = &*self;
             let replies = replies.map(move |reply| {
                 reply
                     .and_then(convert::from_append_reply)
-                    .map_err(|status| network.failed(RPCTypes::AppendEntries, timeout, &status))
+                    .map_err(|status| network.rpc_error(RPCTypes::AppendEntries, timeout, &status))
             });
             Ok(replies.boxed())
         })
@@ -158,10 +164,10 @@ impl NetVote<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.control();
-        let call = client.vote(self.stamp(convert::to_vote(&rpc)));
-        let reply = self.within(RPCTypes::Vote, &option, call).await?;
-        convert::from_vote_reply(reply).map_err(|status| self.failed(RPCTypes::Vote, option.hard_ttl(), &status))
+        let mut client = self.control_client();
+        let call = client.vote(self.request(convert::to_vote(&rpc)));
+        let reply = self.call_with_timeout(RPCTypes::Vote, &option, call).await?;
+        convert::from_vote_reply(reply).map_err(|status| self.rpc_error(RPCTypes::Vote, option.hard_ttl(), &status))
     }
 
     async fn pre_vote(
@@ -169,10 +175,10 @@ impl NetVote<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.control();
-        let call = client.pre_vote(self.stamp(convert::to_vote(&rpc)));
-        let reply = self.within(RPCTypes::Vote, &option, call).await?;
-        convert::from_vote_reply(reply).map_err(|status| self.failed(RPCTypes::Vote, option.hard_ttl(), &status))
+        let mut client = self.control_client();
+        let call = client.pre_vote(self.request(convert::to_vote(&rpc)));
+        let reply = self.call_with_timeout(RPCTypes::Vote, &option, call).await?;
+        convert::from_vote_reply(reply).map_err(|status| self.rpc_error(RPCTypes::Vote, option.hard_ttl(), &status))
     }
 }
 
@@ -182,16 +188,16 @@ impl NetTransferLeader<TypeConfig> for Network {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.control();
-        let call = client.transfer_leader(self.stamp(convert::to_transfer(&req)));
-        let reply = self.within(RPCTypes::TransferLeader, &option, call).await?;
+        let mut client = self.control_client();
+        let call = client.transfer_leader(self.request(convert::to_transfer(&req)));
+        let reply = self.call_with_timeout(RPCTypes::TransferLeader, &option, call).await?;
         convert::from_transfer_reply(reply)
-            .map_err(|status| self.failed(RPCTypes::TransferLeader, option.hard_ttl(), &status))
+            .map_err(|status| self.rpc_error(RPCTypes::TransferLeader, option.hard_ttl(), &status))
     }
 }
 
-/// A status with what lies under it: tonic says only "transport error" at the top.
-fn reason(status: &Status) -> String {
+/// Formats a status with its chain of sources, because tonic's own message is often just "transport error".
+fn format_status(status: &Status) -> String {
     let mut text = format!("{:?}: {}", status.code(), status.message());
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {

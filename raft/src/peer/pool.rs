@@ -1,6 +1,6 @@
-//! Connections to the other members: two each, so that a snapshot or a long batch never delays a heartbeat or a vote.
+//! Connections to peers. Each peer has two, so that a snapshot or a large batch never delays a heartbeat or a vote.
 //!
-//! Connections are made when they are first used and again when they break; nothing is retried here.
+//! Connections are established on first use and after a failure. Requests are not retried here.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,76 +15,77 @@ use tokio_util::task::AbortOnDropHandle;
 use tonic::transport::{Channel, Endpoint};
 use types::{NodeId, limits};
 
-use super::vouch::{Vouch, Vouched};
+use super::auth::{AuthenticatedChannel, PeerAuthenticator};
 use super::{ClientTls, PeerAddresses};
+use crate::cipher::LocalNode;
 use crate::config::PEER_MESSAGE_BYTES_MAX;
-use crate::envelope::Owner;
 use crate::member::Member;
 use crate::system::TcpStream;
 
-/// How long the network may take to connect: short, so that a member is back soon after a cut has healed.
+/// TCP connect timeout. It is short so that peers reconnect quickly after a partition heals.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the other side may leave a ping unanswered.
+/// Timeout for the response to an HTTP/2 keepalive ping.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The connections of this node to its peers; clones share them.
+/// This node's connections to its peers. Clones share the same connections.
 #[derive(Clone)]
-pub(crate) struct Pool {
+pub(crate) struct ConnectionPool {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    owner: Owner,
-    /// Where connections live, whoever asks for one first.
-    home: tokio::runtime::Handle,
+    local_node: LocalNode,
+    /// The runtime that drives all connections, regardless of which task opens them.
+    runtime: tokio::runtime::Handle,
     client_tls: ClientTls,
-    vouch: Arc<dyn Vouch>,
-    channels: Mutex<BTreeMap<NodeId, Lanes>>,
+    authenticator: Arc<dyn PeerAuthenticator>,
+    channels: Mutex<BTreeMap<NodeId, PeerChannels>>,
     addresses: PeerAddresses,
 }
 
-/// The two connections to one member.
+/// The two channels to one peer.
 #[derive(Clone)]
-pub(crate) struct Lanes {
+pub(crate) struct PeerChannels {
     member: Member,
-    /// Heartbeats, votes, read indexes, and what the server asks.
+    /// Carries heartbeats, votes, read index requests and the server's own requests.
     pub(crate) control: Channel,
-    /// Entries and snapshots.
+    /// Carries entries and snapshots.
     pub(crate) bulk: Channel,
 }
 
-impl Pool {
-    /// Connections of the scheduler that this is called on.
-    pub(crate) fn new(owner: Owner, client_tls: ClientTls, vouch: Arc<dyn Vouch>) -> Self {
-        let (channels, home) = (Mutex::default(), tokio::runtime::Handle::current());
+impl ConnectionPool {
+    /// Creates a pool whose connections run on the current runtime.
+    pub(crate) fn new(local_node: LocalNode, client_tls: ClientTls, authenticator: Arc<dyn PeerAuthenticator>) -> Self {
+        let (channels, runtime) = (Mutex::default(), tokio::runtime::Handle::current());
         let addresses = PeerAddresses::default();
-        Self { shared: Arc::new(Shared { owner, home, client_tls, vouch, channels, addresses }) }
+        Self { shared: Arc::new(Shared { local_node, runtime, client_tls, authenticator, channels, addresses }) }
     }
 
     pub(crate) fn addresses(&self) -> &PeerAddresses {
         &self.shared.addresses
     }
 
-    pub(crate) fn owner(&self) -> &Owner {
-        &self.shared.owner
+    pub(crate) fn local_node(&self) -> &LocalNode {
+        &self.shared.local_node
     }
 
-    /// A client of that member over one of its connections: both sides show that they may speak.
-    pub(crate) fn client(&self, to: NodeId, channel: Channel) -> PeerServiceClient<Vouched> {
-        PeerServiceClient::new(Vouched::new(channel, Arc::clone(&self.shared.vouch), to))
+    /// Returns a client for node `to` over `channel`. It sends and verifies root key proofs.
+    pub(crate) fn client(&self, to: NodeId, channel: Channel) -> PeerServiceClient<AuthenticatedChannel> {
+        PeerServiceClient::new(AuthenticatedChannel::new(channel, Arc::clone(&self.shared.authenticator), to))
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
     }
 
-    /// The connections to a member, made anew when its address or key has changed.
-    pub(crate) fn lanes(&self, id: NodeId, member: &Member) -> Lanes {
+    /// Returns the channels to a peer, recreating them if its address or key has changed.
+    pub(crate) fn peer_channels(&self, id: NodeId, member: &Member) -> PeerChannels {
         let mut channels = self.shared.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(lanes) = channels.get(&id).filter(|lanes| lanes.member == *member) {
-            return lanes.clone();
+        if let Some(peer_channels) = channels.get(&id).filter(|peer_channels| peer_channels.member == *member) {
+            return peer_channels.clone();
         }
-        let lanes = Lanes { member: member.clone(), control: self.channel(id, member), bulk: self.channel(id, member) };
-        channels.insert(id, lanes.clone());
-        lanes
+        let peer_channels =
+            PeerChannels { member: member.clone(), control: self.channel(id, member), bulk: self.channel(id, member) };
+        channels.insert(id, peer_channels.clone());
+        peer_channels
     }
 
     fn channel(&self, id: NodeId, member: &Member) -> Channel {
@@ -96,15 +97,15 @@ impl Pool {
             let (tls, member) = (Arc::clone(&tls), Member { address, spki: member.spki });
             async move {
                 let tls = tls(id, &member);
-                // A task: the channel goes on with a connection only while somebody waits for it, and nobody waits as long
-                // as a busy member may need to shake hands.
+                // Connect in a separate task. The channel only polls this future while a request is waiting, and
+                // requests can time out before a busy peer completes the handshake.
                 let connecting = tokio::spawn(async move { connect(id, &member, tls).await });
                 let stream = AbortOnDropHandle::new(connecting).await.map_err(io::Error::other)??;
                 Ok::<_, io::Error>(TokioIo::new(stream))
             }
         });
-        let _home = self.shared.home.enter();
-        // `http`: TLS is the connector's; with `https` tonic would want its own.
+        let _runtime_guard = self.shared.runtime.enter();
+        // Use `http` because the connector handles TLS. With `https`, tonic would add its own.
         Endpoint::from_static("http://peer")
             .http2_keep_alive_interval(Duration::from_secs(1))
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
@@ -120,13 +121,15 @@ async fn connect(
     member: &Member,
     tls: Arc<rustls::ClientConfig>,
 ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
-    let late = |what| io::Error::new(io::ErrorKind::TimedOut, format!("no {what} with `{}` in time", member.address));
+    let timeout_error =
+        |step| io::Error::new(io::ErrorKind::TimedOut, format!("{step} with `{}` timed out", member.address));
     let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(member.address.as_str()));
-    let tcp = tcp.await.map_err(|_| late("connection"))??;
+    let tcp = tcp.await.map_err(|_| timeout_error("connection"))??;
     tcp.set_nodelay(true)?;
     let name = ServerName::try_from(id.to_string()).map_err(io::Error::other)?;
-    // As long as the other side gives it: a handshake that is cut and begun anew costs a busy member more than one that
-    // is waited for.
-    let shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT.to_std(), TlsConnector::from(tls).connect(name, tcp));
-    shaken.await.map_err(|_| late("handshake"))?
+    // Use the same timeout as the listener. Aborting and retrying a handshake costs a busy peer more than waiting for
+    // it.
+    let handshake =
+        tokio::time::timeout(limits::HANDSHAKE_TIMEOUT.to_std(), TlsConnector::from(tls).connect(name, tcp));
+    handshake.await.map_err(|_| timeout_error("handshake"))?
 }

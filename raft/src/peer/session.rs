@@ -1,57 +1,56 @@
-//! Which connections to the peer port are open: whether the holder of a key is there twice is a question that only the port
-//! can answer.
+//! Tracks open connections to the peer port, to detect when the same key is connected more than once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use types::SpkiHash;
 
-/// The connections that are open, by a number each.
+/// Registry of open connections.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Sessions(Arc<Mutex<Open>>);
+pub(super) struct SessionRegistry(Arc<Mutex<RegistryState>>);
 
 #[derive(Debug, Default)]
-struct Open {
-    last: u64,
+struct RegistryState {
+    last_id: u64,
     keys: BTreeMap<u64, SpkiHash>,
 }
 
-/// One connection, for as long as it, or a request on it, is there.
+/// Handle to one connection. It stays registered until the connection and all of its requests are dropped.
 #[derive(Clone, Debug)]
-pub struct Session(Arc<Place>);
+pub struct Session(Arc<Registration>);
 
 #[derive(Debug)]
-struct Place {
-    number: u64,
+struct Registration {
+    id: u64,
     key: SpkiHash,
-    sessions: Sessions,
+    sessions: SessionRegistry,
 }
 
-impl Sessions {
-    /// A connection whose handshake has proved that key.
-    pub(super) fn begin(&self, key: SpkiHash) -> Session {
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        open.last = open.last.saturating_add(1);
-        let number = open.last;
-        open.keys.insert(number, key);
-        drop(open);
-        Session(Arc::new(Place { number, key, sessions: self.clone() }))
+impl SessionRegistry {
+    /// Registers a connection that authenticated with `key`.
+    pub(super) fn register(&self, key: SpkiHash) -> Session {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.last_id = state.last_id.saturating_add(1);
+        let id = state.last_id;
+        state.keys.insert(id, key);
+        drop(state);
+        Session(Arc::new(Registration { id, key, sessions: self.clone() }))
     }
 }
 
 impl Session {
-    /// Whether another connection is open whose handshake has proved the same key.
+    /// Returns whether another open connection authenticated with the same key.
     #[must_use]
-    pub fn has_a_twin(&self) -> bool {
-        let Place { number, key, sessions } = self.0.as_ref();
-        let open = sessions.0.lock().unwrap_or_else(PoisonError::into_inner);
-        open.keys.iter().any(|(other, held)| other != number && held == key)
+    pub fn has_duplicate(&self) -> bool {
+        let Registration { id, key, sessions } = self.0.as_ref();
+        let state = sessions.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.keys.iter().any(|(other, other_key)| other != id && other_key == key)
     }
 }
 
-impl Drop for Place {
+impl Drop for Registration {
     fn drop(&mut self) {
-        self.sessions.0.lock().unwrap_or_else(PoisonError::into_inner).keys.remove(&self.number);
+        self.sessions.0.lock().unwrap_or_else(PoisonError::into_inner).keys.remove(&self.id);
     }
 }
 
@@ -60,17 +59,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_is_there_twice_is_seen_until_one_of_them_goes() {
-        let (sessions, key) = (Sessions::default(), SpkiHash([1; 32]));
-        let first = sessions.begin(key);
-        let other = sessions.begin(SpkiHash([2; 32]));
-        assert!(!first.has_a_twin() && !other.has_a_twin());
-        let second = sessions.begin(key);
+    fn duplicate_key_is_reported_until_session_drops() {
+        let (sessions, key) = (SessionRegistry::default(), SpkiHash([1; 32]));
+        let first = sessions.register(key);
+        let other = sessions.register(SpkiHash([2; 32]));
+        assert!(!first.has_duplicate() && !other.has_duplicate());
+        let second = sessions.register(key);
         let request = second.clone();
-        assert!(first.has_a_twin() && second.has_a_twin() && !other.has_a_twin());
+        assert!(first.has_duplicate() && second.has_duplicate() && !other.has_duplicate());
         drop(second);
-        assert!(first.has_a_twin(), "a request of its is still being answered");
+        assert!(first.has_duplicate(), "a request on the second connection is still in progress");
         drop(request);
-        assert!(!first.has_a_twin());
+        assert!(!first.has_duplicate());
     }
 }

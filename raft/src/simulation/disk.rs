@@ -1,8 +1,8 @@
-//! A node's log disk: what the process has written, what a power cut would leave of it, and what happened to it in order,
-//! for the simulation's checks.
+//! A simulated log disk. It tracks which writes would survive a power loss, and records events for the simulation's
+//! checks.
 //!
-//! It outlives the processes that use it. A sync takes a while and makes everything written before it durable; a cut
-//! leaves what was synced and, by chance, a beginning of what was not.
+//! The disk outlives the processes that use it. A sync takes a random time and makes all earlier writes durable. A
+//! power loss keeps the synced records and a random prefix of the unsynced ones.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,189 +14,191 @@ use openraft::EntryPayload;
 use raft_log::Callback;
 use types::NodeId;
 
-use super::{chance, envelope};
+use super::{cipher, rng};
 use crate::codec;
-use crate::log::{Ballot, Flushed, Place, Sealed};
+use crate::log::{EncryptedPayload, FlushCallback, LogPosition, StoredVote};
 use crate::member::Members;
-use crate::type_config::members_of;
+use crate::type_config::to_members;
 
 thread_local! {
     static DISKS: RefCell<BTreeMap<NodeId, Disk>> = const { RefCell::new(BTreeMap::new()) };
-    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+    static INJECTED_BUG: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-/// A bug that the simulation plants to see that it is found.
+/// A bug that can be injected to verify that the simulation detects it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bug {
-    /// Entries are reported as synced when they are written.
+    /// Entries are reported as synced as soon as they are written.
     AcknowledgeOnAppend,
-    /// A vote is answered without a sync of the log or of the witness.
+    /// A vote is acknowledged without syncing the log or the watermark.
     VoteNotSynced,
 }
 
-/// Plants a bug, or none, in every disk.
-pub fn plant(bug: Option<Bug>) {
-    PLANTED.set(bug);
+/// Injects a bug into all disks, or clears it with `None`.
+pub fn inject_bug(bug: Option<Bug>) {
+    INJECTED_BUG.set(bug);
 }
 
-pub(super) fn planted(bug: Bug) -> bool {
-    PLANTED.get() == Some(bug)
+pub(super) fn is_injected(bug: Bug) -> bool {
+    INJECTED_BUG.get() == Some(bug)
 }
 
-/// What happened to a log, in order.
+/// An event in the history of a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// An entry was written.
     Appended {
-        /// Its term.
+        /// Term of the entry.
         term: u64,
-        /// Its index.
+        /// Index of the entry.
         index: u64,
-        /// A hash of its payload.
+        /// Hash of the entry's payload.
         digest: u64,
-        /// The term of the entry before it, when this log holds or remembers that.
+        /// Term of the previous entry, if this log knows it.
         previous: Option<u64>,
-        /// The membership that it holds.
+        /// The new membership, if this is a membership entry.
         members: Option<Quorums>,
     },
-    /// Everything after this index was cut off; zero for everything.
+    /// All entries after this index were removed. Zero can also mean that the whole log was removed.
     Truncated(u64),
-    /// Everything up to this index was let go.
+    /// All entries up to this index were purged.
     Purged(u64),
-    /// The process was told that this vote is on the disk: term, node, whether that node leads.
+    /// A vote was reported as durable. The fields are the term, the node, and whether the vote is committed.
     VoteSaved(u64, u64, bool),
-    /// The power was cut; the log ends here now.
-    Cut(Option<u64>),
+    /// The disk lost power. The field is the last index that survived.
+    PowerLoss(Option<u64>),
 }
 
-/// The groups of voters that must each have a majority.
+/// The voter groups that each need a majority.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Quorums {
-    /// One group, two during a change.
+    /// One group, or two during joint consensus.
     pub groups: Vec<Vec<NodeId>>,
-    /// Everybody.
+    /// All voters and learners.
     pub members: Members,
 }
 
-/// A node's log disk; clones share it.
+/// A node's simulated log disk. Clones share the same contents.
 #[derive(Clone, Default)]
-pub struct Disk(Arc<Mutex<Contents>>);
+pub struct Disk(Arc<Mutex<DiskContents>>);
 
 #[derive(Default)]
-struct Contents {
-    durable: Image,
-    /// Written and not yet durable, oldest first.
+struct DiskContents {
+    durable: LogImage,
+    /// Records that are written but not yet durable, oldest first.
     pending: Vec<Record>,
-    /// How many records were ever written.
+    /// Total number of records ever written.
     written: u64,
     queue: Vec<Flush>,
     is_flushing: bool,
-    fails: bool,
-    slowness: Duration,
+    is_failing: bool,
+    max_sync_time: Duration,
     events: Vec<Event>,
 }
 
 struct Flush {
     upto: u64,
     sync: bool,
-    vote: Option<Ballot>,
-    callback: Option<Flushed>,
+    vote: Option<StoredVote>,
+    callback: Option<FlushCallback>,
 }
 
 /// A change to a log.
 #[derive(Clone, Debug)]
 pub(super) enum Record {
-    Vote(Ballot),
-    Append(Place, Sealed),
-    Commit(Place),
-    Truncate(Option<Place>),
-    Purge(Place),
+    Vote(StoredVote),
+    Append(LogPosition, EncryptedPayload),
+    Commit(LogPosition),
+    Truncate(Option<LogPosition>),
+    Purge(LogPosition),
 }
 
-/// A log as somebody sees it.
+/// The state of a log after applying a sequence of records.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Image {
-    vote: Option<Ballot>,
-    last: Option<Place>,
-    committed: Option<Place>,
-    purged: Option<Place>,
-    pub(super) entries: BTreeMap<u64, (Place, Sealed)>,
+pub(crate) struct LogImage {
+    vote: Option<StoredVote>,
+    last: Option<LogPosition>,
+    committed: Option<LogPosition>,
+    purged: Option<LogPosition>,
+    pub(super) entries: BTreeMap<u64, (LogPosition, EncryptedPayload)>,
 }
 
 impl Disk {
-    /// The disk of that node: the same one as long as the simulation lasts.
+    /// Returns the disk of `node`, which persists for the whole simulation.
     #[must_use]
-    pub fn of(node: NodeId) -> Self {
+    pub fn for_node(node: NodeId) -> Self {
         DISKS.with_borrow_mut(|disks| disks.entry(node).or_default().clone())
     }
 
-    /// The power is cut: what was not synced is gone, but for a beginning of it by chance.
-    pub fn cut(&self) {
+    /// Simulates a power loss. Only a random prefix of the unsynced records survives.
+    pub fn lose_power(&self) {
         let mut contents = self.lock();
         let pending = std::mem::take(&mut contents.pending);
-        let kept = usize::try_from(chance::below(pending.len() as u64 + 1)).unwrap_or(0);
-        // A bug that loses votes loses every unsynced one.
-        let spare = |record: &Record| !(planted(Bug::VoteNotSynced) && matches!(record, Record::Vote(_)));
-        for record in pending.into_iter().take(kept).filter(spare) {
-            contents.durable.follow(record);
+        let surviving_count = usize::try_from(rng::next_below(pending.len() as u64 + 1)).unwrap_or(0);
+        // With `VoteNotSynced` injected, all unsynced votes are lost.
+        let survives = |record: &Record| !(is_injected(Bug::VoteNotSynced) && matches!(record, Record::Vote(_)));
+        for record in pending.into_iter().take(surviving_count).filter(survives) {
+            contents.durable.apply(record);
         }
         contents.queue.clear();
         contents.is_flushing = false;
-        contents.fails = false;
-        let last = contents.durable.last.map(|place| place.index);
-        contents.events.push(Event::Cut(last));
+        contents.is_failing = false;
+        let last = contents.durable.last.map(|position| position.index);
+        contents.events.push(Event::PowerLoss(last));
     }
 
-    /// Everything on it is lost.
+    /// Erases the whole disk.
     pub fn wipe(&self) {
         let mut contents = self.lock();
-        *contents = Contents { events: std::mem::take(&mut contents.events), ..Contents::default() };
-        contents.events.push(Event::Cut(None));
+        *contents = DiskContents { events: std::mem::take(&mut contents.events), ..DiskContents::default() };
+        contents.events.push(Event::PowerLoss(None));
     }
 
-    /// From now on syncs fail, until the power is cut.
-    pub fn fail(&self) {
-        self.lock().fails = true;
+    /// Makes all syncs fail until the next power loss.
+    pub fn fail_syncs(&self) {
+        self.lock().is_failing = true;
     }
 
-    /// How long a sync may take.
-    pub fn slow(&self, longest: Duration) {
-        self.lock().slowness = longest;
+    /// Sets the maximum duration of a sync.
+    pub fn set_max_sync_time(&self, max_sync_time: Duration) {
+        self.lock().max_sync_time = max_sync_time;
     }
 
-    /// What happened since this was last asked.
+    /// Returns the events since the previous call.
     #[must_use]
     pub fn take_events(&self) -> Vec<Event> {
         std::mem::take(&mut self.lock().events)
     }
 
-    /// Whether this disk would still hold that entry after a power cut, or had purged it.
+    /// Returns whether the entry would survive a power loss, or has been durably purged.
     #[must_use]
-    pub fn holds(&self, term: u64, index: u64) -> bool {
+    pub fn is_durable(&self, term: u64, index: u64) -> bool {
         let contents = self.lock();
         let durable = &contents.durable;
         durable.purged.is_some_and(|purged| purged.index >= index)
-            || durable.entries.get(&index).is_some_and(|(place, _)| place.term == term)
+            || durable.entries.get(&index).is_some_and(|(position, _)| position.term == term)
     }
 
-    pub(super) fn image(&self) -> Image {
+    pub(super) fn image(&self) -> LogImage {
         self.lock().durable.clone()
     }
 
-    pub(super) fn write(&self, record: Record, previous: Option<Place>) {
+    pub(super) fn write(&self, record: Record, previous: Option<LogPosition>) {
         let mut contents = self.lock();
         match &record {
-            Record::Append(place, sealed) => {
-                let plain = envelope::plain(&sealed.0);
+            Record::Append(position, encrypted) => {
+                let payload = cipher::plaintext(&encrypted.0);
                 contents.events.push(Event::Appended {
-                    term: place.term,
-                    index: place.index,
-                    digest: envelope::digest(plain),
-                    previous: previous.filter(|previous| previous.index + 1 == place.index).map(|place| place.term),
-                    members: quorums(plain),
+                    term: position.term,
+                    index: position.index,
+                    digest: cipher::digest(payload),
+                    previous: previous
+                        .filter(|previous| previous.index + 1 == position.index)
+                        .map(|position| position.term),
+                    members: parse_quorums(payload),
                 });
             }
-            Record::Truncate(keep) => contents.events.push(Event::Truncated(keep.map_or(0, |place| place.index))),
+            Record::Truncate(keep) => contents.events.push(Event::Truncated(keep.map_or(0, |position| position.index))),
             Record::Purge(upto) => contents.events.push(Event::Purged(upto.index)),
             Record::Vote(_) | Record::Commit(_) => {}
         }
@@ -204,12 +206,12 @@ impl Disk {
         contents.written += 1;
     }
 
-    pub(super) fn flush(&self, sync: bool, vote: Option<Ballot>, callback: Option<Flushed>) {
+    pub(super) fn flush(&self, sync: bool, vote: Option<StoredVote>, callback: Option<FlushCallback>) {
         let mut contents = self.lock();
-        let early = planted(Bug::AcknowledgeOnAppend) && matches!(callback, Some(Flushed::Entries(..)));
-        let unsynced = planted(Bug::VoteNotSynced) && vote.is_some();
+        let ack_early = is_injected(Bug::AcknowledgeOnAppend) && matches!(callback, Some(FlushCallback::Entries(..)));
+        let unsynced = is_injected(Bug::VoteNotSynced) && vote.is_some();
         let upto = contents.written;
-        let callback = if early {
+        let callback = if ack_early {
             callback.into_iter().for_each(|callback| callback.send(Ok(())));
             None
         } else {
@@ -217,27 +219,27 @@ impl Disk {
         };
         contents.queue.push(Flush { upto, sync: sync && !unsynced, vote, callback });
         if !std::mem::replace(&mut contents.is_flushing, true) {
-            tokio::spawn(self.clone().work());
+            tokio::spawn(self.clone().run_flushes());
         }
     }
 
-    /// Serves the queue, all that waits in one sync, and ends when it is empty.
-    async fn work(self) {
+    /// Processes queued flushes until the queue is empty. Flushes that are waiting together share one sync.
+    async fn run_flushes(self) {
         loop {
-            let (batch, longest) = {
+            let (batch, max_sync_time) = {
                 let mut contents = self.lock();
-                (std::mem::take(&mut contents.queue), contents.slowness)
+                (std::mem::take(&mut contents.queue), contents.max_sync_time)
             };
             let Some(upto) = batch.last().map(|flush| flush.upto) else {
                 self.lock().is_flushing = false;
                 return;
             };
             let sync = batch.iter().any(|flush| flush.sync);
-            tokio::time::sleep(chance::within(longest)).await;
-            let failed = sync && !self.lock().harden(upto);
+            tokio::time::sleep(rng::duration_below(max_sync_time)).await;
+            let failed = sync && !self.lock().make_durable(upto);
             for Flush { vote, callback, .. } in batch {
                 let result = if failed { Err(io::Error::other("the simulated disk failed")) } else { Ok(()) };
-                if let (Some(Ballot(vote)), Ok(())) = (vote, &result) {
+                if let (Some(StoredVote(vote)), Ok(())) = (vote, &result) {
                     let saved = Event::VoteSaved(vote.leader_id.term, vote.leader_id.voted_for, vote.committed);
                     self.lock().events.push(saved);
                 }
@@ -251,53 +253,53 @@ impl Disk {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Contents> {
+    fn lock(&self) -> MutexGuard<'_, DiskContents> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Contents {
-    /// Makes durable what had been written by then, unless the disk fails.
-    fn harden(&mut self, upto: u64) -> bool {
-        if self.fails {
+impl DiskContents {
+    /// Makes the first `upto` records ever written durable. Returns false if the disk is failing.
+    fn make_durable(&mut self, upto: u64) -> bool {
+        if self.is_failing {
             return false;
         }
-        let before = self.written - self.pending.len() as u64;
-        let count = usize::try_from(upto.saturating_sub(before)).unwrap_or(0).min(self.pending.len());
+        let durable_count = self.written - self.pending.len() as u64;
+        let count = usize::try_from(upto.saturating_sub(durable_count)).unwrap_or(0).min(self.pending.len());
         for record in self.pending.drain(..count).collect::<Vec<_>>() {
-            self.durable.follow(record);
+            self.durable.apply(record);
         }
         true
     }
 }
 
-impl Image {
-    pub(crate) fn vote(&self) -> Option<&Ballot> {
+impl LogImage {
+    pub(crate) fn vote(&self) -> Option<&StoredVote> {
         self.vote.as_ref()
     }
 
-    pub(crate) fn last(&self) -> Option<&Place> {
+    pub(crate) fn last(&self) -> Option<&LogPosition> {
         self.last.as_ref()
     }
 
-    pub(crate) fn committed(&self) -> Option<&Place> {
+    pub(crate) fn committed(&self) -> Option<&LogPosition> {
         self.committed.as_ref()
     }
 
-    pub(crate) fn purged(&self) -> Option<&Place> {
+    pub(crate) fn purged(&self) -> Option<&LogPosition> {
         self.purged.as_ref()
     }
 
-    pub(super) fn follow(&mut self, record: Record) {
+    pub(super) fn apply(&mut self, record: Record) {
         match record {
-            Record::Vote(ballot) => self.vote = Some(ballot),
-            Record::Append(place, sealed) => {
-                self.last = Some(place);
-                self.entries.insert(place.index, (place, sealed));
+            Record::Vote(stored_vote) => self.vote = Some(stored_vote),
+            Record::Append(position, encrypted) => {
+                self.last = Some(position);
+                self.entries.insert(position.index, (position, encrypted));
             }
-            Record::Commit(place) => self.committed = Some(place),
+            Record::Commit(position) => self.committed = Some(position),
             Record::Truncate(keep) => {
-                self.entries.split_off(&keep.map_or(0, |place| place.index + 1));
+                self.entries.split_off(&keep.map_or(0, |position| position.index + 1));
                 self.last = self.last.min(keep);
             }
             Record::Purge(upto) => {
@@ -309,9 +311,9 @@ impl Image {
     }
 }
 
-fn quorums(plain: &[u8]) -> Option<Quorums> {
-    let Ok(EntryPayload::Membership(membership)) = codec::decode_payload(plain) else { return None };
+fn parse_quorums(payload: &[u8]) -> Option<Quorums> {
+    let Ok(EntryPayload::Membership(membership)) = codec::decode_payload(payload) else { return None };
     let group = |ids: &std::collections::BTreeSet<u64>| ids.iter().copied().map(NodeId).collect();
     let groups = membership.get_joint_config().iter().map(group).collect();
-    Some(Quorums { groups, members: members_of(&membership) })
+    Some(Quorums { groups, members: to_members(&membership) })
 }

@@ -1,5 +1,5 @@
-//! The simulated side of `crate::system`: turmoil's sockets and files, blocking work done in place after a while, and
-//! openraft's runtime with seeded chance.
+//! Simulated implementation of `crate::system`: turmoil's sockets and files, blocking work that runs inline after a
+//! delay, and an openraft runtime with seeded randomness.
 
 use std::future::Future;
 use std::io;
@@ -11,27 +11,27 @@ use openraft::OptionalSend;
 use openraft::rt::AsyncRuntime;
 use openraft::rt::deterministic_rng::DeterministicRng;
 
-use super::chance;
-use super::disk::{Bug, planted};
+use super::disk::{Bug, is_injected};
+use super::rng;
 
 pub(crate) use turmoil::fs::shim::std::fs;
 pub(crate) use turmoil::net::{TcpListener, TcpStream};
 
 type Tokio = openraft::impls::TokioRuntime;
-type Seeded = DeterministicRng<Tokio>;
+type SeededRuntime = DeterministicRng<Tokio>;
 
-/// Blocking work takes up to this long.
-const WORK_MAX: Duration = Duration::from_millis(3);
+/// Maximum simulated duration of blocking work.
+const BLOCKING_DELAY_MAX: Duration = Duration::from_millis(3);
 
-/// Tokio, with chance that the seed decides wherever a task was spawned.
+/// The Tokio runtime, with randomness derived from the simulation seed in every task.
 #[derive(Debug)]
 pub(crate) struct Runtime(Tokio);
 
-/// There are no threads: everything runs where it is awaited.
+/// Replaces the dedicated runtime. Futures run in the task that awaits them.
 #[derive(Debug)]
-pub(crate) struct Threads;
+pub(crate) struct DedicatedRuntime;
 
-impl Threads {
+impl DedicatedRuntime {
     pub(crate) fn start(_: &str) -> io::Result<Self> {
         Ok(Self)
     }
@@ -41,25 +41,25 @@ impl Threads {
     }
 }
 
-/// Does the work.
-pub(crate) fn in_place<T>(work: impl FnOnce() -> T) -> T {
+/// Runs `work` inline.
+pub(crate) fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Does the work in place, after a while in which the node may crash.
+/// Runs `work` inline after a random delay, during which the node may crash.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    tokio::time::sleep(chance::within(WORK_MAX)).await;
+    tokio::time::sleep(rng::duration_below(BLOCKING_DELAY_MAX)).await;
     work()
 }
 
-/// Syncs a folder.
-pub(crate) fn sync_folder(folder: &Path) -> io::Result<()> {
-    if planted(Bug::VoteNotSynced) && fs::exists(folder.join("settled")) {
+/// Syncs a directory.
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    if is_injected(Bug::VoteNotSynced) && fs::exists(dir.join("settled")) {
         return Ok(());
     }
-    fs::sync_dir(folder)
+    fs::sync_dir(dir)
 }
 
 impl AsyncRuntime for Runtime {
@@ -69,7 +69,7 @@ impl AsyncRuntime for Runtime {
     type Instant = <Tokio as AsyncRuntime>::Instant;
     type TimeoutError = <Tokio as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <Tokio as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = <Seeded as AsyncRuntime>::ThreadLocalRng;
+    type ThreadLocalRng = <SeededRuntime as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <Tokio as AsyncRuntime>::Mpsc;
     type Watch = <Tokio as AsyncRuntime>::Watch;
     type Oneshot = <Tokio as AsyncRuntime>::Oneshot;
@@ -103,10 +103,10 @@ impl AsyncRuntime for Runtime {
         Tokio::is_panic(join_error)
     }
 
-    #[expect(clippy::expect_used, reason = "the future is ready at once")]
+    #[expect(clippy::expect_used, reason = "the future is ready immediately")]
     fn thread_rng() -> Self::ThreadLocalRng {
-        let drawn = Seeded::scope(chance::bits(), async { Seeded::thread_rng() });
-        drawn.now_or_never().expect("drawing does not wait")
+        let rng_future = SeededRuntime::scope(rng::next_u64(), async { SeededRuntime::thread_rng() });
+        rng_future.now_or_never().expect("creating the RNG does not wait")
     }
 
     fn new(threads: usize) -> Self {

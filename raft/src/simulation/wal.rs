@@ -1,60 +1,65 @@
-//! The simulated side of `log/wal.rs`: raft-log's door over a [`Disk`], with raft-log's refusals.
+//! Simulated implementation of `log/wal.rs`: raft-log's interface and validation on top of a [`Disk`].
 
 use std::io;
 
 use raft_log::Segment;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 
-use super::disk::{Disk, Image, Record};
+use super::disk::{Disk, LogImage, Record};
 use crate::config::Config;
 use crate::error::OpenError;
-use crate::log::{Ballot, Flushed, LogTypes, Place, Sealed, Seen};
+use crate::log::{EncryptedPayload, FlushCallback, LogPosition, LogTypes, StoredVote, Watermark};
 
 /// The write-ahead log of one process.
 pub(crate) struct Wal {
     disk: Disk,
-    image: Image,
-    vote: Option<Ballot>,
+    image: LogImage,
+    vote: Option<StoredVote>,
 }
 
-/// Opens what the disk holds. A cut leaves no torn record here, so there is never a tail to judge.
-#[expect(clippy::unnecessary_wraps, reason = "the door of log/wal.rs")]
-pub(crate) fn open(config: &Config, _: impl FnOnce(&Seen) -> Result<(), OpenError>) -> Result<Wal, OpenError> {
-    let disk = Disk::of(config.node);
+/// Opens the log from the disk's durable contents. A simulated power loss never leaves a torn record, so there is no
+/// tail to check.
+#[expect(clippy::unnecessary_wraps, reason = "matches the signature in log/wal.rs")]
+pub(crate) fn open(config: &Config, _: impl FnOnce(&Watermark) -> Result<(), OpenError>) -> Result<Wal, OpenError> {
+    let disk = Disk::for_node(config.node);
     let image = disk.image();
     Ok(Wal { disk, image, vote: None })
 }
 
-/// A record that was purged is gone at once here: there are no files.
+/// Placeholder for a file ID. The simulated log has no files, and purged records are removed immediately.
 pub(crate) type FileNumber = u64;
 
-/// The file that is being written: there is none.
-pub(crate) const fn open_file(_: &Wal) -> FileNumber {
+/// Returns a placeholder for the active file.
+pub(crate) const fn active_file(_: &Wal) -> FileNumber {
     0
 }
 
-/// Nothing to fill up.
-#[expect(clippy::unnecessary_wraps, reason = "the door of log/wal.rs")]
-pub(crate) const fn fill_up(_: &mut Wal, _: FileNumber) -> io::Result<bool> {
+/// Does nothing, because there is no file to pad.
+#[expect(clippy::unnecessary_wraps, reason = "matches the signature in log/wal.rs")]
+pub(crate) const fn pad_file(_: &mut Wal, _: FileNumber) -> io::Result<bool> {
     Ok(true)
 }
 
 impl Wal {
-    pub(crate) const fn log_state(&self) -> &Image {
+    pub(crate) const fn log_state(&self) -> &LogImage {
         &self.image
     }
 
     pub(crate) fn on_disk_size(&self) -> u64 {
-        self.image.entries.values().map(|(_, sealed)| sealed.0.len() as u64 + 48).sum()
+        self.image.entries.values().map(|(_, encrypted)| encrypted.0.len() as u64 + 48).sum()
     }
 
-    pub(crate) fn read(&self, from: u64, to: u64) -> impl Iterator<Item = io::Result<(Place, Sealed)>> + '_ {
+    pub(crate) fn read(
+        &self,
+        from: u64,
+        to: u64,
+    ) -> impl Iterator<Item = io::Result<(LogPosition, EncryptedPayload)>> + '_ {
         self.image.entries.range(from..to).map(|(_, entry)| Ok(entry.clone()))
     }
 
     fn write(&mut self, record: Record) -> io::Result<Segment> {
         self.disk.write(record.clone(), self.image.last().copied());
-        self.image.follow(record);
+        self.image.apply(record);
         Ok(Segment::new(0, 0))
     }
 }
@@ -64,22 +69,22 @@ impl RaftLogWriter<LogTypes> for Wal {
         Ok(Segment::new(0, 0))
     }
 
-    fn save_vote(&mut self, vote: Ballot) -> io::Result<Segment> {
-        let held = self.image.vote().copied();
-        if Some(vote) >= held {
+    fn save_vote(&mut self, vote: StoredVote) -> io::Result<Segment> {
+        let current = self.image.vote().copied();
+        if Some(vote) >= current {
             self.vote = Some(vote);
             return self.write(Record::Vote(vote));
         }
-        Err(io::Error::other(format!("the vote goes back from {held:?} to {vote:?}")))
+        Err(io::Error::other(format!("the vote would regress from {current:?} to {vote:?}")))
     }
 
-    fn append<I: IntoIterator<Item = (Place, Sealed)>>(&mut self, entries: I) -> io::Result<Segment> {
-        for (place, sealed) in entries {
+    fn append<I: IntoIterator<Item = (LogPosition, EncryptedPayload)>>(&mut self, entries: I) -> io::Result<Segment> {
+        for (position, encrypted) in entries {
             let last = self.image.last().copied();
-            if last.is_some_and(|last| place <= last || place.index != last.index + 1) {
-                return Err(io::Error::other(format!("{place:?} does not follow {last:?}")));
+            if last.is_some_and(|last| position <= last || position.index != last.index + 1) {
+                return Err(io::Error::other(format!("{position:?} does not follow {last:?}")));
             }
-            self.write(Record::Append(place, sealed))?;
+            self.write(Record::Append(position, encrypted))?;
         }
         Ok(Segment::new(0, 0))
     }
@@ -89,31 +94,32 @@ impl RaftLogWriter<LogTypes> for Wal {
         let keep = if index == purged.map_or(0, |purged| purged.index + 1) {
             purged
         } else {
-            let kept = index.checked_sub(1).and_then(|last| self.image.entries.get(&last));
-            let (place, _) = kept.ok_or_else(|| io::Error::other(format!("there is no entry before {index}")))?;
-            Some(*place)
+            let last_kept = index.checked_sub(1).and_then(|last| self.image.entries.get(&last));
+            let (position, _) =
+                last_kept.ok_or_else(|| io::Error::other(format!("there is no entry before {index}")))?;
+            Some(*position)
         };
         if keep < self.image.committed().copied() {
-            return Err(io::Error::other(format!("cutting back to {keep:?} would cut off what is committed")));
+            return Err(io::Error::other(format!("truncating to {keep:?} would remove committed entries")));
         }
         self.write(Record::Truncate(keep))
     }
 
-    fn purge(&mut self, upto: Place) -> io::Result<Segment> {
+    fn purge(&mut self, upto: LogPosition) -> io::Result<Segment> {
         if self.image.purged().is_some_and(|purged| upto.index <= purged.index) {
             return Ok(Segment::new(0, 0));
         }
         self.write(Record::Purge(upto))
     }
 
-    fn commit(&mut self, place: Place) -> io::Result<Segment> {
-        if Some(&place) < self.image.committed() || Some(&place) > self.image.last() {
-            return Err(io::Error::other(format!("{place:?} cannot be committed")));
+    fn commit(&mut self, position: LogPosition) -> io::Result<Segment> {
+        if Some(&position) < self.image.committed() || Some(&position) > self.image.last() {
+            return Err(io::Error::other(format!("{position:?} cannot be committed")));
         }
-        self.write(Record::Commit(place))
+        self.write(Record::Commit(position))
     }
 
-    fn flush(&mut self, sync: bool, callback: Option<Flushed>) -> io::Result<()> {
+    fn flush(&mut self, sync: bool, callback: Option<FlushCallback>) -> io::Result<()> {
         self.disk.flush(sync, self.vote.take(), callback);
         Ok(())
     }

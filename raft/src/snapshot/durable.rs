@@ -1,13 +1,13 @@
-//! Files that are either the old or the new one after a crash: temporary file, fsync, rename, fsync of the folder; and
-//! large ones that go without holding up anybody else's sync.
+//! Crash-safe file replacement (write a temporary file, fsync, rename, fsync the directory), and removal of large files
+//! without stalling other syncs.
 
 use std::io::{self, Write};
 use std::path::Path;
 
 use crate::system::fs::{self, File, OpenOptions};
-use crate::system::sync_folder;
+use crate::system::sync_dir;
 
-/// Replaces a small file; blocks until it is on the disk.
+/// Atomically replaces a small file. Blocks until it is durable.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let mut file = File::create(&temporary)?;
@@ -16,30 +16,30 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     publish(&temporary, path)
 }
 
-/// Gives a file that has been synced its name; blocks until the name is on the disk.
+/// Renames a synced file to its final path. Blocks until the rename is durable.
 pub(crate) fn publish(temporary: &Path, path: &Path) -> io::Result<()> {
     fs::rename(temporary, path)?;
-    sync_folder_of(path)
+    sync_parent_dir(path)
 }
 
-/// So much of a file is given back in one step.
-const RELEASE_BYTES: u64 = 2 << 20;
+/// Number of bytes by which a file is shortened in each step of its removal.
+const TRUNCATE_STEP_BYTES: u64 = 2 << 20;
 
-/// Removes a large file from its end. A file system gives back all blocks of a removed file in one transaction of its
-/// journal, and every sync of the log that comes meanwhile waits for that to end: 70 ms for 90 MB on ext4.
+/// Removes a large file by truncating it in steps. Otherwise the file system frees all its blocks in one journal
+/// transaction, which stalls concurrent log syncs (70 ms for 90 MB on ext4).
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let mut length = file.metadata()?.len();
-    while length > RELEASE_BYTES {
-        length -= RELEASE_BYTES;
+    while length > TRUNCATE_STEP_BYTES {
+        length -= TRUNCATE_STEP_BYTES;
         file.set_len(length)?;
     }
     drop(file);
     fs::remove_file(path)
 }
 
-/// Syncs the folder that holds `path`: a new or removed name is on the disk only after that.
-pub(crate) fn sync_folder_of(path: &Path) -> io::Result<()> {
-    let folder = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    sync_folder(folder)
+/// Syncs the parent directory of `path`, which makes the creation or removal of `path` durable.
+pub(crate) fn sync_parent_dir(path: &Path) -> io::Result<()> {
+    let dir = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    sync_dir(dir)
 }

@@ -1,85 +1,85 @@
-//! A snapshot that is being received: what has arrived is on the disk, sealed, and is gone on from after a cut.
+//! Stores a partially received snapshot on disk, encrypted, so that an interrupted transfer can resume.
 //!
-//! The file has the form of a finished snapshot without its end. After a restart it is read from the beginning: what
-//! opens and follows on counts, the rest is cut off.
+//! The file has the normal snapshot format without the trailer. After a restart, the valid chunks at its start are kept
+//! and the rest is truncated.
 
 use std::io;
 use std::path::PathBuf;
 
-use super::file::{Cipher, SnapshotReader, SnapshotWriter, place_of};
-use super::shelf::SnapshotFile;
-use super::sum::{Sum, Tally};
+use super::file::{SnapshotCipher, SnapshotReader, SnapshotWriter, aad_position};
+use super::store::SnapshotFile;
+use super::summary::{ChunkSummary, ChunkSummaryBuilder};
 use crate::type_config::SnapshotMeta;
 
-/// A snapshot of which some chunks are here; all methods block.
-pub(crate) struct Incoming {
+/// A partially received snapshot. All methods block.
+pub(crate) struct IncomingSnapshot {
     path: PathBuf,
-    cipher: Cipher,
+    cipher: SnapshotCipher,
     meta: SnapshotMeta,
     writer: SnapshotWriter,
-    tally: Tally,
+    summary: ChunkSummaryBuilder,
 }
 
-impl Incoming {
-    /// Goes on with what the file holds of that very snapshot, or begins it.
-    pub(super) fn open(path: PathBuf, cipher: Cipher, meta: &SnapshotMeta) -> io::Result<Self> {
-        match Self::resume(path.clone(), cipher.clone(), place_of(meta)) {
-            Ok(found) if found.meta == *meta => Ok(found),
-            Ok(_) => Self::begin(path, cipher, meta.clone()),
-            Err(error) if may_begin_anew(&error) => Self::begin(path, cipher, meta.clone()),
+impl IncomingSnapshot {
+    /// Resumes the file if it belongs to the snapshot described by `meta`, and starts a new one otherwise.
+    pub(super) fn open(path: PathBuf, cipher: SnapshotCipher, meta: &SnapshotMeta) -> io::Result<Self> {
+        match Self::resume(path.clone(), cipher.clone(), aad_position(meta)) {
+            Ok(resumed) if resumed.meta == *meta => Ok(resumed),
+            Ok(_) => Self::create(path, cipher, meta.clone()),
+            Err(error) if is_missing_or_invalid(&error) => Self::create(path, cipher, meta.clone()),
             Err(error) => Err(error),
         }
     }
 
-    /// Goes on with what the file holds of the snapshot of that position.
-    pub(super) fn resume(path: PathBuf, cipher: Cipher, place: [u64; 2]) -> io::Result<Self> {
-        let (mut reader, meta) = SnapshotReader::open(&path, cipher.clone(), place)?;
-        let (mut tally, mut end) = (Tally::default(), reader.offset());
-        // A chunk that does not read ends what is held, like the end of the file.
+    /// Resumes the partial snapshot with the given position.
+    pub(super) fn resume(path: PathBuf, cipher: SnapshotCipher, position: [u64; 2]) -> io::Result<Self> {
+        let (mut reader, meta) = SnapshotReader::open(&path, cipher.clone(), position)?;
+        let (mut summary, mut end) = (ChunkSummaryBuilder::default(), reader.offset());
+        // Treat an unreadable chunk as the end of the file.
         while let Ok(Some(chunk)) = reader.next_chunk() {
-            tally.add(&chunk);
+            summary.add(&chunk);
             end = reader.offset();
         }
-        let writer = SnapshotWriter::resume(&path, cipher.clone(), &meta, end, tally.sum())?;
-        Ok(Self { path, cipher, meta, writer, tally })
+        let writer = SnapshotWriter::resume(&path, cipher.clone(), &meta, end, summary.current())?;
+        Ok(Self { path, cipher, meta, writer, summary })
     }
 
-    fn begin(path: PathBuf, cipher: Cipher, meta: SnapshotMeta) -> io::Result<Self> {
+    fn create(path: PathBuf, cipher: SnapshotCipher, meta: SnapshotMeta) -> io::Result<Self> {
         let writer = SnapshotWriter::create(&path, cipher.clone(), &meta)?;
-        Ok(Self { path, cipher, meta, writer, tally: Tally::default() })
+        Ok(Self { path, cipher, meta, writer, summary: ChunkSummaryBuilder::default() })
     }
 
-    /// Forgets what has arrived.
+    /// Discards all received chunks.
     pub(crate) fn restart(self) -> io::Result<Self> {
         let Self { path, cipher, meta, writer, .. } = self;
         drop(writer);
-        Self::begin(path, cipher, meta)
+        Self::create(path, cipher, meta)
     }
 
     pub(crate) fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// What is here.
-    pub(crate) fn held(&self) -> Sum {
-        self.tally.sum()
+    /// Returns a summary of the chunks received so far.
+    pub(crate) fn received(&self) -> ChunkSummary {
+        self.summary.current()
     }
 
-    /// Adds the next chunk.
-    pub(crate) fn take(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.writer.chunk(chunk)?;
-        self.tally.add(chunk);
+    /// Appends the next chunk.
+    pub(crate) fn append_chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.writer.write_chunk(chunk)?;
+        self.summary.add(chunk);
         Ok(())
     }
 
-    /// Ends the file and syncs it; it still has to be read back and put on the shelf.
+    /// Finishes and syncs the file. The caller must still verify it and add it to the snapshot store.
     pub(crate) fn finish(self) -> io::Result<SnapshotFile> {
         self.writer.finish()?;
         Ok(SnapshotFile::new(self.path, self.meta))
     }
 }
 
-/// Whether the error says that there is nothing to go on with, and not that the disk fails.
-fn may_begin_anew(error: &io::Error) -> bool {
+/// Returns whether the error indicates a missing or invalid partial file, as opposed to a disk failure.
+fn is_missing_or_invalid(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }

@@ -1,19 +1,13 @@
-//! Goal: a member that is killed at any sync, rename or removal opens again with everything it had acknowledged; one whose
-//! sync fails acknowledges nothing more; a short write loses nothing that was acknowledged.
+//! Crash and I/O fault tests. A node that is killed at any sync, rename or unlink must restart with all acknowledged
+//! entries. A node whose sync fails must acknowledge nothing more. A short write must not lose acknowledged entries.
 //!
-//! strace kills or fails the k-th call of a child, which is this test program again ([`child`]). Calls are counted for
-//! each thread: the log's syncs are all made by one.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing,
-    reason = "a test's helpers"
-)]
+//! The test binary reruns itself as a child process ([`child`]) under strace, which kills the child or injects an error
+//! at the k-th system call. strace counts calls per thread, and one thread makes all of the log's syncs.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "test helpers")]
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "the child speaks to its parent, and a skipped test says so"
+    reason = "the child reports to its parent, and skipped tests print a notice"
 )]
 
 use std::io::Write;
@@ -21,133 +15,137 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::common::{Book, Known, SOON, Seat, leads, lines};
+use crate::common::{KnownKeys, LineMachine, TIMEOUT, TestNode, lines, wait_until_leader};
 use raft::{OpenError, RaftHandle};
 
-const FOLDER: &str = "CHANCERY_CRASH_FOLDER";
-/// No child makes more calls of one kind in one thread.
+const DIR_ENV_VAR: &str = "CHANCERY_CRASH_DIR";
+/// Upper limit on how often one thread of the child makes the same system call.
 const CALLS_MAX: usize = 400;
 
-async fn open(seat: &Seat, folder: &Path) -> Result<RaftHandle<Book>, OpenError> {
-    let mut config = seat.config();
-    config.folder = folder.join("raft");
-    config.witness = folder.join("raft.witness");
-    config.witness_interval = Duration::from_millis(100);
-    seat.open_with(config, &Known::of([seat])).await
+async fn open(node: &TestNode, dir: &Path) -> Result<RaftHandle<LineMachine>, OpenError> {
+    let mut config = node.config();
+    config.dir = dir.join("raft");
+    config.watermark_path = dir.join("raft.witness");
+    config.watermark_interval = Duration::from_millis(100);
+    node.open_with(config, &KnownKeys::from_nodes([node])).await
 }
 
-fn say(word: &str) {
+fn report(message: &str) {
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{word}").unwrap();
+    writeln!(out, "{message}").unwrap();
     out.flush().unwrap();
 }
 
-/// Not a test of its own: what the other tests run in a process that may die. Without its folder it does nothing.
+/// Entry point of the child process that the other tests run. It does nothing unless [`DIR_ENV_VAR`] is set.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn child() {
-    let Some(folder) = std::env::var_os(FOLDER) else { return };
-    let seat = Seat::new(1).await;
-    let work = async {
-        let handle = open(&seat, Path::new(&folder)).await.map_err(|error| error.to_string())?;
-        let worked = work(&seat, &handle).await;
-        if worked.is_err() {
-            // Whatever the disk says from now on proves nothing.
+    let Some(dir) = std::env::var_os(DIR_ENV_VAR) else { return };
+    let node = TestNode::new(1).await;
+    let run_workload = async {
+        let handle = open(&node, Path::new(&dir)).await.map_err(|error| error.to_string())?;
+        let result = run_workload(&node, &handle).await;
+        if result.is_err() {
+            // After a failure, no further proposal may be acknowledged.
             for n in 0..3 {
-                if handle.propose(format!("late {n}").into_bytes(), SOON).await.is_ok() {
-                    say("ack late");
+                if handle.propose(format!("late {n}").into_bytes(), TIMEOUT).await.is_ok() {
+                    report("ack late");
                 }
             }
         }
         handle.shutdown().await;
-        worked
+        result
     };
-    match work.await {
-        Ok(()) => say("done"),
-        Err(why) => say(&format!("failed {why}")),
+    match run_workload.await {
+        Ok(()) => report("done"),
+        Err(reason) => report(&format!("failed {reason}")),
     }
 }
 
-/// Lines with snapshots and purges between them.
-async fn work(seat: &Seat, handle: &RaftHandle<Book>) -> Result<(), String> {
-    handle.initialize(seat.member(), SOON).await.map_err(|error| error.to_string())?;
+/// Proposes lines, with snapshots and purges in between.
+async fn run_workload(node: &TestNode, handle: &RaftHandle<LineMachine>) -> Result<(), String> {
+    handle.initialize(node.member(), TIMEOUT).await.map_err(|error| error.to_string())?;
     for n in 0..12 {
-        handle.propose(format!("line {n}").into_bytes(), SOON).await.map_err(|error| error.to_string())?;
-        say(&format!("ack line {n}"));
+        handle.propose(format!("line {n}").into_bytes(), TIMEOUT).await.map_err(|error| error.to_string())?;
+        report(&format!("ack line {n}"));
         if n % 4 == 3 {
-            // One that fails leaves the older one: no reason to stop.
+            // A failed snapshot leaves the previous one in place, so continue.
             let _ = handle.trigger_snapshot(Duration::from_secs(2)).await;
         }
     }
     Ok(())
 }
 
-/// What a child said, and what strace saw.
-struct Ran {
+/// Output of a child process and its strace log.
+struct ChildOutput {
     acknowledged: Vec<String>,
     done: bool,
     trace: String,
 }
 
-fn run(folder: &Path, wrapper: &[String]) -> Ran {
-    let trace = folder.join("trace");
+fn run_child(dir: &Path, wrapper: &[String]) -> ChildOutput {
+    let trace = dir.join("trace");
     let mut command = Command::new(&wrapper[0]);
     command.args(&wrapper[1..]);
     if wrapper[0] == "strace" {
         command.args(["-o", trace.to_str().unwrap(), "--"]);
     }
     command.arg(std::env::current_exe().unwrap()).args(["--exact", "crash::child", "--nocapture", "--test-threads=1"]);
-    let output = command.env(FOLDER, folder).stdin(Stdio::null()).stderr(Stdio::null()).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    let acknowledged = said.lines().filter_map(|line| Some(line.split_once("ack ")?.1.to_owned())).collect();
-    let done = said.lines().any(|line| line == "done");
-    Ran { acknowledged, done, trace: std::fs::read_to_string(trace).unwrap_or_default() }
+    let output = command.env(DIR_ENV_VAR, dir).stdin(Stdio::null()).stderr(Stdio::null()).output().unwrap();
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let acknowledged = stdout.lines().filter_map(|line| Some(line.split_once("ack ")?.1.to_owned())).collect();
+    let done = stdout.lines().any(|line| line == "done");
+    ChildOutput { acknowledged, done, trace: std::fs::read_to_string(trace).unwrap_or_default() }
 }
 
-/// Opens the folder again; `None` when it is refused.
-async fn reopened(folder: &Path) -> Option<Vec<String>> {
-    let seat = Seat::new(1).await;
-    let handle = open(&seat, folder).await.ok()?;
+/// Reopens the data directory and returns the stored lines, or `None` if it cannot be opened.
+async fn reopen_and_read(dir: &Path) -> Option<Vec<String>> {
+    let node = TestNode::new(1).await;
+    let handle = open(&node, dir).await.ok()?;
     if handle.is_initialized().await.unwrap() {
-        leads(&handle).await;
-        handle.propose(b"after".to_vec(), SOON).await.unwrap();
+        wait_until_leader(&handle).await;
+        handle.propose(b"after".to_vec(), TIMEOUT).await.unwrap();
     }
-    let held = lines(&handle);
+    let stored = lines(&handle);
     handle.shutdown().await;
-    Some(held)
+    Some(stored)
 }
 
-fn holds_all(held: &[String], ran: &Ran, what: &str) {
-    assert!(held.starts_with(&ran.acknowledged), "{what}: {:?} of {held:?}", ran.acknowledged);
+fn assert_acknowledged_stored(stored: &[String], child_output: &ChildOutput, context: &str) {
+    assert!(
+        stored.starts_with(&child_output.acknowledged),
+        "{context}: acknowledged {:?}, but found {stored:?}",
+        child_output.acknowledged
+    );
 }
 
-fn injected(call: &str, fault: &str) -> Vec<String> {
-    let words = ["strace", "-f", "-qq", "-s", "16", "-e"].map(str::to_owned).into_iter();
-    words.chain([format!("trace={call},write"), "-e".to_owned(), format!("inject={call}:{fault}")]).collect()
+fn strace_command(call: &str, fault: &str) -> Vec<String> {
+    let args = ["strace", "-f", "-qq", "-s", "16", "-e"].map(str::to_owned).into_iter();
+    args.chain([format!("trace={call},write"), "-e".to_owned(), format!("inject={call}:{fault}")]).collect()
 }
 
-/// Whether a tool is there and works; says loudly when not.
-fn can(tool: &str, arguments: &[&str]) -> bool {
-    let worked = Command::new(tool).args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).status();
-    let works = worked.is_ok_and(|status| status.success());
+/// Returns whether `tool` runs successfully. Prints a notice if it does not.
+fn is_tool_available(tool: &str, arguments: &[&str]) -> bool {
+    let result = Command::new(tool).args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).status();
+    let works = result.is_ok_and(|status| status.success());
     if !works {
         eprintln!("SKIPPED: `{tool}` cannot be used here");
     }
     works
 }
 
-/// Kills the child at its k-th call, for every k until it gets through.
-async fn killed_at_each(call: &str) {
-    if !can("strace", &["-qq", "-o", "/dev/null", "true"]) {
+/// Kills the child at the k-th invocation of `call`, for increasing k until the child completes.
+async fn kill_at_each_call(call: &str) {
+    if !is_tool_available("strace", &["-qq", "-o", "/dev/null", "true"]) {
         return;
     }
     for k in 1..CALLS_MAX {
-        let folder = tempfile::tempdir().unwrap();
-        let ran = run(folder.path(), &injected(call, &format!("signal=SIGKILL:when={k}")));
-        let what = format!("killed at {call} {k}");
-        let held = reopened(folder.path()).await.unwrap_or_else(|| panic!("{what}: it does not open again"));
-        holds_all(&held, &ran, &what);
-        if ran.done {
-            assert_eq!(ran.acknowledged.len(), 12, "{what}");
+        let dir = tempfile::tempdir().unwrap();
+        let child_output = run_child(dir.path(), &strace_command(call, &format!("signal=SIGKILL:when={k}")));
+        let context = format!("killed at {call} {k}");
+        let stored = reopen_and_read(dir.path()).await.unwrap_or_else(|| panic!("{context}: failed to reopen"));
+        assert_acknowledged_stored(&stored, &child_output, &context);
+        if child_output.done {
+            assert_eq!(child_output.acknowledged.len(), 12, "{context}");
             assert!(k > 1, "`{call}` was never called");
             eprintln!("killed at each of {} calls of {call}", k - 1);
             return;
@@ -157,42 +155,45 @@ async fn killed_at_each(call: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_at_any_fdatasync_nothing_acknowledged_is_lost() {
-    killed_at_each("fdatasync").await;
+async fn kill_at_fdatasync_keeps_acknowledged_entries() {
+    kill_at_each_call("fdatasync").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_at_any_fsync_nothing_acknowledged_is_lost() {
-    killed_at_each("fsync").await;
+async fn kill_at_fsync_keeps_acknowledged_entries() {
+    kill_at_each_call("fsync").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_at_any_rename_nothing_acknowledged_is_lost() {
-    killed_at_each("rename").await;
+async fn kill_at_rename_keeps_acknowledged_entries() {
+    kill_at_each_call("rename").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_at_any_removal_nothing_acknowledged_is_lost() {
-    killed_at_each("unlink").await;
+async fn kill_at_unlink_keeps_acknowledged_entries() {
+    kill_at_each_call("unlink").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_acknowledged_after_a_sync_that_failed() {
-    if !can("strace", &["-qq", "-o", "/dev/null", "true"]) {
+async fn failed_sync_stops_acknowledgments() {
+    if !is_tool_available("strace", &["-qq", "-o", "/dev/null", "true"]) {
         return;
     }
     for k in 1..CALLS_MAX {
-        let folder = tempfile::tempdir().unwrap();
-        let ran = run(folder.path(), &injected("fdatasync", &format!("error=EIO:when={k}")));
-        let what = format!("EIO at fdatasync {k}");
-        // The one line whose own sync came before may still be told.
-        let after = ran.trace.split_once("(INJECTED)").map_or(0, |(_, after)| after.matches("\"ack ").count());
-        assert!(after <= 1, "{what}: {after} acknowledged after it");
-        assert!(!ran.acknowledged.iter().any(|line| line == "late"), "{what}: it went on");
-        let held = reopened(folder.path()).await.unwrap_or_else(|| panic!("{what}: it does not open again"));
-        holds_all(&held, &ran, &what);
-        if ran.done {
-            assert!(k > 12, "each line has its sync");
+        let dir = tempfile::tempdir().unwrap();
+        let child_output = run_child(dir.path(), &strace_command("fdatasync", &format!("error=EIO:when={k}")));
+        let context = format!("EIO at fdatasync {k}");
+        // One entry that was synced before the failure may still be acknowledged.
+        let after = child_output.trace.split_once("(INJECTED)").map_or(0, |(_, after)| after.matches("\"ack ").count());
+        assert!(after <= 1, "{context}: {after} entries were acknowledged after the failure");
+        assert!(
+            !child_output.acknowledged.iter().any(|line| line == "late"),
+            "{context}: the node kept accepting entries"
+        );
+        let stored = reopen_and_read(dir.path()).await.unwrap_or_else(|| panic!("{context}: failed to reopen"));
+        assert_acknowledged_stored(&stored, &child_output, &context);
+        if child_output.done {
+            assert!(k > 12, "expected at least one sync per line");
             return;
         }
     }
@@ -200,21 +201,21 @@ async fn nothing_is_acknowledged_after_a_sync_that_failed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_is_claimed_and_not_done_is_found() {
-    if !can("strace", &["-qq", "-o", "/dev/null", "true"]) {
+async fn lost_write_is_detected() {
+    if !is_tool_available("strace", &["-qq", "-o", "/dev/null", "true"]) {
         return;
     }
     let mut refused = 0;
     for k in 1..CALLS_MAX {
-        let folder = tempfile::tempdir().unwrap();
-        // Four bytes are said to be written and are not.
-        let ran = run(folder.path(), &injected("writev", &format!("retval=4:when={k}")));
-        match reopened(folder.path()).await {
-            Some(held) => holds_all(&held, &ran, &format!("short write {k}")),
+        let dir = tempfile::tempdir().unwrap();
+        // Report four bytes as written without writing them.
+        let child_output = run_child(dir.path(), &strace_command("writev", &format!("retval=4:when={k}")));
+        match reopen_and_read(dir.path()).await {
+            Some(stored) => assert_acknowledged_stored(&stored, &child_output, &format!("short write {k}")),
             None => refused += 1,
         }
-        if !ran.trace.contains("(INJECTED)") {
-            assert!(refused > 0, "no write was claimed");
+        if !child_output.trace.contains("(INJECTED)") {
+            assert!(refused > 0, "no injected write was detected");
             return;
         }
     }
@@ -222,15 +223,15 @@ async fn a_write_that_is_claimed_and_not_done_is_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_short_write_and_a_death_lose_nothing_acknowledged() {
-    if !can("prlimit", &["--fsize=1000000", "true"]) {
+async fn short_write_and_crash_keep_acknowledged_entries() {
+    if !is_tool_available("prlimit", &["--fsize=1000000", "true"]) {
         return;
     }
-    // The write that passes the limit is cut short, the next one kills.
+    // The write that crosses the limit is short, and the next one kills the process.
     for limit in (150..1_200).step_by(35) {
-        let folder = tempfile::tempdir().unwrap();
-        let ran = run(folder.path(), &["prlimit".to_owned(), format!("--fsize={limit}")]);
-        let held = reopened(folder.path()).await.unwrap_or_else(|| panic!("limit {limit}: it does not open again"));
-        holds_all(&held, &ran, &format!("limit {limit}"));
+        let dir = tempfile::tempdir().unwrap();
+        let child_output = run_child(dir.path(), &["prlimit".to_owned(), format!("--fsize={limit}")]);
+        let stored = reopen_and_read(dir.path()).await.unwrap_or_else(|| panic!("limit {limit}: failed to reopen"));
+        assert_acknowledged_stored(&stored, &child_output, &format!("limit {limit}"));
     }
 }

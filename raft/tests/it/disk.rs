@@ -1,248 +1,252 @@
-//! One member and its files: snapshots and purges, damage, torn tails, foreign folders, nothing in clear.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "a test's helpers")]
+//! Single-node storage tests: snapshots, purges, corruption, torn tails, another node's directory, and encryption at
+//! rest.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "test helpers")]
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::common::{Book, Known, SOON, Seat, files, leads, lines, write};
+use crate::common::{KnownKeys, LineMachine, TIMEOUT, TestNode, lines, list_files, propose_lines, wait_until_leader};
 use raft::{Machine as _, OpenError, RaftHandle};
 
-async fn reopen(seat: &Seat) -> Result<RaftHandle<Book>, OpenError> {
-    seat.try_open(&Known::of([seat])).await
+async fn reopen(node: &TestNode) -> Result<RaftHandle<LineMachine>, OpenError> {
+    node.try_open(&KnownKeys::from_nodes([node])).await
 }
 
-/// Writes two snapshots with lines around them and stops.
-async fn two_snapshots(seat: &Seat) -> Vec<String> {
-    let handle = seat.open_alone().await;
+/// Writes lines and three snapshots, of which two are kept, then shuts down. Returns the lines.
+async fn populate_with_snapshots(node: &TestNode) -> Vec<String> {
+    let handle = node.start_single_node().await;
     for round in 0..3 {
-        write(&handle, &format!("round {round}"), 10).await;
-        handle.trigger_snapshot(SOON).await.unwrap();
+        propose_lines(&handle, &format!("round {round}"), 10).await;
+        handle.trigger_snapshot(TIMEOUT).await.unwrap();
     }
-    write(&handle, "tail", 5).await;
+    propose_lines(&handle, "tail", 5).await;
     let mut status = handle.watch_status();
     let purged = status.wait_for(|status| status.purged.is_some_and(|index| index > 20));
-    assert!(tokio::time::timeout(SOON, purged).await.is_ok(), "purged below the second of three snapshots");
-    assert!(handle.status().purged < handle.status().snapshot, "never up to the newest");
+    assert!(
+        tokio::time::timeout(TIMEOUT, purged).await.is_ok(),
+        "the log must be purged up to the second of three snapshots"
+    );
+    assert!(handle.status().purged < handle.status().snapshot, "the log must not be purged up to the newest snapshot");
     let lines = lines(&handle);
     handle.shutdown().await;
     lines
 }
 
-fn flip(path: &Path, from_end: usize) {
+fn flip_bit(path: &Path, from_end: usize) {
     let mut bytes = fs::read(path).unwrap();
-    let at = bytes.len() - from_end;
-    bytes[at] ^= 1;
+    let offset = bytes.len() - from_end;
+    bytes[offset] ^= 1;
     fs::write(path, bytes).unwrap();
 }
 
-fn wal(seat: &Seat) -> PathBuf {
-    let chunks = files(&seat.log_folder());
+fn last_wal_file(node: &TestNode) -> PathBuf {
+    let chunks = list_files(&node.log_dir());
     chunks.into_iter().rfind(|path| path.extension().is_some_and(|extension| extension == "wal")).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshots_stand_for_the_log_that_went() {
-    let seat = Seat::new(1).await;
-    let before = two_snapshots(&seat).await;
-    assert_eq!(seat.snapshots().len(), 2, "two are kept");
-    let again = reopen(&seat).await.unwrap();
-    leads(&again).await;
-    assert_eq!(lines(&again), before);
-    write(&again, "more", 1).await;
-    assert_eq!(lines(&again).len(), before.len() + 1);
-    again.shutdown().await;
+async fn snapshots_restore_purged_entries() {
+    let node = TestNode::new(1).await;
+    let before = populate_with_snapshots(&node).await;
+    assert_eq!(node.snapshots().len(), 2, "two snapshots must be kept");
+    let reopened = reopen(&node).await.unwrap();
+    wait_until_leader(&reopened).await;
+    assert_eq!(lines(&reopened), before);
+    propose_lines(&reopened, "more", 1).await;
+    assert_eq!(lines(&reopened).len(), before.len() + 1);
+    reopened.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_falls_back_to_the_older() {
-    let seat = Seat::new(1).await;
-    let before = two_snapshots(&seat).await;
-    let snapshots = seat.snapshots();
-    flip(&snapshots[1], 40);
-    let again = reopen(&seat).await.unwrap();
-    leads(&again).await;
-    assert_eq!(lines(&again), before, "the older snapshot and the log after it hold everything");
-    assert!(snapshots[1].with_extension("damaged").exists(), "set aside, not deleted");
-    again.shutdown().await;
+async fn corrupt_snapshot_falls_back_to_older_one() {
+    let node = TestNode::new(1).await;
+    let before = populate_with_snapshots(&node).await;
+    let snapshots = node.snapshots();
+    flip_bit(&snapshots[1], 40);
+    let reopened = reopen(&node).await.unwrap();
+    wait_until_leader(&reopened).await;
+    assert_eq!(lines(&reopened), before, "the older snapshot and the log must restore all lines");
+    assert!(snapshots[1].with_extension("damaged").exists(), "the corrupt snapshot must be quarantined, not deleted");
+    reopened.shutdown().await;
 
-    // With every other damaged too there is nothing to start from, and that is said.
-    for path in seat.snapshots().iter().filter(|path| path.extension().is_some_and(|e| e == "snapshot")) {
-        flip(path, 40);
+    // If all snapshots are corrupt, startup fails.
+    for path in node.snapshots().iter().filter(|path| path.extension().is_some_and(|e| e == "snapshot")) {
+        flip_bit(path, 40);
     }
-    let refused = reopen(&seat).await.unwrap_err();
-    assert!(matches!(refused, OpenError::NoSnapshot { .. }), "{refused}");
+    let error = reopen(&node).await.unwrap_err();
+    assert!(matches!(error, OpenError::NoSnapshot { .. }), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_forgot_is_refused() {
-    let seat = Seat::new(1).await;
-    let handle = seat.open_alone().await;
-    write(&handle, "line", 50).await;
+async fn log_with_lost_entries_is_rejected() {
+    let node = TestNode::new(1).await;
+    let handle = node.start_single_node().await;
+    propose_lines(&handle, "line", 50).await;
     handle.shutdown().await;
     drop(handle);
 
-    // Cut in the middle of what the witness saw.
-    let (path, whole) = (wal(&seat), fs::read(wal(&seat)).unwrap());
-    fs::write(&path, &whole[..whole.len() * 2 / 3]).unwrap();
-    let refused = reopen(&seat).await.unwrap_err();
-    assert!(matches!(&refused, OpenError::Damaged { .. }), "{refused}");
-    assert!(refused.to_string().contains("rejoin under a new id"), "{refused}");
-    assert_eq!(fs::read(&path).unwrap().len(), whole.len() * 2 / 3, "looking changes nothing");
+    // Truncate the log below the watermark.
+    let (path, original) = (last_wal_file(&node), fs::read(last_wal_file(&node)).unwrap());
+    fs::write(&path, &original[..original.len() * 2 / 3]).unwrap();
+    let error = reopen(&node).await.unwrap_err();
+    assert!(matches!(&error, OpenError::Corrupt { .. }), "{error}");
+    assert!(error.to_string().contains("rejoin under a new id"), "{error}");
+    assert_eq!(fs::read(&path).unwrap().len(), original.len() * 2 / 3, "a rejected log must not be modified");
 
-    // Zeroed instead of short, as some file systems leave it.
-    let mut zeroed = whole.clone();
-    zeroed[whole.len() * 2 / 3..].fill(0);
+    // Zero the tail instead of truncating it, as some file systems do after a crash.
+    let mut zeroed = original.clone();
+    zeroed[original.len() * 2 / 3..].fill(0);
     fs::write(&path, &zeroed).unwrap();
-    assert!(matches!(reopen(&seat).await, Err(OpenError::Damaged { .. })));
+    assert!(matches!(reopen(&node).await, Err(OpenError::Corrupt { .. })));
 
-    // One bit in the middle.
-    let mut flipped = whole.clone();
-    flipped[whole.len() / 2] ^= 1;
+    // Flip one bit in the middle.
+    let mut flipped = original.clone();
+    flipped[original.len() / 2] ^= 1;
     fs::write(&path, &flipped).unwrap();
-    assert!(matches!(reopen(&seat).await, Err(OpenError::Damaged { .. })));
+    assert!(matches!(reopen(&node).await, Err(OpenError::Corrupt { .. })));
 
-    // Whole again, it opens.
-    fs::write(&path, &whole).unwrap();
-    let again = reopen(&seat).await.unwrap();
-    leads(&again).await;
-    assert_eq!(lines(&again).len(), 50);
-    again.shutdown().await;
+    // The original file still opens.
+    fs::write(&path, &original).unwrap();
+    let reopened = reopen(&node).await.unwrap();
+    wait_until_leader(&reopened).await;
+    assert_eq!(lines(&reopened).len(), 50);
+    reopened.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_torn_tail_that_nobody_was_told_of_is_cut() {
-    let seat = Seat::new(1).await;
-    let handle = seat.open_alone().await;
-    write(&handle, "line", 10).await;
+async fn unacknowledged_torn_tail_is_truncated() {
+    let node = TestNode::new(1).await;
+    let handle = node.start_single_node().await;
+    propose_lines(&handle, "line", 10).await;
     handle.shutdown().await;
     drop(handle);
 
-    // The first half of a record that begins as records do: type `append`, then a position, then nothing.
-    let mut log = OpenOptions::new().append(true).open(wal(&seat)).unwrap();
+    // Append an incomplete record: the `append` type and part of a position.
+    let mut log = OpenOptions::new().append(true).open(last_wal_file(&node)).unwrap();
     log.write_all(&[0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0]).unwrap();
     drop(log);
-    let again = reopen(&seat).await.unwrap();
-    leads(&again).await;
-    assert_eq!(lines(&again).len(), 10);
-    write(&again, "after", 1).await;
-    again.shutdown().await;
-    drop(again);
-    let third = reopen(&seat).await.unwrap();
-    leads(&third).await;
+    let reopened = reopen(&node).await.unwrap();
+    wait_until_leader(&reopened).await;
+    assert_eq!(lines(&reopened).len(), 10);
+    propose_lines(&reopened, "after", 1).await;
+    reopened.shutdown().await;
+    drop(reopened);
+    let third = reopen(&node).await.unwrap();
+    wait_until_leader(&third).await;
     assert_eq!(lines(&third).len(), 11);
     third.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_or_foreign_folder_is_refused() {
-    let mut seat = Seat::new(1).await;
-    let handle = seat.open_alone().await;
-    write(&handle, "line", 3).await;
+async fn missing_or_foreign_directory_is_rejected() {
+    let mut node = TestNode::new(1).await;
+    let handle = node.start_single_node().await;
+    propose_lines(&handle, "line", 3).await;
     handle.shutdown().await;
     drop(handle);
-    let config = seat.config();
+    let config = node.config();
 
-    seat.envelope_key = 8;
-    assert!(matches!(reopen(&seat).await, Err(OpenError::Foreign { .. })), "another storage key");
-    seat.envelope_key = 7;
-    seat.id = types::NodeId(2);
-    assert!(matches!(reopen(&seat).await, Err(OpenError::Foreign { .. })), "another node");
-    seat.id = types::NodeId(1);
-    seat.cluster = types::ClusterId([9; 16]);
-    assert!(matches!(reopen(&seat).await, Err(OpenError::Foreign { .. })), "another cluster");
-    seat.cluster = crate::common::CLUSTER;
+    node.storage_key = 8;
+    assert!(matches!(reopen(&node).await, Err(OpenError::Undecryptable { .. })), "wrong storage key");
+    node.storage_key = 7;
+    node.id = types::NodeId(2);
+    assert!(matches!(reopen(&node).await, Err(OpenError::Undecryptable { .. })), "wrong node");
+    node.id = types::NodeId(1);
+    node.cluster = types::ClusterId([9; 16]);
+    assert!(matches!(reopen(&node).await, Err(OpenError::Undecryptable { .. })), "wrong cluster");
+    node.cluster = crate::common::CLUSTER;
 
-    // A witness that vanished cannot vouch for the log.
-    let witness = fs::read(&config.witness).unwrap();
-    fs::remove_file(&config.witness).unwrap();
-    let refused = reopen(&seat).await.unwrap_err();
-    assert!(refused.to_string().contains("no witness"), "{refused}");
-    fs::write(&config.witness, witness).unwrap();
+    // Without the watermark file, the log cannot be verified.
+    let watermark = fs::read(&config.watermark_path).unwrap();
+    fs::remove_file(&config.watermark_path).unwrap();
+    let error = reopen(&node).await.unwrap_err();
+    assert!(error.to_string().contains("no witness"), "{error}");
+    fs::write(&config.watermark_path, watermark).unwrap();
 
-    // A voter whose log vanished has forgotten its votes.
-    fs::remove_dir_all(&config.folder).unwrap();
-    let refused = reopen(&seat).await.unwrap_err();
-    assert!(matches!(refused, OpenError::Damaged { .. }), "{refused}");
+    // A voter whose log is missing has lost its votes.
+    fs::remove_dir_all(&config.dir).unwrap();
+    let error = reopen(&node).await.unwrap_err();
+    assert!(matches!(error, OpenError::Corrupt { .. }), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_folder_serves_one_process() {
-    let seat = Seat::new(1).await;
-    let handle = seat.open_alone().await;
-    let refused = reopen(&seat).await.unwrap_err();
-    assert!(refused.to_string().contains("in use"), "{refused}");
+async fn directory_cannot_be_opened_twice() {
+    let node = TestNode::new(1).await;
+    let handle = node.start_single_node().await;
+    let error = reopen(&node).await.unwrap_err();
+    assert!(error.to_string().contains("in use"), "{error}");
     handle.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_grows_a_snapshot_by_itself() {
-    let seat = Seat::new(1).await;
-    let mut config = seat.config();
+async fn log_growth_triggers_snapshot() {
+    let node = TestNode::new(1).await;
+    let mut config = node.config();
     config.snapshot_log_bytes_min = 64 * 1_024;
-    let handle = seat.open_with(config, &Known::of([&seat])).await.unwrap();
-    handle.initialize(seat.member(), SOON).await.unwrap();
-    leads(&handle).await;
+    let handle = node.open_with(config, &KnownKeys::from_nodes([&node])).await.unwrap();
+    handle.initialize(node.member(), TIMEOUT).await.unwrap();
+    wait_until_leader(&handle).await;
     let mut status = handle.watch_status();
     for n in 0..20 {
-        write(&handle, &format!("{n} {}", "y".repeat(8_000)), 1).await;
+        propose_lines(&handle, &format!("{n} {}", "y".repeat(8_000)), 1).await;
     }
-    let taken = status.wait_for(|status| status.snapshot.is_some());
-    assert!(tokio::time::timeout(SOON, taken).await.is_ok(), "160 kB of log call for a snapshot");
+    let snapshot_taken = status.wait_for(|status| status.snapshot.is_some());
+    assert!(tokio::time::timeout(TIMEOUT, snapshot_taken).await.is_ok(), "160 kB of log must trigger a snapshot");
     handle.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_in_clear_on_the_disk() {
+async fn no_plaintext_is_written_to_disk() {
     const CANARY: &str = "canary-4c7f-in-the-mine";
-    let seat = Seat::new(1).await;
-    let handle = seat.open_alone().await;
-    write(&handle, CANARY, 5).await;
-    handle.trigger_snapshot(SOON).await.unwrap();
-    write(&handle, CANARY, 5).await;
-    let address = seat.member().address;
+    let node = TestNode::new(1).await;
+    let handle = node.start_single_node().await;
+    propose_lines(&handle, CANARY, 5).await;
+    handle.trigger_snapshot(TIMEOUT).await.unwrap();
+    propose_lines(&handle, CANARY, 5).await;
+    let address = node.member().address;
     handle.shutdown().await;
 
-    let mut folders = vec![seat.folder.path().to_path_buf()];
-    let mut read = 0;
-    while let Some(folder) = folders.pop() {
-        for path in files(&folder) {
+    let mut dirs = vec![node.dir.path().to_path_buf()];
+    let mut files_checked = 0;
+    while let Some(dir) = dirs.pop() {
+        for path in list_files(&dir) {
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
                 continue;
             }
             let bytes = fs::read(&path).unwrap();
-            read += usize::from(!bytes.is_empty());
+            files_checked += usize::from(!bytes.is_empty());
             for canary in [CANARY.as_bytes(), address.as_bytes()] {
                 let found = bytes.windows(canary.len()).any(|window| window == canary);
-                assert!(!found, "`{}` is in clear in {}", String::from_utf8_lossy(canary), path.display());
+                assert!(!found, "found plaintext `{}` in {}", String::from_utf8_lossy(canary), path.display());
             }
         }
     }
-    assert!(read >= 3, "log, snapshot and witness were looked at");
+    assert!(files_checked >= 3, "the log, snapshot and watermark files must all be checked");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_seeded_member_leads_from_the_state_that_it_was_given() {
-    let seat = Seat::new(7).await;
-    let given: Vec<Vec<u8>> = (0..1_000).map(|n| format!("given {n}").into_bytes()).collect();
-    let seed = |seat: &Seat| {
-        let given = Arc::new(given.clone());
-        raft::seed(&seat.config(), crate::common::Sealer::with_key(seat.envelope_key), seat.member(), 41, |out| {
-            Book::write_snapshot(&given, out)
+async fn seeded_node_starts_from_given_state() {
+    let node = TestNode::new(7).await;
+    let initial_lines: Vec<Vec<u8>> = (0..1_000).map(|n| format!("given {n}").into_bytes()).collect();
+    let seed = |node: &TestNode| {
+        let initial_lines = Arc::new(initial_lines.clone());
+        raft::seed(&node.config(), crate::common::TestCipher::with_key(node.storage_key), node.member(), 41, |out| {
+            LineMachine::write_snapshot(&initial_lines, out)
         })
     };
-    seed(&seat).unwrap();
-    assert!(seed(&seat).is_err(), "what is there is not written over");
+    seed(&node).unwrap();
+    assert!(seed(&node).is_err(), "seeding must not overwrite existing files");
     for round in 0_u64..3 {
-        let handle = reopen(&seat).await.unwrap();
-        leads(&handle).await;
-        write(&handle, &format!("round {round}"), 5).await;
+        let handle = reopen(&node).await.unwrap();
+        wait_until_leader(&handle).await;
+        propose_lines(&handle, &format!("round {round}"), 5).await;
         assert_eq!(lines(&handle).len() as u64, 1_000 + 5 * (round + 1));
-        assert!(handle.state().applied > 41 + 5 * round, "the index goes on from the one that it was given");
-        assert!(handle.membership().is_voter(seat.id));
-        handle.trigger_snapshot(SOON).await.unwrap();
+        assert!(handle.state().applied > 41 + 5 * round, "indexes must continue from the seeded index");
+        assert!(handle.membership().is_voter(node.id));
+        handle.trigger_snapshot(TIMEOUT).await.unwrap();
         handle.shutdown().await;
     }
 }

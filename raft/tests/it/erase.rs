@@ -1,34 +1,36 @@
-//! Erasing: what was written before an entry is in no file of the member any more, whatever the log was doing meanwhile.
-#![expect(clippy::unwrap_used, reason = "a test: what fails should stop it")]
+//! Erasure tests: erased data must not remain in any of the node's files, even with concurrent writes.
+#![expect(clippy::unwrap_used, reason = "a failure should stop the test")]
 
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::common::{Known, SOON, Seat, files};
-use raft::{ChangeError, Config, Envelope, FileKind, Machine, Members, RaftHandle, Role, Tampered, Watermarks};
+use crate::common::{KnownKeys, TIMEOUT, TestNode, list_files};
+use raft::{
+    ChangeError, Config, DiskThresholds, FileKind, Machine, Members, RaftHandle, RecordAuthError, RecordCipher, Role,
+};
 
-/// What is not to be found in any file afterwards.
+/// Data that must not appear in any file after erasure.
 const SECRET: &[u8] = b"wrapped-bytes-of-a-destroyed-version";
 
-/// Seals nothing, so that the files can be searched.
-struct Clear;
+/// A cipher that does not encrypt, so that the files can be searched.
+struct PlaintextCipher;
 
-impl Envelope for Clear {
-    fn seal(&self, _: FileKind, _: &[u8], plain: &[u8]) -> Vec<u8> {
-        plain.to_vec()
+impl RecordCipher for PlaintextCipher {
+    fn encrypt(&self, _: FileKind, _: &[u8], plaintext: &[u8]) -> Vec<u8> {
+        plaintext.to_vec()
     }
 
-    fn open(&self, _: FileKind, _: &[u8], sealed: &[u8]) -> Result<Vec<u8>, Tampered> {
-        Ok(sealed.to_vec())
+    fn decrypt(&self, _: FileKind, _: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, RecordAuthError> {
+        Ok(ciphertext.to_vec())
     }
 }
 
-/// Holds the last payload only, and how many there were.
+/// A state machine that stores only the number of payloads and the last one.
 #[derive(Default)]
-struct Last(Arc<(u64, Vec<u8>)>);
+struct LastPayloadMachine(Arc<(u64, Vec<u8>)>);
 
-impl Machine for Last {
+impl Machine for LastPayloadMachine {
     type Snapshot = Arc<(u64, Vec<u8>)>;
 
     fn apply(&mut self, _: u64, payload: &[u8]) -> Vec<u8> {
@@ -36,7 +38,7 @@ impl Machine for Last {
         Vec::new()
     }
 
-    fn applied_members(&mut self, _: u64, _: &Members) {}
+    fn on_membership_applied(&mut self, _: u64, _: &Members) {}
 
     fn snapshot(&self) -> Self::Snapshot {
         Arc::clone(&self.0)
@@ -56,50 +58,50 @@ impl Machine for Last {
     }
 }
 
-async fn open(seat: &Seat) -> RaftHandle<Last> {
-    open_with(seat, seat.config()).await
+async fn open(node: &TestNode) -> RaftHandle<LastPayloadMachine> {
+    open_with(node, node.config()).await
 }
 
-async fn open_with(seat: &Seat, config: Config) -> RaftHandle<Last> {
-    let peering = seat.peering(&Known::of([seat]));
-    RaftHandle::open(config, Last::default(), Arc::new(Clear), peering).await.unwrap()
+async fn open_with(node: &TestNode, config: Config) -> RaftHandle<LastPayloadMachine> {
+    let peer_config = node.peer_config(&KnownKeys::from_nodes([node]));
+    RaftHandle::open(config, LastPayloadMachine::default(), Arc::new(PlaintextCipher), peer_config).await.unwrap()
 }
 
-async fn propose(handle: &RaftHandle<Last>, payload: &[u8]) -> u64 {
-    handle.propose(payload.to_vec(), SOON).await.unwrap().index
+async fn propose(handle: &RaftHandle<LastPayloadMachine>, payload: &[u8]) -> u64 {
+    handle.propose(payload.to_vec(), TIMEOUT).await.unwrap().index
 }
 
-/// The files under a folder that hold the secret.
-fn holding(folder: &Path) -> Vec<String> {
-    let mut found = Vec::new();
-    for path in files(folder) {
+/// Returns the files under `dir` that contain the secret.
+fn files_with_secret(dir: &Path) -> Vec<String> {
+    let mut paths = Vec::new();
+    for path in list_files(dir) {
         if path.is_dir() {
-            found.extend(holding(&path));
+            paths.extend(files_with_secret(&path));
         } else if std::fs::read(&path).unwrap().windows(SECRET.len()).any(|window| window == SECRET) {
-            found.push(path.display().to_string());
+            paths.push(path.display().to_string());
         }
     }
-    found
+    paths
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_of_before_an_erasure_is_on_the_disk_after_it() {
-    let seat = Seat::new(1).await;
-    let handle = open(&seat).await;
-    handle.initialize(seat.member(), SOON).await.unwrap();
+async fn erasure_removes_data_from_all_files() {
+    let node = TestNode::new(1).await;
+    let handle = open(&node).await;
+    handle.initialize(node.member(), TIMEOUT).await.unwrap();
     let mut status = handle.watch_status();
-    tokio::time::timeout(SOON, status.wait_for(|status| status.role == Role::Leader)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, status.wait_for(|status| status.role == Role::Leader)).await.unwrap().unwrap();
 
     propose(&handle, b"before").await;
     propose(&handle, SECRET).await;
-    handle.trigger_snapshot(SOON).await.unwrap();
+    handle.trigger_snapshot(TIMEOUT).await.unwrap();
     let upto = propose(&handle, b"the secret is gone from the state").await;
-    // In the log, and in a snapshot; another that was damaged and set aside.
-    let (log, snapshots) = (seat.log_folder(), seat.config().folder.join("snapshots"));
-    assert!(!holding(&log).is_empty() && !holding(&snapshots).is_empty());
+    // The secret is in the log and in a snapshot. Also put it in a quarantined snapshot.
+    let (log, snapshots) = (node.log_dir(), node.config().dir.join("snapshots"));
+    assert!(!files_with_secret(&log).is_empty() && !files_with_secret(&snapshots).is_empty());
     std::fs::write(snapshots.join("1-1.damaged"), SECRET).unwrap();
 
-    // The log goes on meanwhile: what is appended after the file was closed must not keep it.
+    // Keep appending during the erasure. Later entries must not prevent removal of the closed file.
     let writer = {
         let handle = handle.clone();
         tokio::spawn(async move {
@@ -109,70 +111,75 @@ async fn nothing_of_before_an_erasure_is_on_the_disk_after_it() {
             }
         })
     };
-    let ticking = {
+    let ticker = {
         let handle = handle.clone();
         tokio::spawn(async move {
             let mut tick = tokio::time::interval(std::time::Duration::from_millis(100));
-            while handle.propose(b"tick".to_vec(), SOON).await.is_ok() {
+            while handle.propose(b"tick".to_vec(), TIMEOUT).await.is_ok() {
                 tick.tick().await;
             }
         })
     };
-    let erased = handle.erase(upto, 3 * SOON).await.unwrap();
+    let erased = handle.erase(upto, 3 * TIMEOUT).await.unwrap();
     assert!(erased >= upto);
-    assert_eq!(holding(seat.folder.path()), Vec::<String>::new());
-    assert!(handle.erase(upto, SOON).await.unwrap() >= upto, "asked again, it says so at once");
+    assert_eq!(files_with_secret(node.dir.path()), Vec::<String>::new());
+    assert!(handle.erase(upto, TIMEOUT).await.unwrap() >= upto, "repeating the erasure must succeed");
 
     writer.await.unwrap();
-    ticking.abort();
-    let _ = ticking.await;
+    ticker.abort();
+    let _ = ticker.await;
     let count = handle.state().state.0;
     handle.shutdown().await;
-    let again = open(&seat).await;
-    let mut views = again.watch_state();
-    tokio::time::timeout(SOON, views.wait_for(|view| view.state.0 >= count)).await.unwrap().unwrap();
-    assert_eq!(holding(seat.folder.path()), Vec::<String>::new());
-    again.shutdown().await;
+    let reopened = open(&node).await;
+    let mut views = reopened.watch_state();
+    tokio::time::timeout(TIMEOUT, views.wait_for(|view| view.state.0 >= count)).await.unwrap().unwrap();
+    assert_eq!(files_with_secret(node.dir.path()), Vec::<String>::new());
+    reopened.shutdown().await;
 }
 
-/// A disk that has room for no further snapshot keeps what was destroyed until it has: neither is a file of the log filled up nor a
-/// snapshot written into what is left.
+/// Without space for another snapshot, erasure fails and neither pads the log file nor writes a snapshot. It succeeds
+/// once space is available.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_erasure_waits_for_room_and_says_so() {
-    let seat = Seat::new(1).await;
-    let full = Config { watermarks: Watermarks { low: u64::MAX / 2, enough: u64::MAX / 2, none: 0 }, ..seat.config() };
-    let handle = open_with(&seat, full).await;
-    handle.initialize(seat.member(), SOON).await.unwrap();
+async fn erasure_fails_until_disk_has_space() {
+    let node = TestNode::new(1).await;
+    let full = Config {
+        disk_thresholds: DiskThresholds { low: u64::MAX / 2, sufficient: u64::MAX / 2, exhausted: 0 },
+        ..node.config()
+    };
+    let handle = open_with(&node, full).await;
+    handle.initialize(node.member(), TIMEOUT).await.unwrap();
     let mut status = handle.watch_status();
-    tokio::time::timeout(SOON, status.wait_for(|status| status.role == Role::Leader)).await.unwrap().unwrap();
-    let vital = async |payload: &[u8]| handle.propose_vital(payload.to_vec(), SOON).await.unwrap().index;
-    vital(SECRET).await;
-    let upto = vital(b"the secret is gone from the state").await;
-    let bytes = || files(&seat.log_folder()).iter().map(|path| std::fs::metadata(path).unwrap().len()).sum::<u64>();
-    let before = bytes();
+    tokio::time::timeout(TIMEOUT, status.wait_for(|status| status.role == Role::Leader)).await.unwrap().unwrap();
+    let propose_critical =
+        async |payload: &[u8]| handle.propose_critical(payload.to_vec(), TIMEOUT).await.unwrap().index;
+    propose_critical(SECRET).await;
+    let upto = propose_critical(b"the secret is gone from the state").await;
+    let log_size =
+        || list_files(&node.log_dir()).iter().map(|path| std::fs::metadata(path).unwrap().len()).sum::<u64>();
+    let before = log_size();
     for _ in 0..2 {
-        let refused = handle.erase(upto, SOON).await.unwrap_err();
-        assert!(matches!(refused, ChangeError::NoRoom { lacks } if lacks > 1 << 40), "{refused}");
+        let error = handle.erase(upto, TIMEOUT).await.unwrap_err();
+        assert!(matches!(error, ChangeError::DiskFull { missing_bytes } if missing_bytes > 1 << 40), "{error}");
     }
-    assert_eq!(bytes(), before, "nothing was written");
+    assert_eq!(log_size(), before, "the log must not grow");
     assert_eq!(handle.status().snapshot, None);
-    assert!(!holding(&seat.log_folder()).is_empty());
+    assert!(!files_with_secret(&node.log_dir()).is_empty());
     handle.shutdown().await;
 
-    let handle = open(&seat).await;
-    let ticking = {
+    let handle = open(&node).await;
+    let ticker = {
         let handle = handle.clone();
         tokio::spawn(async move {
             let mut tick = tokio::time::interval(std::time::Duration::from_millis(50));
             loop {
-                let _ = handle.propose(b"tick".to_vec(), SOON).await;
+                let _ = handle.propose(b"tick".to_vec(), TIMEOUT).await;
                 tick.tick().await;
             }
         })
     };
-    assert!(handle.erase(upto, 3 * SOON).await.unwrap() >= upto, "with room it is done");
-    assert_eq!(holding(seat.folder.path()), Vec::<String>::new());
-    ticking.abort();
-    let _ = ticking.await;
+    assert!(handle.erase(upto, 3 * TIMEOUT).await.unwrap() >= upto, "erasure must succeed once there is space");
+    assert_eq!(files_with_secret(node.dir.path()), Vec::<String>::new());
+    ticker.abort();
+    let _ = ticker.await;
     handle.shutdown().await;
 }

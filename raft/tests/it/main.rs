@@ -1,10 +1,11 @@
-//! Members over real sockets and files, in one binary: openraft is made for one machine and linked once.
+//! Integration tests with real sockets and files. They share one binary to avoid compiling and linking openraft
+//! repeatedly.
 
 mod cluster;
 mod common;
 mod crash;
 mod disk;
+mod disk_full;
 mod erase;
 mod peers;
-mod room;
 mod snapshots;

@@ -1,58 +1,58 @@
-//! The few file operations that durability rests on, behind a trait so that tests can make each of them fail.
+//! The file operations that durability depends on, behind traits so that tests can inject failures.
 //!
-//! Reading goes to `std::fs` directly: a reader that fails harms nobody.
+//! Reads use `std::fs` directly, because a failed read cannot lose data.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
-/// Zeros that stand after the last record. Where a file need not grow, a sync writes the records and nothing else: on ext4, with one record at a time,
-/// 129 to 194 µs instead of 217 to 246, and half the processor's time.
-const ROOM: usize = 256 * 1_024;
+/// Number of zero bytes preallocated after the last record. If the file does not grow, a sync writes only the records.
+/// On ext4, with one record per sync, that takes 129 to 194 µs instead of 217 to 246 µs, and half the CPU time.
+const PREALLOCATE_BYTES: usize = 256 * 1_024;
 
-/// Makes log files appear.
+/// Creates, opens and publishes segment files.
 pub(super) trait Disk: Send + Sync + 'static {
-    /// Makes an empty file, replacing what is there.
+    /// Creates an empty file, replacing any existing one.
     fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>>;
-    /// Opens a file to append after its first `len` bytes; what follows them is cut.
+    /// Truncates a file to `len` bytes and opens it for appending.
     fn open(&self, path: &Path, len: u64) -> io::Result<Box<dyn LogFile>>;
-    /// Gives a synced file its name and makes the name durable.
+    /// Renames a synced file to its final name and makes the rename durable.
     fn publish(&self, from: &Path, to: &Path) -> io::Result<()>;
 }
 
-/// One file that is only appended to.
+/// An append-only file.
 pub(super) trait LogFile: Send {
-    /// Appends all of the bytes; on an error some of them may be there.
+    /// Appends all of `bytes`. After an error, some of them may have been written.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// Makes everything appended durable.
+    /// Makes all appended bytes durable.
     fn sync(&mut self) -> io::Result<()>;
-    /// Cuts the file back to its first `len` bytes.
-    fn cut(&mut self, len: u64) -> io::Result<()>;
+    /// Truncates the file to `len` bytes.
+    fn truncate(&mut self, len: u64) -> io::Result<()>;
 }
 
-/// The file system.
+/// The [`Disk`] implementation that uses the real file system.
 pub(super) struct RealDisk;
 
 struct RealFile {
     file: File,
-    /// Where the next record goes.
+    /// Offset of the next record.
     len: u64,
-    /// The end of the zeros after it.
-    room: u64,
+    /// End offset of the preallocated zeros.
+    allocated_len: u64,
 }
 
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {
-        Ok(Box::new(RealFile { file: File::create(path)?, len: 0, room: 0 }))
+        Ok(Box::new(RealFile { file: File::create(path)?, len: 0, allocated_len: 0 }))
     }
 
     fn open(&self, path: &Path, len: u64) -> io::Result<Box<dyn LogFile>> {
-        let mut opened = RealFile { file: OpenOptions::new().write(true).open(path)?, len, room: len };
-        opened.cut(len)?;
-        // The cut is durable before anything is appended, or a crash could bring the old bytes back after the new.
-        opened.file.sync_all()?;
-        Ok(Box::new(opened))
+        let mut log_file = RealFile { file: OpenOptions::new().write(true).open(path)?, len, allocated_len: len };
+        log_file.truncate(len)?;
+        // Sync the truncation before appending, or a crash could bring back old bytes after the new ones.
+        log_file.file.sync_all()?;
+        Ok(Box::new(log_file))
     }
 
     fn publish(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -66,8 +66,8 @@ impl LogFile for RealFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all_at(bytes, self.len)?;
         self.len += bytes.len() as u64;
-        if self.len > self.room {
-            self.make_room();
+        if self.len > self.allocated_len {
+            self.preallocate();
         }
         Ok(())
     }
@@ -76,19 +76,19 @@ impl LogFile for RealFile {
         self.file.sync_data()
     }
 
-    fn cut(&mut self, len: u64) -> io::Result<()> {
+    fn truncate(&mut self, len: u64) -> io::Result<()> {
         self.file.set_len(len)?;
-        (self.len, self.room) = (len, len);
+        (self.len, self.allocated_len) = (len, len);
         Ok(())
     }
 }
 
 impl RealFile {
-    /// Records do without it where the disk has none to spare.
-    fn make_room(&mut self) {
-        self.room = self.len;
-        match self.file.write_all_at(&vec![0; ROOM], self.len) {
-            Ok(()) => self.room += ROOM as u64,
+    /// Preallocates zeros after the last record. Best effort: appending continues without them if the disk is full.
+    fn preallocate(&mut self) {
+        self.allocated_len = self.len;
+        match self.file.write_all_at(&vec![0; PREALLOCATE_BYTES], self.len) {
+            Ok(()) => self.allocated_len += PREALLOCATE_BYTES as u64,
             Err(_) => drop(self.file.set_len(self.len)),
         }
     }

@@ -1,97 +1,97 @@
-//! What can go wrong with the store: it does not open, it cannot record, it cannot be read.
+//! Errors from opening, writing and reading the audit store.
 
 use std::path::{Path, PathBuf};
 
 use audit::LogName;
 use types::{Reason, Refusal};
 
-/// Why the store refuses to open. Each needs a person: the node's evidence is not what it was.
+/// An error opening the store. Each one needs an operator, because the node's audit trail may be incomplete or altered.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The log ends before the head that Raft holds.
+    /// The log is shorter than the head committed to Raft.
     #[error(
-        "audit log `{log}` in `{}` holds {held} records, {anchored} were anchored: records are lost; restore the folder, \
-         or remove this node and join under a new id", dir.display()
+        "audit log `{log}` in `{}` has {local} records, but {committed} were committed: records are lost; restore the \
+             directory, or remove this node and join under a new id", dir.display()
     )]
-    Shorter {
-        /// Which log.
+    Truncated {
+        /// The affected log.
         log: LogName,
-        /// Its folder.
+        /// The log's directory.
         dir: PathBuf,
-        /// Records that are there.
-        held: u64,
-        /// Records that the anchored head counts.
-        anchored: u64,
+        /// Number of records on disk.
+        local: u64,
+        /// Number of records in the committed head.
+        committed: u64,
     },
-    /// The records do not give the root that Raft holds.
-    #[error("audit log `{log}` differs from its anchored head of {anchored} records: run `chancery audit verify`")]
-    Changed {
-        /// Which log.
+    /// The root hash of the records differs from the head committed to Raft.
+    #[error("audit log `{log}` differs from its committed head of {committed} records: run `chancery audit verify`")]
+    HeadMismatch {
+        /// The affected log.
         log: LogName,
-        /// Records that the anchored head counts.
-        anchored: u64,
+        /// Number of records in the committed head.
+        committed: u64,
     },
-    /// A record that was durable does not verify.
-    #[error("audit log `{log}` is damaged at record {index} in `{}`: {why}", file.display())]
+    /// A record that was durable fails verification.
+    #[error("audit log `{log}` is damaged at record {index} in `{}`: {reason}", file.display())]
     Damaged {
-        /// Which log.
+        /// The affected log.
         log: LogName,
-        /// The first record that does not verify.
+        /// Index of the first invalid record.
         index: u64,
-        /// The file it stands in.
+        /// The segment file that contains the record.
         file: PathBuf,
-        /// What is wrong there.
-        why: &'static str,
+        /// Description of the damage.
+        reason: &'static str,
     },
     /// A file could not be read or written.
     #[error("audit store: `{}`: {source}", path.display())]
     Io {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
 }
 
-/// The record was not made durable, so the answer must not leave.
+/// An audit record could not be made durable, so the response must not be sent.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the audit log `{log}` cannot take a record: {why}")]
+#[error("cannot write to audit log `{log}`: {reason}")]
 pub struct AuditUnavailable {
-    /// Which log.
+    /// The affected log.
     pub log: LogName,
-    /// For the operator's log, not for the caller.
-    pub why: String,
+    /// The cause. It is meant for the node's log and is not sent to the caller.
+    pub reason: String,
 }
 
-/// Why records cannot be read.
+/// An error reading audit records.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The store does not hold that log.
-    #[error("this node does not hold the audit log `{0}`: ask the node it is named for")]
+    /// The log is not stored on this node.
+    #[error("audit log `{0}` is not stored on this node: send the request to the node that the log is named after")]
     UnknownLog(LogName),
-    /// A stored record does not verify.
-    #[error("audit log `{log}` is damaged at record {index}: {why}; run `chancery audit verify`")]
+    /// A stored record fails verification.
+    #[error("audit log `{log}` is damaged at record {index}: {reason}; run `chancery audit verify`")]
     Damaged {
-        /// Which log.
+        /// The affected log.
         log: LogName,
-        /// The first record that does not verify.
+        /// Index of the first invalid record.
         index: u64,
-        /// What is wrong there.
-        why: &'static str,
+        /// Description of the damage.
+        reason: &'static str,
     },
-    /// The page token belongs to another query or was changed.
-    #[error("the page token does not belong to this search: start again without one")]
-    PageToken,
+    /// The page token belongs to another query or was modified.
+    #[error("the page token is not valid for this search: restart the search without a page token")]
+    InvalidPageToken,
     /// A file could not be read.
     #[error("audit log: `{}`: {source}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The reading task was cut off by shutdown.
-    #[error("the audit store is closing")]
+    /// Shutdown canceled the read.
+    #[error("the audit store is shutting down")]
     Closing,
 }
 
@@ -110,11 +110,11 @@ impl ReadError {
 }
 
 impl From<AuditUnavailable> for Refusal {
-    /// The caller learns that nothing was answered and why not; the cause stays in the node's own log.
+    /// Reports only that auditing failed. The cause stays in the node's log.
     fn from(_: AuditUnavailable) -> Self {
         Self::new(
             Reason::AuditUnavailable,
-            "the node's audit log cannot take a record, so it gives no answer; try another node",
+            "request refused because this node cannot write to its audit log: try another node",
         )
     }
 }
@@ -123,12 +123,12 @@ impl From<ReadError> for Refusal {
     fn from(error: ReadError) -> Self {
         let reason = match error {
             ReadError::UnknownLog(_) => Reason::NotFound,
-            ReadError::PageToken => Reason::InvalidArgument,
+            ReadError::InvalidPageToken => Reason::InvalidArgument,
             ReadError::Damaged { .. } | ReadError::Io { .. } | ReadError::Closing => Reason::Internal,
         };
         match error {
-            // The path is the operator's business.
-            ReadError::Io { .. } => Self::new(reason, "the audit log could not be read; the node's log says why"),
+            // Do not reveal file paths to the caller.
+            ReadError::Io { .. } => Self::new(reason, "cannot read the audit log: see the node's log for details"),
             other => Self::new(reason, other.to_string()),
         }
     }

@@ -1,4 +1,4 @@
-//! Doors for `fuzz/` to the files of the audit log, the index and page tokens. Only with `--cfg fuzzing`.
+//! Fuzzing entry points for audit segment files, the search index and page tokens. Compiled only with `--cfg fuzzing`.
 
 use audit::{Frontier, LogName};
 
@@ -6,22 +6,22 @@ use super::frame::{self, Header, Tail};
 use super::search::{self, Query};
 use super::summary::Summary;
 
-/// A file of the audit log: the header and the frames that verify, written again.
+/// Parses a segment file and re-encodes its header and valid frames.
 #[must_use]
 pub fn audit_file(bytes: &[u8]) -> Option<Vec<u8>> {
     let (header, length) = Header::read(bytes)?;
     let (mut again, mut tail, mut writer) = (header.to_bytes(), header.tail.clone(), header.tail);
     let mut rest = bytes.get(length..)?;
-    while let Some(frame) = tail.take(rest) {
+    while let Some(frame) = tail.read_frame(rest) {
         writer.push(frame.synced, frame.leaf, &mut again);
         rest = rest.get(frame.len..)?;
     }
-    // What a start asks of a tail that does not verify.
+    // Also exercise the check that recovery runs on an invalid tail.
     let _ = frame::proves_durable(&tail.chain, rest, tail.frontier.size());
     Some(again)
 }
 
-/// The beginning of such a file with that body and the digest that belongs to it, and what it is when written again.
+/// Builds a segment header from `body` with a valid digest. Returns it, and its re-encoding if it parses.
 #[must_use]
 pub fn audit_header(body: &[u8]) -> (Vec<u8>, Option<Vec<u8>>) {
     let mut bytes = b"CHYAUD01".to_vec();
@@ -32,7 +32,7 @@ pub fn audit_header(body: &[u8]) -> (Vec<u8>, Option<Vec<u8>>) {
     (bytes, again)
 }
 
-/// A file with these leaves.
+/// Builds a segment file that contains `leaves`.
 #[must_use]
 pub fn write_audit_file(leaves: &[&[u8]]) -> Vec<u8> {
     let mut frontier = Frontier::new();
@@ -45,19 +45,19 @@ pub fn write_audit_file(leaves: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// A page token by a caller who searches for everything, and whether it is one.
+/// Returns true if `text` is a valid page token for the default query.
 #[must_use]
 pub fn page_token(text: &str) -> bool {
     search::is_token(text, &Query::default())
 }
 
-/// A token that is one.
+/// Returns a valid page token for the default query.
 #[must_use]
 pub fn write_page_token() -> String {
     search::some_token(&Query::default())
 }
 
-/// A block's summary in the index, with the digest that belongs to it; written again.
+/// Parses `body` as a block summary with a valid digest. Returns its encodings after one and two round trips.
 #[must_use]
 pub fn summary(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let again = |bytes: &[u8]| {

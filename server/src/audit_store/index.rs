@@ -1,8 +1,8 @@
-//! The search index: sled, under a guard. It holds nothing that the logs do not, and nobody's answer waits for it.
+//! The search index, stored in sled. It holds only data derived from the logs, and no response waits for it.
 //!
-//! sled 0.34 panics on damaged files and loses what was not flushed; docs/spec/audit.md §5 says why neither matters.
-//! On any doubt (a panic, an error, a summary that does not verify) the folder is deleted and the index begins again,
-//! empty; until it has caught up, searches read the logs themselves.
+//! sled 0.34 panics on damaged files and loses unflushed writes; docs/spec/audit.md §5 explains why that is acceptable.
+//! After a panic, an error or an invalid summary, the index directory is deleted and the index is rebuilt from scratch.
+//! Until it has caught up, searches scan the logs.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,174 +12,178 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use audit::LogName;
 use types::limits::AUDIT_INDEX_CACHE_BYTES;
 
-use super::summary::{Summary, key_of};
+use super::summary::{Summary, summary_key};
 
-/// The index of one node.
+/// The audit search index of one node.
 pub(super) struct Index {
     dir: PathBuf,
-    held: Mutex<Held>,
+    state: Mutex<IndexState>,
 }
 
-struct Held {
-    /// `None` when it cannot be opened: searches go on without it.
+struct IndexState {
+    /// `None` if the database is not open. Searches then scan the logs.
     db: Option<sled::Db>,
-    /// Counts the beginnings: a new one has its own folder, for sled gives its file lock back late.
+    /// Incremented on each rebuild. Each generation has its own directory, because sled releases its file lock late.
     generation: u64,
-    /// Blocks of each log below this one have been compared with the log since the start, or made since then.
-    checked: BTreeMap<LogName, u64>,
+    /// For each log, the number of leading blocks that were checked against the log or indexed since startup.
+    verified_blocks: BTreeMap<LogName, u64>,
 }
 
-/// Why the index is not believed.
-struct Doubt(String);
+/// The reason why the index cannot be trusted.
+struct IndexFault(String);
 
 impl Index {
-    /// The index under `dir`, not opened yet: until [`Index::start`] nothing is found in it.
+    /// Creates an index in `dir` without opening it. Lookups find nothing until [`Index::start`] has run.
     pub(super) fn new(dir: &Path) -> Self {
-        let generation = generations(dir).into_iter().max().unwrap_or(0);
-        Self { dir: dir.to_owned(), held: Mutex::new(Held { db: None, generation, checked: BTreeMap::new() }) }
-    }
-
-    /// Opens it, or begins one; takes as long as sled does, while searches go on without. Never fails: without an
-    /// index searches are slow, not wrong.
-    pub(super) fn start(&self) {
-        let generation = self.lock().generation;
-        let opened = open_guarded(&folder(&self.dir, generation));
-        let mut held = self.lock();
-        match opened {
-            Ok(db) => {
-                held.db = Some(db);
-                self.delete_others(generation);
-            }
-            Err(doubt) => self.begin_again(&mut held, &doubt),
+        let generation = list_generations(dir).into_iter().max().unwrap_or(0);
+        Self {
+            dir: dir.to_owned(),
+            state: Mutex::new(IndexState { db: None, generation, verified_blocks: BTreeMap::new() }),
         }
     }
 
-    /// The summary of a block, if there is one and it has been compared with the log.
-    pub(super) fn get(&self, log: LogName, block: u64) -> Option<Summary> {
-        if block < self.checked(log) { self.stored(log, block) } else { None }
+    /// Opens or creates the database, while searches continue without it. Never fails: without an index, searches are
+    /// slower but still correct.
+    pub(super) fn start(&self) {
+        let generation = self.lock().generation;
+        let result = open_db(&generation_dir(&self.dir, generation));
+        let mut state = self.lock();
+        match result {
+            Ok(db) => {
+                state.db = Some(db);
+                self.delete_other_generations(generation);
+            }
+            Err(fault) => self.reset_locked(&mut state, &fault),
+        }
     }
 
-    /// The summary of a block as it is stored.
-    pub(super) fn stored(&self, log: LogName, block: u64) -> Option<Summary> {
-        let key = key_of(log, block);
-        self.guarded(|db| match db.get(&key) {
+    /// Returns the summary of a block, if it exists and has been checked against the log.
+    pub(super) fn get(&self, log: LogName, block: u64) -> Option<Summary> {
+        if block < self.verified_blocks(log) { self.get_unverified(log, block) } else { None }
+    }
+
+    /// Returns the stored summary of a block, whether or not it has been checked against the log.
+    pub(super) fn get_unverified(&self, log: LogName, block: u64) -> Option<Summary> {
+        let key = summary_key(log, block);
+        self.with_db(|db| match db.get(&key) {
             Ok(None) => Ok(None),
             Ok(Some(bytes)) => Summary::from_bytes(&key, &bytes)
                 .map(Some)
-                .ok_or_else(|| Doubt(format!("the summary of block {block} of {log} does not verify"))),
-            Err(error) => Err(Doubt(error.to_string())),
+                .ok_or_else(|| IndexFault(format!("the summary of block {block} of {log} is corrupt"))),
+            Err(error) => Err(IndexFault(error.to_string())),
         })
         .flatten()
     }
 
-    /// Stores the summary of a block; whether it is stored now.
+    /// Stores the summary of a block. Returns true on success.
     pub(super) fn put(&self, log: LogName, block: u64, summary: &Summary) -> bool {
-        let key = key_of(log, block);
+        let key = summary_key(log, block);
         let bytes = summary.to_bytes(&key);
-        self.guarded(|db| db.insert(&key, bytes).map(drop).map_err(|error| Doubt(error.to_string()))).is_some()
+        self.with_db(|db| db.insert(&key, bytes).map(drop).map_err(|error| IndexFault(error.to_string()))).is_some()
     }
 
-    /// The first block of a log that searches do not ask for yet.
-    pub(super) fn checked(&self, log: LogName) -> u64 {
-        self.lock().checked.get(&log).copied().unwrap_or(0)
+    /// Returns the number of leading blocks of `log` whose summaries searches may use.
+    pub(super) fn verified_blocks(&self, log: LogName) -> u64 {
+        self.lock().verified_blocks.get(&log).copied().unwrap_or(0)
     }
 
-    /// Lets searches ask for one block more, unless the index has begun again meanwhile.
-    pub(super) fn believe(&self, log: LogName, block: u64) {
-        let mut held = self.lock();
-        let checked = held.checked.entry(log).or_default();
-        if *checked == block {
-            *checked = block.saturating_add(1);
+    /// Lets searches use the summary of `block`, unless the index was reset in the meantime.
+    pub(super) fn mark_verified(&self, log: LogName, block: u64) {
+        let mut state = self.lock();
+        let verified = state.verified_blocks.entry(log).or_default();
+        if *verified == block {
+            *verified = block.saturating_add(1);
         }
     }
 
-    /// Deletes everything and begins again.
-    pub(super) fn distrust(&self, why: &str) {
-        let mut held = self.lock();
-        self.begin_again(&mut held, &Doubt(why.to_owned()));
+    /// Deletes the index so that it is rebuilt.
+    pub(super) fn reset(&self, reason: &str) {
+        let mut state = self.lock();
+        self.reset_locked(&mut state, &IndexFault(reason.to_owned()));
     }
 
-    /// How often it has begun again.
+    /// Returns how many times the index has been reset.
     #[cfg(test)]
     pub(super) fn generation(&self) -> u64 {
         self.lock().generation
     }
 
-    /// Puts bytes where a summary belongs.
+    /// Stores raw bytes under a summary's key.
     #[cfg(test)]
-    pub(super) fn plant(&self, key: &[u8], bytes: &[u8]) {
-        self.guarded(|db| db.insert(key, bytes).map(drop).map_err(|error| Doubt(error.to_string())));
+    pub(super) fn insert_raw(&self, key: &[u8], bytes: &[u8]) {
+        self.with_db(|db| db.insert(key, bytes).map(drop).map_err(|error| IndexFault(error.to_string())));
     }
 
-    fn guarded<T>(&self, work: impl FnOnce(&sled::Db) -> Result<T, Doubt>) -> Option<T> {
-        let mut held = self.lock();
-        let db = held.db.as_ref()?;
-        // The database is dropped and its files deleted after a panic, so nobody sees what it left half done.
+    fn with_db<T>(&self, work: impl FnOnce(&sled::Db) -> Result<T, IndexFault>) -> Option<T> {
+        let mut state = self.lock();
+        let db = state.db.as_ref()?;
+        // After a panic the database is dropped and its files are deleted, so no inconsistent state is observed.
         match catch_unwind(AssertUnwindSafe(|| work(db))) {
             Ok(Ok(value)) => Some(value),
-            Ok(Err(doubt)) => {
-                self.begin_again(&mut held, &doubt);
+            Ok(Err(fault)) => {
+                self.reset_locked(&mut state, &fault);
                 None
             }
             Err(_) => {
-                self.begin_again(&mut held, &Doubt("sled panicked".to_owned()));
+                self.reset_locked(&mut state, &IndexFault("sled panicked".to_owned()));
                 None
             }
         }
     }
 
-    fn begin_again(&self, held: &mut Held, doubt: &Doubt) {
-        tracing::warn!(why = doubt.0, "the audit search index is rebuilt from the audit logs");
-        if let Some(db) = held.db.take() {
-            // Dropping flushes, and what is being dropped is not trusted.
+    fn reset_locked(&self, state: &mut IndexState, fault: &IndexFault) {
+        tracing::warn!(why = fault.0, "rebuilding the audit search index from the audit logs");
+        if let Some(db) = state.db.take() {
+            // Dropping flushes the database, which may panic because it is corrupt.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(db)));
         }
-        held.generation = held.generation.saturating_add(1);
-        held.checked.clear();
-        self.delete_others(held.generation);
-        held.db = open_guarded(&folder(&self.dir, held.generation))
-            .inspect_err(|doubt| {
-                tracing::error!(why = doubt.0, "there is no audit search index; searches read the logs")
+        state.generation = state.generation.saturating_add(1);
+        state.verified_blocks.clear();
+        self.delete_other_generations(state.generation);
+        state.db = open_db(&generation_dir(&self.dir, state.generation))
+            .inspect_err(|fault| {
+                tracing::error!(why = fault.0, "cannot open the audit search index; searches will scan the logs")
             })
             .ok();
     }
 
-    fn delete_others(&self, kept: u64) {
-        for generation in generations(&self.dir).into_iter().filter(|generation| *generation != kept) {
-            let path = folder(&self.dir, generation);
+    fn delete_other_generations(&self, current: u64) {
+        for generation in list_generations(&self.dir).into_iter().filter(|generation| *generation != current) {
+            let path = generation_dir(&self.dir, generation);
             if let Err(error) = std::fs::remove_dir_all(&path) {
-                tracing::warn!(path = %path.display(), %error, "an old audit search index could not be deleted");
+                tracing::warn!(path = %path.display(), %error, "cannot delete an old audit search index");
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, IndexState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Held {
+impl Drop for IndexState {
     fn drop(&mut self) {
         if let Some(db) = self.db.take() {
-            // Dropping flushes, and sled panics when the disk fails; a node that stops for that has better last words.
+            // Dropping flushes, and sled panics if the disk fails. That panic must not hide the error that stops the
+            // node.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(db)));
         }
     }
 }
 
-fn folder(dir: &Path, generation: u64) -> PathBuf {
+fn generation_dir(dir: &Path, generation: u64) -> PathBuf {
     dir.join(format!("index-{generation}"))
 }
 
-fn generations(dir: &Path) -> Vec<u64> {
+fn list_generations(dir: &Path) -> Vec<u64> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.strip_prefix("index-")?.parse().ok()).collect()
 }
 
-fn open_guarded(path: &Path) -> Result<sled::Db, Doubt> {
+fn open_db(path: &Path) -> Result<sled::Db, IndexFault> {
     let open = || {
         let config = sled::Config::new().path(path).cache_capacity(AUDIT_INDEX_CACHE_BYTES);
-        config.open().map_err(|error| Doubt(error.to_string()))
+        config.open().map_err(|error| IndexFault(error.to_string()))
     };
-    catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| Err(Doubt("sled panicked on open".to_owned())))
+    catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| Err(IndexFault("sled panicked on open".to_owned())))
 }

@@ -1,4 +1,4 @@
-//! Fills the search index in the background, block by block, from the durable records.
+//! Builds the search index in the background from the durable records, one block at a time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,21 +14,21 @@ use super::index::Index;
 use super::log::Log;
 use super::summary::Summary;
 
-/// How long it waits for word of a new record before it looks by itself.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long the indexer waits for a message before it checks the logs anyway.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the thread is told.
-pub(super) enum Word {
-    /// A log has grown by a block, or it is time to stop.
-    Look,
-    /// A block has ended, and this is its summary.
+/// A message to the indexer thread.
+pub(super) enum IndexerMessage {
+    /// Wakes the thread because a log has grown by a block or the store is closing.
+    Wake,
+    /// Delivers the summary of a completed block.
     Summary(LogName, u64, Summary),
 }
 
-/// Summaries that were told, by log and block.
-type Told = BTreeMap<(LogName, u64), Summary>;
+/// Summaries received from the writers, by log and block.
+type ReceivedSummaries = BTreeMap<(LogName, u64), Summary>;
 
-/// The background thread's work.
+/// The state of the indexer thread.
 pub(super) struct Indexer {
     pub(super) logs: Arc<BTreeMap<LogName, Log>>,
     pub(super) index: Arc<Index>,
@@ -36,55 +36,57 @@ pub(super) struct Indexer {
 }
 
 impl Indexer {
-    /// Works until it is told to stop.
-    pub(super) fn run(self, words: &Receiver<Word>) {
+    /// Indexes the logs until `stop` is set.
+    pub(super) fn run(self, messages: &Receiver<IndexerMessage>) {
         self.index.start();
-        let mut told = Told::new();
+        let mut received = ReceivedSummaries::new();
         while !self.stop.load(Ordering::Relaxed) {
             for (name, log) in self.logs.iter() {
-                if let Err(error) = self.catch_up(*name, log, &mut told) {
-                    // Those who read the log are told; without its records there is nothing to index.
-                    tracing::error!(log = %name, %error, "the audit log cannot be read for its search index");
+                if let Err(error) = self.catch_up(*name, log, &mut received) {
+                    // Readers of the log get this error themselves; the indexer only logs it.
+                    tracing::error!(log = %name, %error, "cannot read the audit log to build its search index");
                 }
             }
-            // Whatever is left was not needed.
-            told.clear();
-            let first = match words.recv_timeout(LOOK_EVERY) {
-                Ok(word) => Some(word),
+            // Any remaining summaries were not needed.
+            received.clear();
+            let first = match messages.recv_timeout(POLL_INTERVAL) {
+                Ok(message) => Some(message),
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            for word in first.into_iter().chain(words.try_iter()) {
-                if let Word::Summary(log, block, summary) = word {
-                    told.insert((log, block), summary);
+            for message in first.into_iter().chain(messages.try_iter()) {
+                if let IndexerMessage::Summary(log, block, summary) = message {
+                    received.insert((log, block), summary);
                 }
             }
         }
     }
 
-    /// Checks what the index holds of a log and makes what it does not.
-    fn catch_up(&self, name: LogName, log: &Log, told: &mut Told) -> Result<(), ReadError> {
+    /// Verifies the stored summaries of a log and creates the missing ones.
+    fn catch_up(&self, name: LogName, log: &Log, received: &mut ReceivedSummaries) -> Result<(), ReadError> {
         while !self.stop.load(Ordering::Relaxed) {
-            // Asked anew each time: an index in doubt begins again at 0.
-            let block = self.index.checked(name);
+            // Read this on every iteration, because a reset restarts the index at block 0.
+            let block = self.index.verified_blocks(name);
             if block >= log.head().size / AUDIT_INDEX_BLOCK {
                 break;
             }
             let end = (block + 1) * AUDIT_INDEX_BLOCK;
-            match self.index.stored(name, block) {
-                Some(summary) if read(log, end - 1, end)?.last().is_some_and(|last| summary.ends_with(last)) => {
-                    self.index.believe(name, block);
+            match self.index.get_unverified(name, block) {
+                Some(summary)
+                    if read_records(log, end - 1, end)?.last().is_some_and(|last| summary.ends_with(last)) =>
+                {
+                    self.index.mark_verified(name, block);
                 }
-                Some(_) => self.index.distrust(&format!("block {block} of {name} is not of this log")),
+                Some(_) => self.index.reset(&format!("the summary of block {block} does not match log {name}")),
                 None => {
-                    let summary = match told.remove(&(name, block)) {
+                    let summary = match received.remove(&(name, block)) {
                         Some(summary) => summary,
-                        None => Summary::of(&read(log, end - AUDIT_INDEX_BLOCK, end)?),
+                        None => Summary::from_records(&read_records(log, end - AUDIT_INDEX_BLOCK, end)?),
                     };
                     if !self.index.put(name, block, &summary) {
                         break;
                     }
-                    self.index.believe(name, block);
+                    self.index.mark_verified(name, block);
                 }
             }
         }
@@ -92,7 +94,7 @@ impl Indexer {
     }
 }
 
-fn read(log: &Log, from: u64, until: u64) -> Result<Vec<Record>, ReadError> {
+fn read_records(log: &Log, from: u64, until: u64) -> Result<Vec<Record>, ReadError> {
     let mut records = Vec::new();
     log.records(from, until, |record| {
         records.push(record);

@@ -1,4 +1,4 @@
-//! One log with its thread: queue in front, files behind, the durable head beside it.
+//! One audit log: its write queue, writer thread, segment files and durable head.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -15,8 +15,8 @@ use super::files::LogFiles;
 use super::proofs::BlockRoots;
 use super::recover::recover;
 use super::reserve::Reserve;
-use super::writer::{Job, Synced, Writer};
-use crate::round;
+use super::writer::{Job, SyncedBatch, Writer};
+use crate::common::wake_batch;
 
 /// An open log.
 pub(super) struct Log {
@@ -24,28 +24,28 @@ pub(super) struct Log {
     files: Arc<LogFiles>,
     head: watch::Receiver<Head>,
     pub(super) blocks: BlockRoots,
-    orders: Arc<AtomicU32>,
+    pending_issuances: Arc<AtomicU32>,
     failed: Arc<AtomicBool>,
     /// `None` once the log is closed.
     jobs: Mutex<Option<mpsc::Sender<Job>>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
-    /// The same thread, which may be waiting for more orders.
+    /// A handle for unparking the writer thread, which may be waiting for more issuance records.
     writer: Thread,
 }
 
-/// An order of a certificate or token under way, until it has its record or ends without.
-#[must_use = "it counts while it is held"]
+/// Counts a certificate or JWT issuance as in progress. It is dropped when the issuance has been recorded or abandoned.
+#[must_use = "the issuance is counted only while the guard is held"]
 #[derive(Debug)]
-pub struct OrderUnderWay(Arc<AtomicU32>);
+pub struct IssuanceGuard(Arc<AtomicU32>);
 
-impl Drop for OrderUnderWay {
+impl Drop for IssuanceGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Resolves when what was handed in is durable.
-#[must_use = "nothing is recorded until the receipt says so"]
+/// A handle for waiting until submitted records are durable.
+#[must_use = "records may not be durable until the receipt resolves"]
 #[derive(Debug)]
 pub struct Receipt {
     log: LogName,
@@ -53,12 +53,12 @@ pub struct Receipt {
 }
 
 impl Receipt {
-    /// Waits for the sync. The number of the first record.
+    /// Waits until the records are synced and returns the index of the first one.
     ///
     /// # Errors
-    /// When it failed: the answer must not leave.
+    /// Fails if the records could not be made durable. The response must then not be sent.
     pub async fn recorded(self) -> Result<u64, AuditUnavailable> {
-        self.done.await.unwrap_or_else(|_| Err(closing(self.log)))
+        self.done.await.unwrap_or_else(|_| Err(closed_error(self.log)))
     }
 }
 
@@ -67,30 +67,30 @@ impl Log {
         disk: Arc<dyn Disk>,
         reserve: Arc<Reserve>,
         dir: &Path,
-        anchored: &Head,
+        committed: &Head,
         configure: impl FnOnce(Writer) -> Writer,
-        after_sync: impl FnMut(Synced<'_>) + Send + 'static,
+        after_sync: impl FnMut(SyncedBatch<'_>) + Send + 'static,
     ) -> Result<Self, OpenError> {
-        let recovered = recover(&*disk, dir, anchored)?;
-        if recovered.cut_bytes > 0 {
-            tracing::warn!(log = %anchored.log, bytes = recovered.cut_bytes, "cut a torn write off the audit log");
+        let recovered = recover(&*disk, dir, committed)?;
+        if recovered.truncated_bytes > 0 {
+            tracing::warn!(log = %committed.log, bytes = recovered.truncated_bytes, "truncated a torn write at the end of the audit log");
         }
         let (writer, files) = Writer::new(disk, reserve, recovered);
         let writer = configure(writer);
-        let (orders, failed) = (writer.orders(), writer.failed());
-        let (head_in, head) = watch::channel(writer.head());
-        let (jobs, waiting) = mpsc::channel(AUDIT_QUEUE_MAX);
-        let name = anchored.log;
+        let (pending_issuances, failed) = (writer.pending_issuances(), writer.failed());
+        let (head_tx, head) = watch::channel(writer.head());
+        let (jobs, job_rx) = mpsc::channel(AUDIT_QUEUE_MAX);
+        let name = committed.log;
         let thread = std::thread::Builder::new()
             .name(format!("audit-{name}"))
-            .spawn(move || writer.run(waiting, &head_in, after_sync))
+            .spawn(move || writer.run(job_rx, &head_tx, after_sync))
             .map_err(OpenError::io(dir))?;
         let (jobs, writer) = (Mutex::new(Some(jobs)), thread.thread().clone());
         let (blocks, thread) = (BlockRoots::default(), Mutex::new(Some(thread)));
-        Ok(Self { name, files, head, blocks, orders, failed, jobs, thread, writer })
+        Ok(Self { name, files, head, blocks, pending_issuances, failed, jobs, thread, writer })
     }
 
-    /// The durable head.
+    /// Returns the durable head.
     pub(super) fn head(&self) -> Head {
         *self.head.borrow()
     }
@@ -104,54 +104,59 @@ impl Log {
         self.head.clone()
     }
 
-    /// Counts an order whose event will come.
-    pub(super) fn order(&self) -> OrderUnderWay {
-        self.orders.fetch_add(1, Ordering::Relaxed);
-        OrderUnderWay(Arc::clone(&self.orders))
+    /// Registers an issuance in progress whose audit event will follow.
+    pub(super) fn track_issuance(&self) -> IssuanceGuard {
+        self.pending_issuances.fetch_add(1, Ordering::Relaxed);
+        IssuanceGuard(Arc::clone(&self.pending_issuances))
     }
 
-    /// Hands an event in; waits only for room.
-    pub(super) async fn event(&self, event: Box<Event>) -> Result<Receipt, AuditUnavailable> {
-        self.hand_in(|done| Job::Event(event, done)).await
+    /// Queues an event. Waits only for queue capacity, not for the sync.
+    pub(super) async fn append_event(&self, event: Box<Event>) -> Result<Receipt, AuditUnavailable> {
+        self.submit(|done| Job::Event(event, done)).await
     }
 
-    /// Hands leaves in; waits only for room.
-    pub(super) async fn leaves(&self, first: u64, leaves: Vec<Vec<u8>>) -> Result<Receipt, AuditUnavailable> {
-        self.hand_in(|done| Job::Leaves(first, leaves, done)).await
+    /// Queues leaves. Waits only for queue capacity, not for the sync.
+    pub(super) async fn append_leaves(&self, first: u64, leaves: Vec<Vec<u8>>) -> Result<Receipt, AuditUnavailable> {
+        self.submit(|done| Job::Leaves(first, leaves, done)).await
     }
 
-    /// The durable leaves from `from` on, in order, until `take` has enough.
-    pub(super) fn read(&self, from: u64, until: u64, take: impl FnMut(u64, Vec<u8>) -> bool) -> Result<(), ReadError> {
-        self.files.read(from, until.min(self.head().size), take)
+    /// Calls `visit` for each durable leaf in `from..until`, stopping early if it returns false.
+    pub(super) fn read(&self, from: u64, until: u64, visit: impl FnMut(u64, Vec<u8>) -> bool) -> Result<(), ReadError> {
+        self.files.read(from, until.min(self.head().size), visit)
     }
 
-    /// The durable records from `from` on, in order, until `take` has enough.
-    pub(super) fn records(&self, from: u64, until: u64, mut take: impl FnMut(Record) -> bool) -> Result<(), ReadError> {
-        let mut broken = None;
+    /// Calls `visit` for each durable record in `from..until`, stopping early if it returns false.
+    pub(super) fn records(
+        &self,
+        from: u64,
+        until: u64,
+        mut visit: impl FnMut(Record) -> bool,
+    ) -> Result<(), ReadError> {
+        let mut damage = None;
         self.read(from, until, |index, leaf| match Record::from_leaf(&leaf) {
-            Ok(record) if record.log == self.name && record.index == index => take(record),
+            Ok(record) if record.log == self.name && record.index == index => visit(record),
             _ => {
-                broken = Some(ReadError::Damaged { log: self.name, index, why: "it is not the record of this place" });
+                damage = Some(ReadError::Damaged { log: self.name, index, reason: "invalid or misplaced record" });
                 false
             }
         })?;
-        broken.map_or(Ok(()), Err)
+        damage.map_or(Ok(()), Err)
     }
 
-    /// Reads and checks everything that was durable when this began.
+    /// Reads and verifies all records that were durable when the call began.
     pub(super) fn verify(&self, heads: &[Head]) -> Result<Report, ReadError> {
         let head = self.head();
         let mut heads = heads.to_vec();
         heads.push(head);
         let mut verifier = Verifier::new(self.name, &heads);
         self.files.read(0, head.size, |_, leaf| {
-            verifier.take(&leaf);
+            verifier.push(&leaf);
             true
         })?;
         Ok(verifier.finish())
     }
 
-    /// Jobs that the thread has not taken up yet.
+    /// Returns the number of jobs that the writer has not received yet.
     #[cfg(test)]
     pub(super) fn queued(&self) -> usize {
         let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
@@ -167,32 +172,32 @@ impl Log {
             .is_some_and(std::thread::JoinHandle::is_finished)
     }
 
-    /// Takes nothing more, makes durable what was handed in, and waits for that.
+    /// Stops accepting records and blocks until the queued ones are durable.
     pub(super) fn close(&self) {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner).take();
         self.writer.unpark();
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!(log = %self.name, "the thread of the audit log had panicked");
+            tracing::error!(log = %self.name, "the audit log's writer thread panicked");
         }
     }
 
-    async fn hand_in(
+    async fn submit(
         &self,
         job: impl FnOnce(oneshot::Sender<Result<u64, AuditUnavailable>>) -> Job,
     ) -> Result<Receipt, AuditUnavailable> {
         let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let (done, receipt) = oneshot::channel();
-        let job = job(done);
+        let (done_tx, receipt) = oneshot::channel();
+        let job = job(done_tx);
         let is_urgent = job.is_urgent();
         let sent = match jobs {
             Some(jobs) => jobs.send(job).await.is_ok(),
             None => false,
         };
         if is_urgent {
-            round::unpark(&self.writer);
+            wake_batch::unpark(&self.writer);
         }
-        if sent { Ok(Receipt { log: self.name, done: receipt }) } else { Err(closing(self.name)) }
+        if sent { Ok(Receipt { log: self.name, done: receipt }) } else { Err(closed_error(self.name)) }
     }
 }
 
@@ -202,6 +207,6 @@ impl Drop for Log {
     }
 }
 
-fn closing(log: LogName) -> AuditUnavailable {
-    AuditUnavailable { log, why: "the audit log is closed, or its thread has ended".to_owned() }
+fn closed_error(log: LogName) -> AuditUnavailable {
+    AuditUnavailable { log, reason: "the audit log is closed or its writer thread has exited".to_owned() }
 }

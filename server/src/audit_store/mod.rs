@@ -1,11 +1,11 @@
-//! The node's audit store: no answer leaves before its record is durable here (invariant 6).
+//! The node's audit store. No response is sent before its audit record is durable here (invariant 6).
 //!
-//! Two logs: `cluster`, the leaves made in `apply`, the same on every node; and this node's own, every other answer.
-//! Each has a thread that makes many waiting records durable with one sync ([`writer`]); files that are checked
-//! whenever they are read ([`files`]) and when they are opened ([`recover`]); and a head to be anchored in Raft. Search
-//! uses an index that can be deleted at any time ([`index`]). The formats are docs/spec/audit.md.
+//! There are two logs. The `cluster` log holds the leaves produced by `apply` and is identical on every node. The
+//! node's own log records all other responses. Each log has a thread that syncs queued records in batches ([`writer`]),
+//! segment files that are verified on every read ([`files`]) and on open ([`recover`]), and a head that is committed to
+//! Raft. Search uses an index that can be deleted at any time ([`index`]). docs/spec/audit.md specifies the formats.
 //!
-//! It does not decide what is recorded, does not anchor, and does not fetch leaves from peers.
+//! This module does not decide what to record, commit heads to Raft, or fetch leaves from peers.
 
 mod disk;
 mod error;
@@ -38,33 +38,33 @@ use types::NodeId;
 use types::limits::{AUDIT_INDEX_BLOCK, PAGE_SIZE_MAX};
 
 pub use error::{AuditUnavailable, OpenError, ReadError};
-pub use log::{OrderUnderWay, Receipt};
-pub use proofs::Proof;
+pub use log::{IssuanceGuard, Receipt};
+pub use proofs::InclusionProof;
 pub use search::{OutcomeKind, Page, Query};
 
 use disk::{Disk, RealDisk};
 use index::Index;
-use indexer::{Indexer, Word};
+use indexer::{Indexer, IndexerMessage};
 use log::Log;
 use reserve::Reserve;
-use summary::Draft;
-use writer::{Synced, Writer};
+use summary::SummaryBuilder;
+use writer::{SyncedBatch, Writer};
 
-/// The audit store of one node. Clones share it; the last one to go makes durable what was handed in and closes it.
+/// The audit store of one node. Clones share the store; dropping the last one syncs the queued records and closes it.
 #[derive(Clone)]
 pub struct AuditStore {
     shared: Arc<Shared>,
 }
 
-/// Is told of this node's own events once they are durable, with the number of the first; it must not block.
+/// A callback that receives this node's events once they are durable, with the index of the first. It must not block.
 pub(crate) type Observer = Box<dyn Fn(u64, &[Event]) + Send>;
 
-/// Where a record of this node stands.
+/// The position of a record in an audit log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Position {
-    /// Which log.
+    /// The log that contains the record.
     pub log: LogName,
-    /// The number of the record.
+    /// The index of the record.
     pub index: u64,
 }
 
@@ -74,85 +74,97 @@ struct Shared {
     index: Arc<Index>,
     reserve: Arc<Reserve>,
     stop: Arc<AtomicBool>,
-    word: SyncSender<Word>,
+    indexer_tx: SyncSender<IndexerMessage>,
     indexer: Mutex<Option<std::thread::JoinHandle<()>>>,
-    proving: Arc<tokio::sync::Mutex<()>>,
+    proof_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl AuditStore {
-    /// Opens the store in `dir`, or makes it. `anchored` are the newest heads that Raft holds of the cluster log and of
-    /// this node's own; the logs have to contain them, except that the cluster log may be behind, for its missing
-    /// leaves come again by replay or from peers. `reserve_bytes` of the disk are set aside for records on a full
-    /// disk, [`types::limits::AUDIT_RESERVE_BYTES`] in production. Blocks while the newest files are read.
+    /// Opens or creates the store in `dir`. Blocks while the newest segments are read.
+    ///
+    /// `committed` holds the latest heads in Raft for the cluster log and this node's log. Each log must contain its
+    /// head, except that the cluster log may lag, because replay or peers supply its missing leaves. `reserve_bytes` of
+    /// disk space are reserved for records in case the disk fills up; production uses
+    /// [`types::limits::AUDIT_RESERVE_BYTES`].
     ///
     /// # Errors
-    /// When this node's log is shorter than its anchored head, or a log differs from its head, is damaged, or cannot be
-    /// read or written.
-    pub fn open(dir: &Path, node: NodeId, anchored: &[Head], reserve_bytes: u64) -> Result<Self, OpenError> {
+    /// Fails if this node's log is shorter than its committed head, or if a log differs from its head, is damaged, or
+    /// cannot be read or written.
+    pub fn open(dir: &Path, node: NodeId, committed: &[Head], reserve_bytes: u64) -> Result<Self, OpenError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        Self::open_with(dir, node, anchored, &disk, reserve_bytes, |writer| writer)
+        Self::open_with(dir, node, committed, &disk, reserve_bytes, |writer| writer)
     }
 
     fn open_with(
         dir: &Path,
         node: NodeId,
-        anchored: &[Head],
+        committed: &[Head],
         disk: &Arc<dyn Disk>,
         reserve_bytes: u64,
         configure: impl Fn(Writer) -> Writer,
     ) -> Result<Self, OpenError> {
-        Opening::begin_with(dir, node, &newest(anchored, LogName::Cluster), disk, reserve_bytes, &configure)?
-            .finish_with(anchored, Box::new(|_, _| {}), &configure)
+        PartialAuditStore::begin_with(
+            dir,
+            node,
+            &latest_head(committed, LogName::Cluster),
+            disk,
+            reserve_bytes,
+            &configure,
+        )?
+        .finish_with(committed, Box::new(|_, _| {}), &configure)
     }
 
-    /// Says that an order of a certificate or token is under way: where many are, their records share syncs.
+    /// Registers a certificate or JWT issuance in progress. When there are many, their records are batched into fewer
+    /// syncs.
     #[must_use]
-    pub fn order(&self) -> Option<OrderUnderWay> {
-        self.shared.logs.get(&self.shared.node).map(Log::order)
+    pub fn track_issuance(&self) -> Option<IssuanceGuard> {
+        self.shared.logs.get(&self.shared.node).map(Log::track_issuance)
     }
 
-    /// Records an answer of this node and returns when the record is durable. Only then may the answer leave. A caller
-    /// that stops waiting leaves the record in the log.
+    /// Appends an event to this node's log and resolves when it is durable. Only then may the response be sent.
+    /// Dropping the future does not remove a queued record.
     ///
     /// # Errors
-    /// When the record is not durable: the answer must not leave.
+    /// Fails if the record could not be made durable. The response must then not be sent.
     pub fn append(&self, event: Event) -> impl Future<Output = Result<Position, AuditUnavailable>> {
         let (log, event) = (self.shared.node, Box::new(event));
-        // Boxed before there is a future, here or on the way here: each would have room for it.
+        // The event is boxed before the future is created, or every enclosing future would reserve space for it.
         async move {
-            let index = self.log_to_write(log)?.event(event).await?.recorded().await?;
+            let index = self.writable_log(log)?.append_event(event).await?.recorded().await?;
             Ok(Position { log, index })
         }
     }
 
-    /// Hands in leaves of the cluster log, the first of them number `first`, and waits only for room in the queue, so
-    /// that one caller can keep the order without waiting for syncs. Leaves that are there already are passed over,
-    /// for a replayed Raft log makes them again.
+    /// Queues leaves for the cluster log, starting at index `first`. Waits only for queue capacity, so a single caller
+    /// can preserve order without waiting for syncs. Leaves that are already stored are skipped, because Raft replay
+    /// produces them again.
     ///
     /// # Errors
-    /// At once when the log is closed; by the receipt when they are not durable, or when leaves before `first` are
-    /// missing (after a snapshot was installed): those between are fetched from a peer and handed in first.
+    /// Fails immediately if the log is closed. The receipt fails if the leaves could not be made durable, or if leaves
+    /// before `first` are missing (after a snapshot was installed). The caller must then fetch the missing leaves from
+    /// a peer and append them first.
     pub async fn append_cluster(&self, first: u64, leaves: Vec<Vec<u8>>) -> Result<Receipt, AuditUnavailable> {
-        self.log_to_write(LogName::Cluster)?.leaves(first, leaves).await
+        self.writable_log(LogName::Cluster)?.append_leaves(first, leaves).await
     }
 
-    /// The log that this node's own answers go to.
+    /// Returns the name of this node's own log.
     #[must_use]
     pub fn node_log(&self) -> LogName {
         self.shared.node
     }
 
-    /// Bytes set aside for records on a full disk that are left. At 0 the next full disk ends the node's answers: it
-    /// gives up its lease.
+    /// Returns the remaining bytes of the disk reserve. At 0, a full disk stops the node from responding and it gives
+    /// up its lease.
     #[must_use]
     pub fn reserve_left_bytes(&self) -> u64 {
-        self.shared.reserve.left_bytes()
+        self.shared.reserve.remaining_bytes()
     }
 
-    /// Whether the disk is full and the reserve is spent: nothing can be recorded, so nothing may be answered.
+    /// Returns true if the disk is full and the reserve is exhausted. Nothing can be recorded, so no request may be
+    /// served.
     #[must_use]
-    pub fn is_out_of_room(&self) -> bool {
-        self.shared.reserve.is_spent()
+    pub fn is_out_of_space(&self) -> bool {
+        self.shared.reserve.is_exhausted()
     }
 
     /// Whether a log accepts no more records until the node restarts, for example after a failed sync.
@@ -161,24 +173,25 @@ impl AuditStore {
         self.shared.logs.values().any(Log::has_failed)
     }
 
-    /// The durable head of a log that this node holds: what may be anchored.
+    /// Returns the durable head of a log stored on this node. Only a durable head may be committed to Raft.
     #[must_use]
     pub fn head(&self, log: LogName) -> Option<Head> {
         self.shared.logs.get(&log).map(Log::head)
     }
 
-    /// The durable head as it moves: a follower reads from its last number to the new size.
+    /// Subscribes to the durable head of a log. A subscriber reads from its last index up to the new size.
     #[must_use]
     pub fn subscribe(&self, log: LogName) -> Option<watch::Receiver<Head>> {
         self.shared.logs.get(&log).map(Log::subscribe)
     }
 
-    /// At most `limit` (and at most a page) durable leaves from number `from` on, in order.
+    /// Returns up to `limit` durable leaves in order, starting at index `from`. `limit` is capped at the maximum page
+    /// size.
     ///
     /// # Errors
-    /// When the log is not held here, is damaged there, or cannot be read.
+    /// Fails if the log is not stored on this node, is damaged in that range, or cannot be read.
     pub async fn leaves(&self, log: LogName, from: u64, limit: usize) -> Result<Vec<Vec<u8>>, ReadError> {
-        self.blocking(move |shared| {
+        self.run_blocking(move |shared| {
             let mut leaves = Vec::new();
             let until = from.saturating_add(limit.min(PAGE_SIZE_MAX) as u64);
             shared.log(log)?.read(from, until, |_, leaf| {
@@ -190,12 +203,12 @@ impl AuditStore {
         .await
     }
 
-    /// The same, read.
+    /// Like [`AuditStore::leaves`], but decodes the leaves into records.
     ///
     /// # Errors
-    /// As [`AuditStore::leaves`].
+    /// Fails for the same reasons as [`AuditStore::leaves`].
     pub async fn records(&self, log: LogName, from: u64, limit: usize) -> Result<Vec<Record>, ReadError> {
-        self.blocking(move |shared| {
+        self.run_blocking(move |shared| {
             let mut records = Vec::new();
             let until = from.saturating_add(limit.min(PAGE_SIZE_MAX) as u64);
             shared.log(log)?.records(from, until, |record| {
@@ -207,42 +220,47 @@ impl AuditStore {
         .await
     }
 
-    /// Searches the logs that this node holds, newest first.
+    /// Searches the logs stored on this node, newest first.
     ///
     /// # Errors
-    /// When the token is not of this query, the log is not held here, is damaged, or cannot be read.
+    /// Fails if the page token belongs to another query, or if a log is not stored on this node, is damaged, or cannot
+    /// be read.
     pub async fn search(&self, query: Query, page_size: usize, token: Option<String>) -> Result<Page, ReadError> {
-        self.blocking(move |shared| {
+        self.run_blocking(move |shared| {
             let logs = shared.logs.iter().map(|(name, log)| (*name, log));
             search::search(logs, &shared.index, &query, page_size, token.as_deref())
         })
         .await
     }
 
-    /// That record `index` is among the first `size` of a log; `None` when it is not, or so many are not durable here. The first proof after a
-    /// start reads the whole log.
+    /// Returns an inclusion proof for record `index` in the tree of the first `size` records. Returns `None` if `index`
+    /// is not below `size`, or if fewer than `size` records are durable. The first proof after startup reads the whole
+    /// log.
     ///
     /// # Errors
-    /// When the log is not held here, is damaged there, or cannot be read.
-    pub async fn prove(&self, log: LogName, index: u64, size: u64) -> Result<Option<Proof>, ReadError> {
-        // One at a time: whoever waits holds no thread, and one that is not waited for any more is finished all the same.
-        let turn = Arc::clone(&self.shared.proving).lock_owned().await;
-        self.blocking(move |shared| {
-            let _turn = turn;
+    /// Fails if the log is not stored on this node, is damaged, or cannot be read.
+    pub async fn prove(&self, log: LogName, index: u64, size: u64) -> Result<Option<InclusionProof>, ReadError> {
+        // Compute one proof at a time. Waiting callers occupy no thread, and a canceled call keeps the lock until its
+        // work ends.
+        let guard = Arc::clone(&self.shared.proof_lock).lock_owned().await;
+        self.run_blocking(move |shared| {
+            let _guard = guard;
             shared.log(log)?.prove(index, size)
         })
         .await
     }
 
-    /// Reads a whole log and checks it against `heads`, those that Raft and others hold, and against its own.
+    /// Reads a whole log and verifies it against its own head and against `heads`, which come from Raft or other
+    /// sources.
     ///
     /// # Errors
-    /// When the log is not held here, cannot be read, or a record's frame does not verify: the error names the record.
+    /// Fails if the log is not stored on this node, cannot be read, or has an invalid frame. The error then names the
+    /// record.
     pub async fn verify(&self, log: LogName, heads: Vec<Head>) -> Result<Report, ReadError> {
-        self.blocking(move |shared| shared.log(log)?.verify(&heads)).await
+        self.run_blocking(move |shared| shared.log(log)?.verify(&heads)).await
     }
 
-    /// Takes no more records; what was handed in becomes durable. Blocks until it has.
+    /// Stops accepting records and blocks until the queued ones are durable.
     pub(crate) fn close(&self) {
         self.shared.logs.values().for_each(Log::close);
     }
@@ -256,12 +274,12 @@ impl AuditStore {
         indexer.as_ref().is_some_and(std::thread::JoinHandle::is_finished).then(|| "audit-index".to_owned())
     }
 
-    fn log_to_write(&self, log: LogName) -> Result<&Log, AuditUnavailable> {
-        let missing = || AuditUnavailable { log, why: "this node does not hold the log".to_owned() };
+    fn writable_log(&self, log: LogName) -> Result<&Log, AuditUnavailable> {
+        let missing = || AuditUnavailable { log, reason: "the log is not stored on this node".to_owned() };
         self.shared.logs.get(&log).ok_or_else(missing)
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Shared) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
@@ -270,106 +288,124 @@ impl AuditStore {
     }
 }
 
-/// A store of which the cluster log is open. Nothing vouches for that one when a node starts: what is missing at its end is
-/// made again by replay. So it is read while Raft restores the state that holds the anchor of the other.
-pub struct Opening {
+/// An audit store in which only the cluster log is open.
+///
+/// The cluster log needs no committed head at startup, because replay recreates any missing leaves at its end. It can
+/// therefore be read while Raft restores the state, which holds the committed head of the node's own log.
+pub struct PartialAuditStore {
     dir: PathBuf,
     node: LogName,
     disk: Arc<dyn Disk>,
     reserve: Arc<Reserve>,
-    word: SyncSender<Word>,
-    heard: Receiver<Word>,
+    indexer_tx: SyncSender<IndexerMessage>,
+    indexer_rx: Receiver<IndexerMessage>,
     cluster: Log,
 }
 
-impl Opening {
-    /// Opens the cluster log in `dir`, or makes it. Blocks while its newest file is read.
+impl PartialAuditStore {
+    /// Opens or creates the cluster log in `dir`. Blocks while its newest segment is read.
     ///
     /// # Errors
-    /// When it is damaged, or cannot be read or written.
+    /// Fails if the log is damaged, or cannot be read or written.
     pub fn begin(dir: &Path, node: NodeId, reserve_bytes: u64) -> Result<Self, OpenError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         Self::begin_with(dir, node, &Head::empty(LogName::Cluster), &disk, reserve_bytes, &|writer| writer)
     }
 
-    /// Opens this node's own log, which has to contain the newest of the heads that Raft holds of it; `observer` is told of what comes next.
+    /// Opens this node's own log, which must contain its latest head in `committed`. `observer` receives all later
+    /// events.
     ///
     /// # Errors
-    /// When it is shorter than that head, differs from it, is damaged, or cannot be read or written.
-    pub(crate) fn finish(self, anchored: &[Head], observer: Observer) -> Result<AuditStore, OpenError> {
-        self.finish_with(anchored, observer, &|writer| writer)
+    /// Fails if the log is shorter than that head, differs from it, is damaged, or cannot be read or written.
+    pub(crate) fn finish(self, committed: &[Head], observer: Observer) -> Result<AuditStore, OpenError> {
+        self.finish_with(committed, observer, &|writer| writer)
     }
 
     fn begin_with(
         dir: &Path,
         node: NodeId,
-        anchored: &Head,
+        committed: &Head,
         disk: &Arc<dyn Disk>,
         reserve_bytes: u64,
         configure: &impl Fn(Writer) -> Writer,
     ) -> Result<Self, OpenError> {
-        let (word, heard) = sync_channel(WORDS);
-        files::make_folder(dir).map_err(OpenError::io(dir))?;
+        let (indexer_tx, indexer_rx) = sync_channel(INDEXER_QUEUE_CAPACITY);
+        files::create_dir_durably(dir).map_err(OpenError::io(dir))?;
         let path = dir.join("reserve");
         let reserve = Arc::new(Reserve::open(&path, reserve_bytes).map_err(OpenError::io(&path))?);
-        let cluster = open_log(dir, anchored, (disk, &reserve), tell(&word, LogName::Cluster), configure)?;
-        Ok(Self { dir: dir.to_owned(), node: LogName::Node(node), disk: disk.clone(), reserve, word, heard, cluster })
+        let cluster =
+            open_log(dir, committed, (disk, &reserve), indexer_notifier(&indexer_tx, LogName::Cluster), configure)?;
+        Ok(Self {
+            dir: dir.to_owned(),
+            node: LogName::Node(node),
+            disk: disk.clone(),
+            reserve,
+            indexer_tx,
+            indexer_rx,
+            cluster,
+        })
     }
 
     fn finish_with(
         self,
-        anchored: &[Head],
+        committed: &[Head],
         observer: Observer,
         configure: &impl Fn(Writer) -> Writer,
     ) -> Result<AuditStore, OpenError> {
-        let Self { dir, node, disk, reserve, word, heard, cluster } = self;
-        let mut indexed = tell(&word, node);
-        let observed = move |synced: Synced<'_>| {
+        let Self { dir, node, disk, reserve, indexer_tx, indexer_rx, cluster } = self;
+        let mut notify_indexer = indexer_notifier(&indexer_tx, node);
+        let after_sync = move |synced: SyncedBatch<'_>| {
             observer(synced.before, synced.events);
-            indexed(synced);
+            notify_indexer(synced);
         };
-        let own = open_log(&dir, &newest(anchored, node), (&disk, &reserve), observed, configure)?;
-        let logs = Arc::new(BTreeMap::from([(LogName::Cluster, cluster), (node, own)]));
+        let node_log = open_log(&dir, &latest_head(committed, node), (&disk, &reserve), after_sync, configure)?;
+        let logs = Arc::new(BTreeMap::from([(LogName::Cluster, cluster), (node, node_log)]));
         let (index, stop) = (Arc::new(Index::new(&dir)), Arc::new(AtomicBool::new(false)));
         let indexer = Indexer { logs: logs.clone(), index: index.clone(), stop: stop.clone() };
         let thread = std::thread::Builder::new()
             .name("audit-index".to_owned())
-            .spawn(move || indexer.run(&heard))
+            .spawn(move || indexer.run(&indexer_rx))
             .map_err(OpenError::io(&dir))?;
         let indexer = Mutex::new(Some(thread));
-        let proving = Arc::default();
-        Ok(AuditStore { shared: Arc::new(Shared { node, logs, index, reserve, stop, word, indexer, proving }) })
+        let proof_lock = Arc::default();
+        Ok(AuditStore {
+            shared: Arc::new(Shared { node, logs, index, reserve, stop, indexer_tx, indexer, proof_lock }),
+        })
     }
 }
 
-fn newest(anchored: &[Head], log: LogName) -> Head {
-    let ours = anchored.iter().filter(|head| head.log == log).max_by_key(|head| head.size);
-    ours.copied().unwrap_or_else(|| Head::empty(log))
+fn latest_head(committed: &[Head], log: LogName) -> Head {
+    let latest = committed.iter().filter(|head| head.log == log).max_by_key(|head| head.size);
+    latest.copied().unwrap_or_else(|| Head::empty(log))
 }
 
 fn open_log(
     dir: &Path,
-    anchored: &Head,
+    committed: &Head,
     (disk, reserve): (&Arc<dyn Disk>, &Arc<Reserve>),
-    after_sync: impl FnMut(Synced<'_>) + Send + 'static,
+    after_sync: impl FnMut(SyncedBatch<'_>) + Send + 'static,
     configure: &impl Fn(Writer) -> Writer,
 ) -> Result<Log, OpenError> {
-    Log::open(disk.clone(), reserve.clone(), &dir.join(anchored.log.to_string()), anchored, configure, after_sync)
+    Log::open(disk.clone(), reserve.clone(), &dir.join(committed.log.to_string()), committed, configure, after_sync)
 }
 
-/// Words to the thread of the index that may wait; what is not told it finds out by itself.
-const WORDS: usize = 16;
+/// Capacity of the indexer's queue. Messages that do not fit are dropped, and the indexer reads those blocks itself.
+const INDEXER_QUEUE_CAPACITY: usize = 16;
 
-/// Wakes the thread of the index. That is made of whole blocks: most syncs end none, and a thread woken for nothing costs a
-/// request more than its cipher. Where the events are at hand their summary goes along.
-fn tell(word: &SyncSender<Word>, log: LogName) -> impl FnMut(Synced<'_>) + Send + 'static {
-    let (word, mut draft) = (word.clone(), Draft::new(log));
+/// Returns a sync callback that notifies the indexer when a block is complete, with the block's summary if the events
+/// are available. Most syncs complete no block, and a needless thread wake-up costs a request more than its encryption
+/// does.
+fn indexer_notifier(
+    indexer_tx: &SyncSender<IndexerMessage>,
+    log: LogName,
+) -> impl FnMut(SyncedBatch<'_>) + Send + 'static {
+    let (indexer_tx, mut builder) = (indexer_tx.clone(), SummaryBuilder::new(log));
     move |synced| {
-        for (block, summary) in draft.add(synced.before, synced.events) {
-            let _ = word.try_send(Word::Summary(log, block, summary));
+        for (block, summary) in builder.add(synced.before, synced.events) {
+            let _ = indexer_tx.try_send(IndexerMessage::Summary(log, block, summary));
         }
         if synced.events.is_empty() && synced.before / AUDIT_INDEX_BLOCK != synced.after / AUDIT_INDEX_BLOCK {
-            let _ = word.try_send(Word::Look);
+            let _ = indexer_tx.try_send(IndexerMessage::Wake);
         }
     }
 }
@@ -383,11 +419,11 @@ impl Shared {
 impl Drop for Shared {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        let _ = self.word.try_send(Word::Look);
+        let _ = self.indexer_tx.try_send(IndexerMessage::Wake);
         self.logs.values().for_each(Log::close);
         let indexer = self.indexer.lock().unwrap_or_else(PoisonError::into_inner).take();
         if indexer.is_some_and(|thread| thread.join().is_err()) {
-            tracing::error!("the thread of the audit search index had panicked");
+            tracing::error!("the audit indexer thread panicked");
         }
     }
 }

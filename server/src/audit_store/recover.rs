@@ -1,4 +1,4 @@
-//! Opening a log after whatever happened: find its end, cut a torn write, refuse everything that is more than that.
+//! Crash recovery for a log: finds its end, truncates a torn write, and rejects any other damage.
 
 use std::path::Path;
 
@@ -6,59 +6,59 @@ use audit::{Head, LogName};
 
 use super::disk::{Disk, LogFile};
 use super::error::OpenError;
-use super::files::{LogFiles, Segment, path_of};
+use super::files::{LogFiles, Segment, segment_path};
 use super::frame::{Header, Tail, proves_durable};
 
-/// A log that is ready to be appended to.
-pub(super) struct Recovered {
+/// A recovered log, ready for appending.
+pub(super) struct RecoveredLog {
     pub(super) files: LogFiles,
     pub(super) tail: Tail,
-    /// The last file, and how long it is.
+    /// The last segment file. `len` is its length.
     pub(super) file: Box<dyn LogFile>,
     pub(super) len: u64,
-    /// Bytes of a torn write that were cut.
-    pub(super) cut_bytes: u64,
+    /// Number of bytes of a torn write that were truncated.
+    pub(super) truncated_bytes: u64,
 }
 
-/// Opens or makes a log that has to contain `anchored`; the cluster log may end before it.
-pub(super) fn recover(disk: &dyn Disk, dir: &Path, anchored: &Head) -> Result<Recovered, OpenError> {
-    let log = anchored.log;
+/// Opens or creates a log, which must contain the head `committed`. Only the cluster log may end before that head.
+pub(super) fn recover(disk: &dyn Disk, dir: &Path, committed: &Head) -> Result<RecoveredLog, OpenError> {
+    let log = committed.log;
     let files = LogFiles::list(dir, log)?;
     let segments = files.segments();
     let Some(last) = segments.last() else {
         let tail = Tail::default();
-        check_anchor(anchored, &tail, dir)?;
-        let (file, len) = begin_file(disk, dir, log, &tail).map_err(OpenError::io(dir))?;
+        check_committed_head(committed, &tail, dir)?;
+        let (file, len) = create_segment(disk, dir, log, &tail).map_err(OpenError::io(dir))?;
         files.push(0);
-        return Ok(Recovered { files, tail, file, len, cut_bytes: 0 });
+        return Ok(RecoveredLog { files, tail, file, len, truncated_bytes: 0 });
     };
     if let Some(first) = segments.first().filter(|segment| segment.first != 0) {
-        let why = "the files before this one are missing";
-        return Err(OpenError::Damaged { log, index: 0, file: first.path.clone(), why });
+        let reason = "earlier segment files are missing";
+        return Err(OpenError::Damaged { log, index: 0, file: first.path.clone(), reason });
     }
-    // Closed files before the anchored head are vouched for by the header after them until somebody runs `verify`; of a
-    // log that may end before its anchor, all closed ones.
-    let vouched = if is_only_here(log) { anchored.size } else { anchored.size.max(last.first) };
-    let from = segments.partition_point(|segment| segment.first <= vouched).saturating_sub(1);
-    let mut scan = Scan { anchored, dir, tail: None };
-    let mut end = End { kept: 0, cut: 0 };
+    // Skip closed segments before the committed head: the next segment's header covers them, and `verify` checks them
+    // in full. For a log that may end before its committed head, skip all closed segments.
+    let trusted_size = if is_only_copy(log) { committed.size } else { committed.size.max(last.first) };
+    let from = segments.partition_point(|segment| segment.first <= trusted_size).saturating_sub(1);
+    let mut scan = Scanner { committed, dir, tail: None };
+    let mut end = SegmentEnd { valid_bytes: 0, torn_bytes: 0 };
     for segment in segments.iter().skip(from) {
-        end = scan.file(segment, segment.first == last.first)?;
+        end = scan.scan_segment(segment, segment.first == last.first)?;
     }
     let tail = scan.tail.unwrap_or_default();
-    check_anchor(anchored, &tail, dir)?;
-    let file = disk.open(&last.path, end.kept).map_err(OpenError::io(&last.path))?;
-    Ok(Recovered { files, tail, file, len: end.kept, cut_bytes: end.cut })
+    check_committed_head(committed, &tail, dir)?;
+    let file = disk.open(&last.path, end.valid_bytes).map_err(OpenError::io(&last.path))?;
+    Ok(RecoveredLog { files, tail, file, len: end.valid_bytes, truncated_bytes: end.torn_bytes })
 }
 
-/// Begins a file: it has its name only when its header is durable.
-pub(super) fn begin_file(
+/// Creates a segment file. It gets its final name only once its header is durable.
+pub(super) fn create_segment(
     disk: &dyn Disk,
     dir: &Path,
     log: LogName,
     tail: &Tail,
 ) -> std::io::Result<(Box<dyn LogFile>, u64)> {
-    let path = path_of(dir, tail.frontier.size());
+    let path = segment_path(dir, tail.frontier.size());
     let temporary = path.with_extension("tmp");
     let header = Header { log, tail: tail.clone() }.to_bytes();
     let mut file = disk.create(&temporary)?;
@@ -68,76 +68,82 @@ pub(super) fn begin_file(
     Ok((file, header.len() as u64))
 }
 
-/// Where a file's good part ends and how much follows it.
-struct End {
-    kept: u64,
-    cut: u64,
+/// The length of a segment's valid prefix, and the length of the torn write after it.
+struct SegmentEnd {
+    valid_bytes: u64,
+    torn_bytes: u64,
 }
 
-struct Scan<'a> {
-    anchored: &'a Head,
+struct Scanner<'a> {
+    committed: &'a Head,
     dir: &'a Path,
-    /// The end of everything scanned; `None` before the first file.
+    /// The tail after the segments scanned so far, or `None` before the first one.
     tail: Option<Tail>,
 }
 
-impl Scan<'_> {
-    fn file(&mut self, segment: &Segment, is_last: bool) -> Result<End, OpenError> {
+impl Scanner<'_> {
+    fn scan_segment(&mut self, segment: &Segment, is_last: bool) -> Result<SegmentEnd, OpenError> {
         let bytes = std::fs::read(&segment.path).map_err(OpenError::io(&segment.path))?;
-        let log = self.anchored.log;
-        let damaged = |index, why| OpenError::Damaged { log, index, file: segment.path.clone(), why };
+        let log = self.committed.log;
+        let damaged = |index, reason| OpenError::Damaged { log, index, file: segment.path.clone(), reason };
         let header = Header::read(&bytes).filter(|(header, _)| header.log == log);
-        let Some((header, mut at)) = header else {
-            return Err(damaged(segment.first, "the header of the file does not verify"));
+        let Some((header, mut offset)) = header else {
+            return Err(damaged(segment.first, "invalid segment header"));
         };
         if header.tail.frontier.size() != segment.first || self.tail.as_ref().is_some_and(|tail| *tail != header.tail) {
-            return Err(damaged(segment.first, "the file does not follow on the one before it"));
+            return Err(damaged(segment.first, "the segment does not continue the previous one"));
         }
         let mut tail = header.tail;
-        self.compare(&tail)?;
-        while let Some(frame) = bytes.get(at..).and_then(|rest| tail.take(rest)) {
-            at += frame.len;
-            self.compare(&tail)?;
+        self.check_head_if_reached(&tail)?;
+        while let Some(frame) = bytes.get(offset..).and_then(|rest| tail.read_frame(rest)) {
+            offset += frame.len;
+            self.check_head_if_reached(&tail)?;
         }
-        let rest = bytes.get(at..).unwrap_or_default();
+        let rest = bytes.get(offset..).unwrap_or_default();
         let size = tail.frontier.size();
-        // Zeros are room for records. Had there been one, the next file or the anchored head would know of it.
-        let written = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        if written > 0 {
+        // Trailing zeros are preallocated space. If they had replaced a record, the next segment or the committed head
+        // would reveal that.
+        let torn_len = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+        if torn_len > 0 {
             if !is_last {
-                return Err(damaged(size, "the record does not verify and a later file follows"));
+                return Err(damaged(size, "invalid record before a later segment"));
             }
-            if size < self.anchored.size && is_only_here(log) {
-                return Err(damaged(size, "the record does not verify and was anchored"));
+            if size < self.committed.size && is_only_copy(log) {
+                return Err(damaged(size, "invalid record within the committed head"));
             }
             if proves_durable(&tail.chain, rest, size) {
-                return Err(damaged(size, "the record does not verify and a later one says that it was durable"));
+                return Err(damaged(size, "invalid record, although a later record shows that it was durable"));
             }
         }
         self.tail = Some(tail);
-        Ok(End { kept: at as u64, cut: written as u64 })
+        Ok(SegmentEnd { valid_bytes: offset as u64, torn_bytes: torn_len as u64 })
     }
 
-    fn compare(&self, tail: &Tail) -> Result<(), OpenError> {
-        if tail.frontier.size() == self.anchored.size { check_anchor(self.anchored, tail, self.dir) } else { Ok(()) }
+    fn check_head_if_reached(&self, tail: &Tail) -> Result<(), OpenError> {
+        if tail.frontier.size() == self.committed.size {
+            check_committed_head(self.committed, tail, self.dir)
+        } else {
+            Ok(())
+        }
     }
 }
 
-/// Whether nobody else has the log. The leaves of the cluster log are made again by replay, or fetched from any
-/// member, and state may well be ahead of them; of a node's own log there is no other copy to be sure of.
-const fn is_only_here(log: LogName) -> bool {
+/// Returns true if this node has the only reliable copy of the log. Cluster log leaves can be replayed or fetched from
+/// any node, so the state may be ahead of them. A node's own log has no guaranteed second copy.
+const fn is_only_copy(log: LogName) -> bool {
     matches!(log, LogName::Node(_))
 }
 
-/// A log is at least as long as its anchored head, and the same where they meet.
-fn check_anchor(anchored: &Head, tail: &Tail, dir: &Path) -> Result<(), OpenError> {
-    let Head { log, size, root } = *anchored;
-    let held = tail.frontier.size();
-    if held < size && is_only_here(log) {
-        return Err(OpenError::Shorter { log, dir: dir.to_owned(), held, anchored: size });
+/// Checks that a node's log is at least as long as its committed head, and that the root hashes match if the sizes are
+/// equal.
+fn check_committed_head(committed: &Head, tail: &Tail, dir: &Path) -> Result<(), OpenError> {
+    let Head { log, size, root } = *committed;
+    let local = tail.frontier.size();
+    if local < size && is_only_copy(log) {
+        return Err(OpenError::Truncated { log, dir: dir.to_owned(), local, committed: size });
     }
-    if held == size && tail.frontier.root() != root {
-        return Err(OpenError::Changed { log, anchored: size });
+    if local == size && tail.frontier.root() != root {
+        return Err(OpenError::HeadMismatch { log, committed: size });
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Room set aside for records: on a full disk it is given back to the file system piece by piece, so that crypto goes
-//! on while it lasts. It is made whole again when the disk has room.
+//! Disk space reserved for audit records. When the disk is full, the reserve is released in chunks, so that
+//! cryptographic operations continue until it runs out. It is refilled when the disk has space again.
 
 use std::fs::File;
 use std::io;
@@ -10,93 +10,93 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 
-/// Given back in pieces of at least this size: a file system frees whole blocks.
-const PIECE_BYTES: u64 = 1_024 * 1_024;
-/// Records are taken again when there is so much room.
-const ROOM_AGAIN_BYTES: u64 = 8 * PIECE_BYTES;
-/// How often it looks whether there is room again.
-const REFILL_EVERY: Duration = Duration::from_secs(10);
+/// Minimum amount released at a time, because file systems free whole blocks.
+const CHUNK_BYTES: u64 = 1_024 * 1_024;
+/// Free space needed before an exhausted store accepts records again.
+const RESUME_FREE_BYTES: u64 = 8 * CHUNK_BYTES;
+/// Minimum time between attempts to refill the reserve.
+const REFILL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A file of allocated blocks beside the logs.
+/// A preallocated file next to the logs.
 pub(super) struct Reserve {
     path: PathBuf,
-    wanted_bytes: u64,
-    state: Mutex<State>,
-    /// A write found the disk full and nothing left to give.
-    spent: AtomicBool,
+    target_bytes: u64,
+    state: Mutex<ReserveFile>,
+    /// Set when a write found the disk full and no reserve was left to release.
+    exhausted: AtomicBool,
 }
 
-struct State {
+struct ReserveFile {
     file: File,
-    left_bytes: u64,
-    looked: Instant,
+    remaining_bytes: u64,
+    last_refill_attempt: Instant,
 }
 
 impl Reserve {
-    /// Sets the room aside. On a disk without so much room there is no reserve, and the log says so.
-    pub(super) fn open(path: &Path, wanted_bytes: u64) -> io::Result<Self> {
+    /// Allocates the reserve. If the disk lacks the space, logs a warning and starts with an empty reserve.
+    pub(super) fn open(path: &Path, target_bytes: u64) -> io::Result<Self> {
         let file = File::options().create(true).truncate(false).write(true).open(path)?;
-        let mut state = State { file, left_bytes: 0, looked: Instant::now() };
-        match state.fill(wanted_bytes) {
+        let mut state = ReserveFile { file, remaining_bytes: 0, last_refill_attempt: Instant::now() };
+        match state.fill(target_bytes) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 state.file.set_len(0)?;
-                tracing::warn!(path = %path.display(), wanted_bytes, "no room for the audit reserve");
+                tracing::warn!(path = %path.display(), target_bytes, "not enough disk space for the audit reserve");
             }
             other => other?,
         }
-        Ok(Self { path: path.to_owned(), wanted_bytes, state: Mutex::new(state), spent: AtomicBool::new(false) })
+        Ok(Self { path: path.to_owned(), target_bytes, state: Mutex::new(state), exhausted: AtomicBool::new(false) })
     }
 
-    /// Bytes that are left.
-    pub(super) fn left_bytes(&self) -> u64 {
-        self.lock().left_bytes
+    /// Returns the remaining size of the reserve in bytes.
+    pub(super) fn remaining_bytes(&self) -> u64 {
+        self.lock().remaining_bytes
     }
 
-    /// Gives back room for so many bytes; whether there was any left to give.
-    pub(super) fn give(&self, bytes: u64) -> bool {
+    /// Releases space for `bytes` bytes to the file system. Returns false if nothing could be released.
+    pub(super) fn release(&self, bytes: u64) -> bool {
         let mut state = self.lock();
-        let left = state.left_bytes.saturating_sub(bytes.max(PIECE_BYTES));
-        if state.left_bytes == 0 || state.file.set_len(left).is_err() {
-            self.spent.store(true, Ordering::Relaxed);
+        let remaining = state.remaining_bytes.saturating_sub(bytes.max(CHUNK_BYTES));
+        if state.remaining_bytes == 0 || state.file.set_len(remaining).is_err() {
+            self.exhausted.store(true, Ordering::Relaxed);
             return false;
         }
-        state.left_bytes = left;
-        tracing::warn!(path = %self.path.display(), left_bytes = left, "the disk is full: using the audit reserve");
+        state.remaining_bytes = remaining;
+        tracing::warn!(path = %self.path.display(), remaining_bytes = remaining, "the disk is full: using the audit reserve");
         true
     }
 
-    /// Whether nothing can be recorded until the disk has room: it was found full, nothing is left, and it still is.
-    pub(super) fn is_spent(&self) -> bool {
-        if !self.spent.load(Ordering::Relaxed) {
+    /// Returns true if a write exhausted the reserve and the disk is still full, so that nothing can be recorded.
+    pub(super) fn is_exhausted(&self) -> bool {
+        if !self.exhausted.load(Ordering::Relaxed) {
             return false;
         }
-        let still = free_bytes(&self.lock().file) < ROOM_AGAIN_BYTES;
-        self.spent.store(still, Ordering::Relaxed);
-        still
+        let is_full = free_bytes(&self.lock().file) < RESUME_FREE_BYTES;
+        self.exhausted.store(is_full, Ordering::Relaxed);
+        is_full
     }
 
-    /// Makes it whole when it is not and the disk has room for it twice over. Cheap to call often.
+    /// Refills a depleted reserve if the disk has twice its size free. Cheap to call often.
     pub(super) fn refill(&self) {
         let mut state = self.lock();
-        if state.left_bytes < self.wanted_bytes && state.looked.elapsed() >= REFILL_EVERY {
-            state.looked = Instant::now();
+        if state.remaining_bytes < self.target_bytes && state.last_refill_attempt.elapsed() >= REFILL_INTERVAL {
+            state.last_refill_attempt = Instant::now();
             self.refill_now(&mut state);
         }
     }
 
-    fn refill_now(&self, state: &mut State) {
-        if free_bytes(&state.file) / 2 < self.wanted_bytes {
+    fn refill_now(&self, state: &mut ReserveFile) {
+        if free_bytes(&state.file) / 2 < self.target_bytes {
             return;
         }
-        let left_bytes = state.left_bytes;
-        if let Err(error) = state.fill(self.wanted_bytes) {
-            tracing::warn!(path = %self.path.display(), %error, "the audit reserve could not be refilled");
-            // Blocks that the attempt got go back; what was left before is still counted.
-            let _ = state.file.set_len(left_bytes);
+        let remaining_bytes = state.remaining_bytes;
+        if let Err(error) = state.fill(self.target_bytes) {
+            tracing::warn!(path = %self.path.display(), %error, "cannot refill the audit reserve");
+            // Release the blocks that the failed attempt allocated, and keep the previous reserve.
+            let _ = state.file.set_len(remaining_bytes);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, ReserveFile> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -105,14 +105,14 @@ fn free_bytes(file: &File) -> u64 {
     fstatvfs(file).map_or(0, |fs| fs.f_bavail.saturating_mul(fs.f_frsize))
 }
 
-impl State {
+impl ReserveFile {
     fn fill(&mut self, bytes: u64) -> io::Result<()> {
         if bytes > 0 {
             fallocate(&self.file, FallocateFlags::empty(), 0, bytes)?;
         }
-        // Another configuration may have set more aside.
+        // An earlier configuration may have reserved more.
         self.file.set_len(bytes)?;
-        self.left_bytes = bytes;
+        self.remaining_bytes = bytes;
         Ok(())
     }
 }
@@ -124,22 +124,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_holds_blocks_gives_them_back_and_takes_them_again() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn allocates_releases_and_refills_blocks() {
+        let dir = tempfile::tempdir().expect("temp dir");
         let path = dir.path().join("reserve");
-        let blocks = || std::fs::metadata(&path).expect("a file").blocks() * 512;
-        let reserve = Reserve::open(&path, 3 * PIECE_BYTES).expect("opens");
-        assert!(blocks() >= 3 * PIECE_BYTES, "real blocks, not a hole");
-        assert!(reserve.give(1));
-        assert_eq!(reserve.left_bytes(), 2 * PIECE_BYTES);
-        assert!(blocks() < 3 * PIECE_BYTES);
-        assert!(reserve.give(5 * PIECE_BYTES));
-        assert_eq!((reserve.left_bytes(), blocks()), (0, 0));
-        assert!(!reserve.give(1), "nothing left to give");
+        let blocks = || std::fs::metadata(&path).expect("file exists").blocks() * 512;
+        let reserve = Reserve::open(&path, 3 * CHUNK_BYTES).expect("opens");
+        assert!(blocks() >= 3 * CHUNK_BYTES, "the file must not be sparse");
+        assert!(reserve.release(1));
+        assert_eq!(reserve.remaining_bytes(), 2 * CHUNK_BYTES);
+        assert!(blocks() < 3 * CHUNK_BYTES);
+        assert!(reserve.release(5 * CHUNK_BYTES));
+        assert_eq!((reserve.remaining_bytes(), blocks()), (0, 0));
+        assert!(!reserve.release(1), "the reserve is exhausted");
         reserve.refill_now(&mut reserve.lock());
-        assert_eq!(reserve.left_bytes(), 3 * PIECE_BYTES);
+        assert_eq!(reserve.remaining_bytes(), 3 * CHUNK_BYTES);
         drop(reserve);
-        assert_eq!(Reserve::open(&path, 2 * PIECE_BYTES).expect("opens").left_bytes(), 2 * PIECE_BYTES);
-        assert_eq!(Reserve::open(&path, 0).expect("opens").left_bytes(), 0);
+        assert_eq!(Reserve::open(&path, 2 * CHUNK_BYTES).expect("opens").remaining_bytes(), 2 * CHUNK_BYTES);
+        assert_eq!(Reserve::open(&path, 0).expect("opens").remaining_bytes(), 0);
     }
 }

@@ -1,5 +1,5 @@
-//! Search: newest first over the logs that this node holds. The index only says where not to look; every result is
-//! read from the log files and compared with the query.
+//! Searches the logs stored on this node, newest first. The index only rules out records; every result is read from the
+//! segment files and matched against the query.
 
 use std::collections::BTreeMap;
 
@@ -14,47 +14,49 @@ use super::error::ReadError;
 use super::index::Index;
 use super::log::Log;
 
-/// What to look for: every condition that is given holds of every result.
+/// Search criteria. A record must match all fields that are set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Query {
-    /// Only this log; otherwise every log that the node holds.
+    /// The log to search. If `None`, all logs on this node are searched.
     pub log: Option<LogName>,
-    /// Exactly this caller.
+    /// Matches records of exactly this caller.
     pub principal: Option<Principal>,
-    /// Resource names that begin so; end it in `/` for what is below a resource.
+    /// Matches this resource and the resources below it. With a trailing `/`, matches only those below it.
     pub resource_prefix: Option<String>,
-    /// Not before.
+    /// Start of the time range, inclusive.
     pub from: Option<Time>,
-    /// Before.
+    /// End of the time range, exclusive.
     pub until: Option<Time>,
-    /// Records that ended so.
+    /// Matches records with this outcome.
     pub outcome: Option<OutcomeKind>,
-    /// Uses of what is bound to the context with this stand-in. The index knows none, and leaves more to be read.
+    /// Matches operations whose encryption context has this HMAC. Contexts are not indexed, so this does not narrow the
+    /// scan.
     pub context: Option<[u8; 32]>,
 }
 
-/// How a call ended, without the reason.
+/// The outcome of a call, without its reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OutcomeKind {
-    /// Done.
+    /// The call succeeded.
     Allow,
-    /// Refused.
+    /// The call was denied.
     Deny,
-    /// Did not succeed.
+    /// The call failed.
     Fail,
 }
 
-/// Some of the results.
+/// One page of search results.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
-    /// Newest first. There may be none and a token all the same: one call looks at a bounded number of records.
+    /// Matching records, newest first. May be empty even if `next` is set, because each call scans a limited number of
+    /// records.
     pub records: Vec<Record>,
-    /// Asks for what follows; `None` at the end.
+    /// The token for the next page, or `None` on the last page.
     pub next: Option<String>,
 }
 
 impl OutcomeKind {
-    /// `allow`, `deny` or `fail`.
+    /// Returns `allow`, `deny` or `fail`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -64,13 +66,13 @@ impl OutcomeKind {
         }
     }
 
-    /// The outcome of that name.
+    /// Parses `allow`, `deny` or `fail`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         [Self::Allow, Self::Deny, Self::Fail].into_iter().find(|kind| kind.as_str() == text)
     }
 
-    const fn is(self, outcome: Outcome) -> bool {
+    const fn matches(self, outcome: Outcome) -> bool {
         matches!(
             (self, outcome),
             (Self::Allow, Outcome::Allow) | (Self::Deny, Outcome::Deny(_)) | (Self::Fail, Outcome::Fail(_))
@@ -87,11 +89,11 @@ impl Query {
             && resource_prefix.as_ref().is_none_or(|prefix| is_under(event.resource.as_str(), prefix))
             && from.is_none_or(|from| event.at >= from)
             && until.is_none_or(|until| event.at < until)
-            && outcome.is_none_or(|outcome| outcome.is(event.outcome))
+            && outcome.is_none_or(|outcome| outcome.matches(event.outcome))
             && context.as_ref().is_none_or(|context| has_context(&event.detail, context))
     }
 
-    /// Ties a token to its query.
+    /// Returns a digest that binds a page token to this query.
     fn digest(&self) -> [u8; 8] {
         let Self { log, principal, resource_prefix, from, until, outcome, context } = self;
         let parts = (log, principal, resource_prefix, from, until, outcome.map(OutcomeKind::as_str), context);
@@ -100,21 +102,22 @@ impl Query {
     }
 }
 
-/// Whether a resource is that one, or lies under it; a prefix that ends with a slash is not itself one.
+/// Returns true if `resource` equals `prefix` or is below it. A prefix with a trailing slash matches only resources
+/// below it.
 pub(super) fn is_under(resource: &str, prefix: &str) -> bool {
     let rest = resource.strip_prefix(prefix);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || prefix.is_empty() || prefix.ends_with('/'))
 }
 
-/// A page token: for each log, the number below which nothing has been looked at.
+/// A page token. For each log, `below` holds the index below which records remain to be scanned.
 #[derive(Serialize, Deserialize)]
-struct Token {
+struct PageToken {
     version: u8,
     query: [u8; 8],
     below: BTreeMap<LogName, u64>,
 }
 
-/// One page of results.
+/// Returns one page of results.
 pub(super) fn search<'a>(
     logs: impl Iterator<Item = (LogName, &'a Log)>,
     index: &Index,
@@ -122,59 +125,61 @@ pub(super) fn search<'a>(
     page_size: usize,
     token: Option<&str>,
 ) -> Result<Page, ReadError> {
-    let token = token.map(|text| Token::read(text, query)).transpose()?;
-    let mut budget = Budget { blocks: AUDIT_SEARCH_BLOCKS_MAX, records: AUDIT_SEARCH_RECORDS_MAX };
-    let mut walks: Vec<Walk<'_>> = logs
+    let token = token.map(|text| PageToken::decode(text, query)).transpose()?;
+    let mut budget = ScanBudget { blocks: AUDIT_SEARCH_BLOCKS_MAX, records: AUDIT_SEARCH_RECORDS_MAX };
+    let mut scans: Vec<LogScan<'_>> = logs
         .filter(|(name, _)| query.log.is_none_or(|log| log == *name))
         .map(|(name, log)| {
             let size = log.head().size;
             let below = token.as_ref().map_or(Some(size), |token| token.below.get(&name).copied());
-            Walk { name, log, index, query, below: below.unwrap_or(0).min(size), found: Vec::new() }
+            LogScan { name, log, index, query, below: below.unwrap_or(0).min(size), matches: Vec::new() }
         })
         .collect();
-    if let Some(log) = query.log.filter(|_| walks.is_empty()) {
+    if let Some(log) = query.log.filter(|_| scans.is_empty()) {
         return Err(ReadError::UnknownLog(log));
     }
     let mut records = Vec::new();
     while records.len() < page_size.clamp(1, PAGE_SIZE_MAX) {
-        for walk in &mut walks {
-            walk.look(&mut budget)?;
+        for scan in &mut scans {
+            scan.advance(&mut budget)?;
         }
-        // Without each log's newest match the order is not known: the page ends here and the token says where.
-        if walks.iter().any(Walk::is_undecided) {
+        // Ordering needs the newest match of every log. If one is unknown, end the page; the token records where to
+        // resume.
+        if scans.iter().any(LogScan::is_incomplete) {
             break;
         }
-        let newest = walks.iter_mut().max_by_key(|walk| walk.found.last().map(|record| (record.event.at, record.log)));
-        let Some(record) = newest.and_then(|walk| walk.found.pop()) else { break };
+        let newest =
+            scans.iter_mut().max_by_key(|scan| scan.matches.last().map(|record| (record.event.at, record.log)));
+        let Some(record) = newest.and_then(|scan| scan.matches.pop()) else { break };
         records.push(record);
     }
-    let below: BTreeMap<LogName, u64> = walks.iter().map(|walk| (walk.name, walk.resume())).collect();
-    let more = below.values().any(|below| *below > 0);
-    Ok(Page { records, next: more.then(|| Token { version: 1, query: query.digest(), below }.write()) })
+    let below: BTreeMap<LogName, u64> = scans.iter().map(|scan| (scan.name, scan.resume_index())).collect();
+    let has_more = below.values().any(|below| *below > 0);
+    Ok(Page { records, next: has_more.then(|| PageToken { version: 1, query: query.digest(), below }.encode()) })
 }
 
-/// What one call may still look at.
-struct Budget {
+/// The number of blocks and records that one call may still scan.
+struct ScanBudget {
     blocks: u64,
     records: u64,
 }
 
-/// A walk through one log from its end to its beginning.
-struct Walk<'a> {
+/// A backward scan of one log.
+struct LogScan<'a> {
     name: LogName,
     log: &'a Log,
     index: &'a Index,
     query: &'a Query,
-    /// Records from here on have been looked at.
+    /// Records at or above this index have been scanned.
     below: u64,
-    /// Matches not handed out yet, the newest last.
-    found: Vec<Record>,
+    /// Matches that have not been returned yet, newest last.
+    matches: Vec<Record>,
 }
 
-impl Walk<'_> {
-    /// Goes on until there is a match, the beginning, or the end of the budget.
-    fn look(&mut self, budget: &mut Budget) -> Result<(), ReadError> {
-        while self.found.is_empty() && self.below > 0 && budget.blocks > 0 && budget.records > 0 {
+impl LogScan<'_> {
+    /// Scans until it finds a match, reaches the start of the log, or exhausts the budget.
+    fn advance(&mut self, budget: &mut ScanBudget) -> Result<(), ReadError> {
+        while self.matches.is_empty() && self.below > 0 && budget.blocks > 0 && budget.records > 0 {
             let block = (self.below - 1) / AUDIT_INDEX_BLOCK;
             let start = block * AUDIT_INDEX_BLOCK;
             budget.blocks -= 1;
@@ -193,10 +198,10 @@ impl Walk<'_> {
             };
             if first <= last {
                 budget.records = budget.records.saturating_sub(last + 1 - first);
-                let found = &mut self.found;
+                let matches = &mut self.matches;
                 self.log.records(first, last + 1, |record| {
                     if self.query.matches(&record) {
-                        found.push(record);
+                        matches.push(record);
                     }
                     true
                 })?;
@@ -206,38 +211,38 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Whether it stopped for want of budget.
-    fn is_undecided(&self) -> bool {
-        self.found.is_empty() && self.below > 0
+    /// Returns true if the scan ran out of budget before it found a match.
+    fn is_incomplete(&self) -> bool {
+        self.matches.is_empty() && self.below > 0
     }
 
-    /// Where the next page goes on.
-    fn resume(&self) -> u64 {
-        self.found.last().map_or(self.below, |record| record.index + 1)
+    /// Returns the index below which the next page continues.
+    fn resume_index(&self) -> u64 {
+        self.matches.last().map_or(self.below, |record| record.index + 1)
     }
 }
 
-impl Token {
-    fn write(&self) -> String {
+impl PageToken {
+    fn encode(&self) -> String {
         URL_SAFE_NO_PAD.encode(postcard::to_stdvec(self).unwrap_or_default())
     }
 
-    fn read(text: &str, query: &Query) -> Result<Self, ReadError> {
-        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| ReadError::PageToken)?;
-        let token: Self = postcard::from_bytes(&bytes).map_err(|_| ReadError::PageToken)?;
-        let ours = token.version == 1 && token.query == query.digest();
-        ours.then_some(token).ok_or(ReadError::PageToken)
+    fn decode(text: &str, query: &Query) -> Result<Self, ReadError> {
+        let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| ReadError::InvalidPageToken)?;
+        let token: Self = postcard::from_bytes(&bytes).map_err(|_| ReadError::InvalidPageToken)?;
+        let is_valid = token.version == 1 && token.query == query.digest();
+        is_valid.then_some(token).ok_or(ReadError::InvalidPageToken)
     }
 }
 
-/// Whether that is a token of that query: a door for `fuzz/`.
+/// Fuzzing entry point: returns true if `text` is a valid page token for `query`.
 #[cfg(fuzzing)]
 pub(super) fn is_token(text: &str, query: &Query) -> bool {
-    Token::read(text, query).is_ok()
+    PageToken::decode(text, query).is_ok()
 }
 
-/// A token of that query: a door for `fuzz/`.
+/// Fuzzing entry point: returns a valid page token for `query`.
 #[cfg(fuzzing)]
 pub(super) fn some_token(query: &Query) -> String {
-    Token { version: 1, query: query.digest(), below: [(LogName::Cluster, 7)].into() }.write()
+    PageToken { version: 1, query: query.digest(), below: [(LogName::Cluster, 7)].into() }.encode()
 }

@@ -1,4 +1,5 @@
-//! What the search index knows of a block of records: who, what, when and how they ended, and where each stands.
+//! Block summaries for the search index: a block's time range, and its record positions by principal, resource and
+//! outcome.
 
 use std::collections::BTreeMap;
 
@@ -19,43 +20,43 @@ pub(super) struct Summary {
     principals: BTreeMap<String, Positions>,
     resources: BTreeMap<String, Positions>,
     outcomes: BTreeMap<String, Positions>,
-    /// Hash of the block's last leaf, which ties the summary to this log and no other of the same name.
-    last: [u8; 32],
+    /// Hash of the block's last leaf. It distinguishes this log from another log with the same name.
+    last_leaf_hash: [u8; 32],
 }
 
 impl Summary {
-    /// Summarises the records of a block.
-    pub(super) fn of(records: &[Record]) -> Self {
-        let mut summary = Self::begin();
+    /// Summarizes the records of a block.
+    pub(super) fn from_records(records: &[Record]) -> Self {
+        let mut summary = Self::empty();
         (0u16..).zip(records).for_each(|(position, record)| summary.add(position, &record.event));
         if let Some(last) = records.last() {
-            summary.end(last);
+            summary.set_last(last);
         }
         summary
     }
 
-    fn begin() -> Self {
+    fn empty() -> Self {
         Self { earliest_ms: u64::MAX, ..Self::default() }
     }
 
     fn add(&mut self, position: u16, event: &Event) {
         self.earliest_ms = self.earliest_ms.min(event.at.0);
         self.latest_ms = self.latest_ms.max(event.at.0);
-        note(&mut self.principals, &event.principal.to_string(), position);
-        note(&mut self.resources, event.resource.as_str(), position);
-        note(&mut self.outcomes, event.outcome.as_str(), position);
+        add_position(&mut self.principals, &event.principal.to_string(), position);
+        add_position(&mut self.resources, event.resource.as_str(), position);
+        add_position(&mut self.outcomes, event.outcome.as_str(), position);
     }
 
-    fn end(&mut self, last: &Record) {
-        self.last = leaf_hash(&last.to_leaf()).0;
+    fn set_last(&mut self, last: &Record) {
+        self.last_leaf_hash = leaf_hash(&last.to_leaf()).0;
     }
 
-    /// Whether it was made of a block that ends with this record.
+    /// Returns true if the summarized block ends with the record `last`.
     pub(super) fn ends_with(&self, last: &Record) -> bool {
-        self.last == leaf_hash(&last.to_leaf()).0
+        self.last_leaf_hash == leaf_hash(&last.to_leaf()).0
     }
 
-    /// Where records stand that may match; never fewer than those that do.
+    /// Returns the positions of the records that may match `query`. The result includes every actual match.
     pub(super) fn candidates(&self, query: &Query) -> Vec<u16> {
         let Query { log: _, principal, resource_prefix, from, until, outcome, context: _ } = query;
         if from.is_some_and(|from| self.latest_ms < from.0) || until.is_some_and(|until| self.earliest_ms >= until.0) {
@@ -63,31 +64,32 @@ impl Summary {
         }
         let mut candidates: Vec<u16> =
             (0u16..).take(usize::try_from(AUDIT_INDEX_BLOCK).unwrap_or(usize::MAX)).collect();
-        let mut keep = |allowed: &[u16]| candidates.retain(|position| allowed.binary_search(position).is_ok());
+        let mut retain = |allowed: &[u16]| candidates.retain(|position| allowed.binary_search(position).is_ok());
         if let Some(principal) = principal {
-            keep(self.principals.get(&principal.to_string()).map_or(&[], Vec::as_slice));
+            retain(self.principals.get(&principal.to_string()).map_or(&[], Vec::as_slice));
         }
         if let Some(outcome) = outcome {
-            keep(self.outcomes.get(outcome.as_str()).map_or(&[], Vec::as_slice));
+            retain(self.outcomes.get(outcome.as_str()).map_or(&[], Vec::as_slice));
         }
         if let Some(prefix) = resource_prefix {
-            let under = self.resources.range(prefix.clone()..).take_while(|(resource, _)| resource.starts_with(prefix));
-            let under = under.filter(|(resource, _)| is_under(resource, prefix));
-            let mut allowed: Vec<u16> = under.flat_map(|(_, positions)| positions.iter().copied()).collect();
+            let matching =
+                self.resources.range(prefix.clone()..).take_while(|(resource, _)| resource.starts_with(prefix));
+            let matching = matching.filter(|(resource, _)| is_under(resource, prefix));
+            let mut allowed: Vec<u16> = matching.flat_map(|(_, positions)| positions.iter().copied()).collect();
             allowed.sort_unstable();
-            keep(&allowed);
+            retain(&allowed);
         }
         candidates
     }
 
-    /// The stored form: a digest over its place and itself, then itself.
+    /// Encodes the summary for storage, prefixed with a digest of `key` and the body.
     pub(super) fn to_bytes(&self, key: &[u8]) -> Vec<u8> {
-        // Maps of strings and numbers into a Vec: postcard has nothing to refuse.
+        // Serializing maps of strings and numbers into a Vec cannot fail.
         let body = postcard::to_stdvec(self).unwrap_or_default();
         [&digest(key, &body)[..], &body].concat()
     }
 
-    /// Reads the stored form; `None` when it is not what was written at that place.
+    /// Decodes a stored summary. Returns `None` if it is corrupt or was written under another key.
     pub(super) fn from_bytes(key: &[u8], bytes: &[u8]) -> Option<Self> {
         let (stored, body) = bytes.split_first_chunk::<32>()?;
         if digest(key, body) != *stored {
@@ -97,59 +99,59 @@ impl Summary {
     }
 }
 
-fn note(places: &mut BTreeMap<String, Positions>, name: &str, position: u16) {
-    match places.get_mut(name) {
+fn add_position(by_name: &mut BTreeMap<String, Positions>, name: &str, position: u16) {
+    match by_name.get_mut(name) {
         Some(positions) => positions.push(position),
-        None => drop(places.insert(name.to_owned(), vec![position])),
+        None => drop(by_name.insert(name.to_owned(), vec![position])),
     }
 }
 
-/// A stored form of that body, with the digest that belongs to it: a door for `fuzz/`.
+/// Fuzzing entry point: prefixes `body` with a valid digest.
 #[cfg(fuzzing)]
 pub(super) fn with_digest(key: &[u8], body: &[u8]) -> Vec<u8> {
     [&digest(key, body)[..], body].concat()
 }
 
-/// The summary of the block that a log is in the middle of, made as the events come: nobody has to read them again.
-pub(super) struct Draft {
+/// Builds the summary of a log's current block as events arrive, so that the indexer need not read them back.
+pub(super) struct SummaryBuilder {
     log: LogName,
-    /// The number of the next event.
+    /// Index of the next expected event.
     next: u64,
-    /// None until a block begins.
+    /// `None` until the first event of a block arrives.
     summary: Option<Summary>,
 }
 
-impl Draft {
+impl SummaryBuilder {
     pub(super) const fn new(log: LogName) -> Self {
         Self { log, next: 0, summary: None }
     }
 
-    /// Takes durable events, the first of them number `first`. The blocks that they end, each with its summary.
+    /// Adds durable events, starting at index `first`. Returns the number and summary of each block that they complete.
     pub(super) fn add(&mut self, first: u64, events: &[Event]) -> Vec<(u64, Summary)> {
         if first != self.next {
             self.summary = None;
         }
-        let mut ended = Vec::new();
+        let mut completed = Vec::new();
         for (number, event) in (first..).zip(events) {
             self.next = number.saturating_add(1);
             let position = number % AUDIT_INDEX_BLOCK;
             if position == 0 {
-                self.summary = Some(Summary::begin());
+                self.summary = Some(Summary::empty());
             }
             let Some(summary) = &mut self.summary else { continue };
-            // A block is shorter than 64 Ki records.
+            // A block has fewer than 65,536 records, so the position fits.
             summary.add(u16::try_from(position).unwrap_or(u16::MAX), event);
             if position + 1 == AUDIT_INDEX_BLOCK {
-                summary.end(&event.clone().into_record(self.log, number));
-                ended.extend(self.summary.take().map(|summary| (number / AUDIT_INDEX_BLOCK, summary)));
+                summary.set_last(&event.clone().into_record(self.log, number));
+                completed.extend(self.summary.take().map(|summary| (number / AUDIT_INDEX_BLOCK, summary)));
             }
         }
-        ended
+        completed
     }
 }
 
-/// The place of a block's summary in the index.
-pub(super) fn key_of(log: LogName, block: u64) -> Vec<u8> {
+/// Returns the index key of a block's summary.
+pub(super) fn summary_key(log: LogName, block: u64) -> Vec<u8> {
     [log.to_string().as_bytes(), b"\0", &block.to_be_bytes()].concat()
 }
 

@@ -1,7 +1,8 @@
-//! The one thread that appends to a log: take whatever waits, write it, sync once, then let the answers go.
+//! The writer thread of a log. It drains the queue, writes the batch, syncs once, and then notifies the callers.
 //!
-//! A failed sync ends the log until restart: the kernel may have dropped the pages, and would report success the next
-//! time. A failed write only refuses its own batch: it is cut off again, and the log goes on when there is room.
+//! A failed sync disables the log until restart, because the kernel may have dropped the dirty pages and would report
+//! success on the next sync. A failed write fails only its own batch: the file is truncated, and the log continues once
+//! there is space.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -17,44 +18,46 @@ use super::disk::{Disk, LogFile};
 use super::error::AuditUnavailable;
 use super::files::LogFiles;
 use super::frame::Tail;
-use super::recover::{Recovered, begin_file};
+use super::recover::{RecoveredLog, create_segment};
 use super::reserve::Reserve;
-use crate::round;
+use crate::common::wake_batch;
 
-/// After a batch for which so many have waited, more may gather before the next. Each sync and each answer that wakes a thread takes processor time, of which
-/// a busy node has none to spare. Fewer would only wait longer: with 16 calls in flight, pausing lost 4 % of the answers.
-const MANY: u32 = 32;
-/// How long they may: little beside what so many wait for anyway.
-const GATHERING: Duration = Duration::from_micros(100);
-/// How long the record of a certificate waits for those of others: for each other order under way, and at most. Anybody else's record ends the wait and
-/// takes them along. When everything is renewed at once, syncs of their own would take the disk from whoever encrypts (ADR 0019).
-const ORDERS_WAIT: (Duration, Duration) = (Duration::from_micros(25), Duration::from_micros(2_500));
+/// After a batch with at least this many urgent jobs, the writer pauses to let the next batch grow. Syncs and thread
+/// wake-ups cost CPU time, which a busy node lacks. With fewer jobs the pause only adds latency: at 16 calls in flight
+/// it reduced throughput by 4%.
+const BUSY_BATCH_JOBS: u32 = 32;
+/// Length of the pause after a busy batch. It is small compared with the latency at that load.
+const BUSY_BATCH_PAUSE: Duration = Duration::from_micros(100);
+/// How long an issuance record waits for others: the delay per other issuance in progress, and the maximum delay. Any
+/// other record ends the wait and shares the sync. Without this, the syncs of a mass renewal would take disk time from
+/// encryption (ADR 0019).
+const ISSUANCE_DELAY: (Duration, Duration) = (Duration::from_micros(25), Duration::from_micros(2_500));
 
-/// What a caller learns when its records are durable: the number of the first of them.
-pub(super) type Done = oneshot::Sender<Result<u64, AuditUnavailable>>;
+/// Tells a caller that its records are durable, with the index of the first.
+pub(super) type CompletionSender = oneshot::Sender<Result<u64, AuditUnavailable>>;
 
-/// Something to make durable.
+/// Records to be made durable.
 pub(super) enum Job {
-    /// An event of this node, which gets the next number.
-    Event(Box<Event>, Done),
-    /// Leaves made in `apply`, which have their numbers; those that are there already are passed over.
-    Leaves(u64, Vec<Vec<u8>>, Done),
+    /// An event of this node, which is assigned the next index.
+    Event(Box<Event>, CompletionSender),
+    /// Leaves produced by `apply`, with the index of the first. Leaves that are already stored are skipped.
+    Leaves(u64, Vec<Vec<u8>>, CompletionSender),
 }
 
 impl Job {
-    /// Whether somebody waits who has not come ahead of time.
+    /// Returns true unless the job is an issuance record. Agents renew ahead of time, so those can wait.
     pub(super) fn is_urgent(&self) -> bool {
-        !matches!(self, Self::Event(event, _) if event.action.is_order())
+        !matches!(self, Self::Event(event, _) if event.action.is_issuance())
     }
 }
 
-/// What a sync has made durable.
-pub(super) struct Synced<'a> {
-    /// The log's size before.
+/// The records that one sync made durable.
+pub(super) struct SyncedBatch<'a> {
+    /// The log's size before the sync.
     pub(super) before: u64,
-    /// And now.
+    /// The log's size after the sync.
     pub(super) after: u64,
-    /// The events among it, in order; a log holds either events or leaves, so the first is number `before`.
+    /// The synced events, in order. A log receives either events or leaves, so the first event has index `before`.
     pub(super) events: &'a [Event],
 }
 
@@ -70,36 +73,36 @@ pub(super) struct Writer {
     len: u64,
     segment_bytes: u64,
     reserve: Arc<Reserve>,
-    /// Orders under way that will have a record here.
-    orders: Arc<AtomicU32>,
-    /// For how long their records wait, as above.
-    orders_wait: (Duration, Duration),
-    /// Why nothing is recorded any more.
-    broken: Option<String>,
-    /// Set together with `broken`, for other threads.
+    /// Number of issuances in progress whose records will be written to this log.
+    pending_issuances: Arc<AtomicU32>,
+    /// The batching delay for issuance records; see `ISSUANCE_DELAY`.
+    issuance_delay: (Duration, Duration),
+    /// The reason why the log is disabled, if it is.
+    failure: Option<String>,
+    /// Set together with `failure`, for other threads.
     failed: Arc<AtomicBool>,
 }
 
-/// Records on their way to the disk.
+/// Records that are written and synced together.
 struct Batch {
     tail: Tail,
     synced: u64,
     bytes: Vec<u8>,
-    waiting: Vec<(Done, u64)>,
+    waiters: Vec<(CompletionSender, u64)>,
     events: Vec<Event>,
-    /// How many wait for it who have ordered no certificate.
+    /// Number of jobs in the batch that are not issuance records.
     urgent: u32,
 }
 
 impl Batch {
     fn is_full(&self) -> bool {
-        self.waiting.len() >= AUDIT_BATCH_MAX || self.bytes.len() >= AUDIT_BATCH_BYTES
+        self.waiters.len() >= AUDIT_BATCH_MAX || self.bytes.len() >= AUDIT_BATCH_BYTES
     }
 }
 
 impl Writer {
-    pub(super) fn new(disk: Arc<dyn Disk>, reserve: Arc<Reserve>, recovered: Recovered) -> (Self, Arc<LogFiles>) {
-        let Recovered { files, tail, file, len, cut_bytes: _ } = recovered;
+    pub(super) fn new(disk: Arc<dyn Disk>, reserve: Arc<Reserve>, recovered: RecoveredLog) -> (Self, Arc<LogFiles>) {
+        let RecoveredLog { files, tail, file, len, truncated_bytes: _ } = recovered;
         let (log, files) = (files.log, Arc::new(files));
         let writer = Self {
             log,
@@ -110,17 +113,17 @@ impl Writer {
             len,
             segment_bytes: AUDIT_SEGMENT_BYTES,
             reserve,
-            orders: Arc::default(),
-            orders_wait: ORDERS_WAIT,
-            broken: None,
+            pending_issuances: Arc::default(),
+            issuance_delay: ISSUANCE_DELAY,
+            failure: None,
             failed: Arc::default(),
         };
         (writer, files)
     }
 
-    /// To be counted up and down by whoever knows of orders before their records are made.
-    pub(super) fn orders(&self) -> Arc<AtomicU32> {
-        Arc::clone(&self.orders)
+    /// Returns the counter of issuances in progress, which callers update before the records are created.
+    pub(super) fn pending_issuances(&self) -> Arc<AtomicU32> {
+        Arc::clone(&self.pending_issuances)
     }
 
     /// A flag that is set once this writer accepts no more records.
@@ -128,84 +131,84 @@ impl Writer {
         Arc::clone(&self.failed)
     }
 
-    /// Begins a new file after fewer bytes.
+    /// Overrides the size at which a new segment is started.
     #[cfg(test)]
     pub(super) fn with_segment_bytes(self, segment_bytes: u64) -> Self {
         Self { segment_bytes, ..self }
     }
 
-    /// Lets the records of orders wait for that long, however few there are.
+    /// Overrides the batching delay for issuance records, both per issuance and in total.
     #[cfg(test)]
-    pub(super) fn with_orders_waiting(self, length: Duration) -> Self {
-        Self { orders_wait: (length, length), ..self }
+    pub(super) fn with_issuance_delay(self, delay: Duration) -> Self {
+        Self { issuance_delay: (delay, delay), ..self }
     }
 
-    /// The durable head.
+    /// Returns the durable head.
     pub(super) fn head(&self) -> Head {
         self.tail.frontier.head(self.log)
     }
 
-    /// Works until every sender is gone. `head` moves after each sync; `after_sync` is then told, and
-    /// must not block.
+    /// Processes jobs until all senders are dropped. After each sync, updates `head` and calls `after_sync`, which must
+    /// not block.
     pub(super) fn run(
         mut self,
         mut jobs: mpsc::Receiver<Job>,
         head: &watch::Sender<Head>,
-        mut after_sync: impl FnMut(Synced<'_>),
+        mut after_sync: impl FnMut(SyncedBatch<'_>),
     ) {
-        let waker = round::waker();
-        while let Some(job) = next(&mut jobs, &waker) {
-            let mut batch = self.begin();
+        let waker = wake_batch::waker();
+        while let Some(job) = next_job(&mut jobs, &waker) {
+            let mut batch = self.new_batch();
             let before = batch.synced;
             self.stage(&mut batch, job);
-            self.gather(&mut batch, &mut jobs);
+            self.fill_batch(&mut batch, &mut jobs);
             let (events, urgent) = (std::mem::take(&mut batch.events), batch.urgent);
-            let (waiting, result) = self.commit(batch);
+            let (waiters, result) = self.commit(batch);
             if result.is_ok() {
                 head.send_replace(self.head());
-                after_sync(Synced { before, after: self.tail.frontier.size(), events: &events });
+                after_sync(SyncedBatch { before, after: self.tail.frontier.size(), events: &events });
             }
-            for (done, first) in waiting {
-                // A caller that has gone away is not owed an answer; its record stays.
+            for (done, first) in waiters {
+                // The caller may have stopped waiting. Its record stays in the log.
                 let _ = done.send(result.clone().map(|()| first));
             }
-            if urgent >= MANY {
-                std::thread::sleep(GATHERING);
+            if urgent >= BUSY_BATCH_JOBS {
+                std::thread::sleep(BUSY_BATCH_PAUSE);
             }
         }
-        self.give_room_back();
+        self.trim_preallocation();
     }
 
-    /// Takes what waits, and as long as those are orders what else comes meanwhile.
-    fn gather(&self, batch: &mut Batch, jobs: &mut mpsc::Receiver<Job>) {
-        let (each, most) = self.orders_wait;
-        let others = self.orders.load(Ordering::Relaxed).saturating_sub(1);
-        let (began, patience) = (Instant::now(), each.saturating_mul(others).min(most));
+    /// Drains the queue into `batch`. While the batch holds only issuance records, waits briefly for more.
+    fn fill_batch(&self, batch: &mut Batch, jobs: &mut mpsc::Receiver<Job>) {
+        let (per_issuance, max_delay) = self.issuance_delay;
+        let others = self.pending_issuances.load(Ordering::Relaxed).saturating_sub(1);
+        let (started, delay) = (Instant::now(), per_issuance.saturating_mul(others).min(max_delay));
         loop {
             while !batch.is_full() {
                 let Ok(job) = jobs.try_recv() else { break };
                 self.stage(batch, job);
             }
-            let left = patience.saturating_sub(began.elapsed());
-            if batch.urgent > 0 || batch.is_full() || left.is_zero() || jobs.is_closed() {
+            let remaining = delay.saturating_sub(started.elapsed());
+            if batch.urgent > 0 || batch.is_full() || remaining.is_zero() || jobs.is_closed() {
                 return;
             }
-            // Whoever hands in something else ends it.
-            std::thread::park_timeout(left);
+            // Submitting an urgent job unparks this thread.
+            std::thread::park_timeout(remaining);
         }
     }
 
-    /// Of a file that gets no more records. If it fails, zeros stay there that nobody minds.
-    fn give_room_back(&mut self) {
-        if self.broken.is_none() {
-            let _ = self.file.cut(self.len);
+    /// Trims the preallocated zeros from a segment that gets no more records. A failure is harmless.
+    fn trim_preallocation(&mut self) {
+        if self.failure.is_none() {
+            let _ = self.file.truncate(self.len);
         }
     }
 
-    fn begin(&self) -> Batch {
+    fn new_batch(&self) -> Batch {
         let tail = self.tail.clone();
-        let (synced, bytes, waiting, events) = (tail.frontier.size(), Vec::new(), Vec::new(), Vec::new());
-        Batch { tail, synced, bytes, waiting, events, urgent: 0 }
+        let (synced, bytes, waiters, events) = (tail.frontier.size(), Vec::new(), Vec::new(), Vec::new());
+        Batch { tail, synced, bytes, waiters, events, urgent: 0 }
     }
 
     fn stage(&self, batch: &mut Batch, job: Job) {
@@ -216,11 +219,11 @@ impl Writer {
                 let record = event.into_record(self.log, index);
                 batch.tail.push(batch.synced, &record.to_leaf(), &mut batch.bytes);
                 batch.events.push(record.event);
-                batch.waiting.push((done, index));
+                batch.waiters.push((done, index));
             }
             Job::Leaves(first, leaves, done) => match self.stage_leaves(batch, first, &leaves) {
-                Ok(()) => batch.waiting.push((done, first)),
-                Err(refused) => drop(done.send(Err(refused))),
+                Ok(()) => batch.waiters.push((done, first)),
+                Err(error) => drop(done.send(Err(error))),
             },
         }
     }
@@ -228,24 +231,25 @@ impl Writer {
     fn stage_leaves(&self, batch: &mut Batch, first: u64, leaves: &[Vec<u8>]) -> Result<(), AuditUnavailable> {
         let size = batch.tail.frontier.size();
         if first > size {
-            return Err(self.refusal(format!(
-                "record {first} was handed in where {size} is next: fetch those between from a peer"
+            return Err(self.unavailable(format!(
+                "cannot append record {first} where {size} is next: fetch the missing records from a peer"
             )));
         }
         if leaves.iter().any(|leaf| leaf.is_empty() || leaf.len() > AUDIT_LEAF_BYTES_MAX) {
-            return Err(self.refusal(format!("a leaf from record {first} on is empty or too long")));
+            return Err(self
+                .unavailable(format!("the leaves starting at record {first} include one that is empty or too long")));
         }
-        let held = usize::try_from(size - first).unwrap_or(usize::MAX);
-        for leaf in leaves.iter().skip(held) {
+        let already_stored = usize::try_from(size - first).unwrap_or(usize::MAX);
+        for leaf in leaves.iter().skip(already_stored) {
             batch.tail.push(batch.synced, leaf, &mut batch.bytes);
         }
         Ok(())
     }
 
-    fn commit(&mut self, batch: Batch) -> (Vec<(Done, u64)>, Result<(), AuditUnavailable>) {
-        let Batch { tail, synced: _, bytes, waiting, events: _, urgent: _ } = batch;
-        let result = match &self.broken {
-            Some(why) => Err(self.refusal(why.clone())),
+    fn commit(&mut self, batch: Batch) -> (Vec<(CompletionSender, u64)>, Result<(), AuditUnavailable>) {
+        let Batch { tail, synced: _, bytes, waiters, events: _, urgent: _ } = batch;
+        let result = match &self.failure {
+            Some(reason) => Err(self.unavailable(reason.clone())),
             // Replayed leaves are durable already.
             None if bytes.is_empty() => Ok(()),
             None => self.write(&bytes),
@@ -253,46 +257,48 @@ impl Writer {
         if result.is_ok() && !bytes.is_empty() {
             self.tail = tail;
             self.len += bytes.len() as u64;
-            self.roll();
+            self.rotate_segment();
             self.reserve.refill();
         }
-        (waiting, result)
+        (waiters, result)
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), AuditUnavailable> {
         while let Err(error) = self.file.append(bytes) {
-            let why = format!("write failed: {error}");
-            if let Err(error) = self.file.cut(self.len) {
-                return Err(self.end(format!("{why}, and what was written could not be cut off: {error}")));
+            let reason = format!("write failed: {error}");
+            if let Err(error) = self.file.truncate(self.len) {
+                return Err(self.disable(format!("{reason}, and the partial write could not be truncated: {error}")));
             }
-            // Each round takes from the reserve, so there is a last one.
-            if error.kind() != ErrorKind::StorageFull || !self.reserve.give(bytes.len() as u64) {
-                return Err(self.refusal(why));
+            // Each retry shrinks the reserve, so the loop terminates.
+            if error.kind() != ErrorKind::StorageFull || !self.reserve.release(bytes.len() as u64) {
+                return Err(self.unavailable(reason));
             }
         }
         self.file
             .sync()
-            .map_err(|error| self.end(format!("sync failed: {error}; restart the node when the disk is well")))
+            .map_err(|error| self.disable(format!("sync failed: {error}; fix the disk and restart the node")))
     }
 
-    /// Begins the next file when this one is long. When that fails, this one simply grows until it succeeds.
-    fn roll(&mut self) {
+    /// Starts a new segment once the current one is full. If that fails, the current one keeps growing until a later
+    /// attempt succeeds.
+    fn rotate_segment(&mut self) {
         if self.len < self.segment_bytes {
             return;
         }
-        match begin_file(&*self.disk, &self.files.dir, self.log, &self.tail) {
+        match create_segment(&*self.disk, &self.files.dir, self.log, &self.tail) {
             Ok((file, len)) => {
-                self.give_room_back();
+                self.trim_preallocation();
                 self.files.push(self.tail.frontier.size());
                 (self.file, self.len) = (file, len);
             }
             Err(error) => {
-                tracing::warn!(log = %self.log, %error, "the next audit log file could not be begun; this one goes on");
-                // A file that has its name but perhaps not durably would contradict what is appended here from now on.
-                let path = super::files::path_of(&self.files.dir, self.tail.frontier.size());
+                tracing::warn!(log = %self.log, %error, "cannot create the next audit log segment; continuing with the current one");
+                // The new segment may already have been renamed into place. It would conflict with records appended to
+                // the current one.
+                let path = super::files::segment_path(&self.files.dir, self.tail.frontier.size());
                 match std::fs::remove_file(&path) {
                     Err(error) if error.kind() != ErrorKind::NotFound => {
-                        self.end(format!("`{}` could not be removed: {error}", path.display()));
+                        self.disable(format!("cannot remove `{}`: {error}", path.display()));
                     }
                     _ => {}
                 }
@@ -300,20 +306,20 @@ impl Writer {
         }
     }
 
-    fn end(&mut self, why: String) -> AuditUnavailable {
-        tracing::error!(log = %self.log, why, "the audit log takes no more records");
-        self.broken = Some(why.clone());
+    fn disable(&mut self, reason: String) -> AuditUnavailable {
+        tracing::error!(log = %self.log, reason, "the audit log has failed and accepts no more records");
+        self.failure = Some(reason.clone());
         self.failed.store(true, Ordering::Relaxed);
-        self.refusal(why)
+        self.unavailable(reason)
     }
 
-    fn refusal(&self, why: String) -> AuditUnavailable {
-        AuditUnavailable { log: self.log, why }
+    fn unavailable(&self, reason: String) -> AuditUnavailable {
+        AuditUnavailable { log: self.log, reason }
     }
 }
 
 /// Waits for a job; none when every sender is gone. `waker` unparks this thread.
-fn next(jobs: &mut mpsc::Receiver<Job>, waker: &Waker) -> Option<Job> {
+fn next_job(jobs: &mut mpsc::Receiver<Job>, waker: &Waker) -> Option<Job> {
     loop {
         match jobs.poll_recv(&mut Context::from_waker(waker)) {
             Poll::Ready(job) => return job,

@@ -1,76 +1,78 @@
-//! Why a backup is not what it should be, or could not be made or used.
+//! Errors from creating, verifying and restoring backups.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crypto::recipients::NotOpened;
+use crypto::recipients::AgeDecryptError;
 use types::{Refusal, SpkiHash, Time};
 
-/// A backup cannot be read, relied on or restored.
+/// An error reading, verifying or restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The disk refuses.
+    /// A file operation failed.
     #[error("`{}`: {source}", path.display())]
     Io {
-        /// Which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// No backup of a version that this build knows.
-    #[error("`{}` is not a backup of version 1", path.display())]
+    /// The file is not a backup in a supported format version.
+    #[error("`{}` is not a version 1 backup", path.display())]
     NotABackup {
-        /// Which file.
+        /// The file.
         path: PathBuf,
     },
-    /// Cut, changed, or signed by somebody else than it says.
+    /// The backup is truncated, modified, or not signed by the key that it names.
     #[error("the backup is damaged: {0}")]
     Damaged(String),
-    /// None of the identities is a recipient.
-    #[error("none of the identities opens the backup; it is sealed to {}", recipients.join(", "))]
+    /// None of the given backup keys matches a recipient.
+    #[error("none of the given backup keys can decrypt the backup; it is encrypted to {}", recipients.join(", "))]
     NoIdentity {
-        /// To whom it is sealed.
+        /// The recipients that the backup is encrypted to.
         recipients: Vec<String>,
     },
-    /// It is of another cluster than the one that is pinned.
-    #[error("the backup is signed by cluster key {found}, the identity belongs to the cluster of key {pinned}")]
+    /// The backup is not signed by the pinned cluster key.
+    #[error(
+        "the backup is from another cluster: it is signed by cluster key {found}, but the pinned cluster key is {pinned}"
+    )]
     OtherCluster {
-        /// Who signed it.
+        /// Hash of the key that signed the backup.
         found: SpkiHash,
-        /// Who was expected.
+        /// Hash of the expected key.
         pinned: SpkiHash,
     },
-    /// A later build made it.
-    #[error("the backup is of version {found} of the state machine, this build knows those up to {known}")]
-    Newer {
-        /// Its version.
+    /// The backup was created by a newer build.
+    #[error("the backup has state machine version {found}, but this build supports only versions up to {supported}")]
+    UnsupportedVersion {
+        /// The backup's state machine version.
         found: u32,
-        /// The newest that is known.
-        known: u32,
+        /// The newest version that this build supports.
+        supported: u32,
     },
-    /// The data folder is in use or not empty.
+    /// The data directory is not empty.
     #[error("`{}` is not empty: restore the backup into a directory that is empty or does not exist", path.display())]
     NotEmpty {
-        /// Which folder.
+        /// The data directory.
         path: PathBuf,
     },
-    /// A ledger that says nothing of this cluster.
+    /// A revocation journal is invalid from its first line or belongs to another cluster.
     #[error("`{}`: {source}", path.display())]
-    Ledger {
-        /// Which file.
+    Journal {
+        /// The journal file.
         path: PathBuf,
-        /// Why.
-        source: audit::LedgerError,
+        /// The underlying error.
+        source: audit::JournalError,
     },
-    /// This machine's clock cannot be right.
-    #[error("the clock of this machine says {}, which is {why}: state time would go on from it", now.to_rfc3339())]
+    /// This machine's clock is implausible.
+    #[error("this machine's clock reads {}, which is {reason}: cluster time would continue from this value", now.to_rfc3339())]
     Clock {
-        /// What it says.
+        /// The clock's current time.
         now: Time,
-        /// How it is wrong.
-        why: String,
+        /// How the clock is wrong.
+        reason: String,
     },
-    /// What the settings lack.
+    /// The settings are incomplete or inconsistent.
     #[error("{0}")]
     Settings(String),
     /// A recovery was refused; nothing was changed.
@@ -82,28 +84,28 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    pub(super) fn io(path: &Path) -> impl Fn(io::Error) -> Self {
+    pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Self {
         move |source| Self::Io { path: path.to_owned(), source }
     }
 
-    /// An error while the content is read: what is cut or changed shows as one of these.
-    pub(super) fn content(path: &Path) -> impl Fn(io::Error) -> Self {
+    /// Maps an error from reading the backup's content. Errors caused by truncation or corruption become `Damaged`.
+    pub(crate) fn from_read(path: &Path) -> impl Fn(io::Error) -> Self {
         move |source| match source.kind() {
-            io::ErrorKind::UnexpectedEof => Self::Damaged("it ends too early".to_owned()),
+            io::ErrorKind::UnexpectedEof => Self::Damaged("unexpected end of file".to_owned()),
             io::ErrorKind::InvalidData | io::ErrorKind::Other => Self::Damaged(source.to_string()),
             _ => Self::Io { path: path.to_owned(), source },
         }
     }
 
-    pub(super) fn not_opened(error: NotOpened, recipients: &[String], path: &Path) -> Self {
+    pub(crate) fn from_decrypt(error: AgeDecryptError, recipients: &[String], path: &Path) -> Self {
         match error {
-            NotOpened::NoIdentity => Self::NoIdentity { recipients: recipients.to_vec() },
-            NotOpened::Header => Self::Damaged("its body does not begin as a sealed stream does".to_owned()),
-            NotOpened::Io(source) => Self::content(path)(source),
+            AgeDecryptError::NoMatchingIdentity => Self::NoIdentity { recipients: recipients.to_vec() },
+            AgeDecryptError::Header => Self::Damaged("the encrypted body has an invalid header".to_owned()),
+            AgeDecryptError::Io(source) => Self::from_read(path)(source),
         }
     }
 
-    /// Whether the backup is to blame, and not the disk or whoever asks.
+    /// Returns true if the backup itself is invalid, as opposed to an I/O or usage error.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::NotABackup { .. } | Self::Damaged(_))

@@ -1,24 +1,25 @@
-//! Doors for `fuzz/` to backups: what is around them can be made to hold, so that what is inside is reached. Only with `--cfg fuzzing`.
+//! Fuzzing entry points for backups. They wrap fuzzed data in valid outer layers so that the inner parsers are reached.
+//! Compiled only with `--cfg fuzzing`.
 
-use crypto::recipients::{Identity, Recipient, seal};
+use crypto::recipients::{Identity, Recipient, encrypt};
 use crypto::sign::P256Signer;
 use std::io::Write as _;
 
 use super::manifest::Manifest;
-use super::{END, MAGIC, SIGNATURE_BYTES_MAX, statement};
+use super::{END_MAGIC, MAGIC, SIGNATURE_BYTES_MAX, signed_message};
 
-/// A manifest, written again.
+/// Parses a manifest and re-encodes it.
 #[must_use]
 pub fn manifest(bytes: &[u8]) -> Option<Vec<u8>> {
     Manifest::parse(bytes).ok().and_then(|manifest| manifest.to_bytes().ok())
 }
 
-/// A manifest of a cluster whose key is that one.
+/// Builds a manifest for a cluster whose cluster key is `key`.
 #[must_use]
 pub fn write_manifest(key: &P256Signer, recipient: &Recipient) -> Vec<u8> {
     let manifest = Manifest {
         cluster_id: "01".repeat(16),
-        trust_domain: types::TrustDomain::parse("example.org").expect("a name"),
+        trust_domain: types::TrustDomain::parse("example.org").expect("valid name"),
         generation: 1,
         cluster_spki: super::hex(&key.spki_der()),
         index: 7,
@@ -37,24 +38,24 @@ pub fn write_manifest(key: &P256Signer, recipient: &Recipient) -> Vec<u8> {
     manifest.to_bytes().expect("encodes")
 }
 
-/// A backup with that manifest and that body, signed by that key.
+/// Builds a backup from `manifest` and `body`, signed by `key`.
 #[must_use]
 pub fn signed(manifest: &[u8], body: &[u8], key: &P256Signer) -> Vec<u8> {
     let front = [&MAGIC[..], &(manifest.len() as u32).to_be_bytes(), manifest].concat();
     let digests = [crypto::hash::sha256(&front), crypto::hash::sha256(body)].concat();
     let hashes = [&digests[..], &(body.len() as u64).to_be_bytes()].concat();
-    let mut signature = key.sign(&statement(&hashes));
+    let mut signature = key.sign(&signed_message(&hashes));
     let length = signature.len() as u8;
     signature.resize(SIGNATURE_BYTES_MAX, 0);
-    [&front[..], body, &hashes, &[length], &signature, &END].concat()
+    [&front[..], body, &hashes, &[length], &signature, &END_MAGIC].concat()
 }
 
-/// A backup whose sealed body is a head with these bytes and then `rest`, as it stands.
+/// Builds a backup whose encrypted body is a head section that contains `head`, followed by `rest` unchanged.
 #[must_use]
 pub fn sealed(manifest: &[u8], head: &[u8], rest: &[u8], key: &P256Signer, identity: &Identity) -> Vec<u8> {
     let front = [&MAGIC[..], &(manifest.len() as u32).to_be_bytes(), manifest].concat();
     let head = [&crypto::hash::sha256(&front)[..], head].concat();
-    let mut sealing = seal(&[identity.recipient()], Vec::new()).expect("seals");
+    let mut sealing = encrypt(&[identity.recipient()], Vec::new()).expect("seals");
     for part in [&(head.len() as u32).to_be_bytes()[..], &head, &[0; 4], rest] {
         sealing.write_all(part).expect("seals");
     }

@@ -1,4 +1,4 @@
-//! What a backup says of itself to whoever has no identity (docs/spec/backup.md §2).
+//! The backup manifest, which can be read without a backup key (docs/spec/backup.md §2).
 
 use crypto::recipients::{RECIPIENTS_MAX, Recipient};
 use serde::{Deserialize, Serialize};
@@ -9,51 +9,56 @@ use types::{ClusterId, NodeId, SpkiHash, Time, TrustDomain};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// Whose it is, in hexadecimal.
+    /// The cluster ID, in hexadecimal.
     pub cluster_id: String,
-    /// The cluster's SPIFFE IDs are made in it.
+    /// The cluster's SPIFFE trust domain.
     pub trust_domain: TrustDomain,
-    /// Which life of the cluster.
+    /// The cluster's generation.
     pub generation: u64,
     /// DER SubjectPublicKeyInfo of the cluster key, in hexadecimal.
     pub cluster_spki: String,
-    /// The last entry that it holds.
+    /// Index of the last log entry in the backup.
     pub index: u64,
-    /// The term in which its maker was then.
+    /// The Raft term of the creating node at the time of the backup.
     pub term: u64,
-    /// State time of that entry, in milliseconds since the Unix epoch.
+    /// Cluster time of the last entry, in milliseconds since the Unix epoch.
     pub state_time_ms: u64,
-    /// The maker's clock, in milliseconds since the Unix epoch.
+    /// Creation time by the creating node's clock, in milliseconds since the Unix epoch.
     pub created_time_ms: u64,
-    /// The node that made it.
+    /// ID of the node that created the backup.
     pub node: u64,
     /// Version of the state machine.
     pub state_version: u32,
-    /// Epochs of the root keys in it, ascending.
+    /// Epochs of the root keys in the backup, ascending.
     pub root_epochs: Vec<u32>,
-    /// How many namespaces it holds.
+    /// Number of namespaces.
     pub namespaces: u64,
-    /// How many keys.
+    /// Number of keys.
     pub keys: u64,
-    /// How many records of the cluster's audit log.
+    /// Number of records in the cluster audit log.
     pub audit_leaves: u64,
-    /// To whom it is sealed.
+    /// The recipients that the backup is encrypted to.
     pub recipients: Vec<String>,
-    /// Version of the program that made it.
+    /// Version of the program that created the backup.
     pub build: String,
 }
 
-/// Who makes a backup, and when.
+/// The node that creates a backup, with its term and clock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Maker {
-    pub(super) node: NodeId,
-    pub(super) term: u64,
-    pub(super) now: Time,
+pub(crate) struct BackupOrigin {
+    pub(crate) node: NodeId,
+    pub(crate) term: u64,
+    pub(crate) now: Time,
 }
 
 impl Manifest {
-    /// The manifest of a backup of that state; none before there is a cluster.
-    pub(super) fn of(state: &State, maker: Maker, root_epochs: Vec<u32>, recipients: &[Recipient]) -> Option<Self> {
+    /// Builds the manifest for a backup of `state`. Returns `None` if the cluster is not initialized.
+    pub(crate) fn from_state(
+        state: &State,
+        origin: BackupOrigin,
+        root_epochs: Vec<u32>,
+        recipients: &[Recipient],
+    ) -> Option<Self> {
         let row = state.cluster()?;
         Some(Self {
             cluster_id: row.id.to_hex(),
@@ -61,10 +66,10 @@ impl Manifest {
             generation: row.generation.get(),
             cluster_spki: hex(&row.spki),
             index: state.index(),
-            term: maker.term,
+            term: origin.term,
             state_time_ms: state.time().0,
-            created_time_ms: maker.now.0,
-            node: maker.node.0,
+            created_time_ms: origin.now.0,
+            node: origin.node.0,
             state_version: state.version(),
             root_epochs,
             namespaces: state.namespaces().count() as u64,
@@ -75,39 +80,39 @@ impl Manifest {
         })
     }
 
-    /// The bytes that stand in the file.
-    pub(super) fn to_bytes(&self) -> std::io::Result<Vec<u8>> {
+    /// Encodes the manifest as it is stored in the file.
+    pub(crate) fn to_bytes(&self) -> std::io::Result<Vec<u8>> {
         serde_json::to_vec_pretty(self).map_err(std::io::Error::other)
     }
 
-    /// Reads it, and refuses what no node writes.
-    pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let read: Self = serde_json::from_slice(bytes).map_err(|error| format!("its manifest: {error}"))?;
-        if read.cluster().is_none() {
-            return Err("its manifest names no cluster".to_owned());
+    /// Parses and validates a manifest.
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let manifest: Self = serde_json::from_slice(bytes).map_err(|error| format!("invalid manifest: {error}"))?;
+        if manifest.cluster().is_none() {
+            return Err("the manifest has an invalid cluster ID".to_owned());
         }
-        let sealed_to = read.recipients.len();
-        let known = read.recipients.iter().all(|text| Recipient::parse(text).is_ok());
-        if !known || !(1..=RECIPIENTS_MAX).contains(&sealed_to) {
-            return Err("its manifest names recipients that are none".to_owned());
+        let recipient_count = manifest.recipients.len();
+        let all_valid = manifest.recipients.iter().all(|text| Recipient::parse(text).is_ok());
+        if !all_valid || !(1..=RECIPIENTS_MAX).contains(&recipient_count) {
+            return Err("the manifest has an invalid recipient list".to_owned());
         }
-        Ok(read)
+        Ok(manifest)
     }
 
-    /// The cluster.
+    /// Returns the cluster ID, or `None` if it is malformed.
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterId> {
         ClusterId::from_hex(&self.cluster_id)
     }
 
-    /// The hash of the cluster key: what operators' identities pin.
+    /// Returns the hash of the cluster key, which operators' credentials pin.
     #[must_use]
     pub fn cluster_key_hash(&self) -> Option<SpkiHash> {
         Some(ca::spki_hash(&self.spki()?))
     }
 
-    /// The cluster key's public half, DER.
-    pub(super) fn spki(&self) -> Option<Vec<u8>> {
+    /// Returns the cluster's public key as a DER SubjectPublicKeyInfo.
+    pub(crate) fn spki(&self) -> Option<Vec<u8>> {
         let text = self.cluster_spki.as_bytes();
         if !text.len().is_multiple_of(2) {
             return None;
@@ -121,7 +126,7 @@ impl Manifest {
     }
 }
 
-/// Lower-case hexadecimal.
+/// Encodes bytes as lowercase hexadecimal.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,57 +1,54 @@
-//! Backups: the cluster at one log index, sealed to recipients that are not in it (docs/spec/backup.md).
+//! Backups: the cluster's state at one log index, encrypted to keys that are held outside the cluster
+//! (docs/spec/backup.md).
 //!
-//! `making` takes one from an open node, `schedule` does so by itself and `store` keeps the folder; `read`, `verify` and
-//! [`mod@restore`] need neither a node nor a network. `write` and `read` are the format. Nothing here decides who may make
-//! one.
+//! `create` takes a backup on an unsealed node, `schedule` does so periodically, and `store` manages the backup
+//! directory. `write` and `read` implement the file format. `read`, `verify` and [`mod@restore`] need neither a node
+//! nor a network. Authorization is not handled here.
 
 mod error;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
-mod ledgers;
-pub(crate) mod making;
-mod manifest;
-mod probe;
+pub(crate) mod journals;
+pub(crate) mod manifest;
+pub(crate) mod probe;
 mod read;
-pub mod recover;
-pub mod restore;
-pub(crate) mod schedule;
 mod section;
-pub(crate) mod staging;
 pub(crate) mod store;
-mod verify;
-mod write;
+pub(crate) mod verify;
+pub(crate) mod write;
 
+pub(crate) mod revocation_journal;
 #[cfg(test)]
 mod tests;
 
 use crypto::LockedSecret;
 
 pub use error::BackupError;
-pub use ledgers::{Accounting, HeldLedger};
+pub use journals::{JournalReport, Reconciliation};
 pub use manifest::Manifest;
 pub(crate) use manifest::hex;
-pub use read::{Inspected, inspect};
-pub use store::{Kept, list};
-pub use verify::{Verified, verify};
+pub use read::{InspectedBackup, inspect};
+pub use store::{StoredBackup, list};
+pub use verify::{VerifiedBackup, verify};
 
-/// What every backup begins with; the last byte is the version.
+/// The first bytes of every backup. The last of them is the format version.
 const MAGIC: [u8; 8] = *b"CHYBKUP\x01";
-/// What every backup ends with.
-const END: [u8; 8] = *b"CHYBEND\x01";
-/// Longest manifest.
+/// The last bytes of every backup.
+const END_MAGIC: [u8; 8] = *b"CHYBEND\x01";
+/// Maximum length of the manifest.
 const MANIFEST_BYTES_MAX: u32 = 1 << 16;
-/// Room for the signature: a DER signature of P-256 has at most 72 bytes.
+/// Size of the signature field. A DER-encoded P-256 signature has at most 72 bytes.
 const SIGNATURE_BYTES_MAX: usize = 80;
-/// Two hashes, the body's length, the signature and its length, the end.
-const SEAL_BYTES: usize = 32 + 32 + 8 + 1 + SIGNATURE_BYTES_MAX + 8;
+/// Length of the trailer: two hashes, the body length, the signature with its length, and the end marker.
+const TRAILER_BYTES: usize = 32 + 32 + 8 + 1 + SIGNATURE_BYTES_MAX + 8;
 
-/// A root key and the epoch that namespaces' keys name it by.
-struct RootKey {
-    epoch: u32,
-    key: LockedSecret,
+/// A root key and the epoch by which wrapped namespace keys refer to it.
+pub(crate) struct RootKey {
+    pub(crate) epoch: u32,
+    pub(crate) key: LockedSecret,
 }
 
-/// What the cluster key signs.
-fn statement(hashes: &[u8]) -> Vec<u8> {
+/// Returns the message that the cluster key signs.
+fn signed_message(hashes: &[u8]) -> Vec<u8> {
     [b"chancery backup v1", hashes].concat()
 }

@@ -1,6 +1,8 @@
-//! The folder of backups that a node keeps: written whole or not at all, old ones gone only after the new one was read back.
+//! Manages a node's backup directory. Backups are written atomically, and old ones are deleted only after the new one
+//! was read back.
 //!
-//! What is no complete backup of this node is neither counted nor touched; one that this code was writing when it died is.
+//! Files other than this node's complete backups are neither counted nor modified, except for partial backups that this
+//! node left after a crash.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -10,147 +12,155 @@ use std::path::{Path, PathBuf};
 use types::Time;
 
 use super::manifest::Manifest;
-use super::read::peek;
+use super::read::read_manifest;
 use super::{BackupError, inspect};
 
-/// How the names of complete backups end.
-const COMPLETE: &str = "chybackup";
-/// How the name of one that is being written ends.
-const PARTIAL: &str = "chybackup-partial";
+/// File extension of a complete backup.
+const COMPLETE_EXTENSION: &str = "chybackup";
+/// File extension of a backup that is being written.
+const PARTIAL_EXTENSION: &str = "chybackup-partial";
 
-/// A complete backup in a folder.
+/// A complete backup file in a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Kept {
-    /// Its file name.
+pub struct StoredBackup {
+    /// The file name.
     pub name: String,
-    /// Bytes of the file.
+    /// File size in bytes.
     pub bytes: u64,
-    /// What it says of itself; none when that does not read.
+    /// The manifest, or `None` if it cannot be read.
     pub manifest: Option<Manifest>,
 }
 
-/// The backups of a folder, newest first by their names; blocks. Read no further than the manifest: whether a file is sound
-/// is [`inspect`]'s to say.
+/// Lists the backups in a directory, newest first by file name. Blocks. Reads only the manifests; use [`inspect`] to
+/// check integrity.
 ///
 /// # Errors
-/// When the folder cannot be read.
-pub fn list(folder: &Path) -> Result<Vec<Kept>, BackupError> {
-    Ok(newest_first(folder)?.into_iter().map(|name| look(folder, name)).collect())
+/// Fails if the directory cannot be read.
+pub fn list(dir: &Path) -> Result<Vec<StoredBackup>, BackupError> {
+    Ok(names_newest_first(dir)?.into_iter().map(|name| describe(dir, name)).collect())
 }
 
-/// Their names alone; blocks.
+/// Lists only the file names of the backups, newest first. Blocks.
 ///
 /// # Errors
-/// As [`list`].
-pub(crate) fn newest_first(folder: &Path) -> Result<Vec<String>, BackupError> {
-    let mut names = names(folder).map_err(BackupError::io(folder))?;
+/// Fails if the directory cannot be read.
+pub(crate) fn names_newest_first(dir: &Path) -> Result<Vec<String>, BackupError> {
+    let mut names = names(dir).map_err(BackupError::io(dir))?;
     names.reverse();
     Ok(names)
 }
 
-/// One of them; blocks. It may have gone since it was listed, for the folder is trimmed meanwhile: then nothing of it reads.
-pub(crate) fn look(folder: &Path, name: String) -> Kept {
-    let path = folder.join(&name);
-    let bytes = fs::metadata(&path).map_or(0, |found| found.len());
-    Kept { name, bytes, manifest: peek(&path).ok() }
+/// Reads the size and manifest of one backup. Blocks. If the file was pruned since it was listed, the size is 0 and
+/// there is no manifest.
+pub(crate) fn describe(dir: &Path, name: String) -> StoredBackup {
+    let path = dir.join(&name);
+    let bytes = fs::metadata(&path).map_or(0, |metadata| metadata.len());
+    StoredBackup { name, bytes, manifest: read_manifest(&path).ok() }
 }
 
-/// Writes a backup of that manifest into the folder and returns its name; blocks. `fill` writes it.
+/// Saves a backup in `dir` and returns its file name. `write_backup` produces the content. Blocks.
 ///
 /// # Errors
-/// When the disk refuses or what was written does not read back: nothing of it is left, and the old ones stay.
-pub(crate) fn keep(
-    folder: &Path,
+/// Fails on an I/O error or if the file cannot be read back. The partial file is then removed and older backups are
+/// kept.
+pub(crate) fn save(
+    dir: &Path,
     manifest: &Manifest,
-    fill: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    write_backup: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<String, BackupError> {
-    fs::create_dir_all(folder).map_err(BackupError::io(folder))?;
-    remove_partial(folder, manifest.node).map_err(BackupError::io(folder))?;
-    let name = name_of(manifest);
-    let partial = folder.join(&name).with_extension(PARTIAL);
-    let written = write_whole(folder, &name, &partial, manifest, fill);
-    if written.is_err() {
-        // What cannot be removed now is removed by the next attempt.
+    fs::create_dir_all(dir).map_err(BackupError::io(dir))?;
+    remove_partial(dir, manifest.node).map_err(BackupError::io(dir))?;
+    let name = backup_file_name(manifest);
+    let partial = dir.join(&name).with_extension(PARTIAL_EXTENSION);
+    let result = write_and_verify(dir, &name, &partial, manifest, write_backup);
+    if result.is_err() {
+        // Best effort: the next attempt removes any leftovers.
         let _ = fs::remove_file(&partial);
     }
-    written.map(|()| name)
+    result.map(|()| name)
 }
 
-fn write_whole(
-    folder: &Path,
+fn write_and_verify(
+    dir: &Path,
     name: &str,
     partial: &Path,
     manifest: &Manifest,
-    fill: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    write_backup: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> Result<(), BackupError> {
-    let failed = BackupError::io(partial);
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(partial).map_err(&failed)?;
+    let io_error = BackupError::io(partial);
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(partial).map_err(&io_error)?;
     let mut out = io::BufWriter::with_capacity(1 << 18, file);
-    fill(&mut out).map_err(&failed)?;
-    let file = out.into_inner().map_err(|error| failed(error.into_error()))?;
-    file.sync_all().map_err(&failed)?;
+    write_backup(&mut out).map_err(&io_error)?;
+    let file = out.into_inner().map_err(|error| io_error(error.into_error()))?;
+    file.sync_all().map_err(&io_error)?;
     if inspect(partial, &mut |_| {})?.manifest != *manifest {
-        return Err(BackupError::Damaged("what was written is not what reads back".to_owned()));
+        return Err(BackupError::Damaged("the manifest that was read back differs from the one written".to_owned()));
     }
-    fs::rename(partial, folder.join(name)).map_err(BackupError::io(folder))?;
-    sync(folder)
+    fs::rename(partial, dir.join(name)).map_err(BackupError::io(dir))?;
+    sync(dir)
 }
 
-/// Removes the oldest backups of the same node and cluster but the newest `keep`; says how many. Blocks. A file that does
-/// not read to its end is none, so it is neither counted nor removed.
+/// Deletes all but the newest `retain_count` intact backups of the node and cluster in `current`, and returns the
+/// number deleted. Blocks. A damaged file does not count toward `retain_count`, and is deleted only if it is older than
+/// all the backups that are kept.
 ///
 /// # Errors
-/// When the folder cannot be read or a file not removed.
-pub(crate) fn trim(folder: &Path, like: &Manifest, keep: usize) -> Result<usize, BackupError> {
-    let ours = |kept: &Kept| kept.manifest.as_ref().is_some_and(|manifest| is_alike(manifest, like));
-    let mut own: Vec<Kept> = list(folder)?.into_iter().filter(ours).collect();
-    own.sort_by_key(|kept| std::cmp::Reverse(created(kept)));
-    let mut sound = 0;
+/// Fails if the directory cannot be read or a file cannot be removed.
+pub(crate) fn prune(dir: &Path, current: &Manifest, retain_count: usize) -> Result<usize, BackupError> {
+    let is_own =
+        |backup: &StoredBackup| backup.manifest.as_ref().is_some_and(|manifest| has_same_origin(manifest, current));
+    let mut backups: Vec<StoredBackup> = list(dir)?.into_iter().filter(is_own).collect();
+    backups.sort_by_key(|backup| std::cmp::Reverse(created_ms(backup)));
+    let mut intact = 0;
     let mut surplus = Vec::new();
-    for kept in own {
-        if sound >= keep.max(1) {
-            surplus.push(kept);
-        } else if inspect(&folder.join(&kept.name), &mut |_| {}).is_ok() {
-            sound += 1;
+    for backup in backups {
+        if intact >= retain_count.max(1) {
+            surplus.push(backup);
+        } else if inspect(&dir.join(&backup.name), &mut |_| {}).is_ok() {
+            intact += 1;
         } else {
-            tracing::error!(name = kept.name, "a backup in the folder is damaged; it does not count");
+            tracing::error!(
+                name = backup.name,
+                "a backup in the backup directory is damaged and does not count toward retention"
+            );
         }
     }
-    for kept in &surplus {
-        fs::remove_file(folder.join(&kept.name)).map_err(BackupError::io(folder))?;
+    for backup in &surplus {
+        fs::remove_file(dir.join(&backup.name)).map_err(BackupError::io(dir))?;
     }
     if !surplus.is_empty() {
-        sync(folder)?;
+        sync(dir)?;
     }
     Ok(surplus.len())
 }
 
-/// When the newest backup of that node and cluster in the folder was made; blocks.
-pub(crate) fn newest(folder: &Path, cluster: &str, node: u64) -> Option<Time> {
-    let mine = |kept: &Kept| kept.manifest.as_ref().is_some_and(|m| m.cluster_id == cluster && m.node == node);
-    list(folder).ok()?.iter().filter(|kept| mine(kept)).map(|kept| Time(created(kept))).max()
+/// Returns the creation time of the newest backup of `node` and `cluster` in `dir`. Blocks.
+pub(crate) fn newest_time(dir: &Path, cluster: &str, node: u64) -> Option<Time> {
+    let is_own =
+        |backup: &StoredBackup| backup.manifest.as_ref().is_some_and(|m| m.cluster_id == cluster && m.node == node);
+    list(dir).ok()?.iter().filter(|backup| is_own(backup)).map(|backup| Time(created_ms(backup))).max()
 }
 
-fn is_alike(one: &Manifest, other: &Manifest) -> bool {
+fn has_same_origin(one: &Manifest, other: &Manifest) -> bool {
     one.cluster_id == other.cluster_id && one.node == other.node
 }
 
-fn created(kept: &Kept) -> u64 {
-    kept.manifest.as_ref().map_or(0, |manifest| manifest.created_time_ms)
+fn created_ms(backup: &StoredBackup) -> u64 {
+    backup.manifest.as_ref().map_or(0, |manifest| manifest.created_time_ms)
 }
 
-/// `chancery-20261122T231500.000Z-node-1.chybackup`: names sort by time.
-fn name_of(manifest: &Manifest) -> String {
+/// Returns a file name that sorts by time, such as `chancery-20261122T231500.000Z-node-1.chybackup`.
+fn backup_file_name(manifest: &Manifest) -> String {
     let time: String =
         Time(manifest.created_time_ms).to_rfc3339().chars().filter(|c| !matches!(c, '-' | ':')).collect();
-    format!("chancery-{time}-node-{}.{COMPLETE}", manifest.node)
+    format!("chancery-{time}-node-{}.{COMPLETE_EXTENSION}", manifest.node)
 }
 
-fn names(folder: &Path) -> io::Result<Vec<String>> {
+fn names(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == COMPLETE)
+        if path.extension().is_some_and(|extension| extension == COMPLETE_EXTENSION)
             && let Some(name) = path.file_name().and_then(|name| name.to_str())
         {
             names.push(name.to_owned());
@@ -160,18 +170,18 @@ fn names(folder: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// What this node was writing when it died. Another node may be writing into the same folder.
-fn remove_partial(folder: &Path, node: u64) -> io::Result<()> {
-    let end = format!("-node-{node}.{PARTIAL}");
-    for entry in fs::read_dir(folder)? {
+/// Removes partial backups that this node left after a crash. Other nodes may be writing to the same directory.
+fn remove_partial(dir: &Path, node: u64) -> io::Result<()> {
+    let suffix = format!("-node-{node}.{PARTIAL_EXTENSION}");
+    for entry in fs::read_dir(dir)? {
         let path: PathBuf = entry?.path();
-        if path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.ends_with(&end)) {
+        if path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.ends_with(&suffix)) {
             fs::remove_file(path)?;
         }
     }
     Ok(())
 }
 
-fn sync(folder: &Path) -> Result<(), BackupError> {
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(BackupError::io(folder))
+fn sync(dir: &Path) -> Result<(), BackupError> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(BackupError::io(dir))
 }

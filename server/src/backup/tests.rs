@@ -1,4 +1,4 @@
-//! A backup of a small cluster in memory: what is in it comes back, and every way in which it may be wrong is found.
+//! Tests backup, verification and restore with a small in-memory cluster.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,28 +6,29 @@ use std::path::{Path, PathBuf};
 use crypto::recipients::{Identity, Recipient};
 use crypto::sign::P256Signer;
 use crypto::{LockedSecret, SecretBytes};
-use kms::wrapping::UnderNamespace;
+use kms::wrapping::MaterialWrapContext;
 use state::{Command, Entry, NamespaceSettings, NodeInfo, Proposal, Reply, State};
 use types::{
     ClusterId, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, SpkiHash, Time,
     TrustDomain, limits,
 };
 
-use super::manifest::Maker;
+use super::manifest::BackupOrigin;
 use super::probe::{self, Probe};
-use super::restore::{self, Order, Step};
-use super::write::{Content, write};
-use super::{BackupError, END, MAGIC, Manifest, RootKey, inspect, store, verify};
-use crate::config::{Config, SealKind, Settings};
-use crate::keyring::{Keyring, WrappedKek};
-use crate::root::{FIRST_EPOCH as EPOCH, Root};
+use super::write::{BackupContent, write};
+use super::{BackupError, END_MAGIC, MAGIC, Manifest, RootKey, inspect, store, verify};
+use crate::common::config::{Config, SealKind, Settings};
+use crate::keystore::keyring::{Keyring, WrappedKek};
+use crate::keystore::root_key::{FIRST_EPOCH as EPOCH, Root};
+use crate::lifecycle::restore;
+use crate::lifecycle::restore::{RestoreOptions, Step};
 
 const CLUSTER: ClusterId = ClusterId([4; 16]);
 const START: Time = Time(1_800_000_000_000);
 const ROOT: [u8; 32] = [0xa5; 32];
 
-/// A cluster of one node, in memory.
-struct Small {
+/// An in-memory single-node cluster.
+struct TestCluster {
     state: State,
     keyring: Keyring,
     signer: P256Signer,
@@ -35,21 +36,24 @@ struct Small {
     identity: Identity,
 }
 
-impl Small {
-    /// Two namespaces, the first with a key of two versions, the other empty.
+impl TestCluster {
+    /// Creates two namespaces: one with a key that has two versions, and an empty one.
     fn new() -> Self {
         let signer = P256Signer::generate();
-        let keyring = Keyring::new(CLUSTER, [Root::of(EPOCH, LockedSecret::new(&ROOT).expect("locks"))]);
-        let mut small =
+        let keyring = Keyring::new(CLUSTER, [Root::from_locked(EPOCH, LockedSecret::new(&ROOT).expect("locks"))]);
+        let mut cluster =
             Self { state: State::new(), keyring, signer, leaves: Vec::new(), identity: Identity::generate() };
         let default = NamespaceName::default_namespace();
-        small.apply(
+        cluster.apply(
             Principal::LocalAdmin,
             Command::Init {
                 cluster: CLUSTER,
                 trust_domain: TrustDomain::parse("test.chancery").expect("parses"),
-                cluster_spki: small.signer.spki_der(),
-                cluster_key_wrapped: small.keyring.wrap_cluster_key(EPOCH, &small.signer.to_pkcs8()).expect("wraps"),
+                cluster_spki: cluster.signer.spki_der(),
+                cluster_key_wrapped: cluster
+                    .keyring
+                    .wrap_cluster_key(EPOCH, &cluster.signer.to_pkcs8())
+                    .expect("wraps"),
                 node: NodeId(1),
                 info: NodeInfo {
                     spki: SpkiHash([1; 32]),
@@ -59,47 +63,50 @@ impl Small {
                 },
                 operator: OperatorName::parse("root").expect("parses"),
                 operator_spki: SpkiHash([2; 32]),
-                operator_expires: START.after(limits::ENROLMENT_MAX),
-                namespace_kek_wrapped: small.keyring.draw_namespace_key(EPOCH, &default).expect("draws"),
+                operator_expires: START.after(limits::ENROLLMENT_TTL_MAX),
+                namespace_kek_wrapped: cluster.keyring.generate_namespace_key(EPOCH, &default).expect("generates key"),
                 namespace_id: KeyId([3; 16]),
             },
         );
         let pay = NamespaceName::parse("pay").expect("parses");
         let settings = NamespaceSettings::default();
-        let kek_wrapped = small.keyring.draw_namespace_key(EPOCH, &pay).expect("draws");
-        small.admin(Command::CreateNamespace { name: pay, id: KeyId([4; 16]), settings, kek_wrapped });
+        let kek_wrapped = cluster.keyring.generate_namespace_key(EPOCH, &pay).expect("generates key");
+        cluster.apply_as_admin(Command::CreateNamespace { name: pay, id: KeyId([4; 16]), settings, kek_wrapped });
         let (name, id) = (KeyName::parse("invoices").expect("parses"), KeyId([5; 16]));
-        small.admin(Command::CreateKey {
+        cluster.apply_as_admin(Command::CreateKey {
             namespace: default.clone(),
             name: name.clone(),
             id,
             algorithm: kms::Algorithm::Aes256Gcm,
-            settings: kms::KeySettings::rotating(None),
-            material: small.material(&default, id, 1),
+            settings: kms::KeySettings::with_rotation_period(None),
+            material: cluster.material(&default, id, 1),
         });
-        small.admin(Command::AddKeyVersion {
+        cluster.apply_as_admin(Command::AddKeyVersion {
             namespace: default.clone(),
             name,
-            expect_last: 1,
+            expected_last_version: 1,
             cause: kms::RotationCause::Operator,
-            material: small.material(&default, id, 2),
+            material: cluster.material(&default, id, 2),
         });
-        small
+        cluster
     }
 
-    /// Another key in `default`, whose material is changed before it is proposed.
+    /// Adds a key to `default`, applying `change` to its material first.
     fn with_key(
         mut self,
         (number, algorithm): (u8, kms::Algorithm),
         change: impl FnOnce(&mut kms::WrappedMaterial),
     ) -> Self {
         let (namespace, id) = (NamespaceName::default_namespace(), KeyId([number; 16]));
-        let bytes = &self.state.namespace(&namespace).expect("is there").kek_wrapped;
-        let place = UnderNamespace { namespace: &namespace, key_id: id, version: 1, algorithm };
-        let mut material = self.keyring.wrap_material(WrappedKek { epoch: EPOCH, bytes }, place, None).expect("draws");
+        let bytes = &self.state.namespace(&namespace).expect("namespace exists").kek_wrapped;
+        let wrap_context = MaterialWrapContext { namespace: &namespace, key_id: id, version: 1, algorithm };
+        let mut material = self
+            .keyring
+            .wrap_material(WrappedKek { epoch: EPOCH, bytes }, wrap_context, None)
+            .expect("generates material");
         change(&mut material);
         let name = KeyName::parse(&format!("key-{number}")).expect("parses");
-        self.admin(Command::CreateKey {
+        self.apply_as_admin(Command::CreateKey {
             namespace,
             name,
             id,
@@ -111,23 +118,23 @@ impl Small {
     }
 
     fn material(&self, namespace: &NamespaceName, key_id: KeyId, version: u32) -> kms::WrappedMaterial {
-        let bytes = &self.state.namespace(namespace).expect("is there").kek_wrapped;
+        let bytes = &self.state.namespace(namespace).expect("namespace exists").kek_wrapped;
         let kek = WrappedKek { epoch: EPOCH, bytes };
-        let place = UnderNamespace { namespace, key_id, version, algorithm: kms::Algorithm::Aes256Gcm };
-        self.keyring.wrap_material(kek, place, None).expect("draws")
+        let wrap_context = MaterialWrapContext { namespace, key_id, version, algorithm: kms::Algorithm::Aes256Gcm };
+        self.keyring.wrap_material(kek, wrap_context, None).expect("generates material")
     }
 
-    fn admin(&mut self, command: Command) {
+    fn apply_as_admin(&mut self, command: Command) {
         self.apply(Principal::Operator(OperatorName::parse("root").expect("parses")), command);
     }
 
     fn apply(&mut self, actor: Principal, command: Command) -> Reply {
-        let basis = matches!(actor, Principal::Operator(_))
-            .then(|| self.state.basis(&command, self.state.time().after(limits::DECISION_VALID)));
-        let proposal = Proposal { actor, at: START, request: None, basis, command };
+        let preconditions = matches!(actor, Principal::Operator(_))
+            .then(|| self.state.preconditions(&command, self.state.time().after(limits::DECISION_TTL)));
+        let proposal = Proposal { actor, at: START, request: None, preconditions, command };
         let outcome = self.state.apply(&Entry { index: self.state.index() + 1, proposal });
         self.leaves.extend(outcome.record.map(|leaf| leaf.bytes));
-        outcome.reply.expect("is applied")
+        outcome.reply.expect("command applies")
     }
 
     fn recipients(&self) -> Vec<Recipient> {
@@ -135,27 +142,27 @@ impl Small {
     }
 
     fn manifest(&self) -> Manifest {
-        let maker = Maker { node: NodeId(1), term: 1, now: START };
-        Manifest::of(&self.state, maker, vec![EPOCH], &self.recipients()).expect("a manifest")
+        let origin = BackupOrigin { node: NodeId(1), term: 1, now: START };
+        Manifest::from_state(&self.state, origin, vec![EPOCH], &self.recipients()).expect("cluster is initialized")
     }
 
     fn probes(&self) -> Vec<Probe> {
-        probe::make_all(&self.state, &self.keyring).expect("makes")
+        probe::create_all(&self.state, &self.keyring).expect("makes")
     }
 
-    /// A whole backup; `change` may make it lie.
-    fn backup(&self, change: impl FnOnce(&mut Lie)) -> Vec<u8> {
-        let mut lie = Lie {
+    /// Writes a correctly structured backup. `change` can tamper with its contents.
+    fn backup(&self, change: impl FnOnce(&mut BackupParts)) -> Vec<u8> {
+        let mut parts = BackupParts {
             manifest: self.manifest(),
             leaves: self.leaves.clone(),
             probes: self.probes(),
             root: ROOT,
             signer: P256Signer::from_pkcs8(self.signer.to_pkcs8().expose()).expect("reads"),
         };
-        change(&mut lie);
-        let Lie { manifest, leaves, probes, root, signer } = lie;
+        change(&mut parts);
+        let BackupParts { manifest, leaves, probes, root, signer } = parts;
         let roots = [RootKey { epoch: EPOCH, key: LockedSecret::new(&root).expect("locks") }];
-        let content = Content {
+        let content = BackupContent {
             manifest: &manifest,
             recipients: &self.recipients(),
             signer: &signer,
@@ -169,17 +176,17 @@ impl Small {
     }
 
     fn identities(&self) -> Vec<Identity> {
-        parsed(&self.identity)
+        reparse_identity(&self.identity)
     }
 
-    fn check(&self, bytes: &[u8]) -> Result<super::Verified, BackupError> {
-        let (_folder, path) = file(bytes);
+    fn verify(&self, bytes: &[u8]) -> Result<super::VerifiedBackup, BackupError> {
+        let (_dir, path) = write_temp_file(bytes);
         verify(&path, &self.identities(), Some(ca::spki_hash(&self.signer.spki_der())), &mut |_| {})
     }
 }
 
-/// What a backup may say that is not so.
-struct Lie {
+/// The parts of a backup that tests can tamper with.
+struct BackupParts {
     manifest: Manifest,
     leaves: Vec<Vec<u8>>,
     probes: Vec<Probe>,
@@ -187,300 +194,310 @@ struct Lie {
     signer: P256Signer,
 }
 
-fn parsed(identity: &Identity) -> Vec<Identity> {
+fn reparse_identity(identity: &Identity) -> Vec<Identity> {
     let line: SecretBytes = identity.to_line();
     Identity::parse_all(std::str::from_utf8(line.expose()).expect("text")).expect("parses")
 }
 
-fn file(bytes: &[u8]) -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let path = folder.path().join("one.chybackup");
+fn write_temp_file(bytes: &[u8]) -> (tempfile::TempDir, PathBuf) {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let path = dir.path().join("one.chybackup");
     std::fs::write(&path, bytes).expect("writes");
-    (folder, path)
+    (dir, path)
 }
 
-fn inspected(bytes: &[u8]) -> Result<super::Inspected, BackupError> {
-    let (_folder, path) = file(bytes);
+fn inspect_bytes(bytes: &[u8]) -> Result<super::InspectedBackup, BackupError> {
+    let (_dir, path) = write_temp_file(bytes);
     inspect(&path, &mut |_| {})
 }
 
 #[test]
-fn a_backup_gives_back_the_state_and_opens_every_key() {
-    let small = Small::new();
-    let bytes = small.backup(|_| {});
-    let verified = small.check(&bytes).expect("holds");
+fn backup_round_trips_state_and_keys() {
+    let cluster = TestCluster::new();
+    let bytes = cluster.backup(|_| {});
+    let verified = cluster.verify(&bytes).expect("holds");
     assert_eq!((verified.keys, verified.versions, verified.probes), (1, 2, 2));
-    assert_eq!(verified.audit_leaves, small.leaves.len() as u64);
-    let (_folder, path) = file(&bytes);
-    let opened = super::verify::open(&path, &small.identities(), None, &mut |_| {}).expect("opens");
-    assert_eq!(opened.state.hash(), small.state.hash());
+    assert_eq!(verified.audit_leaves, cluster.leaves.len() as u64);
+    let (_dir, path) = write_temp_file(&bytes);
+    let opened = super::verify::decrypt_and_verify(&path, &cluster.identities(), None, &mut |_| {}).expect("opens");
+    assert_eq!(opened.state.hash(), cluster.state.hash());
     let mut leaves = Vec::new();
-    let read = opened.verified.inspected.leaves(&small.identities(), &mut |leaf| {
+    let read = opened.verified.inspected.read_audit_leaves(&cluster.identities(), &mut |leaf| {
         leaves.push(leaf.to_vec());
         Ok(())
     });
     read.expect("reads");
-    assert_eq!(leaves, small.leaves);
+    assert_eq!(leaves, cluster.leaves);
 }
 
 #[test]
-fn a_private_key_is_held_against_its_public_half() {
+fn verify_checks_private_key_against_public_key() {
     let pair = kms::Algorithm::EcdsaP256Sha256;
-    let sound = Small::new().with_key((6, pair), |_| {}).with_key((7, kms::Algorithm::HmacSha512), |_| {});
-    let verified = sound.check(&sound.backup(|_| {})).expect("holds");
+    let valid = TestCluster::new().with_key((6, pair), |_| {}).with_key((7, kms::Algorithm::HmacSha512), |_| {});
+    let verified = valid.verify(&valid.backup(|_| {})).expect("holds");
     assert_eq!((verified.keys, verified.versions, verified.probes), (3, 4, 2));
-    let other = kms::NewMaterial::draw(pair).expect("draws").public;
-    let unsound = Small::new().with_key((6, pair), |material| material.public = other);
-    let error = unsound.check(&unsound.backup(|_| {})).expect_err("another's public half");
+    let other = kms::NewMaterial::generate(pair).expect("generates material").public;
+    let invalid = TestCluster::new().with_key((6, pair), |material| material.public = other);
+    let error = invalid.verify(&invalid.backup(|_| {})).expect_err("mismatched public key");
     assert!(error.to_string().contains("do not belong together"), "{error}");
 }
 
 #[test]
-fn the_root_key_is_nowhere_in_clear() {
-    let small = Small::new();
-    let bytes = small.backup(|_| {});
-    assert!(!bytes.windows(16).any(|window| window == &ROOT[..16]), "of the root key");
-    let pkcs8 = small.signer.to_pkcs8();
+fn root_key_never_appears_in_plaintext() {
+    let cluster = TestCluster::new();
+    let bytes = cluster.backup(|_| {});
+    assert!(!bytes.windows(16).any(|window| window == &ROOT[..16]), "the root key appears in plaintext");
+    let pkcs8 = cluster.signer.to_pkcs8();
     assert!(!bytes.windows(32).any(|window| pkcs8.expose().windows(32).any(|secret| secret == window)));
 }
 
 #[test]
-fn a_changed_byte_a_cut_and_an_addition_are_found_without_an_identity() {
-    let bytes = Small::new().backup(|_| {});
-    inspected(&bytes).expect("is whole");
+fn inspect_detects_corruption_without_backup_key() {
+    let bytes = TestCluster::new().backup(|_| {});
+    inspect_bytes(&bytes).expect("backup is intact");
     for at in (0..bytes.len()).step_by(61).chain(bytes.len() - 200..bytes.len()) {
         let mut changed = bytes.clone();
         changed[at] ^= 1;
-        assert!(inspected(&changed).is_err(), "byte {at} of {}", bytes.len());
+        assert!(inspect_bytes(&changed).is_err(), "byte {at} of {}", bytes.len());
     }
     for length in (0..bytes.len()).step_by(97).chain(bytes.len() - 170..bytes.len()) {
-        assert!(inspected(&bytes[..length]).is_err(), "cut at {length}");
+        assert!(inspect_bytes(&bytes[..length]).is_err(), "truncated at {length}");
     }
-    assert!(inspected(&[&bytes[..], &[0]].concat()).is_err());
-    assert!(inspected(&[&bytes[..], &bytes[..]].concat()).is_err());
+    assert!(inspect_bytes(&[&bytes[..], &[0]].concat()).is_err());
+    assert!(inspect_bytes(&[&bytes[..], &bytes[..]].concat()).is_err());
 }
 
 #[test]
-fn an_impossible_length_is_refused_before_anything_is_allocated() {
-    let bytes = Small::new().backup(|_| {});
+fn rejects_invalid_manifest_length_before_allocating() {
+    let bytes = TestCluster::new().backup(|_| {});
     for length in [0, u32::MAX, 1 << 20] {
         let mut changed = bytes.clone();
         changed[MAGIC.len()..MAGIC.len() + 4].copy_from_slice(&u32::to_be_bytes(length));
-        let refused = inspected(&changed).expect_err("is refused");
+        let refused = inspect_bytes(&changed).expect_err("length is rejected");
         assert!(refused.to_string().contains("impossible length"), "{refused}");
     }
-    assert!(matches!(inspected(&END), Err(BackupError::NotABackup { .. })));
-    assert!(matches!(inspected(&[7; 4_096]), Err(BackupError::NotABackup { .. })));
+    assert!(matches!(inspect_bytes(&END_MAGIC), Err(BackupError::NotABackup { .. })));
+    assert!(matches!(inspect_bytes(&[7; 4_096]), Err(BackupError::NotABackup { .. })));
 }
 
 #[test]
-fn a_whole_file_that_lies_is_found_with_an_identity() {
-    let small = Small::new();
-    type Change = fn(&mut Lie);
-    let lies: [(&str, Change); 9] = [
-        ("generation", |lie| lie.manifest.generation += 1),
-        ("index", |lie| lie.manifest.index += 1),
-        ("state time", |lie| lie.manifest.state_time_ms += 1),
-        ("number of keys", |lie| lie.manifest.keys += 1),
-        ("audit records", |lie| drop(lie.leaves.pop())),
-        ("audit records", |lie| lie.leaves[0].push(0)),
-        ("more audit records", |lie| lie.leaves.push(vec![7])),
-        ("no probe of namespace `pay`", |lie| lie.probes.retain(|probe| probe.namespace.as_str() != "pay")),
-        ("does not open", |lie| lie.root = [9; 32]),
+fn verify_detects_inconsistent_contents() {
+    let cluster = TestCluster::new();
+    type Change = fn(&mut BackupParts);
+    let cases: [(&str, Change); 9] = [
+        ("generation", |parts| parts.manifest.generation += 1),
+        ("index", |parts| parts.manifest.index += 1),
+        ("state time", |parts| parts.manifest.state_time_ms += 1),
+        ("number of keys", |parts| parts.manifest.keys += 1),
+        ("audit records", |parts| drop(parts.leaves.pop())),
+        ("audit records", |parts| parts.leaves[0].push(0)),
+        ("more audit records", |parts| parts.leaves.push(vec![7])),
+        ("no probe of namespace `pay`", |parts| parts.probes.retain(|probe| probe.namespace.as_str() != "pay")),
+        ("does not open", |parts| parts.root = [9; 32]),
     ];
-    for (what, change) in lies {
-        let bytes = small.backup(change);
-        inspected(&bytes).expect("its structure holds");
-        let found = small.check(&bytes).expect_err(what);
-        assert!(found.is_damage() && found.to_string().contains(what), "{what}: {found}");
+    for (what, change) in cases {
+        let bytes = cluster.backup(change);
+        inspect_bytes(&bytes).expect("structure is valid");
+        let error = cluster.verify(&bytes).expect_err(what);
+        assert!(error.is_damage() && error.to_string().contains(what), "{what}: {error}");
     }
 }
 
 #[test]
-fn a_probe_of_another_namespace_or_moment_does_not_pass() {
-    let mut small = Small::new();
-    let before = small.probes();
-    let swapped = small.backup(|lie| {
-        let (first, second) = (lie.probes[0].namespace.clone(), lie.probes[1].namespace.clone());
-        (lie.probes[0].namespace, lie.probes[1].namespace) = (second, first);
+fn rejects_probe_from_other_namespace_or_index() {
+    let mut cluster = TestCluster::new();
+    let before = cluster.probes();
+    let swapped = cluster.backup(|parts| {
+        let (first, second) = (parts.probes[0].namespace.clone(), parts.probes[1].namespace.clone());
+        (parts.probes[0].namespace, parts.probes[1].namespace) = (second, first);
     });
-    assert!(small.check(&swapped).is_err());
+    assert!(cluster.verify(&swapped).is_err());
     let pay = NamespaceName::parse("pay").expect("parses");
-    let settings = NamespaceSettings { rotation_floor: Millis::from_hours(2), ..NamespaceSettings::default() };
-    small.admin(Command::UpdateNamespace { name: pay, settings });
-    assert!(small.check(&small.backup(|lie| lie.probes = before)).is_err(), "made at another entry");
+    let settings = NamespaceSettings { min_rotation_period: Millis::from_hours(2), ..NamespaceSettings::default() };
+    cluster.apply_as_admin(Command::UpdateNamespace { name: pay, settings });
+    assert!(cluster.verify(&cluster.backup(|parts| parts.probes = before)).is_err(), "probes from another log index");
 }
 
 #[test]
-fn another_cluster_and_another_identity_are_refused() {
-    let (small, other) = (Small::new(), Small::new());
+fn rejects_other_cluster_and_wrong_backup_key() {
+    let (cluster, other) = (TestCluster::new(), TestCluster::new());
     let bytes = other.backup(|_| {});
-    assert!(matches!(small.check(&bytes), Err(BackupError::OtherCluster { .. })));
-    // A forger has the recipient and a cluster key of its own, and says that it is ours.
-    let forged = small.backup(|lie| lie.signer = P256Signer::generate());
-    assert!(matches!(small.check(&forged), Err(BackupError::Damaged(_))));
-    let (_folder, path) = file(&small.backup(|_| {}));
-    let refused = verify(&path, &parsed(&Identity::generate()), None, &mut |_| {});
+    assert!(matches!(cluster.verify(&bytes), Err(BackupError::OtherCluster { .. })));
+    // A forger knows the recipient and signs with its own key, while the manifest names ours.
+    let forged = cluster.backup(|parts| parts.signer = P256Signer::generate());
+    assert!(matches!(cluster.verify(&forged), Err(BackupError::Damaged(_))));
+    let (_dir, path) = write_temp_file(&cluster.backup(|_| {}));
+    let refused = verify(&path, &reparse_identity(&Identity::generate()), None, &mut |_| {});
     assert!(matches!(refused, Err(BackupError::NoIdentity { .. })));
 }
 
 #[test]
-fn a_later_version_of_the_state_machine_is_refused() {
-    let small = Small::new();
-    let bytes = small.backup(|lie| lie.manifest.state_version = state::VERSION_NEWEST + 1);
-    assert!(matches!(small.check(&bytes), Err(BackupError::Newer { .. })));
+fn rejects_newer_state_machine_version() {
+    let cluster = TestCluster::new();
+    let bytes = cluster.backup(|parts| parts.manifest.state_version = state::VERSION_NEWEST + 1);
+    assert!(matches!(cluster.verify(&bytes), Err(BackupError::UnsupportedVersion { .. })));
 }
 
-/// Keeps a backup that was made so many days after the first.
-fn keep(small: &Small, folder: &Path, day: u64) -> String {
+/// Saves a backup dated `day` days after the first.
+fn save_backup(cluster: &TestCluster, dir: &Path, day: u64) -> String {
     let mut manifest = None;
-    let bytes = small.backup(|lie| {
-        lie.manifest.created_time_ms += day * 86_400_000;
-        manifest = Some(lie.manifest.clone());
+    let bytes = cluster.backup(|parts| {
+        parts.manifest.created_time_ms += day * 86_400_000;
+        manifest = Some(parts.manifest.clone());
     });
-    store::keep(folder, &manifest.expect("is made"), |out| out.write_all(&bytes)).expect("is kept")
+    store::save(dir, &manifest.expect("manifest was captured"), |out| out.write_all(&bytes)).expect("backup is saved")
 }
 
-fn names(folder: &Path) -> Vec<String> {
-    let mut names: Vec<_> = std::fs::read_dir(folder)
+fn names(dir: &Path) -> Vec<String> {
+    let mut names: Vec<_> = std::fs::read_dir(dir)
         .expect("lists")
-        .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
+        .map(|entry| entry.expect("dir entry").file_name().to_string_lossy().into_owned())
         .collect();
     names.sort();
     names
 }
 
 #[test]
-fn the_oldest_go_and_what_is_not_ours_stays() {
-    let (small, folder) = (Small::new(), tempfile::tempdir().expect("a folder"));
-    let all: Vec<_> = (0..5).map(|day| keep(&small, folder.path(), day)).collect();
-    std::fs::write(folder.path().join("notes.txt"), "mine").expect("writes");
-    std::fs::write(folder.path().join("zz.chybackup"), "no backup").expect("writes");
-    let mut foreign = small.manifest();
+fn prune_deletes_only_oldest_own_backups() {
+    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let all: Vec<_> = (0..5).map(|day| save_backup(&cluster, dir.path(), day)).collect();
+    std::fs::write(dir.path().join("notes.txt"), "mine").expect("writes");
+    std::fs::write(dir.path().join("zz.chybackup"), "no backup").expect("writes");
+    let mut foreign = cluster.manifest();
     foreign.node = 2;
-    assert_eq!(store::trim(folder.path(), &foreign, 1).expect("trims"), 0, "another node's");
-    assert_eq!(store::trim(folder.path(), &small.manifest(), 2).expect("trims"), 3);
-    let left = names(folder.path());
+    assert_eq!(store::prune(dir.path(), &foreign, 1).expect("trims"), 0, "another node's backups are kept");
+    assert_eq!(store::prune(dir.path(), &cluster.manifest(), 2).expect("trims"), 3);
+    let left = names(dir.path());
     assert_eq!(left, [all[3].clone(), all[4].clone(), "notes.txt".into(), "zz.chybackup".into()]);
-    assert_eq!(store::newest(folder.path(), &CLUSTER.to_hex(), 1), Some(START.after(Millis::from_days(4))));
+    assert_eq!(store::newest_time(dir.path(), &CLUSTER.to_hex(), 1), Some(START.after(Millis::from_days(4))));
 }
 
 #[test]
-fn a_damaged_backup_does_not_push_out_a_sound_one() {
-    let (small, folder) = (Small::new(), tempfile::tempdir().expect("a folder"));
-    let all: Vec<_> = (0..3).map(|day| keep(&small, folder.path(), day)).collect();
-    let newest = folder.path().join(&all[2]);
+fn damaged_backup_does_not_displace_intact_one() {
+    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let all: Vec<_> = (0..3).map(|day| save_backup(&cluster, dir.path(), day)).collect();
+    let newest = dir.path().join(&all[2]);
     let mut bytes = std::fs::read(&newest).expect("reads");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&newest, bytes).expect("writes");
-    assert_eq!(store::trim(folder.path(), &small.manifest(), 1).expect("trims"), 1);
-    assert_eq!(names(folder.path()), [all[1].clone(), all[2].clone()], "the sound one and the damaged one");
+    assert_eq!(store::prune(dir.path(), &cluster.manifest(), 1).expect("trims"), 1);
+    assert_eq!(names(dir.path()), [all[1].clone(), all[2].clone()], "the intact and the damaged backup remain");
 }
 
 #[test]
-fn a_full_disk_and_a_short_write_leave_what_was_there() {
-    let (small, folder) = (Small::new(), tempfile::tempdir().expect("a folder"));
-    let before = keep(&small, folder.path(), 0);
-    let bytes = small.backup(|lie| lie.manifest.created_time_ms += 86_400_000);
-    let mut manifest = small.manifest();
+fn failed_write_keeps_existing_backups() {
+    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let before = save_backup(&cluster, dir.path(), 0);
+    let bytes = cluster.backup(|parts| parts.manifest.created_time_ms += 86_400_000);
+    let mut manifest = cluster.manifest();
     manifest.created_time_ms += 86_400_000;
-    let full = store::keep(folder.path(), &manifest, |out| {
+    let full = store::save(dir.path(), &manifest, |out| {
         out.write_all(&bytes[..bytes.len() / 2])?;
         Err(io::ErrorKind::StorageFull.into())
     });
     assert!(matches!(full, Err(BackupError::Io { .. })));
-    let short = store::keep(folder.path(), &manifest, |out| out.write_all(&bytes[..bytes.len() - 1]));
-    assert!(short.is_err(), "it is read back before it counts");
-    assert_eq!(names(folder.path()), [before.as_str()]);
-    // What a process that died has left is removed by the next attempt.
-    let partial = folder.path().join("chancery-20200101T000000.000Z-node-1.chybackup-partial");
+    let short = store::save(dir.path(), &manifest, |out| out.write_all(&bytes[..bytes.len() - 1]));
+    assert!(short.is_err(), "reading back detects the short write");
+    assert_eq!(names(dir.path()), [before.as_str()]);
+    // The next attempt removes a partial file left by a crash.
+    let partial = dir.path().join("chancery-20200101T000000.000Z-node-1.chybackup-partial");
     std::fs::write(&partial, "half").expect("writes");
-    let next = store::keep(folder.path(), &manifest, |out| out.write_all(&bytes)).expect("is kept");
-    assert_eq!(names(folder.path()), [before, next]);
+    let next = store::save(dir.path(), &manifest, |out| out.write_all(&bytes)).expect("backup is saved");
+    assert_eq!(names(dir.path()), [before, next]);
 }
 
-/// Where a backup of it lies, and where it is to be restored to.
-fn order(small: &Small, folder: &Path) -> Order {
-    let backup = folder.join("one.chybackup");
-    std::fs::write(&backup, small.backup(|_| {})).expect("writes");
-    let mut settings = Settings { data_dir: Some(folder.join("data")), ..Settings::default() };
+/// Writes a backup into `dir` and returns options to restore it there.
+fn restore_options(cluster: &TestCluster, dir: &Path) -> RestoreOptions {
+    let backup = dir.join("one.chybackup");
+    std::fs::write(&backup, cluster.backup(|_| {})).expect("writes");
+    let mut settings = Settings { data_dir: Some(dir.join("data")), ..Settings::default() };
     settings.api.advertise = Some("kms.example.org:7443".into());
     settings.peer.advertise = Some("kms.example.org:7444".into());
     settings.audit.reserve_bytes = Some(4_096);
     settings.seal.kind = Some(SealKind::File);
     let config = Config::resolve(settings).expect("resolves");
-    let pinned = Some(ca::spki_hash(&small.signer.spki_der()));
-    let identities = small.identities();
-    let (ledgers, seen) = (Vec::new(), Generation::NONE);
-    // What is restored here was made at a time of its own.
-    Order { config, backup, ledgers, trusts_clock: true, identities, pinned, compromised: false, seen, shares: None }
+    let pinned = Some(ca::spki_hash(&cluster.signer.spki_der()));
+    let identities = cluster.identities();
+    let (journals, latest_generation) = (Vec::new(), Generation::NONE);
+    // The test cluster uses a fixed time, so skip the clock check.
+    RestoreOptions {
+        config,
+        backup,
+        journals,
+        trusts_clock: true,
+        identities,
+        pinned,
+        compromised: false,
+        latest_generation,
+        shares: None,
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_that_dies_at_any_step_leaves_nothing_and_the_next_one_succeeds() {
-    let (small, folder) = (Small::new(), tempfile::tempdir().expect("a folder"));
-    let order = order(&small, folder.path());
-    let data = order.config.data_dir.clone();
-    let done = tokio::task::spawn_blocking(move || {
-        let temporary = data.join(super::staging::INCOMPLETE);
-        let stops = [Step::Opened, Step::Sealed, Step::Audited, Step::Seeded, Step::Written];
+async fn interrupted_restore_commits_nothing_and_retry_succeeds() {
+    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let options = restore_options(&cluster, dir.path());
+    let data = options.config.data_dir.clone();
+    let task = tokio::task::spawn_blocking(move || {
+        let temporary = data.join(crate::lifecycle::staging::INCOMPLETE);
+        let stops = [Step::Verified, Step::SealWritten, Step::AuditWritten, Step::StateWritten, Step::Staged];
         for stop in stops {
-            let folder = restore::open_empty(&data).expect("opens");
-            let died = restore::restore_into(&order, &folder, &mut |step| {
+            let dir = restore::open_empty(&data).expect("opens");
+            let result = restore::restore_into(&options, &dir, &mut |step| {
                 if step == stop { Err(BackupError::Failed("died".into())) } else { Ok(()) }
             });
-            assert_eq!(died.expect_err("dies").to_string(), "died");
-            assert!(!data.join("node.json").exists(), "nothing has its name after {stop:?}");
+            assert_eq!(result.expect_err("dies").to_string(), "died");
+            assert!(!data.join("node.json").exists(), "nothing is committed after {stop:?}");
         }
-        assert!(temporary.join("node.json").exists(), "a whole one was left behind, without its name");
+        assert!(temporary.join("node.json").exists(), "the last attempt was fully staged but not committed");
         let first = std::fs::read(temporary.join("identity.key")).expect("reads");
-        let restored = restore::restore(&order, &mut |_| Ok(())).expect("restores");
-        assert!(!temporary.exists(), "what was left is gone");
+        let restored = restore::restore(&options, &mut |_| Ok(())).expect("restores");
+        assert!(!temporary.exists(), "the staging directory is removed");
         let second = std::fs::read(data.join("identity.key")).expect("reads");
-        assert_ne!(first, second, "nothing of the one that died was used");
-        let again = restore::restore(&order, &mut |_| Ok(()));
-        assert!(matches!(again, Err(BackupError::NotEmpty { .. })), "it is not written over");
+        assert_ne!(first, second, "no file of the failed attempt is reused");
+        let again = restore::restore(&options, &mut |_| Ok(()));
+        assert!(matches!(again, Err(BackupError::NotEmpty { .. })), "an existing node is not overwritten");
         assert_eq!(std::fs::read(data.join("identity.key")).expect("reads"), second);
         restored
     });
-    let restored = done.await.expect("ends");
+    let restored = task.await.expect("ends");
     assert_eq!((restored.generation.get(), restored.quarantined), (2, 2));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_that_fails_by_itself_cleans_up() {
-    let (small, folder) = (Small::new(), tempfile::tempdir().expect("a folder"));
-    let order = order(&small, folder.path());
-    let done = tokio::task::spawn_blocking(move || {
-        let full = restore::restore(&order, &mut |step| match step {
-            Step::Audited => Err(BackupError::io(Path::new("disk"))(io::ErrorKind::StorageFull.into())),
+async fn failed_restore_cleans_up() {
+    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let options = restore_options(&cluster, dir.path());
+    let task = tokio::task::spawn_blocking(move || {
+        let full = restore::restore(&options, &mut |step| match step {
+            Step::AuditWritten => Err(BackupError::io(Path::new("disk"))(io::ErrorKind::StorageFull.into())),
             _ => Ok(()),
         });
         assert!(matches!(full, Err(BackupError::Io { .. })));
-        let mut bytes = std::fs::read(&order.backup).expect("reads");
+        let mut bytes = std::fs::read(&options.backup).expect("reads");
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
-        std::fs::write(&order.backup, bytes).expect("writes");
-        let damaged = restore::restore(&order, &mut |_| Ok(()));
-        assert!(damaged.expect_err("is refused").is_damage());
+        std::fs::write(&options.backup, bytes).expect("writes");
+        let damaged = restore::restore(&options, &mut |_| Ok(()));
+        assert!(damaged.expect_err("damaged backup is rejected").is_damage());
     });
-    done.await.expect("ends");
-    assert_eq!(names(folder.path()), ["one.chybackup"]);
+    task.await.expect("ends");
+    assert_eq!(names(dir.path()), ["one.chybackup"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn addresses_and_seals_that_do_not_do_are_refused_before_anything_is_read() {
-    let (small, folder) = (Small::new(), tempfile::tempdir().expect("a folder"));
-    let mut order = order(&small, folder.path());
-    let mut refused = |change: fn(&mut Order)| {
-        change(&mut order);
-        let steps: restore::Steps<'_> = &mut |step| panic!("{step:?}");
-        assert!(matches!(restore::restore(&order, steps), Err(BackupError::Settings(_))));
+async fn restore_rejects_invalid_settings_before_reading() {
+    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let mut options = restore_options(&cluster, dir.path());
+    let mut assert_rejected = |change: fn(&mut RestoreOptions)| {
+        change(&mut options);
+        let steps: restore::StepCallback<'_> = &mut |step| panic!("{step:?}");
+        assert!(matches!(restore::restore(&options, steps), Err(BackupError::Settings(_))));
     };
-    refused(|order| order.config.seal = None);
-    refused(|order| order.config.seal = Some(SealKind::Shamir));
-    refused(|order| order.config.seal = Some(SealKind::Passphrase));
-    refused(|order| (order.config.seal, order.shares) = (Some(SealKind::File), Some((5, 3))));
-    refused(|order| (order.config.peer.advertise, order.shares) = (None, None));
+    assert_rejected(|options| options.config.seal = None);
+    assert_rejected(|options| options.config.seal = Some(SealKind::Shamir));
+    assert_rejected(|options| options.config.seal = Some(SealKind::Passphrase));
+    assert_rejected(|options| (options.config.seal, options.shares) = (Some(SealKind::File), Some((5, 3))));
+    assert_rejected(|options| (options.config.peer.advertise, options.shares) = (None, None));
 }

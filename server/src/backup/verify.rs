@@ -1,4 +1,4 @@
-//! Opens a backup in memory and holds everything in it against everything else; nothing of it touches a disk.
+//! Decrypts a backup in memory and checks that its contents are consistent. Nothing is written to disk.
 
 use std::io;
 use std::path::Path;
@@ -6,120 +6,125 @@ use std::path::Path;
 use audit::{Frontier, LogName};
 use crypto::recipients::Identity;
 use crypto::sign::P256Signer;
-use kms::wrapping::UnderNamespace;
+use kms::wrapping::MaterialWrapContext;
 use state::State;
 use types::{Refusal, SpkiHash};
 
-use super::read::Contents;
-use super::{BackupError, Inspected, RootKey, inspect, probe, restore};
-use crate::keyring::Keyring;
-use crate::root::Root;
+use super::read::BackupContents;
+use super::{BackupError, InspectedBackup, RootKey, inspect, probe};
+use crate::keystore::keyring::Keyring;
+use crate::keystore::root_key::Root;
+use crate::lifecycle::restore;
 
-/// What was found in a backup that can be relied on.
+/// A summary of a backup that passed verification.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Verified {
-    /// Its structure and manifest.
-    pub inspected: Inspected,
-    /// Keys in it.
+pub struct VerifiedBackup {
+    /// The backup's structure and manifest.
+    pub inspected: InspectedBackup,
+    /// Number of keys.
     pub keys: u64,
-    /// Versions of keys whose material opened.
+    /// Number of key versions whose material was unwrapped.
     pub versions: u64,
-    /// Namespaces whose probe decrypted.
+    /// Number of namespaces whose probe was decrypted.
     pub probes: u64,
-    /// Records of the audit log, whose root is the state's.
+    /// Number of audit records. Their root hash matches the state.
     pub audit_leaves: u64,
 }
 
-/// A backup that was opened and holds together.
-pub(super) struct Opened {
-    pub(super) verified: Verified,
-    pub(super) state: State,
-    pub(super) roots: Vec<RootKey>,
+/// A decrypted and verified backup.
+pub(crate) struct DecryptedBackup {
+    pub(crate) verified: VerifiedBackup,
+    pub(crate) state: State,
+    pub(crate) roots: Vec<RootKey>,
 }
 
-/// Checks a backup from end to end; blocks. With `pinned`, it must be signed by that cluster's key.
+/// Fully verifies a backup. Blocks. If `pinned` is set, the backup must be signed by that cluster key.
 ///
 /// # Errors
-/// What does not hold.
+/// Returns the first check that fails.
 pub fn verify(
     path: &Path,
     identities: &[Identity],
     pinned: Option<SpkiHash>,
-    passed: &mut dyn FnMut(u64),
-) -> Result<Verified, BackupError> {
-    open(path, identities, pinned, passed).map(|opened| opened.verified)
+    on_progress: &mut dyn FnMut(u64),
+) -> Result<VerifiedBackup, BackupError> {
+    decrypt_and_verify(path, identities, pinned, on_progress).map(|decrypted| decrypted.verified)
 }
 
-/// As [`verify`]; what was opened is handed over.
-pub(super) fn open(
+/// Like [`verify`], but also returns the decrypted state and root keys.
+pub(crate) fn decrypt_and_verify(
     path: &Path,
     identities: &[Identity],
     pinned: Option<SpkiHash>,
-    passed: &mut dyn FnMut(u64),
-) -> Result<Opened, BackupError> {
-    let inspected = inspect(path, passed)?;
+    on_progress: &mut dyn FnMut(u64),
+) -> Result<DecryptedBackup, BackupError> {
+    let inspected = inspect(path, on_progress)?;
     if let Some(pinned) = pinned {
         inspected.check_pinned(pinned)?;
     }
-    let (found, known) = (inspected.manifest.state_version, state::VERSION_NEWEST);
-    if found > known {
-        return Err(BackupError::Newer { found, known });
+    let (found, supported) = (inspected.manifest.state_version, state::VERSION_NEWEST);
+    if found > supported {
+        return Err(BackupError::UnsupportedVersion { found, supported });
     }
-    let (mut frontier, most) = (Frontier::new(), inspected.manifest.audit_leaves);
-    let contents = inspected.open(identities, &mut |leaf| {
-        if frontier.size() >= most {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "it holds more audit records than it says"));
+    let (mut frontier, max_leaves) = (Frontier::new(), inspected.manifest.audit_leaves);
+    let contents = inspected.decrypt(identities, &mut |leaf| {
+        if frontier.size() >= max_leaves {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the body has more audit records than the manifest states",
+            ));
         }
         frontier.push(leaf);
         Ok(())
     })?;
-    let Contents { roots, probes, state } = contents;
-    check_agreement(&inspected, &state, &roots)?;
+    let BackupContents { roots, probes, state } = contents;
+    check_manifest(&inspected, &state, &roots)?;
     if frontier.head(LogName::Cluster) != state.cluster_audit_head() {
-        return Err(damaged("its audit records do not give the head that the state holds"));
+        return Err(damaged("the audit records do not match the audit head in the state"));
     }
     let keyring = keyring(&inspected, &roots)?;
     check_cluster_key(&inspected, &state, &keyring)?;
     let versions = check_material(&state, &keyring)?;
-    let missing = state.namespace_keys().find(|(name, _)| !probes.iter().any(|probe| probe.namespace == **name));
+    let missing =
+        state.undestroyed_namespaces().find(|(name, _)| !probes.iter().any(|probe| probe.namespace == **name));
     if let Some((name, _)) = missing {
-        return Err(BackupError::Damaged(format!("it has no probe of namespace `{name}`")));
+        return Err(BackupError::Damaged(format!("the probe for namespace `{name}` is missing")));
     }
-    let scratch = restore::rehearse(&state)?;
+    let restored = restore::dry_run(&state)?;
     for probe in &probes {
-        probe.check(&scratch, &keyring, inspected.manifest.index)?;
+        probe.check(&restored, &keyring, inspected.manifest.index)?;
     }
-    let verified = Verified {
+    let verified = VerifiedBackup {
         keys: inspected.manifest.keys,
         versions,
         probes: probes.len() as u64,
         audit_leaves: frontier.size(),
         inspected,
     };
-    Ok(Opened { verified, state, roots })
+    Ok(DecryptedBackup { verified, state, roots })
 }
 
-/// The keys of the backup, in memory.
-fn keyring(inspected: &Inspected, roots: &[RootKey]) -> Result<Keyring, BackupError> {
-    let cluster = inspected.manifest.cluster().ok_or_else(|| damaged("its manifest names no cluster"))?;
-    let [root] = roots else { return Err(damaged("it has more root keys than this build knows what to do with")) };
+/// Builds an in-memory keyring from the backup's root key.
+fn keyring(inspected: &InspectedBackup, roots: &[RootKey]) -> Result<Keyring, BackupError> {
+    let cluster = inspected.manifest.cluster().ok_or_else(|| damaged("the manifest has an invalid cluster ID"))?;
+    let [root] = roots else { return Err(damaged("this build supports only backups with exactly one root key")) };
     let key = crypto::LockedSecret::new(root.key.expose());
     let key = key.map_err(|error| BackupError::Failed(error.to_string()))?;
-    Ok(Keyring::new(cluster, [Root::of(root.epoch, key)]))
+    Ok(Keyring::new(cluster, [Root::from_locked(root.epoch, key)]))
 }
 
-/// What the manifest says is what the state is.
-fn check_agreement(inspected: &Inspected, state: &State, roots: &[RootKey]) -> Result<(), BackupError> {
+/// Checks that the manifest matches the state, and that the state is consistent.
+fn check_manifest(inspected: &InspectedBackup, state: &State, roots: &[RootKey]) -> Result<(), BackupError> {
     let manifest = &inspected.manifest;
-    let row = state.cluster().ok_or_else(|| damaged("its state is of no cluster"))?;
+    let row = state.cluster().ok_or_else(|| damaged("the state has no initialized cluster"))?;
     let epochs: Vec<u32> = roots.iter().map(|root| root.epoch).collect();
-    let agreements = [
+    let checks = [
         ("cluster", manifest.cluster() == Some(row.id)),
         ("trust domain", manifest.trust_domain == row.trust_domain),
         ("generation", manifest.generation == row.generation.get()),
         ("cluster key", ca::spki_hash(&row.spki) == inspected.cluster_key_hash),
         ("index", manifest.index == state.index()),
-        ("state time", manifest.state_time_ms == state.time().0),
+        ("cluster time", manifest.state_time_ms == state.time().0),
         ("version", manifest.state_version == state.version()),
         ("root keys", manifest.root_epochs == epochs),
         ("active root key", epochs == [state.root_epoch()]),
@@ -127,47 +132,48 @@ fn check_agreement(inspected: &Inspected, state: &State, roots: &[RootKey]) -> R
         ("number of keys", manifest.keys == state.key_count()),
         ("number of audit records", manifest.audit_leaves == state.cluster_audit_head().size),
     ];
-    match agreements.iter().find(|(_, holds)| !holds) {
-        Some((what, _)) => Err(BackupError::Damaged(format!("manifest and state disagree on the {what}"))),
+    match checks.iter().find(|(_, is_equal)| !is_equal) {
+        Some((field, _)) => Err(BackupError::Damaged(format!("manifest and state disagree on the {field}"))),
         None => state.check().map_err(BackupError::Damaged),
     }
 }
 
-/// The cluster key in the state opens, and is the one that signed.
-fn check_cluster_key(inspected: &Inspected, state: &State, keyring: &Keyring) -> Result<(), BackupError> {
-    let row = state.cluster().ok_or_else(|| damaged("its state is of no cluster"))?;
+/// Checks that the cluster key in the state can be unwrapped and is the key that signed the backup.
+fn check_cluster_key(inspected: &InspectedBackup, state: &State, keyring: &Keyring) -> Result<(), BackupError> {
+    let row = state.cluster().ok_or_else(|| damaged("the state has no initialized cluster"))?;
     let pkcs8 = keyring.cluster_key(state.root_epoch(), &row.key_wrapped)?;
-    let signer = P256Signer::from_pkcs8(pkcs8.expose()).map_err(|_| damaged("its cluster key cannot be read"))?;
+    let signer = P256Signer::from_pkcs8(pkcs8.expose()).map_err(|_| damaged("cannot parse the cluster key"))?;
     if ca::spki_hash(&signer.spki_der()) == inspected.cluster_key_hash {
         return Ok(());
     }
-    Err(damaged("the cluster key in it is not the one that signed it"))
+    Err(damaged("the cluster key in the state is not the key that signed the backup"))
 }
 
-/// The material of every version opens, and a private key belongs to the public one beside it; says how many there are.
+/// Unwraps the material of every key version and checks each private key against its public key. Returns the number of
+/// versions.
 fn check_material(state: &State, keyring: &Keyring) -> Result<u64, Refusal> {
-    let mut opened = 0;
-    // What was under the key of a destroyed namespace opens no more.
-    let kept = state.all_keys().filter(|((namespace, _), _)| state.check_not_destroyed(namespace).is_ok());
-    for ((namespace, _), key) in kept {
+    let mut count = 0;
+    // The keys of a destroyed namespace can no longer be unwrapped.
+    let live_keys = state.all_keys().filter(|((namespace, _), _)| state.check_not_destroyed(namespace).is_ok());
+    for ((namespace, _), key) in live_keys {
         let kek = keyring.namespace_key(namespace, probe::wrapped_key(state, namespace)?)?;
-        let held = state.all_versions(&key.id).filter(|(_, row)| row.state != kms::VersionState::Destroyed);
-        for (version, row) in held {
-            let place = UnderNamespace { namespace, key_id: key.id, version, algorithm: key.algorithm };
-            let broken = |why: &dyn std::fmt::Display| {
-                let text = format!("version {version} of a key in `{namespace}` does not open: {why}");
+        let live_versions = state.all_versions(&key.id).filter(|(_, row)| row.state != kms::VersionState::Destroyed);
+        for (version, row) in live_versions {
+            let wrap_context = MaterialWrapContext { namespace, key_id: key.id, version, algorithm: key.algorithm };
+            let material_error = |reason: &dyn std::fmt::Display| {
+                let text = format!("cannot use version {version} of a key in namespace `{namespace}`: {reason}");
                 Refusal::new(types::Reason::Internal, text)
             };
-            let material = kms::wrapping::unwrap_material(kek.expose(), place, &row.wrapped);
-            if !material.map_err(|fault| broken(&fault))?.has_public_half(&row.public) {
-                return Err(broken(&"its two halves do not belong together"));
+            let material = kms::wrapping::unwrap_material(kek.expose(), wrap_context, &row.wrapped);
+            if !material.map_err(|fault| material_error(&fault))?.matches_public_key(&row.public) {
+                return Err(material_error(&"the private and public keys do not match"));
             }
-            opened += 1;
+            count += 1;
         }
     }
-    Ok(opened)
+    Ok(count)
 }
 
-fn damaged(why: &str) -> BackupError {
-    BackupError::Damaged(why.to_owned())
+fn damaged(reason: &str) -> BackupError {
+    BackupError::Damaged(reason.to_owned())
 }

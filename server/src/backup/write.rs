@@ -1,4 +1,5 @@
-//! Writes a backup in one pass: manifest, sealed body, seal (docs/spec/backup.md §2). What goes into it is handed in.
+//! Writes a backup in one pass: manifest, encrypted body and signed trailer (docs/spec/backup.md §2). The caller
+//! supplies the content.
 
 use std::io::{self, Write};
 
@@ -11,33 +12,37 @@ use state::State;
 use super::manifest::Manifest;
 use super::probe::Probe;
 use super::section::SectionWriter;
-use super::{END, MAGIC, MANIFEST_BYTES_MAX, RootKey, SEAL_BYTES, SIGNATURE_BYTES_MAX, statement};
+use super::{END_MAGIC, MAGIC, MANIFEST_BYTES_MAX, RootKey, SIGNATURE_BYTES_MAX, TRAILER_BYTES, signed_message};
 
-/// Everything that a backup holds but the leaves of the audit log.
-pub(super) struct Content<'a> {
-    pub(super) manifest: &'a Manifest,
-    pub(super) recipients: &'a [Recipient],
-    /// Holds the cluster key.
-    pub(super) signer: &'a P256Signer,
-    pub(super) roots: &'a [RootKey],
-    pub(super) probes: &'a [Probe],
-    pub(super) state: &'a State,
+/// The content of a backup, except for the audit log leaves.
+pub(crate) struct BackupContent<'a> {
+    pub(crate) manifest: &'a Manifest,
+    pub(crate) recipients: &'a [Recipient],
+    /// The cluster key.
+    pub(crate) signer: &'a P256Signer,
+    pub(crate) roots: &'a [RootKey],
+    pub(crate) probes: &'a [Probe],
+    pub(crate) state: &'a State,
 }
 
-/// What was written.
+/// The size and hash of a written backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Written {
-    /// Bytes of the whole file.
+pub(crate) struct WrittenBackup {
+    /// File size in bytes.
     pub(crate) bytes: u64,
-    /// SHA-256 of the sealed body.
+    /// SHA-256 of the encrypted body.
     pub(crate) body_sha256: [u8; 32],
 }
 
-/// Takes the leaves of the audit log one after the other and hands each to the writer that it is given.
-pub(super) type Leaves<'a> = &'a mut dyn FnMut(&mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
+/// A source of audit log leaves. It calls the given function for each leaf, in order.
+pub(crate) type LeafSource<'a> = &'a mut dyn FnMut(&mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()>;
 
-/// Writes the backup; blocks.
-pub(super) fn write<W: Write>(out: &mut W, content: &Content<'_>, leaves: Leaves<'_>) -> io::Result<Written> {
+/// Writes the backup to `out`. Blocks.
+pub(crate) fn write<W: Write>(
+    out: &mut W,
+    content: &BackupContent<'_>,
+    leaves: LeafSource<'_>,
+) -> io::Result<WrittenBackup> {
     let manifest = content.manifest.to_bytes()?;
     let length = u32::try_from(manifest.len()).ok().filter(|length| *length <= MANIFEST_BYTES_MAX);
     let length = length.ok_or_else(|| io::Error::other("the manifest is too long"))?;
@@ -45,65 +50,67 @@ pub(super) fn write<W: Write>(out: &mut W, content: &Content<'_>, leaves: Leaves
     out.write_all(&front)?;
     let front_sha256 = crypto::hash::sha256(&front);
 
-    let counted = Hashing { out, hash: Sha256::new(), bytes: 0 };
-    let mut body = recipients::seal(content.recipients, counted)?;
-    head(&mut body, &front_sha256, content)?;
+    let hashing = HashingWriter { out, hash: Sha256::new(), bytes: 0 };
+    let mut body = recipients::encrypt(content.recipients, hashing)?;
+    write_head(&mut body, &front_sha256, content)?;
     let mut section = SectionWriter::new(&mut body);
-    state::write_snapshot(content.state, &mut |bytes| section.take(bytes))?;
+    state::write_snapshot(content.state, &mut |bytes| section.append(bytes))?;
     section.finish()?;
     let mut section = SectionWriter::new(&mut body);
     leaves(&mut |leaf| {
         let length = u32::try_from(leaf.len()).map_err(io::Error::other)?;
-        section.take(&length.to_be_bytes())?;
-        section.take(leaf)
+        section.append(&length.to_be_bytes())?;
+        section.append(leaf)
     })?;
     section.finish()?;
-    let Hashing { out, hash, bytes } = body.finish()?;
+    let HashingWriter { out, hash, bytes } = body.finish()?;
 
     let body_sha256 = hash.finish();
-    out.write_all(&seal(content.signer, &front_sha256, &body_sha256, bytes)?)?;
+    out.write_all(&build_trailer(content.signer, &front_sha256, &body_sha256, bytes)?)?;
     out.flush()?;
-    let rest = u64::try_from(front.len() + SEAL_BYTES).map_err(io::Error::other)?;
-    Ok(Written { bytes: bytes.saturating_add(rest), body_sha256 })
+    let overhead = u64::try_from(front.len() + TRAILER_BYTES).map_err(io::Error::other)?;
+    Ok(WrittenBackup { bytes: bytes.saturating_add(overhead), body_sha256 })
 }
 
-/// The root keys and the probes. The keys are in clear here and nowhere else, in memory that wipes itself.
-fn head(body: &mut dyn Write, front_sha256: &[u8; 32], content: &Content<'_>) -> io::Result<()> {
+/// Writes the head section: the root keys and the probes. The plaintext keys are assembled in memory that is zeroized
+/// on drop.
+fn write_head(body: &mut dyn Write, front_sha256: &[u8; 32], content: &BackupContent<'_>) -> io::Result<()> {
     let probes = postcard::to_stdvec(content.probes).map_err(io::Error::other)?;
     let count = u8::try_from(content.roots.len()).map_err(io::Error::other)?;
-    let mut head = SecretBytes::with_capacity(front_sha256.len() + 1 + content.roots.len() * 36 + probes.len());
-    head.extend_from_slice(front_sha256);
-    head.extend_from_slice(&[count]);
+    let mut section_bytes =
+        SecretBytes::with_capacity(front_sha256.len() + 1 + content.roots.len() * 36 + probes.len());
+    section_bytes.extend_from_slice(front_sha256);
+    section_bytes.extend_from_slice(&[count]);
     for root in content.roots {
-        head.extend_from_slice(&root.epoch.to_be_bytes());
-        head.extend_from_slice(root.key.expose());
+        section_bytes.extend_from_slice(&root.epoch.to_be_bytes());
+        section_bytes.extend_from_slice(root.key.expose());
     }
-    head.extend_from_slice(&probes);
+    section_bytes.extend_from_slice(&probes);
     let mut section = SectionWriter::new(body);
-    section.take(head.expose())?;
+    section.append(section_bytes.expose())?;
     section.finish()
 }
 
-/// The last bytes of the file: hashes, and the cluster key's word for them.
-fn seal(signer: &P256Signer, front: &[u8; 32], body: &[u8; 32], bytes: u64) -> io::Result<Vec<u8>> {
+/// Builds the trailer: the hashes and body length, signed by the cluster key.
+fn build_trailer(signer: &P256Signer, front: &[u8; 32], body: &[u8; 32], bytes: u64) -> io::Result<Vec<u8>> {
     let hashes = [&front[..], &body[..], &bytes.to_be_bytes()].concat();
-    let mut signature = signer.sign(&statement(&hashes));
+    let mut signature = signer.sign(&signed_message(&hashes));
     let length = u8::try_from(signature.len()).map_err(io::Error::other)?;
     if signature.len() > SIGNATURE_BYTES_MAX {
         return Err(io::Error::other("the signature is too long"));
     }
     signature.resize(SIGNATURE_BYTES_MAX, 0);
-    Ok([&hashes[..], &[length], &signature, &END].concat())
+    Ok([&hashes[..], &[length], &signature, &END_MAGIC].concat())
 }
 
-/// Counts and hashes what passes.
-struct Hashing<'a, W> {
+/// A writer that counts and hashes the bytes written through it.
+struct HashingWriter<'a, W> {
     out: &'a mut W,
     hash: Sha256,
     bytes: u64,
 }
 
-impl<W: Write> Write for Hashing<'_, W> {
+impl<W: Write> Write for HashingWriter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.hash.update(bytes.get(..written).unwrap_or_default());

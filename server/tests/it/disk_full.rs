@@ -1,7 +1,7 @@
-//! A node on a disk that fills up, and on one that is read-only: what is refused, what goes on, and that it comes back by
-//! itself. On small file systems of their own, where they can be mounted.
-#![expect(clippy::expect_used, reason = "a test that cannot be set up has failed")]
-#![expect(clippy::print_stderr, reason = "a skipped test says so")]
+//! Tests for a node on a full or read-only disk: which calls fail, which keep working, and automatic recovery. Each
+//! test mounts a small tmpfs, and is skipped if it cannot.
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
+#![expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
 
 use std::fs::File;
 use std::io::Write;
@@ -9,27 +9,27 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{Cluster, until};
+use crate::support::{Cluster, wait_until};
 use chancery_client::Client;
 use proto::kms::v1 as kms;
 use server::config::SealKind;
 use types::Reason;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const MIB: u64 = 1_024 * 1_024;
 
-/// A file system of its own, gone when it is dropped.
+/// A small tmpfs that is unmounted on drop.
 struct SmallDisk {
     mount: tempfile::TempDir,
 }
 
 impl SmallDisk {
     fn new(mib: u64) -> Option<Self> {
-        let mount = tempfile::tempdir().expect("a folder");
+        let mount = tempfile::tempdir().expect("create temp dir");
         let size = format!("size={mib}m");
-        let mounted = mount_command(&["-t", "tmpfs", "-o", &size, "tmpfs"], mount.path());
+        let mounted = run_mount(&["-t", "tmpfs", "-o", &size, "tmpfs"], mount.path());
         if !mounted {
-            eprintln!("SKIPPED: a tmpfs cannot be mounted here; run as root");
+            eprintln!("SKIPPED: cannot mount a tmpfs; run as root");
             return None;
         }
         Some(Self { mount })
@@ -39,16 +39,16 @@ impl SmallDisk {
         self.mount.path()
     }
 
-    /// Leaves so much free space, to within some pages.
-    fn fill_up_to(&self, left: u64) {
+    /// Fills the disk until about `free_bytes` remain, accurate to a few pages.
+    fn fill_until_free(&self, free_bytes: u64) {
         let stat = rustix::fs::statvfs(self.path()).expect("looks");
         let free = stat.f_bavail * stat.f_frsize;
         let mut filler = File::options().create(true).append(true).open(self.path().join("filler")).expect("opens");
-        // The last write may find less room than was counted.
-        let _ = filler.write_all(&vec![1; usize::try_from(free.saturating_sub(left)).expect("fits")]);
+        // The write may run out of space earlier than calculated.
+        let _ = filler.write_all(&vec![1; usize::try_from(free.saturating_sub(free_bytes)).expect("fits")]);
     }
 
-    fn make_room(&self) {
+    fn free_space(&self) {
         std::fs::remove_file(self.path().join("filler")).expect("removes");
     }
 }
@@ -59,15 +59,15 @@ impl Drop for SmallDisk {
     }
 }
 
-fn mount_command(arguments: &[&str], at: &Path) -> bool {
-    let mounted = Command::new("mount").args(arguments).arg(at).stderr(Stdio::null()).status();
+fn run_mount(arguments: &[&str], mount_point: &Path) -> bool {
+    let mounted = Command::new("mount").args(arguments).arg(mount_point).stderr(Stdio::null()).status();
     mounted.is_ok_and(|status| status.success())
 }
 
-async fn create(client: &Client, key: &str) -> Result<(), Option<Reason>> {
-    let create =
+async fn create_key(client: &Client, key: &str) -> Result<(), Option<Reason>> {
+    let request =
         kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: key.into(), ..Default::default() };
-    client.keys().create(create).await.map(drop).map_err(|error| error.reason())
+    client.keys().create(request).await.map(drop).map_err(|error| error.reason())
 }
 
 async fn encrypt(client: &Client, key: &str) -> Result<(), Option<Reason>> {
@@ -80,63 +80,67 @@ async fn encrypt(client: &Client, key: &str) -> Result<(), Option<Reason>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_full_disk_refuses_changes_and_goes_on_with_the_rest_while_the_reserve_lasts() {
+async fn full_disk_refuses_writes_and_uses_audit_reserve() {
     let Some(disk) = SmallDisk::new(320) else { return };
-    let folder = tempfile::tempdir_in(disk.path()).expect("a folder");
-    let mut cluster = Cluster::form_under(folder, 1, SealKind::File).await;
-    let client = cluster.hasty_client().await;
+    let dir = tempfile::tempdir_in(disk.path()).expect("create temp dir");
+    let mut cluster = Cluster::form_in_dir(dir, 1, SealKind::File).await;
+    let client = cluster.short_deadline_client().await;
     for key in ["orders", "stolen"] {
-        create(&client, key).await.expect("creates");
+        create_key(&client, key).await.expect("creates");
     }
 
-    disk.fill_up_to(40 * MIB);
-    until("changes to be refused", PATIENCE, || async { create(&client, "more").await == Err(Some(Reason::DiskFull)) })
-        .await;
-    encrypt(&client, "orders").await.expect("cryptography goes on");
+    disk.fill_until_free(40 * MIB);
+    wait_until("writes to be refused", WAIT_TIMEOUT, || async {
+        create_key(&client, "more").await == Err(Some(Reason::DiskFull))
+    })
+    .await;
+    encrypt(&client, "orders").await.expect("encryption should keep working");
     let disable = kms::DisableKeyRequest { name: "namespaces/default/keys/stolen".into(), ..Default::default() };
-    client.keys().disable(disable).await.expect("a right is taken away, room or not");
+    client.keys().disable(disable).await.expect("a revocation should succeed even when space is low");
     assert_eq!(encrypt(&client, "stolen").await, Err(Some(Reason::KeyDisabled)));
 
-    // Nothing is left: records live from the reserve, and when that is spent the node gives up its lease.
-    disk.fill_up_to(0);
-    let mut answered = 0;
-    let refused = loop {
+    // With no free space, audit records use the reserve. When the reserve is used up, the node gives up its lease.
+    disk.fill_until_free(0);
+    let mut served = 0;
+    let refusal_reason = loop {
         match encrypt(&client, "orders").await {
-            Ok(()) => answered += 1,
+            Ok(()) => served += 1,
             Err(reason) => break reason,
         }
-        assert!(answered < 100_000, "the reserve has an end");
-        if answered % 500 == 0 {
-            // What the search index and others give back meanwhile is not for the records.
-            disk.fill_up_to(0);
+        assert!(served < 100_000, "the reserve should run out");
+        if served % 500 == 0 {
+            // Refill space that the search index and others have freed, so that audit records cannot use it.
+            disk.fill_until_free(0);
         }
     };
-    assert!(answered > 100, "{answered} were answered from the reserve");
-    assert!(matches!(refused, Some(Reason::AuditUnavailable | Reason::LeaseExpired)), "{refused:?}");
-    // What it says without a lease would have to be recorded too, so it is asked elsewhere.
-    until("the lease to be given up", PATIENCE, || async {
+    assert!(served > 100, "only {served} requests were served from the reserve");
+    assert!(matches!(refusal_reason, Some(Reason::AuditUnavailable | Reason::NodeNotReady)), "{refusal_reason:?}");
+    // An API call would need an audit record, so read the lease state from the metrics endpoint.
+    wait_until("the node to give up its lease", WAIT_TIMEOUT, || async {
         cluster.metrics(0).await.contains("chancery_node_lease 0")
     })
     .await;
 
-    disk.make_room();
-    until("cryptography to go on", PATIENCE, || async { encrypt(&client, "orders").await.is_ok() }).await;
-    until("changes to be taken", PATIENCE, || async { create(&client, "after").await.is_ok() }).await;
+    disk.free_space();
+    wait_until("encryption to resume", WAIT_TIMEOUT, || async { encrypt(&client, "orders").await.is_ok() }).await;
+    wait_until("writes to resume", WAIT_TIMEOUT, || async { create_key(&client, "after").await.is_ok() }).await;
     cluster.stop(0).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_read_only_folder_is_said_to_be_one() {
+async fn read_only_data_dir_is_reported_at_startup() {
     let Some(disk) = SmallDisk::new(320) else { return };
-    let folder = tempfile::tempdir_in(disk.path()).expect("a folder");
-    let mut cluster = Cluster::form_under(folder, 1, SealKind::File).await;
+    let dir = tempfile::tempdir_in(disk.path()).expect("create temp dir");
+    let mut cluster = Cluster::form_in_dir(dir, 1, SealKind::File).await;
     cluster.stop(0).await;
-    // Refused while any process has a file open for writing: also one that another test starts, until it has become that.
-    until("the disk to be read-only", PATIENCE, || async { mount_command(&["-o", "remount,ro"], disk.path()) }).await;
+    // The remount fails while any process has a file open for writing. That includes a child process of another test
+    // between fork and exec.
+    wait_until("the disk to be read-only", WAIT_TIMEOUT, || async { run_mount(&["-o", "remount,ro"], disk.path()) })
+        .await;
     let error = cluster.start_and_fail(0).await;
     assert!(error.contains("read-only file system") && error.contains("mount it read-write"), "{error}");
-    assert!(mount_command(&["-o", "remount,rw"], disk.path()), "remounts");
+    assert!(run_mount(&["-o", "remount,rw"], disk.path()), "remounts");
     cluster.start(0).await;
-    cluster.caught_up(0).await;
+    cluster.wait_caught_up(0).await;
     cluster.stop(0).await;
 }

@@ -1,6 +1,6 @@
-//! Members that open one another: off until it is switched on, and then only for a voter that was there a moment ago, from
-//! its own address, and nowhere else at once.
-#![expect(clippy::expect_used, reason = "a test that cannot be set up has failed")]
+//! Tests for peer unseal, in which nodes unseal each other. It is off by default. When enabled, it applies only to a
+//! voter that was recently online, calls from its registered address, and has no other open connection.
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::time::Duration;
 
@@ -11,77 +11,90 @@ use server::config::SealKind;
 use tonic::Status;
 use types::Reason;
 
-use crate::support::{Cluster, until};
+use crate::support::{Cluster, wait_until};
 
-const SOON: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn switch(cluster: &Cluster, on: bool) {
-    let request = wire::SetPeerUnsealRequest { on, ..Default::default() };
+async fn set_peer_unseal(cluster: &Cluster, on: bool) {
+    let request = wire::SetPeerUnsealRequest { enabled: on, ..Default::default() };
     let set = cluster.client().await.seal().set_peer_unseal(request).await.expect("switches");
-    assert_eq!(set.on, on);
+    assert_eq!(set.enabled, on);
 }
 
-async fn approve(cluster: &Cluster, index: usize) -> Result<wire::ApproveUnsealResponse, chancery_client::Error> {
+async fn approve_unseal(
+    cluster: &Cluster,
+    index: usize,
+) -> Result<wire::ApproveUnsealResponse, chancery_client::Error> {
     let request = wire::ApproveUnsealRequest { node: index as u64 + 1, ..Default::default() };
     cluster.client().await.seal().approve_unseal(request).await
 }
 
-async fn restarts_sealed(cluster: &mut Cluster, index: usize) {
+async fn restart_sealed(cluster: &mut Cluster, index: usize) {
     cluster.stop(index).await;
     cluster.start(index).await;
-    until("the node to answer", SOON, || cluster.answers(index)).await;
+    wait_until("the node to respond", WAIT_TIMEOUT, || cluster.is_listening(index)).await;
 }
 
-async fn opens(cluster: &Cluster, index: usize) {
-    until("the node to open", SOON, || async { cluster.answers(index).await && !cluster.is_sealed(index).await }).await;
+async fn wait_unsealed(cluster: &Cluster, index: usize) {
+    wait_until("the node to unseal", WAIT_TIMEOUT, || async {
+        cluster.is_listening(index).await && !cluster.is_sealed(index).await
+    })
+    .await;
 }
 
-/// What whoever has a node's disk, and so its identity key and its seal.json, is told by whoever leads.
-async fn thief(cluster: &Cluster, of: usize) -> Result<member::UnsealPeerResponse, Status> {
+/// Requests the root key from the leader using only a node's disk (its identity key and seal.json), as an attacker with
+/// a copy would.
+async fn request_root_key_as(cluster: &Cluster, index: usize) -> Result<member::UnsealPeerResponse, Status> {
     let leader = cluster.leader().await;
-    cluster.peer_client(of, leader).unseal_peer(cluster.asks_for_root(of)).await.map(tonic::Response::into_inner)
+    cluster
+        .peer_client(index, leader)
+        .unseal_peer(cluster.root_key_request(index))
+        .await
+        .map(tonic::Response::into_inner)
 }
 
-fn told(answer: Result<member::UnsealPeerResponse, Status>) -> (Option<Reason>, String) {
-    let status = answer.expect_err("the root key stays where it is");
+fn expect_refusal(result: Result<member::UnsealPeerResponse, Status>) -> (Option<Reason>, String) {
+    let status = result.expect_err("root key should not be released");
     (chancery_client::Error::from_status(&status).reason(), status.message().to_owned())
 }
 
 async fn follower(cluster: &Cluster) -> usize {
     let leader = cluster.leader().await;
-    (0..3).find(|index| *index != leader).expect("there are three")
+    (0..3).find(|index| *index != leader).expect("cluster should have a follower")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_voter_that_restarts_is_opened_by_the_others_once_that_is_on() {
-    let mut cluster = Cluster::form_sealed(3, SealKind::Shamir).await;
-    let away = follower(&cluster).await;
-    restarts_sealed(&mut cluster, away).await;
-    let (reason, text) = told(thief(&cluster, away).await);
-    assert_eq!(reason, Some(Reason::PreconditionFailed), "off at first: {text}");
-    assert_eq!(approve(&cluster, away).await.expect_err("off").reason(), Some(Reason::PreconditionFailed));
-    assert!(cluster.is_sealed(away).await);
+async fn restarted_voter_is_unsealed_by_peers_when_enabled() {
+    let mut cluster = Cluster::form_with_seal(3, SealKind::Shamir).await;
+    let restarted = follower(&cluster).await;
+    restart_sealed(&mut cluster, restarted).await;
+    let (reason, text) = expect_refusal(request_root_key_as(&cluster, restarted).await);
+    assert_eq!(reason, Some(Reason::PreconditionFailed), "peer unseal should be off by default: {text}");
+    assert_eq!(approve_unseal(&cluster, restarted).await.expect_err("off").reason(), Some(Reason::PreconditionFailed));
+    assert!(cluster.is_sealed(restarted).await);
 
-    // It goes on asking, so it opens as soon as it may.
-    switch(&cluster, true).await;
-    opens(&cluster, away).await;
-    let status = cluster.client().await.cluster().status(wire::GetStatusRequest {}).await.expect("a status");
-    assert!(status.peer_unseal);
-    // A leader that falls over is judged by one that was elected after it left.
+    // The node keeps retrying, so it unseals as soon as peer unseal is enabled.
+    set_peer_unseal(&cluster, true).await;
+    wait_unsealed(&cluster, restarted).await;
+    let status = cluster.client().await.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
+    assert!(status.peer_unseal_enabled);
+    // A crashed leader is checked by a leader that was elected after the crash.
     let leader = cluster.leader().await;
     cluster.kill(leader).await;
     cluster.start_after_kill(leader).await;
-    cluster.caught_up(leader).await;
+    cluster.wait_caught_up(leader).await;
 
-    // The release is in the cluster's log, the opening in the node's own.
-    let client = cluster.client_of_node(away).await;
-    let search = audit::SearchRequest { resource: format!("nodes/{}", away + 1), page_size: 100, ..Default::default() };
-    until("both records", SOON, || async {
-        let Ok(found) = client.audit().search(search.clone()).await else { return false };
-        let said = |action: &str, what: &str| {
-            found.records.iter().any(|record| record.action == action && format!("{record:?}").contains(what))
+    // The key transfer is recorded in the cluster audit log, and the unseal in the node's own log.
+    let client = cluster.node_client(restarted).await;
+    let search =
+        audit::SearchRequest { resource: format!("nodes/{}", restarted + 1), page_size: 100, ..Default::default() };
+    wait_until("both audit records", WAIT_TIMEOUT, || async {
+        let Ok(page) = client.audit().search(search.clone()).await else { return false };
+        let has_record = |action: &str, needle: &str| {
+            page.records.iter().any(|record| record.action == action && format!("{record:?}").contains(needle))
         };
-        said("SealService.ReleaseRoot", "127.0.0.1") && said("SealService.Unseal", "root key from nodes/")
+        has_record("SealService.TransferRootKey", "127.0.0.1")
+            && has_record("SealService.Unseal", "root key from nodes/")
     })
     .await;
     cluster.stop_all().await;
@@ -89,141 +102,145 @@ async fn a_voter_that_restarts_is_opened_by_the_others_once_that_is_on() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: run by `make test-slow`"]
-async fn a_copied_disk_gets_nothing_while_its_node_is_there_nor_does_one_that_does_not_vote() {
-    let mut cluster = Cluster::form_sealed(3, SealKind::Shamir).await;
-    switch(&cluster, true).await;
+async fn copied_disk_and_learner_are_denied_root_key() {
+    let mut cluster = Cluster::form_with_seal(3, SealKind::Shamir).await;
+    set_peer_unseal(&cluster, true).await;
     let copied = follower(&cluster).await;
-    let (reason, text) = told(thief(&cluster, copied).await);
+    let (reason, text) = expect_refusal(request_root_key_as(&cluster, copied).await);
     assert_eq!(reason, Some(Reason::PermissionDenied));
     assert!(text.contains("another connection is open"), "{text}");
 
-    let refused = approve(&cluster, copied).await.expect_err("is open");
-    assert_eq!(refused.reason(), Some(Reason::PreconditionFailed));
-    assert!(refused.to_string().contains("is open"), "{refused}");
+    let error = approve_unseal(&cluster, copied).await.expect_err("node is already unsealed");
+    assert_eq!(error.reason(), Some(Reason::PreconditionFailed));
+    assert!(error.to_string().contains("is open"), "{error}");
 
-    // Nor anything else: the identity key is no proof of the root key.
+    // Other peer calls fail too, because the identity key does not prove possession of the root key.
     let leader = cluster.leader().await;
     let mut caller = cluster.peer_client(copied, leader);
-    caller.hello(member::HelloRequest {}).await.expect("may greet");
+    caller.hello(member::HelloRequest {}).await.expect("hello should need only the identity key");
     let renew = caller.renew_lease(member::RenewLeaseRequest::default()).await.map(drop);
     let propose = caller.propose(member::ProposeRequest::default()).await.map(drop);
     let forward = caller.forward(member::ForwardRequest::default()).await.map(drop);
-    for refused in [renew, propose, forward] {
-        let refused = refused.expect_err("has not got the root key");
-        assert_eq!(chancery_client::Error::from_status(&refused).reason(), Some(Reason::PermissionDenied), "{refused}");
+    for error in [renew, propose, forward] {
+        let error = error.expect_err("caller does not have the root key");
+        assert_eq!(chancery_client::Error::from_status(&error).reason(), Some(Reason::PermissionDenied), "{error}");
     }
     drop(caller);
 
-    let learner = cluster.add_learner_sealed(SealKind::Shamir).await;
-    cluster.caught_up(learner).await;
+    let learner = cluster.add_learner_with_seal(SealKind::Shamir).await;
+    cluster.wait_caught_up(learner).await;
     cluster.stop(learner).await;
-    let (reason, text) = told(thief(&cluster, learner).await);
+    let (reason, text) = expect_refusal(request_root_key_as(&cluster, learner).await);
     assert_eq!(reason, Some(Reason::PermissionDenied));
     assert!(text.contains("only voters"), "{text}");
-    let refused = approve(&cluster, learner).await.expect_err("a learner");
-    assert_eq!(refused.reason(), Some(Reason::PermissionDenied));
+    let error = approve_unseal(&cluster, learner).await.expect_err("node is a learner");
+    assert_eq!(error.reason(), Some(Reason::PermissionDenied));
 
-    // One that was removed is not even greeted.
+    // A removed node cannot even call `Hello`.
     let request_id = chancery_client::api::request_id();
     let remove = wire::RemoveNodeRequest { node: learner as u64 + 1, force: true, request_id, ..Default::default() };
     let client = cluster.client().await;
-    // Its last word may not have arrived: then its lease has to end first.
-    until("it to be removed", SOON, || async { client.cluster().remove_node(remove.clone()).await.is_ok() }).await;
-    until("it to be shut out", SOON, || async {
+    // If the node's shutdown notice was lost, the removal has to wait for its lease to expire.
+    wait_until("the node to be removed", WAIT_TIMEOUT, || async {
+        client.cluster().remove_node(remove.clone()).await.is_ok()
+    })
+    .await;
+    wait_until("the removed node to be rejected", WAIT_TIMEOUT, || async {
         let leader = cluster.leader().await;
         cluster.peer_client(learner, leader).hello(member::HelloRequest {}).await.is_err()
     })
     .await;
-    thief(&cluster, learner).await.expect_err("no member");
+    request_root_key_as(&cluster, learner).await.expect_err("node was removed");
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn from_elsewhere_an_admin_lets_a_voter_in_once() {
-    // Registered at 127.0.0.2, it calls from 127.0.0.1, as a disk does that was carried away.
-    let mut cluster = Cluster::form_sealed(2, SealKind::Shamir).await;
-    let moved = cluster.add_at([127, 0, 0, 2], SealKind::Shamir).await;
+async fn unseal_from_other_address_needs_single_use_approval() {
+    // The node is registered at 127.0.0.2 but calls from 127.0.0.1, as a stolen disk would.
+    let mut cluster = Cluster::form_with_seal(2, SealKind::Shamir).await;
+    let moved = cluster.add_node_at([127, 0, 0, 2], SealKind::Shamir).await;
     let client = cluster.client().await;
-    cluster.votes(&client, 3).await;
-    switch(&cluster, true).await;
+    cluster.wait_for_voters(&client, 3).await;
+    set_peer_unseal(&cluster, true).await;
     if cluster.leader().await == moved {
-        let to = wire::TransferLeaderRequest { node: 1, ..Default::default() };
-        client.cluster().transfer_leader(to).await.expect("moves");
+        let transfer = wire::TransferLeaderRequest { node: 1, ..Default::default() };
+        client.cluster().transfer_leader(transfer).await.expect("moves");
     }
     cluster.stop(moved).await;
     for _ in 0..2 {
-        // No process of the node's is there: this is its disk, elsewhere.
-        let (reason, text) = told(thief(&cluster, moved).await);
+        // The node is not running, so this looks like its disk being used from another address.
+        let (reason, text) = expect_refusal(request_root_key_as(&cluster, moved).await);
         assert_eq!(reason, Some(Reason::PermissionDenied));
         assert!(text.contains("does not ask from the address"), "{text}");
-        approve(&cluster, moved).await.expect("an admin lets it in");
-        // What cannot be answered uses nothing up.
-        let asked = cluster.asks_for_root(moved);
-        let mut elsewhere = asked.clone();
-        elsewhere.roots[0].root_id[0] ^= 1;
+        approve_unseal(&cluster, moved).await.expect("approve unseal");
+        // An invalid request does not consume the approval.
+        let valid = cluster.root_key_request(moved);
+        let mut wrong_root = valid.clone();
+        wrong_root.roots[0].root_id[0] ^= 1;
         for (request, reason) in [
-            (member::UnsealPeerRequest { recipient: vec![9; 31], ..asked.clone() }, Reason::InvalidArgument),
-            (member::UnsealPeerRequest { roots: Vec::new(), ..asked.clone() }, Reason::InvalidArgument),
-            (elsewhere, Reason::PreconditionFailed),
+            (member::UnsealPeerRequest { recipient_public_key: vec![9; 31], ..valid.clone() }, Reason::InvalidArgument),
+            (member::UnsealPeerRequest { roots: Vec::new(), ..valid.clone() }, Reason::InvalidArgument),
+            (wrong_root, Reason::PreconditionFailed),
         ] {
             let leader = cluster.leader().await;
-            let answer = cluster.peer_client(moved, leader).unseal_peer(request).await.map(tonic::Response::into_inner);
-            assert_eq!(told(answer).0, Some(reason));
+            let result = cluster.peer_client(moved, leader).unseal_peer(request).await.map(tonic::Response::into_inner);
+            assert_eq!(expect_refusal(result).0, Some(reason));
         }
         cluster.start(moved).await;
-        until("the node to answer", SOON, || cluster.answers(moved)).await;
-        opens(&cluster, moved).await;
-        cluster.caught_up(moved).await;
-        // Good once.
+        wait_until("the node to respond", WAIT_TIMEOUT, || cluster.is_listening(moved)).await;
+        wait_unsealed(&cluster, moved).await;
+        cluster.wait_caught_up(moved).await;
+        // The approval is valid only once.
         cluster.stop(moved).await;
     }
     let search =
         audit::SearchRequest { resource: format!("nodes/{}", moved + 1), page_size: 100, ..Default::default() };
-    until("the records", SOON, || async {
-        let found = client.audit().search(search.clone()).await.map(|found| found.records).unwrap_or_default();
-        let because = |record: &&audit::Record| format!("{record:?}").contains("an admin approved it");
-        found.iter().filter(because).count() == 2
+    wait_until("the audit records", WAIT_TIMEOUT, || async {
+        let matches = client.audit().search(search.clone()).await.map(|matches| matches.records).unwrap_or_default();
+        let is_approved = |record: &&audit::Record| format!("{record:?}").contains("an admin approved it");
+        matches.iter().filter(is_approved).count() == 2
     })
     .await;
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn one_that_was_sealed_by_hand_waits_for_a_seal_of_its_own_over_a_restart() {
-    let mut cluster = Cluster::form_sealed(3, SealKind::Shamir).await;
-    switch(&cluster, true).await;
+async fn manually_sealed_node_stays_sealed_across_restart() {
+    let mut cluster = Cluster::form_with_seal(3, SealKind::Shamir).await;
+    set_peer_unseal(&cluster, true).await;
     let sealed = follower(&cluster).await;
-    let said = cluster.client_of_one(sealed).await.seal().seal(wire::SealRequest::default()).await.expect("seals");
-    assert!(said.sealed);
-    assert!(cluster.dir(sealed).join("sealed-by-hand").exists(), "before it says so");
+    let response =
+        cluster.client_with_cached_trust(sealed).await.seal().seal(wire::SealRequest::default()).await.expect("seals");
+    assert!(response.sealed);
+    assert!(cluster.dir(sealed).join("sealed-by-hand").exists(), "the marker should be written before the response");
     let others = cluster.client().await;
-    until("the others to see that it has sealed", SOON, || async {
+    wait_until("the other nodes to see the node as sealed", WAIT_TIMEOUT, || async {
         let Ok(status) = others.cluster().status(wire::GetStatusRequest {}).await else { return false };
         let node = status.nodes.iter().find(|node| node.node == sealed as u64 + 1);
         node.is_some_and(|node| node.reachable && node.sealed)
     })
     .await;
 
-    restarts_sealed(&mut cluster, sealed).await;
-    // An admin lets it in and takes that back; neither makes it ask.
-    approve(&cluster, sealed).await.expect("it is not open");
-    let request = wire::CancelApprovalRequest { node: sealed as u64 + 1, ..Default::default() };
-    others.seal().cancel_approval(request.clone()).await.expect("takes it back");
-    let nothing = others.seal().cancel_approval(request).await.expect_err("there is none");
-    assert_eq!(nothing.reason(), Some(Reason::NotFound));
-    approve(&cluster, sealed).await.expect("lets it in");
-    // The others would open it within a second.
-    let asked = tokio::time::timeout(Duration::from_secs(4), opens(&cluster, sealed)).await;
-    asked.expect_err("it asks nobody");
+    restart_sealed(&mut cluster, sealed).await;
+    // An admin approves an unseal and then cancels it. Neither makes the node request the root key.
+    approve_unseal(&cluster, sealed).await.expect("approve unseal of a sealed node");
+    let request = wire::CancelUnsealGrantRequest { node: sealed as u64 + 1, ..Default::default() };
+    others.seal().cancel_unseal_grant(request.clone()).await.expect("cancel approval");
+    let error = others.seal().cancel_unseal_grant(request).await.expect_err("approval was already canceled");
+    assert_eq!(error.reason(), Some(Reason::NotFound));
+    approve_unseal(&cluster, sealed).await.expect("approve unseal");
+    // If the node requested the root key, its peers would unseal it within a second.
+    let waited = tokio::time::timeout(Duration::from_secs(4), wait_unsealed(&cluster, sealed)).await;
+    waited.expect_err("a manually sealed node should not request the root key");
 
     for share in &cluster.shares[..3] {
         let share = wire::UnsealRequest { share: share.clone(), ..Default::default() };
-        cluster.local_seal(sealed).await.unseal(share).await.expect("takes a share");
+        cluster.local_seal_client(sealed).await.unseal(share).await.expect("share should be accepted");
     }
-    opens(&cluster, sealed).await;
+    wait_unsealed(&cluster, sealed).await;
     assert!(!cluster.dir(sealed).join("sealed-by-hand").exists());
-    cluster.caught_up(sealed).await;
-    restarts_sealed(&mut cluster, sealed).await;
-    opens(&cluster, sealed).await;
+    cluster.wait_caught_up(sealed).await;
+    restart_sealed(&mut cluster, sealed).await;
+    wait_unsealed(&cluster, sealed).await;
     cluster.stop_all().await;
 }

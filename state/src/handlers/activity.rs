@@ -1,66 +1,73 @@
-//! What versions are still needed for (`docs/spec/activity.md`): counted from the audit logs of the nodes, and asked before one goes.
+//! Tracks key version activity (`docs/spec/activity.md`). Uses are counted from the nodes' audit logs and checked
+//! before a version is retired or destroyed.
 
 use std::ops::RangeInclusive;
 
 use kms::Key;
-use types::limits::USES_COUNTED_MAX;
+use types::limits::USAGE_REPORT_VERSIONS_MAX;
 use types::{KeyName, Reason, Refusal};
 
 use crate::command::{Command, Reply};
-use crate::rows::{Counted, LastUse};
-use crate::turn::{Handled, Turn, refuse};
+use crate::context::{ApplyContext, HandlerResult, refuse};
+use crate::rows::{ActivityCursor, LastUse};
 
-/// Adds what the next records of a node's log say. Where they begin tells a repeat from the next ones.
-pub(crate) fn count(turn: &mut Turn<'_>, command: &Command) -> Handled {
-    let Command::CountUses { node, from, upto, through, uses } = command else {
-        return refuse(Reason::Internal, "not a count of uses");
+/// Adds the uses in the next range of a node's audit log. The start of the range distinguishes new records from a
+/// duplicate.
+pub(crate) fn count_uses(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
+    let Command::CountUses { node, start, end, through, uses } = command else {
+        return refuse(Reason::Internal, "expected a CountUses command");
     };
-    let Some(admitted) = turn.state.node(*node).map(|row| row.admitted) else {
+    let Some(admitted) = ctx.state.node(*node).map(|row| row.admitted) else {
         return Err(Refusal::not_found("node", node));
     };
-    let counted = turn.state.uses_counted(*node);
-    if *from != counted || upto <= from {
-        return refuse(Reason::NotDue, format!("the uses of {node} are counted up to record {counted}"));
+    let counted = ctx.state.next_uncounted_record(*node);
+    if *start != counted || end <= start {
+        return refuse(Reason::NotDue, format!("key uses of {node} are already counted up to record {counted}"));
     }
-    if turn.state.report(*node).is_none_or(|report| report.audit_size < *upto) {
-        return refuse(Reason::NotDue, format!("record {upto} of {node} is not anchored yet"));
+    if ctx.state.report(*node).is_none_or(|report| report.audit_size < *end) {
+        return refuse(Reason::NotDue, format!("audit record {end} of {node} is not committed yet"));
     }
-    if uses.len() > USES_COUNTED_MAX {
-        return refuse(Reason::LimitExceeded, format!("one entry counts at most {USES_COUNTED_MAX} versions"));
+    if uses.len() > USAGE_REPORT_VERSIONS_MAX {
+        return refuse(
+            Reason::LimitExceeded,
+            format!("one entry can count uses of at most {USAGE_REPORT_VERSIONS_MAX} versions"),
+        );
     }
-    let earliest = turn.state.counted_table().get(node).map_or(admitted, |counted| counted.through);
-    for (key, version, used) in uses {
-        // A node has used only what there is. Of what was destroyed long ago nothing is left that could be counted.
-        let place = turn.state.key_by_id(key).map(|(namespace, ..)| namespace.clone());
-        let Some(namespace) = place.filter(|_| turn.state.key_version(key, *version).is_some()) else { continue };
-        let before = turn.state.activity(key, *version).copied().unwrap_or_default();
-        let sum = before.plus(used.between(earliest, turn.now));
-        turn.state.put_activity((*key, *version), sum);
-        if let Some(at) = sum.last() {
-            turn.state.put_last_use(namespace, LastUse { at, key: *key, version: *version });
+    let earliest = ctx.state.activity_cursor_table().get(node).map_or(admitted, |counted| counted.through);
+    for (key, version, activity) in uses {
+        // Skip versions that no longer exist because their tombstones were removed.
+        let key_namespace = ctx.state.key_by_id(key).map(|(namespace, ..)| namespace.clone());
+        let Some(namespace) = key_namespace.filter(|_| ctx.state.key_version(key, *version).is_some()) else {
+            continue;
+        };
+        let before = ctx.state.activity(key, *version).copied().unwrap_or_default();
+        let sum = before.merge(activity.clamp_times(earliest, ctx.now));
+        ctx.state.put_activity((*key, *version), sum);
+        if let Some(at) = sum.last_use_time() {
+            ctx.state.put_last_use(namespace, LastUse { at, key: *key, version: *version });
         }
     }
-    let through = (*through).min(turn.now).max(earliest);
-    turn.state.put_counted(*node, Counted { upto: *upto, through });
+    let through = (*through).min(ctx.now).max(earliest);
+    ctx.state.put_activity_cursor(*node, ActivityCursor { next_record: *end, through });
     Ok(Reply::Done)
 }
 
-/// Whether versions of a key may go: none that somebody needs, unless it is forced.
+/// Checks that none of the given key versions is still in use, unless `force` is set.
 ///
 /// # Errors
-/// `VersionInUse`, with what would break.
-pub(crate) fn check_not_needed(
-    turn: &mut Turn<'_>,
+/// Returns `VersionInUse`, with a description of what would break.
+pub(crate) fn check_not_in_use(
+    ctx: &mut ApplyContext<'_>,
     (name, key): (&KeyName, &Key),
-    going: RangeInclusive<u32>,
+    versions: RangeInclusive<u32>,
     force: bool,
 ) -> Result<(), Refusal> {
-    match turn.state.needed(name, key, going) {
+    match ctx.state.in_use_reason(name, key, versions) {
         None => Ok(()),
         Some(_) if force => {
-            turn.fact_text("forced", "a version was still needed, or may have been");
+            ctx.audit_text("forced", "a version was, or may have been, still in use");
             Ok(())
         }
-        Some(message) => refuse(Reason::VersionInUse, format!("{message}; `force` does it all the same")),
+        Some(message) => refuse(Reason::VersionInUse, format!("{message}; use `force` to proceed anyway")),
     }
 }

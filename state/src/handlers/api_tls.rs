@@ -9,42 +9,42 @@ use types::{Reason, Refusal, SpkiHash};
 
 use super::checks;
 use crate::command::{ApiTlsChange, Reply};
+use crate::context::{ApplyContext, HandlerResult, refuse};
 use crate::rows::{ApiRoot, ApiTls};
-use crate::turn::{Handled, Turn, refuse};
 
-pub(crate) fn handle(turn: &mut Turn<'_>, change: &ApiTlsChange) -> Handled {
-    let row = match (change, turn.state.api_tls().cloned()) {
+pub(crate) fn handle(ctx: &mut ApplyContext<'_>, change: &ApiTlsChange) -> HandlerResult {
+    let row = match (change, ctx.state.api_tls().cloned()) {
         (ApiTlsChange::Initialize(root), None) => {
-            ApiTls { active: accept_root(turn, root)?, prepared: None, names: BTreeSet::new() }
+            ApiTls { active: accept_root(ctx, root)?, prepared: None, names: BTreeSet::new() }
         }
-        (ApiTlsChange::Initialize(_), Some(_)) => return refuse(Reason::NotDue, "the cluster has an API root already"),
+        (ApiTlsChange::Initialize(_), Some(_)) => return refuse(Reason::NotDue, "the cluster already has an API root"),
         (_, None) => return refuse(Reason::NoAuthority, "the cluster has no API root yet: try again in a moment"),
-        (ApiTlsChange::Prepare(root), Some(row)) => ApiTls { prepared: Some(accept_root(turn, root)?), ..row },
-        (ApiTlsChange::Activate(id), Some(row)) => activate(turn, row, *id)?,
-        (ApiTlsChange::SetNames(names), Some(row)) => ApiTls { names: accept_names(turn, names)?, ..row },
+        (ApiTlsChange::Prepare(root), Some(row)) => ApiTls { prepared: Some(accept_root(ctx, root)?), ..row },
+        (ApiTlsChange::Activate(id), Some(row)) => activate(ctx, row, *id)?,
+        (ApiTlsChange::SetNames(names), Some(row)) => ApiTls { names: accept_names(ctx, names)?, ..row },
     };
-    turn.state.put_api_tls(row);
+    ctx.state.put_api_tls(row);
     Ok(Reply::Done)
 }
 
-fn accept_root(turn: &mut Turn<'_>, root: &ApiRoot) -> Result<ApiRoot, Refusal> {
+fn accept_root(ctx: &mut ApplyContext<'_>, root: &ApiRoot) -> Result<ApiRoot, Refusal> {
     checks::wrapped(&root.key_wrapped)?;
-    turn.fact_text("api_root", &root.id.to_hex());
+    ctx.audit_text("api_root", &root.id.to_hex());
     Ok(root.clone())
 }
 
-fn activate(turn: &mut Turn<'_>, row: ApiTls, id: SpkiHash) -> Result<ApiTls, Refusal> {
+fn activate(ctx: &mut ApplyContext<'_>, row: ApiTls, id: SpkiHash) -> Result<ApiTls, Refusal> {
     let Some(prepared) = row.prepared.filter(|root| root.id == id) else {
         let message = format!("`{}` is not the prepared API root: see `chancery ca root describe`", id.to_hex());
         return refuse(Reason::PreconditionFailed, message);
     };
-    turn.fact_text("api_root", &id.to_hex());
-    turn.fact_text("previous_api_root", &row.active.id.to_hex());
+    ctx.audit_text("api_root", &id.to_hex());
+    ctx.audit_text("previous_api_root", &row.active.id.to_hex());
     Ok(ApiTls { active: prepared, prepared: None, names: row.names })
 }
 
 /// Validates the names and returns them in canonical form.
-fn accept_names(turn: &mut Turn<'_>, names: &[String]) -> Result<BTreeSet<String>, Refusal> {
+fn accept_names(ctx: &mut ApplyContext<'_>, names: &[String]) -> Result<BTreeSet<String>, Refusal> {
     if names.len() > API_NAMES_MAX {
         return refuse(Reason::LimitExceeded, format!("the API can have at most {API_NAMES_MAX} extra names"));
     }
@@ -53,7 +53,7 @@ fn accept_names(turn: &mut Turn<'_>, names: &[String]) -> Result<BTreeSet<String
         Err(_) => DnsName::parse(name).map(String::from),
     };
     let names = names.iter().map(canonical).collect::<Result<BTreeSet<_>, _>>()?;
-    for ((namespace, entry), row) in turn.state.entry_table().iter() {
+    for ((namespace, entry), row) in ctx.state.entry_table().iter() {
         if let Some(name) = row.spec().dns_names.iter().find(|name| names.contains(name.as_str())) {
             let message = format!(
                 "entry `namespaces/{namespace}/entries/{entry}` has the DNS name `{name}` and would get no more SVIDs: \
@@ -62,6 +62,6 @@ fn accept_names(turn: &mut Turn<'_>, names: &[String]) -> Result<BTreeSet<String
             return refuse(Reason::PreconditionFailed, message);
         }
     }
-    turn.fact_text("names", &Vec::from_iter(names.iter().map(String::as_str)).join(" "));
+    ctx.audit_text("names", &Vec::from_iter(names.iter().map(String::as_str)).join(" "));
     Ok(names)
 }

@@ -1,78 +1,80 @@
-//! The voters' X.509 authorities: which may join the bundle, and which step may be taken now, are `ca`'s answers.
+//! Handles the voters' X.509 authorities. The `ca` crate decides which may join the bundle and which lifecycle steps
+//! are due.
 
 use ca::{Authority, AuthorityState, Step};
 use types::{Reason, Refusal, SpkiHash};
 
 use crate::command::{AuthorityStep, Command, Reply};
+use crate::context::{ApplyContext, HandlerResult, refuse};
 use crate::outcome::Effect;
-use crate::rows::Withdrawn;
-use crate::turn::{Handled, Turn, refuse};
+use crate::rows::RevokedItem;
 
-pub(crate) fn handle(turn: &mut Turn<'_>, command: &Command) -> Handled {
+pub(crate) fn handle(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
     match command {
-        Command::PublishAuthority { .. } => publish(turn, command),
-        Command::AdvanceAuthority { authority, step } => advance(turn, authority, *step),
-        Command::TaintAuthority { authority, force } => taint(turn, authority, *force),
-        Command::RotateAuthorities => rotate(turn),
-        _ => refuse(Reason::Internal, "not about an authority"),
+        Command::PublishAuthority { .. } => publish(ctx, command),
+        Command::AdvanceAuthority { authority, step } => advance(ctx, authority, *step),
+        Command::TaintAuthority { authority, force } => taint(ctx, authority, *force),
+        Command::RotateAuthorities => rotate(ctx),
+        _ => refuse(Reason::Internal, "expected an authority command"),
     }
 }
 
-/// A voter's next authority enters the bundle and stands by.
-fn publish(turn: &mut Turn<'_>, command: &Command) -> Handled {
+/// Adds a voter's next authority to the bundle, where it waits for activation.
+fn publish(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
     let Command::PublishAuthority { node, certificate, jwt_key, generated, not_after } = command else {
-        return refuse(Reason::Internal, "not an authority");
+        return refuse(Reason::Internal, "expected a PublishAuthority command");
     };
     let (node, generated, not_after) = (*node, *generated, *not_after);
-    let Some(trust_domain) = turn.state.trust_domain().cloned() else {
-        return refuse(Reason::NotInitialized, "the cluster has not been formed yet");
+    let Some(trust_domain) = ctx.state.trust_domain().cloned() else {
+        return refuse(Reason::NotInitialized, "the cluster is not initialized");
     };
-    if !turn.state.node_table().contains(&node) {
+    if !ctx.state.node_table().contains(&node) {
         return Err(Refusal::not_found("node", &node));
     }
-    let mut authority = Authority::generated(node, certificate.clone(), jwt_key.clone(), &trust_domain, turn.now)?;
+    let mut authority = Authority::generated(node, certificate.clone(), jwt_key.clone(), &trust_domain, ctx.now)?;
     if authority.not_after != not_after || generated > not_after {
-        return refuse(Reason::InvalidArgument, "the authority's times are not those of its certificate");
+        return refuse(Reason::InvalidArgument, "the authority's validity period does not match its certificate");
     }
-    // A key signs for one authority, and for one purpose, ever.
-    let taken = |other: &Authority| other.key == authority.key || other.jwt_key == authority.jwt_key;
-    if turn.state.authorities().any(taken) {
-        return refuse(Reason::AlreadyExists, format!("authority `{}` was published already", authority.key));
+    // A key may only ever be used by one authority, for one purpose.
+    let reuses_key = |other: &Authority| other.key == authority.key || other.jwt_key == authority.jwt_key;
+    if ctx.state.authorities().any(reuses_key) {
+        return refuse(Reason::AlreadyExists, format!("authority `{}` was already published", authority.key));
     }
-    // One that has outlived its use is in nobody's way: it is retired when it may be, and not while time is held.
-    let standing_by = |other: &Authority| {
-        other.node == node && other.state == AuthorityState::Published && turn.now < other.signs_until()
+    // A published authority that is too old to sign does not block a new one. It is retired when that is due, but not
+    // during a pending clock jump.
+    let is_standby = |other: &Authority| {
+        other.node == node && other.state == AuthorityState::Published && ctx.now < other.signing_deadline()
     };
-    if let Some(other) = turn.state.authorities().find(|other| standing_by(other)) {
-        let message = format!("authority `{}` of {node} stands by already", other.key);
+    if let Some(other) = ctx.state.authorities().find(|other| is_standby(other)) {
+        let message = format!("authority `{}` of {node} is already waiting for activation", other.key);
         return refuse(Reason::PreconditionFailed, message);
     }
-    if turn.now >= authority.signs_until() {
-        return refuse(Reason::InvalidArgument, "the authority is too old to sign anything, make another");
+    if ctx.now >= authority.signing_deadline() {
+        return refuse(Reason::InvalidArgument, "the authority is too old to sign: generate a new one");
     }
-    ca::authority::check_room(turn.state.authorities())?;
-    authority.advance(Step::Publish, turn.now, turn.state.sequence_at(turn.revision))?;
-    sweep(turn);
-    turn.bump_bundle();
-    turn.fact_text("authority", &authority.key.to_hex());
-    turn.fact_text("not_after", &not_after.to_rfc3339());
-    turn.effect(Effect::AuthorityChanged(authority.key));
-    turn.state.put_authority(authority);
+    ca::authority::check_bundle_capacity(ctx.state.authorities())?;
+    authority.advance(Step::Publish, ctx.now, ctx.state.sequence_at(ctx.revision))?;
+    remove_expired(ctx);
+    ctx.bump_bundle_revision();
+    ctx.audit_text("authority", &authority.key.to_hex());
+    ctx.audit_text("not_after", &not_after.to_rfc3339());
+    ctx.push_effect(Effect::AuthorityChanged(authority.key));
+    ctx.state.put_authority(authority);
     Ok(Reply::Done)
 }
 
-/// Drops the records of authorities whose certificates have run out: nothing can hold them any more.
-fn sweep(turn: &mut Turn<'_>) {
-    let gone = |authority: &&Authority| authority.state == AuthorityState::Retired && turn.now >= authority.not_after;
-    let gone: Vec<SpkiHash> = turn.state.authorities().filter(gone).map(|authority| authority.key).collect();
-    for key in gone {
-        turn.state.remove_authority(&key);
+/// Removes retired authorities whose certificates have expired.
+fn remove_expired(ctx: &mut ApplyContext<'_>) {
+    let expired = |authority: &&Authority| authority.state == AuthorityState::Retired && ctx.now >= authority.not_after;
+    let expired: Vec<SpkiHash> = ctx.state.authorities().filter(expired).map(|authority| authority.key).collect();
+    for key in expired {
+        ctx.state.remove_authority(&key);
     }
 }
 
-/// Takes a step that is due. Whoever proposes it twice, or too early, is refused, so ticks may repeat.
-fn advance(turn: &mut Turn<'_>, key: &SpkiHash, step: AuthorityStep) -> Handled {
-    let Some(mut authority) = turn.state.authority(key).cloned() else {
+/// Takes a lifecycle step that is due. Duplicate and early proposals are refused, so the leader can safely repeat them.
+fn advance(ctx: &mut ApplyContext<'_>, key: &SpkiHash, step: AuthorityStep) -> HandlerResult {
+    let Some(mut authority) = ctx.state.authority(key).cloned() else {
         return Err(Refusal::not_found("authority", key));
     };
     let step = match step {
@@ -80,86 +82,93 @@ fn advance(turn: &mut Turn<'_>, key: &SpkiHash, step: AuthorityStep) -> Handled 
         AuthorityStep::Drain => Step::Drain,
         AuthorityStep::Retire => Step::Retire,
     };
-    if !turn.state.authority_steps_due(turn.now).contains(&(*key, step)) {
-        let message = format!("authority `{key}` is {}, and it is not time for it to {step}", authority.state);
+    if !ctx.state.authority_steps_due(ctx.now).contains(&(*key, step)) {
+        let message = format!("authority `{key}` is {} and is not due to {step}", authority.state);
         return refuse(Reason::NotDue, message);
     }
     let was_in_bundle = authority.is_in_bundle();
-    authority.advance(step, turn.now, turn.state.sequence_at(turn.revision))?;
+    authority.advance(step, ctx.now, ctx.state.sequence_at(ctx.revision))?;
     if authority.is_in_bundle() != was_in_bundle {
-        turn.bump_bundle();
+        ctx.bump_bundle_revision();
     }
-    turn.fact_text("state", &authority.state.to_string());
-    turn.fact_count("node", authority.node.0);
-    turn.effect(Effect::AuthorityChanged(*key));
-    turn.state.put_authority(authority);
+    ctx.audit_text("state", &authority.state.to_string());
+    ctx.audit_count("node", authority.node.0);
+    ctx.push_effect(Effect::AuthorityChanged(*key));
+    ctx.state.put_authority(authority);
     Ok(Reply::Done)
 }
 
-/// Others may know an authority's key. Whatever it signed is replaced before its root leaves, unless that is forced.
-fn taint(turn: &mut Turn<'_>, key: &SpkiHash, force: bool) -> Handled {
-    let state = turn.state.authority(key).ok_or_else(|| Refusal::not_found("authority", key))?.state;
+/// Taints an authority whose key may be compromised. Its root stays in the bundle until its SVIDs are replaced, unless
+/// `force` is set.
+fn taint(ctx: &mut ApplyContext<'_>, key: &SpkiHash, force: bool) -> HandlerResult {
+    let state = ctx.state.authority(key).ok_or_else(|| Refusal::not_found("authority", key))?.state;
     if state == AuthorityState::Retired || (state == AuthorityState::Tainted && !force) {
-        let message = format!("authority `{key}` is {state} already: nothing is signed by it");
+        let message = format!("authority `{key}` is already {state} and no longer signs");
         return refuse(Reason::PreconditionFailed, message);
     }
-    end(turn, |authority| authority.key == *key, Ending::Compromised)?;
-    if let Some(mut tainted) = turn.state.authority(key).filter(|held| held.is_in_bundle() && force).cloned() {
-        tainted.advance(Step::Retire, turn.now, turn.state.sequence_at(turn.revision))?;
-        turn.state.put_authority(tainted);
-        turn.bump_bundle();
+    deactivate(ctx, |authority| authority.key == *key, DeactivationReason::Compromised)?;
+    if let Some(mut tainted) = ctx.state.authority(key).filter(|stored| stored.is_in_bundle() && force).cloned() {
+        tainted.advance(Step::Retire, ctx.now, ctx.state.sequence_at(ctx.revision))?;
+        ctx.state.put_authority(tainted);
+        ctx.bump_bundle_revision();
     }
-    turn.fact_count("forced", u64::from(force));
+    ctx.audit_count("forced", u64::from(force));
     Ok(Reply::Done)
 }
 
-/// Every authority that signs is relieved: what is due from then on follows from that.
-fn rotate(turn: &mut Turn<'_>) -> Handled {
-    let serving = |authority: &&Authority| authority.state == AuthorityState::Active && authority.relieved.is_none();
-    let serving: Vec<Authority> = turn.state.authorities().filter(serving).cloned().collect();
-    if serving.is_empty() {
-        return refuse(Reason::PreconditionFailed, "every authority that signs hands over already");
+/// Marks every active authority for replacement. The remaining steps become due as a result.
+fn rotate(ctx: &mut ApplyContext<'_>) -> HandlerResult {
+    let active =
+        |authority: &&Authority| authority.state == AuthorityState::Active && authority.rotation_requested.is_none();
+    let active: Vec<Authority> = ctx.state.authorities().filter(active).cloned().collect();
+    if active.is_empty() {
+        return refuse(Reason::PreconditionFailed, "all active authorities are already being rotated");
     }
-    turn.fact_count("authorities", serving.len() as u64);
-    for authority in serving {
-        turn.effect(Effect::AuthorityChanged(authority.key));
-        turn.state.put_authority(Authority { relieved: Some(turn.now), ..authority });
+    ctx.audit_count("authorities", active.len() as u64);
+    for authority in active {
+        ctx.push_effect(Effect::AuthorityChanged(authority.key));
+        ctx.state.put_authority(Authority { rotation_requested: Some(ctx.now), ..authority });
     }
     Ok(Reply::Done)
 }
 
-/// Why authorities end before their time.
+/// The reason for taking authorities out of service early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Ending {
-    /// Their keys are gone with their node.
+pub(crate) enum DeactivationReason {
+    /// Their keys were lost with their node.
     Lost,
-    /// Their keys may be known to others.
+    /// Their keys may be compromised.
     Compromised,
 }
 
-/// Authorities that sign no more; those that never signed leave the bundle at once.
-pub(crate) fn end(turn: &mut Turn<'_>, which: impl Fn(&Authority) -> bool, why: Ending) -> Result<(), Refusal> {
-    let own: Vec<_> = turn.state.authorities().filter(|authority| which(authority)).cloned().collect();
-    for mut authority in own {
-        let step = match (authority.state, why) {
+/// Stops the matching authorities from signing. Those that were never activated leave the bundle immediately.
+pub(crate) fn deactivate(
+    ctx: &mut ApplyContext<'_>,
+    matches: impl Fn(&Authority) -> bool,
+    reason: DeactivationReason,
+) -> Result<(), Refusal> {
+    let affected: Vec<_> = ctx.state.authorities().filter(|authority| matches(authority)).cloned().collect();
+    for mut authority in affected {
+        let step = match (authority.state, reason) {
             (AuthorityState::Generated | AuthorityState::Published, _) => Step::Retire,
-            (AuthorityState::Active, Ending::Lost) => Step::Drain,
-            (AuthorityState::Active | AuthorityState::Draining, Ending::Compromised) => Step::Taint,
-            (AuthorityState::Draining, Ending::Lost) | (AuthorityState::Retired | AuthorityState::Tainted, _) => {
+            (AuthorityState::Active, DeactivationReason::Lost) => Step::Drain,
+            (AuthorityState::Active | AuthorityState::Draining, DeactivationReason::Compromised) => Step::Taint,
+            (AuthorityState::Draining, DeactivationReason::Lost)
+            | (AuthorityState::Retired | AuthorityState::Tainted, _) => {
                 continue;
             }
         };
         let was_in_bundle = authority.is_in_bundle();
-        authority.advance(step, turn.now, turn.state.sequence_at(turn.revision))?;
-        // Agents are told of a tainted one by a new bundle, though the same roots stand in it.
+        authority.advance(step, ctx.now, ctx.state.sequence_at(ctx.revision))?;
+        // Agents learn of a taint through a new bundle sequence, even though the roots are unchanged.
         if authority.is_in_bundle() != was_in_bundle || step == Step::Taint {
-            turn.bump_bundle();
+            ctx.bump_bundle_revision();
         }
-        if why == Ending::Compromised {
-            turn.withdraw(Withdrawn::Authority(authority.key));
+        if reason == DeactivationReason::Compromised {
+            ctx.add_to_journal(RevokedItem::AuthorityTainted(authority.key));
         }
-        turn.effect(Effect::AuthorityChanged(authority.key));
-        turn.state.put_authority(authority);
+        ctx.push_effect(Effect::AuthorityChanged(authority.key));
+        ctx.state.put_authority(authority);
     }
     Ok(())
 }

@@ -1,61 +1,61 @@
-//! Bounds and shapes that more than one handler asks for.
+//! Validation and limit checks shared by several handlers.
 
-use kms::public::PUBLIC_BYTES_MAX;
+use kms::public_key::PUBLIC_BYTES_MAX;
 use kms::{Algorithm, RotationCause, WrappedMaterial};
 use types::limits::{
-    DESTROYED_KEY_KEPT, ENROLMENT_MAX, ENTRIES_QUOTA_DEFAULT, FETCH_ERROR_BYTES_MAX, KEYS_QUOTA_DEFAULT,
+    DESTROYED_KEY_RETENTION, ENROLLMENT_TTL_MAX, ENTRIES_QUOTA_DEFAULT, FETCH_ERROR_BYTES_MAX, KEYS_QUOTA_DEFAULT,
 };
 use types::{Millis, NamespaceName, Principal, Reason, Refusal, SpkiHash, Time};
 
 use crate::State;
 
-/// State time runs up to one report behind the clock by which a deadline was computed, and clocks differ a little: a
-/// deadline may lie this far past its bound.
+/// How far a deadline may exceed its limit. Cluster time lags up to one report behind the clock that computed the
+/// deadline, and clocks are slightly skewed.
 pub(crate) const CLOCK_SLACK: Millis = Millis::from_secs(300);
-/// Longest `host:port`: a DNS name, a colon and five digits.
+/// Maximum length of `host:port`: a DNS name, a colon and five digits.
 const ADDRESS_BYTES_MAX: usize = types::limits::DNS_NAME_BYTES_MAX + 6;
-/// Largest wrapped secret: a wrapped P-256 key in PKCS#8 has under 300 bytes.
+/// Maximum size of a wrapped secret. A wrapped P-256 key in PKCS#8 is under 300 bytes.
 const WRAPPED_BYTES_MAX: usize = 1_024;
-/// Largest wrapped material of a version: what fits in locked memory.
+/// Maximum size of a key version's wrapped material, which must fit in locked memory.
 const MATERIAL_BYTES_MAX: usize = crypto::LockedBytes::BYTES_MAX + crypto::wrap::OVERHEAD_BYTES;
 
-/// A deadline that lies in the future, but not further than `length`.
-pub(crate) fn deadline(what: &str, expires: Time, now: Time, length: Millis) -> Result<(), Refusal> {
+/// Checks that `expires` is in the future, and at most `max_ttl` (plus slack) from now.
+pub(crate) fn deadline(what: &str, expires: Time, now: Time, max_ttl: Millis) -> Result<(), Refusal> {
     if expires <= now {
-        let message = format!("{what} would end at {expires}, which is past, choose a later time");
+        let message = format!("{what} cannot expire at {expires}, which is in the past: choose a later time");
         return Err(Refusal::new(Reason::InvalidArgument, message));
     }
-    if expires > now.after(length).after(CLOCK_SLACK) {
+    if expires > now.after(max_ttl).after(CLOCK_SLACK) {
         return Err(Refusal::new(
             Reason::LimitExceeded,
-            format!("{what} lasts at most {length}, choose an earlier time"),
+            format!("{what} can last at most {max_ttl}: choose an earlier time"),
         ));
     }
     Ok(())
 }
 
-/// The end of an operator's or agent's enrolment.
-pub(crate) fn enrolment(expires: Time, now: Time) -> Result<(), Refusal> {
-    deadline("an enrolment", expires, now, ENROLMENT_MAX)
+/// Checks the expiry of an operator's or agent's enrollment.
+pub(crate) fn enrollment_expiry(expires: Time, now: Time) -> Result<(), Refusal> {
+    deadline("an enrollment", expires, now, ENROLLMENT_TTL_MAX)
 }
 
-/// A key recognises one principal, and one that was revoked or replaced recognises nobody again.
-pub(crate) fn fresh_spki(state: &State, spki: &SpkiHash, holder: &Principal) -> Result<(), Refusal> {
-    if state.spent_table().contains(spki) {
-        let message = format!("key `{spki}` was revoked or replaced and is not enrolled again, make a new key");
+/// Checks that a public key was never revoked or replaced, and is not enrolled for another principal.
+pub(crate) fn spki_available(state: &State, spki: &SpkiHash, holder: &Principal) -> Result<(), Refusal> {
+    if state.revoked_spki_table().contains(spki) {
+        let message = format!("key `{spki}` was revoked or replaced and cannot be enrolled again: generate a new key");
         return Err(Refusal::new(Reason::PreconditionFailed, message));
     }
     match state.indexes().spkis.get(spki) {
         Some(other) if other != holder => {
-            Err(Refusal::new(Reason::AlreadyExists, format!("key `{spki}` is enrolled already, make a new key")))
+            Err(Refusal::new(Reason::AlreadyExists, format!("key `{spki}` is already enrolled: generate a new key")))
         }
         _ => Ok(()),
     }
 }
 
-/// `host:port` that other members can be told.
+/// Checks that `text` is a valid `host:port` to advertise to other nodes.
 pub(crate) fn address(what: &str, text: &str) -> Result<(), Refusal> {
-    let good = text.len() <= ADDRESS_BYTES_MAX
+    let is_valid = text.len() <= ADDRESS_BYTES_MAX
         && text.rsplit_once(':').is_some_and(|(host, port)| {
             !host.is_empty()
                 && host
@@ -63,74 +63,83 @@ pub(crate) fn address(what: &str, text: &str) -> Result<(), Refusal> {
                     .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_' | b':' | b'[' | b']'))
                 && port.parse::<u16>().is_ok_and(|port| port != 0)
         });
-    if good {
+    if is_valid {
         return Ok(());
     }
-    let shown: String = text.chars().take(80).collect();
-    Err(Refusal::new(Reason::InvalidArgument, format!("`{shown}` is not a {what} address, use host:port")))
+    let truncated: String = text.chars().take(80).collect();
+    Err(Refusal::new(Reason::InvalidArgument, format!("`{truncated}` is not a valid {what} address: use host:port")))
 }
 
-/// A version's material as its algorithm has it: a wrapped secret of a sane size, and a public half if there is to be one.
+/// Checks the size of a version's wrapped secret, and that a public key is present exactly if the algorithm has one.
 pub(crate) fn material(algorithm: Algorithm, material: &WrappedMaterial) -> Result<(), Refusal> {
-    // Where it is from, and what tells it from another, binds nobody.
+    // The origin and check value are informational and not validated.
     let WrappedMaterial { wrapped, public, origin: _, check_value: _ } = material;
     match wrapped.len() {
         0 => Err(Refusal::new(Reason::InvalidArgument, "the wrapped key is empty")),
-        1..=MATERIAL_BYTES_MAX if algorithm.key_type().is_some() == public.is_empty() => {
-            Err(Refusal::new(Reason::InvalidArgument, format!("a public key is missing, or not one for {algorithm}")))
-        }
+        1..=MATERIAL_BYTES_MAX if algorithm.key_type().is_some() == public.is_empty() => Err(Refusal::new(
+            Reason::InvalidArgument,
+            format!("the public key is missing or not expected for {algorithm}"),
+        )),
         1..=MATERIAL_BYTES_MAX if public.len() <= PUBLIC_BYTES_MAX => Ok(()),
         _ => Err(Refusal::new(
             Reason::LimitExceeded,
-            format!("wrapped material has at most {MATERIAL_BYTES_MAX} bytes, a public key {PUBLIC_BYTES_MAX}"),
+            format!(
+                "wrapped material can be at most {MATERIAL_BYTES_MAX} bytes, and a public key at most {PUBLIC_BYTES_MAX} bytes"
+            ),
         )),
     }
 }
 
-/// Wrapped bytes of a sane size. What is in them only the node with the root key can tell.
+/// Checks the size of a wrapped key. Its contents cannot be verified without the root key.
 pub(crate) fn wrapped(bytes: &[u8]) -> Result<(), Refusal> {
     match bytes.len() {
         0 => Err(Refusal::new(Reason::InvalidArgument, "the wrapped key is empty")),
         1..=WRAPPED_BYTES_MAX => Ok(()),
-        _ => Err(Refusal::new(Reason::LimitExceeded, format!("a wrapped key has at most {WRAPPED_BYTES_MAX} bytes"))),
+        _ => {
+            Err(Refusal::new(Reason::LimitExceeded, format!("a wrapped key can be at most {WRAPPED_BYTES_MAX} bytes")))
+        }
     }
 }
 
 /// Checks the length of the description of a failed fetch.
 pub(crate) fn fetch_error(error: Option<&str>) -> Result<Option<String>, Refusal> {
     if error.is_some_and(|error| error.len() > FETCH_ERROR_BYTES_MAX) {
-        let message = format!("a fetch error has at most {FETCH_ERROR_BYTES_MAX} bytes");
+        let message = format!("a fetch error can be at most {FETCH_ERROR_BYTES_MAX} bytes");
         return Err(Refusal::new(Reason::LimitExceeded, message));
     }
     Ok(error.map(str::to_owned))
 }
 
-/// One more of something that has a bound.
-pub(crate) fn room(what: &str, held: usize, most: usize) -> Result<(), Refusal> {
-    if held < most {
+/// Checks that one more item fits under a cluster-wide limit.
+pub(crate) fn capacity(what: &str, count: usize, max: usize) -> Result<(), Refusal> {
+    if count < max {
         return Ok(());
     }
-    Err(Refusal::new(Reason::LimitExceeded, format!("the cluster holds {most} {what}, remove some first")))
+    Err(Refusal::new(
+        Reason::LimitExceeded,
+        format!("the cluster has reached its limit of {max} {what}: remove some first"),
+    ))
 }
 
-/// One more key: `most` bounds those that were not destroyed, `remembered` all of which something is left.
-pub(crate) fn room_for_key(state: &State, most: usize, remembered: usize) -> Result<(), Refusal> {
+/// Checks that one more key fits. `max` limits keys that are not destroyed, and `max_with_tombstones` limits all key
+/// rows.
+pub(crate) fn key_capacity(state: &State, max: usize, max_with_tombstones: usize) -> Result<(), Refusal> {
     let rows = state.key_table().len();
-    // As many are left at most: they are counted only where that matters.
-    if rows < most {
+    // Live keys never outnumber rows, so count them only near the limit.
+    if rows < max {
         return Ok(());
     }
-    let living = state.living_keys();
-    let message = if living >= most as u64 {
+    let live_keys = state.live_key_count();
+    let message = if live_keys >= max as u64 {
         format!(
-            "the cluster holds {living} keys, the most that it may: destroy some that nobody needs, which makes room when their \
-             waiting periods are over"
+            "the cluster has reached its limit of {live_keys} keys: destroy some unused keys, which frees capacity once their \
+                 waiting periods end"
         )
-    } else if rows >= remembered {
+    } else if rows >= max_with_tombstones {
         format!(
-            "the cluster holds {living} keys and remembers {} that were destroyed, as many as it may: each is forgotten \
-             {DESTROYED_KEY_KEPT} after its destruction, once every node has erased it, which `chancery key describe` tells",
-            (rows as u64).saturating_sub(living)
+            "the cluster has reached its limit with {live_keys} keys and {} destroyed keys: a destroyed key is removed \
+             {DESTROYED_KEY_RETENTION} after its destruction, once every node has erased it (see `chancery key describe`)",
+            (rows as u64).saturating_sub(live_keys)
         )
     } else {
         return Ok(());
@@ -138,131 +147,135 @@ pub(crate) fn room_for_key(state: &State, most: usize, remembered: usize) -> Res
     Err(Refusal::new(Reason::LimitExceeded, message))
 }
 
-/// One more version of a key that there is. What is due by itself always has room.
-pub(crate) fn room_for_version(state: &State, cause: RotationCause, most: usize) -> Result<(), Refusal> {
-    let held = state.indexes().later_versions.len();
-    if held < most || matches!(cause, RotationCause::Schedule | RotationCause::Count) {
+/// Checks that one more version of an existing key fits. Automatic rotations are exempt.
+pub(crate) fn version_capacity(state: &State, cause: RotationCause, max: usize) -> Result<(), Refusal> {
+    let count = state.indexes().later_versions.len();
+    if count < max || matches!(cause, RotationCause::Schedule | RotationCause::Count) {
         return Ok(());
     }
     let message = format!(
-        "the cluster holds {held} versions beside the first of each key, and makes only those more that are due by themselves: \
-         destroy old ones, `chancery key campaign` lists those that nobody needs"
+        "the cluster has reached its limit with {count} key versions (not counting first versions) and allows only automatic \
+         rotations: destroy old versions; `chancery key campaign` lists the unused ones"
     );
     Err(Refusal::new(Reason::LimitExceeded, message))
 }
 
-/// What a namespace may have only so many of.
+/// A resource with a per-namespace quota.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Quota {
     Keys,
     Entries,
 }
 
-/// Whether the namespace may have one more.
-pub(crate) fn quota(state: &State, namespace: &NamespaceName, of: Quota) -> Result<(), Refusal> {
+/// Checks that the namespace's quota allows one more item.
+pub(crate) fn quota(state: &State, namespace: &NamespaceName, kind: Quota) -> Result<(), Refusal> {
     let Some(row) = state.namespace(namespace) else { return Ok(()) };
     let indexes = state.indexes();
-    let (what, most, held) = match of {
+    let (what, max, count) = match kind {
         Quota::Keys => {
-            let most = row.settings.keys_max.unwrap_or(KEYS_QUOTA_DEFAULT);
-            ("keys", most, indexes.keys_of(namespace).all)
+            let max = row.settings.keys_max.unwrap_or(KEYS_QUOTA_DEFAULT);
+            ("keys", max, indexes.key_count(namespace).all)
         }
         Quota::Entries => {
-            let most = row.settings.entries_max.unwrap_or(ENTRIES_QUOTA_DEFAULT);
-            ("entries", most, indexes.entry_counts.get(namespace).copied().unwrap_or(0))
+            let max = row.settings.entries_max.unwrap_or(ENTRIES_QUOTA_DEFAULT);
+            ("entries", max, indexes.entry_counts.get(namespace).copied().unwrap_or(0))
         }
     };
-    if held < u64::from(most) {
+    if count < u64::from(max) {
         return Ok(());
     }
     let message = format!(
-        "namespace `{namespace}` may have {most} {what} and has {held}: a cluster admin raises that, `chancery namespace update \
-         {namespace} --max-{what}`"
+        "namespace `{namespace}` has {count} {what} and a quota of {max}: a cluster admin can raise it with `chancery namespace \
+         update {namespace} --max-{what}`"
     );
     Err(Refusal::new(Reason::LimitExceeded, message))
 }
 
-/// Whether state time may be the ground for what cannot be undone.
-pub(crate) fn time_is_sure(state: &State) -> Result<(), Refusal> {
-    if state.time_held().is_none() && state.time_unconfirmed().is_none() {
+/// Checks that no clock jump is pending or unconfirmed, so that cluster time can trigger irreversible actions.
+pub(crate) fn no_clock_jump(state: &State) -> Result<(), Refusal> {
+    if state.pending_clock_jump().is_none() && state.unconfirmed_clock_jump().is_none() {
         return Ok(());
     }
-    let message = "state time has moved on too far at once: destructions wait until an admin has confirmed it";
+    let message = "cluster time jumped forward: destructions are paused until an admin confirms the jump";
     Err(Refusal::new(Reason::NotDue, message))
 }
 
 #[cfg(test)]
 mod tests {
-    use kms::key::At;
+    use kms::key::ChangeStamp;
     use kms::{Key, KeySettings};
     use types::{KeyId, KeyName, Revision};
 
     use super::*;
-    use crate::rows::{Namespace, NamespaceLife, NamespaceSettings};
+    use crate::rows::{Namespace, NamespaceLifecycle, NamespaceSettings};
 
-    const AT: At = At { now: Time(1), revision: Revision(1) };
+    const AT: ChangeStamp = ChangeStamp { now: Time(1), revision: Revision(1) };
 
-    /// Keys with three versions each.
-    fn holding(keys: &[&str]) -> State {
+    /// Returns a state with the named keys, each with three versions.
+    fn state_with_keys(keys: &[&str]) -> State {
         let (mut state, namespace) = (State::new(), NamespaceName::default_namespace());
-        let (settings, secret) = (NamespaceSettings::default(), || WrappedMaterial::secret(vec![1; 81]));
-        let floors = settings.floors();
-        state.put_namespace(namespace.clone(), Namespace::open(KeyId([7; 16]), settings, vec![1], AT.now, AT.revision));
+        let (settings, secret) = (NamespaceSettings::default(), || WrappedMaterial::symmetric(vec![1; 81]));
+        let floors = settings.min_periods();
+        state.put_namespace(namespace.clone(), Namespace::new(KeyId([7; 16]), settings, vec![1], AT.now, AT.revision));
         for (number, name) in (1..).zip(keys) {
             let (id, settings) = (KeyId([number; 16]), KeySettings::default());
-            let made = Key::create(id, Algorithm::Aes256Gcm, settings, floors, secret(), AT);
-            let (mut key, first) = made.expect("a key");
+            let result = Key::create(id, Algorithm::Aes256Gcm, settings, floors, secret(), AT);
+            let (mut key, first) = result.expect("key is created");
             state.put_version((id, 1), first);
             for last in 1..3 {
-                let made = key.add_version(last, RotationCause::Operator, None, secret(), AT);
-                let (version, row) = made.expect("a version");
+                let result = key.add_version(last, RotationCause::Operator, None, secret(), AT);
+                let (version, row) = result.expect("version is added");
                 state.put_version((id, version), row);
             }
-            state.put_key(namespace.clone(), KeyName::parse(name).expect("a name"), key);
+            state.put_key(namespace.clone(), KeyName::parse(name).expect("valid name"), key);
         }
         state
     }
 
     fn destroy_key(state: &mut State, name: &str) {
-        let (namespace, name) = (NamespaceName::default_namespace(), KeyName::parse(name).expect("a name"));
-        let mut key = state.key(&namespace, &name).expect("is there").clone();
+        let (namespace, name) = (NamespaceName::default_namespace(), KeyName::parse(name).expect("valid name"));
+        let mut key = state.key(&namespace, &name).expect("key exists").clone();
         key.destroy(AT);
         state.put_key(namespace, name, key);
     }
 
     #[test]
-    fn a_destroyed_key_makes_room_for_another_until_too_many_are_remembered() {
-        let mut state = holding(&["orders", "bills"]);
-        assert_eq!(room_for_key(&state, 3, 3), Ok(()));
-        let full = room_for_key(&state, 2, 3).expect_err("both are in use");
+    fn destroyed_key_frees_capacity_until_tombstone_limit() {
+        let mut state = state_with_keys(&["orders", "bills"]);
+        assert_eq!(key_capacity(&state, 3, 3), Ok(()));
+        let full = key_capacity(&state, 2, 3).expect_err("both keys are live");
         assert!(full.reason == Reason::LimitExceeded && full.message.contains("destroy some"), "{full}");
         destroy_key(&mut state, "bills");
-        assert_eq!(room_for_key(&state, 2, 3), Ok(()));
-        let full = room_for_key(&state, 2, 2).expect_err("one is in use and one remembered");
-        assert!(full.reason == Reason::LimitExceeded && full.message.contains("forgotten 90d after"), "{full}");
+        assert_eq!(key_capacity(&state, 2, 3), Ok(()));
+        let full = key_capacity(&state, 2, 2).expect_err("one live key and one tombstone");
+        assert!(full.reason == Reason::LimitExceeded && full.message.contains("removed 90d after"), "{full}");
     }
 
     #[test]
-    fn the_keys_of_a_destroyed_namespace_make_room_too() {
-        let mut state = holding(&["orders", "bills"]);
-        assert!(room_for_key(&state, 2, 3).is_err());
+    fn destroyed_namespace_frees_key_capacity() {
+        let mut state = state_with_keys(&["orders", "bills"]);
+        assert!(key_capacity(&state, 2, 3).is_err());
         let name = NamespaceName::default_namespace();
-        let row = state.namespace(&name).expect("is there").clone();
-        let life = NamespaceLife::Destroyed { at: AT.now, by: AT.revision };
-        state.put_namespace(name, Namespace { life, ..row });
-        assert_eq!(room_for_key(&state, 2, 3), Ok(()));
+        let row = state.namespace(&name).expect("namespace exists").clone();
+        let life = NamespaceLifecycle::Destroyed { at: AT.now, revision: AT.revision };
+        state.put_namespace(name, Namespace { lifecycle: life, ..row });
+        assert_eq!(key_capacity(&state, 2, 3), Ok(()));
     }
 
     #[test]
-    fn past_the_bound_on_versions_only_those_are_made_that_are_due() {
-        let mut state = holding(&["orders", "bills"]);
-        let room = |state: &State, cause| room_for_version(state, cause, 4).map_err(|refusal| refusal.reason);
-        assert_eq!(room(&state, RotationCause::Operator), Err(Reason::LimitExceeded), "two beside the first of each");
-        assert_eq!([RotationCause::Schedule, RotationCause::Count].map(|cause| room(&state, cause)), [Ok(()), Ok(())]);
-        let mut second = state.key_version(&KeyId([1; 16]), 2).expect("is there").clone();
+    fn version_limit_exempts_automatic_rotations() {
+        let mut state = state_with_keys(&["orders", "bills"]);
+        let check = |state: &State, cause| version_capacity(state, cause, 4).map_err(|refusal| refusal.reason);
+        assert_eq!(
+            check(&state, RotationCause::Operator),
+            Err(Reason::LimitExceeded),
+            "each key has two later versions"
+        );
+        assert_eq!([RotationCause::Schedule, RotationCause::Count].map(|cause| check(&state, cause)), [Ok(()), Ok(())]);
+        let mut second = state.key_version(&KeyId([1; 16]), 2).expect("version exists").clone();
         second.destroy(AT);
         state.put_version((KeyId([1; 16]), 2), second);
-        assert_eq!(room(&state, RotationCause::Operator), Ok(()), "a destroyed one makes room");
+        assert_eq!(check(&state, RotationCause::Operator), Ok(()), "destroying a version frees capacity");
     }
 
     #[test]
@@ -277,10 +290,10 @@ mod tests {
     }
 
     #[test]
-    fn material_is_what_its_algorithm_has() {
+    fn material_must_match_algorithm() {
         let check = |algorithm, wrapped: usize, public: usize| {
-            let given = WrappedMaterial { public: vec![2; public], ..WrappedMaterial::secret(vec![1; wrapped]) };
-            material(algorithm, &given).map_err(|refusal| refusal.reason)
+            let input = WrappedMaterial { public: vec![2; public], ..WrappedMaterial::symmetric(vec![1; wrapped]) };
+            material(algorithm, &input).map_err(|refusal| refusal.reason)
         };
         let (secret, pair) = (Algorithm::HmacSha512, Algorithm::RsaPss4096Sha512);
         for (algorithm, wrapped, public) in [(secret, 1, 0), (secret, MATERIAL_BYTES_MAX, 0), (pair, 2_424, 550)] {
@@ -299,9 +312,9 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_lie_ahead_but_not_too_far() {
-        let (now, length) = (Time(1_000_000), Millis(5_000));
-        let check = |expires| deadline("it", Time(expires), now, length).map_err(|refusal| refusal.reason);
+    fn deadline_must_be_in_future_within_limit() {
+        let (now, max_ttl) = (Time(1_000_000), Millis(5_000));
+        let check = |expires| deadline("it", Time(expires), now, max_ttl).map_err(|refusal| refusal.reason);
         assert_eq!(check(1_000_000), Err(Reason::InvalidArgument));
         assert_eq!(check(1_000_001), Ok(()));
         assert_eq!(check(1_005_000 + CLOCK_SLACK.0), Ok(()));

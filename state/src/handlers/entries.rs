@@ -1,31 +1,32 @@
-//! Registrations: `ca` holds each inside what its namespace owns (invariant 13).
+//! Handles registration entries. The `ca` crate confines each entry to the names that its namespace owns (invariant
+//! 13).
 
 use std::collections::BTreeSet;
 
 use audit::Detail;
-use ca::{DnsName, EntrySpec, Grant, Parent};
-use types::limits::{AUDIT_TEXT_BYTES_MAX, ENTRIES_MAX, ENTRY_BATCH_NAMED_BYTES_MAX, EXPIRED_ENTRY_KEPT};
+use ca::{DnsName, EntrySpec, NamespaceGrant, Parent};
+use types::limits::{AUDIT_TEXT_BYTES_MAX, ENTRIES_MAX, ENTRY_BATCH_AUDIT_BYTES_MAX, EXPIRED_ENTRY_RETENTION};
 use types::{EntryName, Millis, NamespaceName, Reason, Refusal, Time, TrustDomain};
 
 use super::checks;
 use crate::State;
 use crate::command::{Command, EntryBatch, EntryBody, Reply};
+use crate::context::{ApplyContext, HandlerResult, refuse};
 use crate::outcome::Effect;
-use crate::rows::Withdrawn;
-use crate::turn::{Handled, Turn, refuse};
+use crate::rows::RevokedItem;
 
-pub(crate) fn handle(turn: &mut Turn<'_>, command: &Command) -> Handled {
+pub(crate) fn handle(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
     match command {
-        Command::CreateEntry { namespace, name, body } => create(turn, namespace, name, body),
-        Command::UpdateEntry { namespace, name, body } => update(turn, namespace, name, body),
-        Command::DeleteEntry { namespace, name } => delete(turn, namespace, name),
-        Command::PruneEntry { namespace, name } => prune(turn, namespace, name),
-        _ => refuse(Reason::Internal, "not about a registration"),
+        Command::CreateEntry { namespace, name, body } => create(ctx, namespace, name, body),
+        Command::UpdateEntry { namespace, name, body } => update(ctx, namespace, name, body),
+        Command::DeleteEntry { namespace, name } => delete(ctx, namespace, name),
+        Command::PruneEntry { namespace, name } => prune(ctx, namespace, name),
+        _ => refuse(Reason::Internal, "expected a registration entry command"),
     }
 }
 
-/// The facts that say what a batch has changed, one text in so many parts: with three counts that is as much as a record holds.
-const CHANGES: [&str; ENTRY_BATCH_NAMED_BYTES_MAX / AUDIT_TEXT_BYTES_MAX] = [
+/// Audit detail fields across which the summary of a batch is split. Together with three counts, they fill a record.
+const CHANGE_FIELDS: [&str; ENTRY_BATCH_AUDIT_BYTES_MAX / AUDIT_TEXT_BYTES_MAX] = [
     "changes",
     "changes_02",
     "changes_03",
@@ -48,129 +49,130 @@ const CHANGES: [&str; ENTRY_BATCH_NAMED_BYTES_MAX / AUDIT_TEXT_BYTES_MAX] = [
     "changes_20",
 ];
 
-/// All of a batch or nothing: its changes are made in a copy, each as if it came alone, and the copy counts when none was refused.
-pub(crate) fn write_all(turn: &mut Turn<'_>, batch: &EntryBatch) -> Handled {
-    let named = batch.names();
+/// Applies a batch atomically. The changes are applied one by one to a copy of the state, which replaces the state if
+/// all succeed.
+pub(crate) fn write_batch(ctx: &mut ApplyContext<'_>, batch: &EntryBatch) -> HandlerResult {
+    let entry_names = batch.names();
     let mut seen = BTreeSet::new();
-    if let Some(twice) = named.iter().flatten().find(|name| !seen.insert(**name)) {
-        return refuse(Reason::InvalidArgument, format!("{twice}: say once in a batch what is to become of it"));
+    if let Some(duplicate) = entry_names.iter().flatten().find(|name| !seen.insert(**name)) {
+        return refuse(Reason::InvalidArgument, format!("{duplicate}: an entry can appear only once in a batch"));
     }
-    let told = batch.told();
-    if told.len() > ENTRY_BATCH_NAMED_BYTES_MAX {
-        let message = "the record of the batch would not name all that it changes: send some of it in another";
+    let summary = batch.summary();
+    if summary.len() > ENTRY_BATCH_AUDIT_BYTES_MAX {
+        let message = "the batch is too large to list in its audit record: split it into smaller batches";
         return refuse(Reason::LimitExceeded, message);
     }
-    let mut copy = turn.state.clone();
-    let Turn { actor, now, reading, revision, .. } = *turn;
+    let mut copy = ctx.state.clone();
+    let ApplyContext { actor, now, leader_time, revision, .. } = *ctx;
     let (effects, detail) = (Vec::new(), Detail::new());
-    let mut trial = Turn { state: &mut copy, actor, now, reading, revision, effects, detail };
-    if let Err((name, refusal)) = write_each(&mut trial, batch) {
-        turn.fact_text("refused", name.as_str());
-        return Err(refusal.about(name));
+    let mut trial_ctx = ApplyContext { state: &mut copy, actor, now, leader_time, revision, effects, detail };
+    if let Err((name, refusal)) = write_each(&mut trial_ctx, batch) {
+        ctx.audit_text("refused", name.as_str());
+        return Err(refusal.with_prefix(name));
     }
-    turn.effects.append(&mut trial.effects);
-    *turn.state = copy;
+    ctx.effects.append(&mut trial_ctx.effects);
+    *ctx.state = copy;
     for (count, names) in
-        ["deleted", "updated", "created"].into_iter().zip(named).filter(|(_, names)| !names.is_empty())
+        ["deleted", "updated", "created"].into_iter().zip(entry_names).filter(|(_, names)| !names.is_empty())
     {
-        turn.fact_count(count, names.len() as u64);
+        ctx.audit_count(count, names.len() as u64);
     }
-    if !told.is_empty() {
-        turn.detail = std::mem::take(&mut turn.detail).long_text(&CHANGES, &told);
+    if !summary.is_empty() {
+        ctx.detail = std::mem::take(&mut ctx.detail).long_text(&CHANGE_FIELDS, &summary);
     }
     Ok(Reply::Done)
 }
 
-/// Up to the first that is refused, and which that is.
-fn write_each<'a>(turn: &mut Turn<'_>, batch: &'a EntryBatch) -> Result<(), (&'a EntryName, Refusal)> {
+/// Applies the changes in order. Stops at the first refusal and returns it with the entry's name.
+fn write_each<'a>(ctx: &mut ApplyContext<'_>, batch: &'a EntryBatch) -> Result<(), (&'a EntryName, Refusal)> {
     let EntryBatch { namespace, deletes, updates, creates } = batch;
     for name in deletes {
-        delete(turn, namespace, name).map_err(|refusal| (name, refusal))?;
+        delete(ctx, namespace, name).map_err(|refusal| (name, refusal))?;
     }
     for (name, body) in updates {
-        update(turn, namespace, name, body).map_err(|refusal| (name, refusal))?;
+        update(ctx, namespace, name, body).map_err(|refusal| (name, refusal))?;
     }
     for (name, body) in creates {
-        create(turn, namespace, name, body).map_err(|refusal| (name, refusal))?;
+        create(ctx, namespace, name, body).map_err(|refusal| (name, refusal))?;
     }
     Ok(())
 }
 
-fn create(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &EntryName, body: &EntryBody) -> Handled {
+fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName, body: &EntryBody) -> HandlerResult {
     let entry = {
-        let owned = Owned::of(turn.state, namespace)?;
-        if turn.state.entry(namespace, name).is_some() {
-            return refuse(Reason::AlreadyExists, format!("entry `{name}` exists already, choose another name"));
+        let scope = NamespaceScope::load(ctx.state, namespace)?;
+        if ctx.state.entry(namespace, name).is_some() {
+            return refuse(Reason::AlreadyExists, format!("entry `{name}` already exists: choose another name"));
         }
-        checks::room("entries", turn.state.entry_table().len(), ENTRIES_MAX)?;
-        checks::quota(turn.state, namespace, checks::Quota::Entries)?;
-        check_parent(turn, namespace, &body.parent)?;
-        turn.state.check_not_reserved(&body.dns_names)?;
-        check_federation(turn.state, body, None)?;
-        check_end(turn.now, body.expires)?;
+        checks::capacity("entries", ctx.state.entry_table().len(), ENTRIES_MAX)?;
+        checks::quota(ctx.state, namespace, checks::Quota::Entries)?;
+        check_parent(ctx, namespace, &body.parent)?;
+        ctx.state.check_not_reserved(&body.dns_names)?;
+        check_federation(ctx.state, body, None)?;
+        check_expiry(ctx.now, body.expires)?;
         // The leader's clock, because agents order a workload's identities by it and cluster time moves in steps.
-        ca::Entry::new(parse(&owned, body)?, owned.grant(namespace), turn.reading, turn.revision)?
+        ca::Entry::new(parse(&scope, body)?, scope.grant(namespace), ctx.leader_time, ctx.revision)?
     };
-    write(turn, namespace, name, entry);
+    write(ctx, namespace, name, entry);
     Ok(Reply::Done)
 }
 
-fn update(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &EntryName, body: &EntryBody) -> Handled {
+fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName, body: &EntryBody) -> HandlerResult {
     let (old, entry) = {
-        let owned = Owned::of(turn.state, namespace)?;
-        let Some(old) = turn.state.entry(namespace, name) else {
+        let scope = NamespaceScope::load(ctx.state, namespace)?;
+        let Some(old) = ctx.state.entry(namespace, name) else {
             return Err(Refusal::not_found("entry", name));
         };
-        check_parent(turn, namespace, &body.parent)?;
-        turn.state.check_not_reserved(&body.dns_names)?;
-        check_federation(turn.state, body, Some(old.spec()))?;
+        check_parent(ctx, namespace, &body.parent)?;
+        ctx.state.check_not_reserved(&body.dns_names)?;
+        check_federation(ctx.state, body, Some(old.spec()))?;
         if body.expires != old.spec().expires {
-            check_end(turn.now, body.expires)?;
+            check_expiry(ctx.now, body.expires)?;
         }
-        (old.clone(), old.update(parse(&owned, body)?, owned.grant(namespace), turn.revision)?)
+        (old.clone(), old.update(parse(&scope, body)?, scope.grant(namespace), ctx.revision)?)
     };
-    turn.state.remember_ttl(turn.now, old.spec().svid_ttl);
+    ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
     if old.spec() != entry.spec() {
-        turn.withdraw(Withdrawn::Entry(namespace.clone(), name.clone()));
+        ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
     }
-    turn.effect(Effect::EntriesChanged(old.parent().clone()));
-    write(turn, namespace, name, entry);
+    ctx.push_effect(Effect::EntriesChanged(old.parent().clone()));
+    write(ctx, namespace, name, entry);
     Ok(Reply::Done)
 }
 
-fn delete(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &EntryName) -> Handled {
-    let Some(old) = turn.state.entry(namespace, name).cloned() else {
+fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName) -> HandlerResult {
+    let Some(old) = ctx.state.entry(namespace, name).cloned() else {
         return Err(Refusal::not_found("entry", name));
     };
-    turn.state.remember_ttl(turn.now, old.spec().svid_ttl);
-    turn.withdraw(Withdrawn::Entry(namespace.clone(), name.clone()));
-    turn.state.remove_entry(namespace, name);
-    turn.fact_text("spiffe_id", old.spec().spiffe_id.as_str());
-    turn.effect(Effect::EntriesChanged(old.parent().clone()));
+    ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
+    ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
+    ctx.state.remove_entry(namespace, name);
+    ctx.audit_text("spiffe_id", old.spec().spiffe_id.as_str());
+    ctx.push_effect(Effect::EntriesChanged(old.parent().clone()));
     Ok(Reply::Done)
 }
 
-/// A registration that ended stays for a while, to be looked at and prolonged.
-fn prune(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &EntryName) -> Handled {
-    let ended = turn.state.entry(namespace, name).and_then(|entry| entry.spec().expires);
-    let is_due = ended.is_some_and(|ended| ended.after(EXPIRED_ENTRY_KEPT) <= turn.now);
-    if is_due && turn.state.time_held().is_none() {
-        delete(turn, namespace, name)
+/// Removes an expired entry. Expired entries are kept for a while so that they can be inspected and extended.
+fn prune(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName) -> HandlerResult {
+    let expires = ctx.state.entry(namespace, name).and_then(|entry| entry.spec().expires);
+    let is_due = expires.is_some_and(|expires| expires.after(EXPIRED_ENTRY_RETENTION) <= ctx.now);
+    if is_due && ctx.state.pending_clock_jump().is_none() {
+        delete(ctx, namespace, name)
     } else {
-        refuse(Reason::NotDue, "the entry is not to be removed yet")
+        refuse(Reason::NotDue, "the entry is not yet due for removal")
     }
 }
 
-/// Whoever registers in one namespace has no say on the machines of another: there its entries could claim the processes. Whether there is such
-/// an agent at all is told only to admins.
-fn check_parent(turn: &Turn<'_>, namespace: &NamespaceName, parent: &Parent) -> Result<(), Refusal> {
+/// Checks that the parent agent may deliver for the namespace. Otherwise an entry in one namespace could claim
+/// processes on another namespace's machines. Only admins are told whether the agent exists.
+fn check_parent(ctx: &ApplyContext<'_>, namespace: &NamespaceName, parent: &Parent) -> Result<(), Refusal> {
     let Parent::Agent(agent) = parent else { return Ok(()) };
-    if turn.state.may_deliver(agent, namespace) {
+    if ctx.state.may_deliver(agent, namespace) {
         return Ok(());
     }
-    let problem = format!("agent `{agent}` does not deliver the identities of namespace `{namespace}`");
+    let problem = format!("agent `{agent}` is not allowed to deliver identities of namespace `{namespace}`");
     let grant = format!("`chancery operator grant agents/{agent} deliverer --namespace {namespace}`");
-    let message = match (turn.state.has_admin_role(turn.actor), turn.state.agent(agent)) {
+    let message = match (ctx.state.has_admin_role(ctx.actor), ctx.state.agent(agent)) {
         (false, _) => format!("{problem}: check the name, or ask an admin to run {grant}"),
         (true, Some(_)) => format!("{problem}: run {grant}"),
         (true, None) => format!(
@@ -181,7 +183,8 @@ fn check_parent(turn: &Turn<'_>, namespace: &NamespaceName, parent: &Parent) -> 
     refuse(Reason::OutsideNamespace, message)
 }
 
-/// One that was left since stays named, and comes back with it.
+/// Checks that newly added trust domains are federated. An entry may keep one whose relationship was deleted, and gets
+/// its bundle again if the relationship is recreated.
 fn check_federation(state: &State, body: &EntryBody, old: Option<&EntrySpec>) -> Result<(), Refusal> {
     let is_known = |other: &&TrustDomain| {
         state.federation(other).is_some() || old.is_some_and(|old| old.federates_with.contains(*other))
@@ -197,57 +200,58 @@ fn check_federation(state: &State, body: &EntryBody, old: Option<&EntrySpec>) ->
     }
 }
 
-fn check_end(now: Time, expires: Option<Time>) -> Result<(), Refusal> {
+fn check_expiry(now: Time, expires: Option<Time>) -> Result<(), Refusal> {
     match expires.filter(|expires| *expires <= now) {
         None => Ok(()),
-        Some(past) => refuse(Reason::InvalidArgument, format!("the entry would have ended already, at {past}")),
+        Some(past) => refuse(Reason::InvalidArgument, format!("the entry's expiry {past} is in the past")),
     }
 }
 
-/// What the namespace owns, as `ca` wants to see it.
-struct Owned<'a> {
+/// The trust domain and DNS suffixes that a namespace's entries may use.
+struct NamespaceScope<'a> {
     trust_domain: &'a types::TrustDomain,
     suffixes: Vec<DnsName>,
 }
 
-impl<'a> Owned<'a> {
-    fn of(state: &'a State, namespace: &NamespaceName) -> Result<Self, Refusal> {
+impl<'a> NamespaceScope<'a> {
+    fn load(state: &'a State, namespace: &NamespaceName) -> Result<Self, Refusal> {
         let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
         state.check_not_closed(namespace)?;
         let trust_domain = state
             .trust_domain()
-            .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster has not been formed yet"))?;
+            .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
         let suffixes = row.settings.dns_suffixes.iter().map(|text| DnsName::parse(text)).collect::<Result<_, _>>()?;
         Ok(Self { trust_domain, suffixes })
     }
 
-    fn grant<'b>(&'b self, namespace: &'b NamespaceName) -> Grant<'b> {
-        Grant { trust_domain: self.trust_domain, namespace, dns_suffixes: &self.suffixes }
+    fn grant<'b>(&'b self, namespace: &'b NamespaceName) -> NamespaceGrant<'b> {
+        NamespaceGrant { trust_domain: self.trust_domain, namespace, dns_suffixes: &self.suffixes }
     }
 }
 
-/// Text into what `ca` judges.
-fn parse(owned: &Owned<'_>, body: &EntryBody) -> Result<EntrySpec, Refusal> {
+/// Parses an entry body into the form that `ca` validates.
+fn parse(scope: &NamespaceScope<'_>, body: &EntryBody) -> Result<EntrySpec, Refusal> {
     let EntryBody { path, parent, selectors, svid_ttl, dns_names, hint, expires, labels, federates_with } = body;
-    let spec = EntrySpec::parse(owned.trust_domain, path, parent.clone(), selectors, dns_names)?;
+    let spec = EntrySpec::parse(scope.trust_domain, path, parent.clone(), selectors, dns_names)?;
     let (hint, labels, federates_with) = (hint.clone(), labels.clone(), federates_with.clone());
     Ok(EntrySpec { svid_ttl: *svid_ttl, hint, expires: *expires, labels, federates_with, ..spec })
 }
 
-fn write(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &EntryName, entry: ca::Entry) {
-    turn.fact_text("spiffe_id", entry.spec().spiffe_id.as_str());
-    turn.fact_text("parent", &entry.parent().to_string());
-    turn.effect(Effect::EntriesChanged(entry.parent().clone()));
-    turn.state.put_entry(namespace.clone(), name.clone(), entry);
+fn write(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName, entry: ca::Entry) {
+    ctx.audit_text("spiffe_id", entry.spec().spiffe_id.as_str());
+    ctx.audit_text("parent", &entry.parent().to_string());
+    ctx.push_effect(Effect::EntriesChanged(entry.parent().clone()));
+    ctx.state.put_entry(namespace.clone(), name.clone(), entry);
 }
 
 impl State {
-    /// SVIDs issued under a registration outlive it: the TTL it had counts, for authorities that wait for the longest, until
-    /// the last such SVID has run out. One pair stands for all such, the larger of each: it can only delay.
-    pub(crate) fn remember_ttl(&mut self, now: Time, ttl: Millis) {
+    /// Records the SVID TTL of an entry that is being changed or deleted. Its SVIDs outlive it, so authority rotation
+    /// must allow for this TTL until the last of them expires. Only the largest TTL and the latest expiry are stored,
+    /// which can only delay a rotation.
+    pub(crate) fn record_previous_ttl(&mut self, now: Time, ttl: Millis) {
         let until = now.after(ttl);
-        let lowered = self.progress().lowered_ttl.filter(|(_, until)| now < *until);
-        let (held_ttl, held_until) = lowered.unwrap_or((Millis::ZERO, Time::EPOCH));
-        self.progress_mut().lowered_ttl = Some((held_ttl.max(ttl), held_until.max(until)));
+        let previous = self.progress().previous_svid_ttl.filter(|(_, until)| now < *until);
+        let (previous_ttl, previous_until) = previous.unwrap_or((Millis::ZERO, Time::EPOCH));
+        self.progress_mut().previous_svid_ttl = Some((previous_ttl.max(ttl), previous_until.max(until)));
     }
 }

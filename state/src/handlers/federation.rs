@@ -1,97 +1,105 @@
-//! Other trust domains. Their bundles are fetched by whoever leads and judged here once more: `ca::federation` says which of two counts.
+//! Handles federated trust domains. The leader fetches their bundles, which are validated again here. `ca::federation`
+//! decides which of two bundles is newer.
 
 use ca::EndpointProfile;
-use ca::federation::{is_newer, read_bundle};
+use ca::federation::{is_newer, parse_bundle};
 use types::limits::FEDERATIONS_MAX;
 use types::{Reason, Refusal, Revision, TrustDomain};
 
 use super::checks;
 use crate::command::{FederationChange, Reply};
+use crate::context::{ApplyContext, HandlerResult, refuse};
 use crate::rows::Federation;
-use crate::turn::{Handled, Turn, refuse};
 
-pub(crate) fn handle(turn: &mut Turn<'_>, change: &FederationChange) -> Handled {
+pub(crate) fn handle(ctx: &mut ApplyContext<'_>, change: &FederationChange) -> HandlerResult {
     match change {
         FederationChange::Set { trust_domain, endpoint, document } => {
-            set(turn, trust_domain, endpoint.as_ref(), document.as_ref())
+            set(ctx, trust_domain, endpoint.as_ref(), document.as_ref())
         }
-        FederationChange::Delete { trust_domain } if turn.state.remove_federation(trust_domain) => Ok(Reply::Done),
+        FederationChange::Delete { trust_domain } if ctx.state.remove_federation(trust_domain) => Ok(Reply::Done),
         FederationChange::Delete { trust_domain } => Err(Refusal::not_found("trust domain", trust_domain)),
-        FederationChange::Learn { .. } => learn(turn, change),
+        FederationChange::UpdateBundle { .. } => update_bundle(ctx, change),
         FederationChange::SetFetchError { trust_domain, revision, error } => {
-            set_fetch_error(turn, trust_domain, *revision, error.as_deref())
+            set_fetch_error(ctx, trust_domain, *revision, error.as_deref())
         }
     }
 }
 
 fn set(
-    turn: &mut Turn<'_>,
+    ctx: &mut ApplyContext<'_>,
     trust_domain: &TrustDomain,
     endpoint: Option<&ca::Endpoint>,
     document: Option<&String>,
-) -> Handled {
-    if turn.state.trust_domain() == Some(trust_domain) {
+) -> HandlerResult {
+    if ctx.state.trust_domain() == Some(trust_domain) {
         return refuse(Reason::InvalidArgument, format!("`{trust_domain}` is this cluster's own trust domain"));
     }
     endpoint.map_or(Ok(()), ca::Endpoint::check)?;
-    let held = turn.state.federation(trust_domain).cloned();
-    if held.is_none() {
-        checks::room("other trust domains", turn.state.federation_table().len(), FEDERATIONS_MAX)?;
+    let existing = ctx.state.federation(trust_domain).cloned();
+    if existing.is_none() {
+        checks::capacity("federated trust domains", ctx.state.federation_table().len(), FEDERATIONS_MAX)?;
     }
     if let Some(document) = document {
-        read_bundle(trust_domain, document)?;
+        parse_bundle(trust_domain, document)?;
     }
-    let known = document.cloned().or_else(|| held.as_ref().map(|row| row.document.clone())).unwrap_or_default();
-    let needs = match endpoint.map(|endpoint| &endpoint.profile) {
-        None => known.is_empty(),
+    let bundle = document.cloned().or_else(|| existing.as_ref().map(|row| row.document.clone())).unwrap_or_default();
+    let needs_bundle = match endpoint.map(|endpoint| &endpoint.profile) {
+        None => bundle.is_empty(),
         Some(EndpointProfile::Web) => false,
         Some(EndpointProfile::Spiffe(id)) => {
-            let held = turn.state.federation(id.trust_domain()).is_some_and(|row| !row.document.is_empty());
-            if id.trust_domain() == trust_domain { known.is_empty() } else { !held }
+            let existing = ctx.state.federation(id.trust_domain()).is_some_and(|row| !row.document.is_empty());
+            if id.trust_domain() == trust_domain { bundle.is_empty() } else { !existing }
         }
     };
-    if needs {
-        let message = format!("say the first bundle of `{trust_domain}`: without it nobody there can be recognised");
+    if needs_bundle {
+        let message = format!(
+            "an initial bundle is required to federate with `{trust_domain}`: without it, that trust domain cannot be authenticated"
+        );
         return refuse(Reason::InvalidArgument, message);
     }
-    turn.fact_text("endpoint", endpoint.map_or("none", |endpoint| &endpoint.url));
-    let changed = held.filter(|row| row.document == known).map_or(turn.now, |row| row.changed);
+    ctx.audit_text("endpoint", endpoint.map_or("none", |endpoint| &endpoint.url));
+    let changed = existing.filter(|row| row.document == bundle).map_or(ctx.now, |row| row.changed);
     let row = Federation {
         endpoint: endpoint.cloned(),
-        document: known,
+        document: bundle,
         changed,
-        revision: turn.revision,
+        revision: ctx.revision,
         fetch_error: None,
     };
-    turn.state.put_federation(trust_domain.clone(), row);
+    ctx.state.put_federation(trust_domain.clone(), row);
     Ok(Reply::Done)
 }
 
-fn set_fetch_error(turn: &mut Turn<'_>, name: &TrustDomain, revision: Revision, error: Option<&str>) -> Handled {
-    let Some(row) = turn.state.federation(name).filter(|row| row.revision == revision).cloned() else {
+fn set_fetch_error(
+    ctx: &mut ApplyContext<'_>,
+    name: &TrustDomain,
+    revision: Revision,
+    error: Option<&str>,
+) -> HandlerResult {
+    let Some(row) = ctx.state.federation(name).filter(|row| row.revision == revision).cloned() else {
         return refuse(Reason::NotDue, "the relationship has changed since the fetch started");
     };
     let fetch_error = checks::fetch_error(error)?;
-    turn.fact_text("fetch_error", error.unwrap_or("none"));
-    turn.state.put_federation(name.clone(), Federation { fetch_error, ..row });
+    ctx.audit_text("fetch_error", error.unwrap_or("none"));
+    ctx.state.put_federation(name.clone(), Federation { fetch_error, ..row });
     Ok(Reply::Done)
 }
 
-/// The bundle that an endpoint had, unless another counts by now.
-fn learn(turn: &mut Turn<'_>, change: &FederationChange) -> Handled {
-    let FederationChange::Learn { trust_domain, revision, document } = change else {
-        return refuse(Reason::Internal, "no bundle was learnt");
+/// Stores a fetched bundle, unless the relationship has changed or the stored bundle is at least as new.
+fn update_bundle(ctx: &mut ApplyContext<'_>, change: &FederationChange) -> HandlerResult {
+    let FederationChange::UpdateBundle { trust_domain, revision, document } = change else {
+        return refuse(Reason::Internal, "expected an UpdateBundle change");
     };
-    let Some(held) = turn.state.federation(trust_domain).filter(|row| row.revision == *revision).cloned() else {
-        return refuse(Reason::NotDue, "the trust domain was set anew since its endpoint was asked");
+    let Some(existing) = ctx.state.federation(trust_domain).filter(|row| row.revision == *revision).cloned() else {
+        return refuse(Reason::NotDue, "the relationship has changed since the fetch started");
     };
-    let fetched = read_bundle(trust_domain, document)?;
-    if !held.document.is_empty() && !is_newer(&fetched, &read_bundle(trust_domain, &held.document)?) {
-        return refuse(Reason::NotDue, "the bundle that is held is as new");
+    let fetched = parse_bundle(trust_domain, document)?;
+    if !existing.document.is_empty() && !is_newer(&fetched, &parse_bundle(trust_domain, &existing.document)?) {
+        return refuse(Reason::NotDue, "the fetched bundle is not newer than the stored one");
     }
-    turn.fact_count("sequence", fetched.sequence);
-    turn.fact_count("roots", fetched.roots.len() as u64);
-    let row = Federation { document: document.clone(), changed: turn.now, ..held };
-    turn.state.put_federation(trust_domain.clone(), row);
+    ctx.audit_count("sequence", fetched.sequence);
+    ctx.audit_count("roots", fetched.roots.len() as u64);
+    let row = Federation { document: document.clone(), changed: ctx.now, ..existing };
+    ctx.state.put_federation(trust_domain.clone(), row);
     Ok(Reply::Done)
 }

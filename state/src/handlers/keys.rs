@@ -1,22 +1,22 @@
-//! Keys and their versions. The rules of a key's life are `kms`'; here they meet the tables, the namespace's floor and the
-//! proposer's expectation.
+//! Handles keys and key versions. The `kms` crate defines the lifecycle rules; this module applies them to the tables,
+//! with the namespace's minimum periods and the proposer's expected version.
 
-use kms::key::At;
+use kms::key::ChangeStamp;
 use kms::{
-    Algorithm, Floors, Key, KeyChange, KeySettings, KeyVersion, Origin, RotationCause, UsageChange, WrappedMaterial,
+    Algorithm, Key, KeyChange, KeySettings, KeyVersion, MinPeriods, Origin, RotationCause, UsageChange, WrappedMaterial,
 };
-use types::limits::{DESTROYED_KEY_KEPT, KEYS_MAX, KEYS_REMEMBERED_MAX, VERSIONS_MAX};
+use types::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VERSIONS_MAX};
 use types::{KeyId, KeyName, Labels, Millis, NamespaceName, Reason, Refusal};
 
-use super::activity::check_not_needed;
+use super::activity::check_not_in_use;
 use super::checks;
 use crate::command::{Command, Reply};
-use crate::ledger::VERSIONS_TOLD;
+use crate::context::{ApplyContext, HandlerResult, refuse};
+use crate::journal::VERSION_JOURNAL_INTERVAL;
 use crate::outcome::Effect;
-use crate::rows::Withdrawn;
-use crate::turn::{Handled, Turn, refuse};
+use crate::rows::RevokedItem;
 
-/// What a new key starts with.
+/// Parameters of a new key.
 struct NewKey<'a> {
     id: KeyId,
     algorithm: Algorithm,
@@ -24,155 +24,164 @@ struct NewKey<'a> {
     material: &'a WrappedMaterial,
 }
 
-/// What a new version starts with.
+/// Parameters of a new key version.
 struct NewVersion<'a> {
-    expect_last: u32,
+    expected_last_version: u32,
     cause: RotationCause,
     material: &'a WrappedMaterial,
 }
 
-pub(crate) fn handle(turn: &mut Turn<'_>, command: &Command) -> Handled {
+pub(crate) fn handle(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
     use Command as C;
     match command {
         C::CreateKey { namespace, name, id, algorithm, settings, material } => {
-            create(turn, namespace, name, NewKey { id: *id, algorithm: *algorithm, settings, material })
+            create(ctx, namespace, name, NewKey { id: *id, algorithm: *algorithm, settings, material })
         }
-        C::UpdateKey { namespace, name, change } => update(turn, namespace, name, change),
-        C::AddKeyVersion { namespace, name, expect_last, cause, material } => {
-            add_version(turn, namespace, name, NewVersion { expect_last: *expect_last, cause: *cause, material })
+        C::UpdateKey { namespace, name, change } => update(ctx, namespace, name, change),
+        C::AddKeyVersion { namespace, name, expected_last_version, cause, material } => add_version(
+            ctx,
+            namespace,
+            name,
+            NewVersion { expected_last_version: *expected_last_version, cause: *cause, material },
+        ),
+        C::AddPreActiveVersion { namespace, name, expected_last_version, material } => {
+            add_pre_active(ctx, namespace, name, *expected_last_version, material)
         }
-        C::AddPreActiveVersion { namespace, name, expect_last, material } => {
-            add_pre_active(turn, namespace, name, *expect_last, material)
-        }
-        C::ActivateVersion { namespace, name, version } => activate(turn, namespace, name, *version),
-        C::SetKeyEnabled { namespace, name, version, enabled } => {
-            set_enabled(turn, namespace, name, *version, *enabled)
-        }
-        _ => refuse(Reason::Internal, "this is no command about the life of a key"),
+        C::ActivateVersion { namespace, name, version } => activate(ctx, namespace, name, *version),
+        C::SetKeyEnabled { namespace, name, version, enabled } => set_enabled(ctx, namespace, name, *version, *enabled),
+        _ => refuse(Reason::Internal, "expected a key command"),
     }
 }
 
-fn create(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &KeyName, new: NewKey<'_>) -> Handled {
+fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &KeyName, new: NewKey<'_>) -> HandlerResult {
     let NewKey { id, algorithm, settings, material } = new;
-    let floors = floors(turn, namespace)?;
-    turn.state.check_not_closed(namespace)?;
-    if let Some(at) = turn.state.key(namespace, name).and_then(|key| key.destroyed) {
-        let free = at.after(DESTROYED_KEY_KEPT);
-        let message =
-            format!("key `{name}` was destroyed and its name stays taken until {free} at least, choose another name");
+    let min_periods = min_periods(ctx, namespace)?;
+    ctx.state.check_not_closed(namespace)?;
+    if let Some(at) = ctx.state.key(namespace, name).and_then(|key| key.destroyed) {
+        let reserved_until = at.after(DESTROYED_KEY_RETENTION);
+        let message = format!(
+            "key `{name}` was destroyed and its name is reserved until at least {reserved_until}: choose another name"
+        );
         return refuse(Reason::AlreadyExists, message);
     }
-    if turn.state.key(namespace, name).is_some() {
-        return refuse(Reason::AlreadyExists, format!("key `{name}` exists already, choose another name"));
+    if ctx.state.key(namespace, name).is_some() {
+        return refuse(Reason::AlreadyExists, format!("key `{name}` already exists: choose another name"));
     }
-    if turn.state.key_by_id(&id).is_some() {
-        return refuse(Reason::AlreadyExists, "the key id is taken, draw another");
+    if ctx.state.key_by_id(&id).is_some() {
+        return refuse(Reason::AlreadyExists, "the key ID is already in use: generate another");
     }
-    checks::room_for_key(turn.state, KEYS_MAX, KEYS_REMEMBERED_MAX)?;
-    checks::quota(turn.state, namespace, checks::Quota::Keys)?;
+    checks::key_capacity(ctx.state, KEYS_MAX, KEY_RECORDS_MAX)?;
+    checks::quota(ctx.state, namespace, checks::Quota::Keys)?;
     checks::material(algorithm, material)?;
-    let (key, version) = Key::create(id, algorithm, settings.clone(), floors, material.clone(), at(turn))?;
+    let (key, version) = Key::create(id, algorithm, settings.clone(), min_periods, material.clone(), at(ctx))?;
     let number = key.primary;
-    write(turn, namespace, name, key, Some((number, version)));
-    turn.fact_count("version", u64::from(number));
-    turn.fact_text("algorithm", algorithm.as_str());
-    describe_origin(turn, material.origin);
+    write(ctx, namespace, name, key, Some((number, version)));
+    ctx.audit_count("version", u64::from(number));
+    ctx.audit_text("algorithm", algorithm.as_str());
+    audit_origin(ctx, material.origin);
     if settings.exportable {
-        turn.fact_text("exportable", "yes");
+        ctx.audit_text("exportable", "yes");
     }
-    describe_period(turn, settings.rotation_period);
-    describe_jitter(turn, Some(settings.rotation_jitter).filter(|jitter| *jitter != Millis::ZERO));
-    describe_usage(turn, UsageChange::to(settings.usage));
-    describe_waiting_period(turn, settings.waiting_period);
-    describe_rest(
-        turn,
+    audit_rotation_period(ctx, settings.rotation_period);
+    audit_jitter(ctx, Some(settings.rotation_jitter).filter(|jitter| *jitter != Millis::ZERO));
+    audit_usage_limits(ctx, UsageChange::from_policy(settings.usage));
+    audit_waiting_period(ctx, settings.waiting_period);
+    audit_labels_and_protection(
+        ctx,
         Some(&settings.labels).filter(|labels| !labels.is_empty()),
         settings.deletion_protection.then_some(true),
     );
     Ok(Reply::Version(number))
 }
 
-fn update(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &KeyName, change: &KeyChange) -> Handled {
-    let floors = floors(turn, namespace)?;
-    let mut key = found(turn, namespace, name)?;
-    turn.state.check_not_closed(namespace)?;
-    let (primary, lowest) = (version_of(turn, &key, key.primary)?, key.min_version);
-    let used = turn.state.usage(&key.id, key.primary).copied();
-    let level = key.usage_level(used.as_ref());
-    key.change(change.clone(), floors, &primary, turn.revision)?;
-    if key.min_version > lowest {
-        check_not_needed(turn, (name, &key), lowest..=key.min_version.saturating_sub(1), change.force)?;
+fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &KeyName, change: &KeyChange) -> HandlerResult {
+    let min_periods = min_periods(ctx, namespace)?;
+    let mut key = find_key(ctx, namespace, name)?;
+    ctx.state.check_not_closed(namespace)?;
+    let (primary, old_min_version) = (find_version(ctx, &key, key.primary)?, key.min_version);
+    let usage = ctx.state.usage(&key.id, key.primary).copied();
+    let level = key.usage_level(usage.as_ref());
+    key.update(change.clone(), min_periods, &primary, ctx.revision)?;
+    if key.min_version > old_min_version {
+        check_not_in_use(ctx, (name, &key), old_min_version..=key.min_version.saturating_sub(1), change.force)?;
     }
-    if key.usage_level(used.as_ref()) != level {
-        turn.fact_text("level", key.usage_level(used.as_ref()).as_str());
+    if key.usage_level(usage.as_ref()) != level {
+        ctx.audit_text("level", key.usage_level(usage.as_ref()).as_str());
     }
-    if key.min_version > lowest {
-        turn.withdraw(Withdrawn::BelowMinimum { key: key.id, version: key.min_version });
+    if key.min_version > old_min_version {
+        ctx.add_to_journal(RevokedItem::MinVersionRaised { key: key.id, version: key.min_version });
     }
     if change.min_version.is_some() {
-        turn.fact_count("min_version", u64::from(key.min_version));
-        turn.fact_count("min_version_before", u64::from(lowest));
+        ctx.audit_count("min_version", u64::from(key.min_version));
+        ctx.audit_count("min_version_before", u64::from(old_min_version));
     }
-    describe_waiting_period(turn, change.waiting_period);
-    write(turn, namespace, name, key, None);
-    describe_period(turn, change.rotation_period.flatten());
+    audit_waiting_period(ctx, change.waiting_period);
+    write(ctx, namespace, name, key, None);
+    audit_rotation_period(ctx, change.rotation_period.flatten());
     if change.rotation_period == Some(None) {
-        turn.fact_text("rotation", "none");
+        ctx.audit_text("rotation", "none");
     }
-    describe_jitter(turn, change.rotation_jitter);
-    describe_usage(turn, change.usage);
-    describe_rest(turn, change.labels.as_ref(), change.deletion_protection);
+    audit_jitter(ctx, change.rotation_jitter);
+    audit_usage_limits(ctx, change.usage);
+    audit_labels_and_protection(ctx, change.labels.as_ref(), change.deletion_protection);
     Ok(Reply::Done)
 }
 
-/// One entry is one rotation (invariant 4): the version is made and becomes the primary together.
-fn add_version(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &KeyName, new: NewVersion<'_>) -> Handled {
-    let NewVersion { expect_last, cause, material } = new;
-    let mut key = found(turn, namespace, name)?;
+/// Creates a version and makes it primary in a single entry (invariant 4).
+fn add_version(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    new: NewVersion<'_>,
+) -> HandlerResult {
+    let NewVersion { expected_last_version, cause, material } = new;
+    let mut key = find_key(ctx, namespace, name)?;
     if cause == RotationCause::Created {
-        return refuse(Reason::InvalidArgument, "a key's first version is made with the key");
+        return refuse(Reason::InvalidArgument, "the first version can only be created together with the key");
     }
-    if cause == RotationCause::Schedule && turn.state.time_held().is_some() {
-        return refuse(Reason::NotDue, "state time has moved on too far at once: schedules wait until it is confirmed");
+    if cause == RotationCause::Schedule && ctx.state.pending_clock_jump().is_some() {
+        return refuse(
+            Reason::NotDue,
+            "cluster time jumped forward: scheduled rotations are paused until the jump is accepted",
+        );
     }
-    turn.state.check_open(namespace)?;
+    ctx.state.check_usable(namespace)?;
     checks::material(key.algorithm, material)?;
-    check_origin(turn, name, &key, material)?;
-    checks::room_for_version(turn.state, cause, VERSIONS_MAX)?;
-    let used = turn.state.usage(&key.id, key.primary).copied();
-    let (number, version) = key.add_version(expect_last, cause, used.as_ref(), material.clone(), at(turn))?;
-    write_new(turn, namespace, name, key, (number, version));
-    turn.fact_text("cause", cause.as_str());
-    describe_origin(turn, material.origin);
+    check_origin(ctx, name, &key, material)?;
+    checks::version_capacity(ctx.state, cause, VERSIONS_MAX)?;
+    let usage = ctx.state.usage(&key.id, key.primary).copied();
+    let (number, version) = key.add_version(expected_last_version, cause, usage.as_ref(), material.clone(), at(ctx))?;
+    write_new_version(ctx, namespace, name, key, (number, version));
+    ctx.audit_text("cause", cause.as_str());
+    audit_origin(ctx, material.origin);
     Ok(Reply::Version(number))
 }
 
-/// A version that is known before it is used: its public half is handed out, and nothing else changes.
+/// Adds a pre-active version. Its public key is published, but the primary version does not change.
 fn add_pre_active(
-    turn: &mut Turn<'_>,
+    ctx: &mut ApplyContext<'_>,
     namespace: &NamespaceName,
     name: &KeyName,
-    expect_last: u32,
+    expected_last_version: u32,
     material: &WrappedMaterial,
-) -> Handled {
-    let mut key = found(turn, namespace, name)?;
-    turn.state.check_open(namespace)?;
+) -> HandlerResult {
+    let mut key = find_key(ctx, namespace, name)?;
+    ctx.state.check_usable(namespace)?;
     checks::material(key.algorithm, material)?;
-    check_origin(turn, name, &key, material)?;
-    checks::room_for_version(turn.state, RotationCause::Operator, VERSIONS_MAX)?;
-    let (number, version) = key.add_pre_active(expect_last, material.clone(), at(turn))?;
-    write_new(turn, namespace, name, key, (number, version));
-    turn.fact_text("state", kms::VersionState::PreActive.as_str());
-    describe_origin(turn, material.origin);
+    check_origin(ctx, name, &key, material)?;
+    checks::version_capacity(ctx.state, RotationCause::Operator, VERSIONS_MAX)?;
+    let (number, version) = key.add_pre_active(expected_last_version, material.clone(), at(ctx))?;
+    write_new_version(ctx, namespace, name, key, (number, version));
+    ctx.audit_text("state", kms::VersionState::PreActive.as_str());
+    audit_origin(ctx, material.origin);
     Ok(Reply::Version(number))
 }
 
 /// Refuses imported material for a key that the cluster generated. A key's origin is that of its first version, whose
 /// row outlives its destruction.
-fn check_origin(turn: &Turn<'_>, name: &KeyName, key: &Key, material: &WrappedMaterial) -> Result<(), Refusal> {
+fn check_origin(ctx: &ApplyContext<'_>, name: &KeyName, key: &Key, material: &WrappedMaterial) -> Result<(), Refusal> {
     let is_imported = |origin: Origin| matches!(origin, Origin::Imported { .. });
-    if !is_imported(material.origin)
-        || turn.state.key_version(&key.id, 1).is_some_and(|first| is_imported(first.origin))
+    if !is_imported(material.origin) || ctx.state.key_version(&key.id, 1).is_some_and(|first| is_imported(first.origin))
     {
         return Ok(());
     }
@@ -182,143 +191,149 @@ fn check_origin(turn: &Turn<'_>, name: &KeyName, key: &Key, material: &WrappedMa
     refuse(Reason::PreconditionFailed, message)
 }
 
-fn activate(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &KeyName, number: u32) -> Handled {
-    let mut key = found(turn, namespace, name)?;
-    turn.state.check_open(namespace)?;
-    let (mut row, before) = (version_of(turn, &key, number)?, key.primary);
-    key.activate(number, &mut row, at(turn))?;
-    write(turn, namespace, name, key, Some((number, row)));
-    turn.fact_count("primary_before", u64::from(before));
+fn activate(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &KeyName, number: u32) -> HandlerResult {
+    let mut key = find_key(ctx, namespace, name)?;
+    ctx.state.check_usable(namespace)?;
+    let (mut row, before) = (find_version(ctx, &key, number)?, key.primary);
+    key.activate(number, &mut row, at(ctx))?;
+    write(ctx, namespace, name, key, Some((number, row)));
+    ctx.audit_count("primary_before", u64::from(before));
     Ok(Reply::Version(number))
 }
 
-fn write_new(
-    turn: &mut Turn<'_>,
+fn write_new_version(
+    ctx: &mut ApplyContext<'_>,
     namespace: &NamespaceName,
     name: &KeyName,
     key: Key,
     (number, version): (u32, KeyVersion),
 ) {
-    if number.is_multiple_of(VERSIONS_TOLD) {
-        turn.withdraw(Withdrawn::Version { key: key.id, last: number });
+    if number.is_multiple_of(VERSION_JOURNAL_INTERVAL) {
+        ctx.add_to_journal(RevokedItem::VersionReached { key: key.id, last: number });
     }
-    write(turn, namespace, name, key, Some((number, version)));
-    turn.fact_count("version", u64::from(number));
+    write(ctx, namespace, name, key, Some((number, version)));
+    ctx.audit_count("version", u64::from(number));
 }
 
 fn set_enabled(
-    turn: &mut Turn<'_>,
+    ctx: &mut ApplyContext<'_>,
     namespace: &NamespaceName,
     name: &KeyName,
     version: Option<u32>,
     enabled: bool,
-) -> Handled {
-    let mut key = found(turn, namespace, name)?;
+) -> HandlerResult {
+    let mut key = find_key(ctx, namespace, name)?;
     if enabled {
-        turn.state.check_not_closed(namespace)?;
+        ctx.state.check_not_closed(namespace)?;
     }
     let Some(number) = version else {
-        if key.set_enabled(enabled, turn.revision)? {
-            disabled(turn, &key, version, enabled);
-            write(turn, namespace, name, key, None);
+        if key.set_enabled(enabled, ctx.revision)? {
+            journal_if_disabled(ctx, &key, version, enabled);
+            write(ctx, namespace, name, key, None);
         }
         return Ok(Reply::Done);
     };
-    let mut row = version_of(turn, &key, number)?;
-    if row.set_enabled(enabled, turn.revision)? {
-        // A version is part of its key: whoever decided about the key decides again.
-        key.revision = turn.revision;
-        disabled(turn, &key, version, enabled);
-        write(turn, namespace, name, key, Some((number, row)));
+    let mut row = find_version(ctx, &key, number)?;
+    if row.set_enabled(enabled, ctx.revision)? {
+        // Bump the key's revision too, so that pending decisions about the key fail their preconditions.
+        key.revision = ctx.revision;
+        journal_if_disabled(ctx, &key, version, enabled);
+        write(ctx, namespace, name, key, Some((number, row)));
     }
     Ok(Reply::Done)
 }
 
-fn disabled(turn: &mut Turn<'_>, key: &Key, version: Option<u32>, enabled: bool) {
+fn journal_if_disabled(ctx: &mut ApplyContext<'_>, key: &Key, version: Option<u32>, enabled: bool) {
     if !enabled {
-        turn.withdraw(Withdrawn::Disabled { key: key.id, version });
+        ctx.add_to_journal(RevokedItem::KeyDisabled { key: key.id, version });
     }
 }
 
-pub(super) fn at(turn: &Turn<'_>) -> At {
-    At { now: turn.now, revision: turn.revision }
+pub(super) fn at(ctx: &ApplyContext<'_>) -> ChangeStamp {
+    ChangeStamp { now: ctx.now, revision: ctx.revision }
 }
 
-pub(super) fn floors(turn: &Turn<'_>, namespace: &NamespaceName) -> Result<Floors, Refusal> {
-    let row = turn.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
-    Ok(row.settings.floors())
+pub(super) fn min_periods(ctx: &ApplyContext<'_>, namespace: &NamespaceName) -> Result<MinPeriods, Refusal> {
+    let row = ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    Ok(row.settings.min_periods())
 }
 
-/// A key, whose namespace may be about to end, but has not ended.
-pub(super) fn found(turn: &Turn<'_>, namespace: &NamespaceName, name: &KeyName) -> Result<Key, Refusal> {
-    let key = turn.state.key(namespace, name).cloned().ok_or_else(|| Refusal::not_found("key", name))?;
-    turn.state.check_not_destroyed(namespace)?;
+/// Returns a key, unless its namespace was destroyed. A namespace that is only scheduled for destruction is accepted.
+pub(super) fn find_key(ctx: &ApplyContext<'_>, namespace: &NamespaceName, name: &KeyName) -> Result<Key, Refusal> {
+    let key = ctx.state.key(namespace, name).cloned().ok_or_else(|| Refusal::not_found("key", name))?;
+    ctx.state.check_not_destroyed(namespace)?;
     Ok(key)
 }
 
-pub(super) fn version_of(turn: &Turn<'_>, key: &Key, number: u32) -> Result<KeyVersion, Refusal> {
-    let row = turn.state.key_version(&key.id, number).cloned();
+pub(super) fn find_version(ctx: &ApplyContext<'_>, key: &Key, number: u32) -> Result<KeyVersion, Refusal> {
+    let row = ctx.state.key_version(&key.id, number).cloned();
     row.ok_or_else(|| Refusal::not_found("key version", &number))
 }
 
-fn write(turn: &mut Turn<'_>, namespace: &NamespaceName, name: &KeyName, key: Key, version: Option<(u32, KeyVersion)>) {
+fn write(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    key: Key,
+    version: Option<(u32, KeyVersion)>,
+) {
     let id = key.id;
     if let Some((number, row)) = version {
-        turn.state.put_version((id, number), row);
+        ctx.state.put_version((id, number), row);
     }
-    turn.state.put_key(namespace.clone(), name.clone(), key);
-    turn.effect(Effect::KeyChanged(id));
+    ctx.state.put_key(namespace.clone(), name.clone(), key);
+    ctx.push_effect(Effect::KeyChanged(id));
 }
 
-/// By which key it came: when that turns out to be in others' hands, so is what came by it.
-fn describe_origin(turn: &mut Turn<'_>, origin: Origin) {
+/// Records the wrapping key of an import. If that key is ever compromised, so is the imported material.
+fn audit_origin(ctx: &mut ApplyContext<'_>, origin: Origin) {
     if let Origin::Imported { wrapping_key, wrapping_version } = origin {
-        let name = turn.state.key_by_id(&wrapping_key).map(|(ns, name, _)| format!("namespaces/{ns}/keys/{name}"));
+        let name = ctx.state.key_by_id(&wrapping_key).map(|(ns, name, _)| format!("namespaces/{ns}/keys/{name}"));
         let name = name.unwrap_or_else(|| wrapping_key.to_hex());
-        turn.fact_text("wrapping_key", &format!("{name}/versions/{wrapping_version}"));
+        ctx.audit_text("wrapping_key", &format!("{name}/versions/{wrapping_version}"));
     }
 }
 
-/// Labels are counted, not told: they are many, and the key has them.
-fn describe_rest(turn: &mut Turn<'_>, labels: Option<&Labels>, deletion_protection: Option<bool>) {
+/// Records deletion protection and the number of labels. The labels are too many to list, and the key stores them.
+fn audit_labels_and_protection(ctx: &mut ApplyContext<'_>, labels: Option<&Labels>, deletion_protection: Option<bool>) {
     if let Some(labels) = labels {
-        turn.fact_count("labels", labels.len() as u64);
+        ctx.audit_count("labels", labels.len() as u64);
     }
-    if let Some(on) = deletion_protection {
-        turn.fact_text("deletion_protection", if on { "on" } else { "off" });
+    if let Some(enabled) = deletion_protection {
+        ctx.audit_text("deletion_protection", if enabled { "on" } else { "off" });
     }
 }
 
-fn describe_waiting_period(turn: &mut Turn<'_>, period: Option<Millis>) {
+fn audit_waiting_period(ctx: &mut ApplyContext<'_>, period: Option<Millis>) {
     if let Some(period) = period {
-        turn.fact_count("waiting_period_ms", period.0);
+        ctx.audit_count("waiting_period_ms", period.0);
     }
 }
 
-fn describe_period(turn: &mut Turn<'_>, period: Option<Millis>) {
+fn audit_rotation_period(ctx: &mut ApplyContext<'_>, period: Option<Millis>) {
     if let Some(period) = period {
-        turn.fact_count("rotation_period_ms", period.0);
+        ctx.audit_count("rotation_period_ms", period.0);
     }
 }
 
-fn describe_jitter(turn: &mut Turn<'_>, jitter: Option<Millis>) {
+fn audit_jitter(ctx: &mut ApplyContext<'_>, jitter: Option<Millis>) {
     if let Some(jitter) = jitter {
-        turn.fact_count("rotation_jitter_ms", jitter.0);
+        ctx.audit_count("rotation_jitter_ms", jitter.0);
     }
 }
 
-/// The bounds that are set, or taken away.
-fn describe_usage(turn: &mut Turn<'_>, change: UsageChange) {
-    let UsageChange { rotate_after, ceiling } = change;
-    for (name, bound) in [
+/// Records the usage limits that were set or removed.
+fn audit_usage_limits(ctx: &mut ApplyContext<'_>, change: UsageChange) {
+    let UsageChange { rotate_after, usage_limit } = change;
+    for (name, limit) in [
         ("rotate_after_uses", rotate_after.uses),
         ("rotate_after_bytes", rotate_after.bytes),
-        ("ceiling_uses", ceiling.uses),
-        ("ceiling_bytes", ceiling.bytes),
+        ("usage_limit_uses", usage_limit.uses),
+        ("usage_limit_bytes", usage_limit.bytes),
     ] {
-        match bound {
-            Some(Some(bound)) => turn.fact_count(name, bound),
-            Some(None) => turn.fact_text(name, "none"),
+        match limit {
+            Some(Some(limit)) => ctx.audit_count(name, limit),
+            Some(None) => ctx.audit_text(name, "none"),
             None => {}
         }
     }

@@ -1,78 +1,75 @@
-//! Members: admitted by a token, numbered once, and their word on clock and audit log.
+//! Admits nodes, assigns their IDs, and records their clock and audit log reports.
 
 use std::collections::BTreeSet;
 
-use types::limits::{NODES_MAX, TIME_STEP_MAX, VOTERS_MAX};
+use types::limits::{CLOCK_JUMP_MAX, NODES_MAX, VOTERS_MAX};
 use types::{NodeId, Principal, Reason, Refusal, TokenId};
 
 use super::{checks, peer_unseal, tokens};
 use crate::command::{JoinKind, NodeChange, NodeInfo, NodeReport, Reply};
+use crate::context::{ApplyContext, HandlerResult, refuse};
 use crate::outcome::Effect;
-use crate::rows::{Node, Report, TimeStep};
-use crate::turn::{Handled, Turn, refuse};
+use crate::rows::{ClockJump, Node, Report};
 use crate::{SealKind, clock};
 
-/// Spends a token and admits a node under the next number.
+/// Redeems a join token and admits a node under the next node ID.
 ///
-/// A node that died before it could note its number asks again, with the key that was admitted and a token that is
-/// spent: it is told the same number, as long as it has never reported. One that has reported had a log; without it, it has
-/// forgotten its votes and must come back under a new key.
+/// A node that crashed before storing its ID retries with the admitted key and an already redeemed token. It gets the
+/// same ID as long as it has never reported. A node that has reported had a Raft log. If it lost that log, it also lost
+/// its votes and must rejoin with a new key.
 pub(crate) fn redeem(
-    turn: &mut Turn<'_>,
+    ctx: &mut ApplyContext<'_>,
     id: &TokenId,
     secret_hash: &[u8; 32],
     info: &NodeInfo,
     learner: bool,
-) -> Handled {
-    if let Some(node) = admitted_before(turn, info) {
-        turn.fact_count("node", node.0);
-        turn.fact_text("repeated", "the node was admitted before and has not reported yet");
+) -> HandlerResult {
+    if let Some(node) = find_admitted(ctx, info) {
+        ctx.audit_count("node", node.0);
+        ctx.audit_text("repeated", "the node was admitted before and has not reported yet");
         return Ok(Reply::Node(node));
     }
-    let token = tokens::presented(turn, id, secret_hash)?;
+    let token = tokens::verify(ctx, id, secret_hash)?;
     let replaces = match token.kind {
         JoinKind::Node => None,
         JoinKind::Replacement(_) if learner => {
-            return refuse(
-                Reason::InvalidArgument,
-                "a node that takes another's place votes: start it without --learner",
-            );
+            return refuse(Reason::InvalidArgument, "a replacement node must be a voter: start it without --learner");
         }
         JoinKind::Replacement(old) => Some(old),
         JoinKind::Agent(_) => return tokens::rejected(),
     };
-    let votes = !learner;
-    if votes && replaces.is_none() {
-        checks::room("voters", turn.state.voters().len(), VOTERS_MAX)?;
+    let is_voter = !learner;
+    if is_voter && replaces.is_none() {
+        checks::capacity("voters", ctx.state.voters().len(), VOTERS_MAX)?;
     }
     checks::address("peer", &info.peer_address)?;
     checks::address("API", &info.api_address)?;
-    let allowed = turn.state.allowed_seals();
+    let allowed = ctx.state.allowed_seals();
     if info.seals.is_empty() || !info.seals.is_subset(&allowed) {
         return refuse(Reason::PreconditionFailed, seal_not_allowed(&allowed));
     }
-    checks::room("nodes", turn.state.node_table().len(), NODES_MAX)?;
-    let Some(number) = turn.state.progress().last_node.0.checked_add(1) else {
-        return refuse(Reason::LimitExceeded, "all node numbers have been used");
+    checks::capacity("nodes", ctx.state.node_table().len(), NODES_MAX)?;
+    let Some(number) = ctx.state.progress().last_node.0.checked_add(1) else {
+        return refuse(Reason::LimitExceeded, "all node IDs have been used");
     };
     let node = NodeId(number);
-    checks::fresh_spki(turn.state, &info.spki, &Principal::Node(node))?;
+    checks::spki_available(ctx.state, &info.spki, &Principal::Node(node))?;
 
-    turn.state.remove_token(id);
-    turn.state.progress_mut().last_node = node;
-    let row = Node { info: info.clone(), votes, replaces, admitted: turn.now, revision: turn.revision };
-    turn.state.put_node(node, row);
-    turn.bump_global();
-    turn.bump_trust();
-    turn.effect(Effect::NodeAdmitted(node));
-    turn.fact_count("node", node.0);
-    turn.fact_text("role", if votes { "voter" } else { "learner" });
+    ctx.state.remove_token(id);
+    ctx.state.progress_mut().last_node = node;
+    let row = Node { info: info.clone(), is_voter, replaces, admitted: ctx.now, revision: ctx.revision };
+    ctx.state.put_node(node, row);
+    ctx.bump_global_revision();
+    ctx.bump_trust_revision();
+    ctx.push_effect(Effect::NodeAdmitted(node));
+    ctx.audit_count("node", node.0);
+    ctx.audit_text("role", if is_voter { "voter" } else { "learner" });
     if let Some(old) = replaces {
-        turn.fact_text("replaces", &format!("nodes/{}", old.0));
+        ctx.audit_text("replaces", &format!("nodes/{}", old.0));
     }
-    turn.fact_text("spki_sha256", &info.spki.to_hex());
-    turn.fact_text("seal_type", &SealKind::list(&info.seals));
-    turn.fact_text("made_by", &token.made_by.to_string());
+    ctx.audit_text("spki_sha256", &info.spki.to_hex());
+    ctx.audit_text("seal_type", &SealKind::list(&info.seals));
+    ctx.audit_text("made_by", &token.created_by.to_string());
     Ok(Reply::Node(node))
 }
 
@@ -86,8 +83,8 @@ fn seal_not_allowed(allowed: &BTreeSet<SealKind>) -> String {
 }
 
 /// Records a node's new addresses or seal types.
-pub(crate) fn update(turn: &mut Turn<'_>, node: NodeId, change: &NodeChange) -> Handled {
-    let Some(row) = turn.state.node(node).cloned() else {
+pub(crate) fn update(ctx: &mut ApplyContext<'_>, node: NodeId, change: &NodeChange) -> HandlerResult {
+    let Some(row) = ctx.state.node(node).cloned() else {
         return Err(Refusal::not_found("node", &node));
     };
     let old = &row.info;
@@ -95,87 +92,88 @@ pub(crate) fn update(turn: &mut Turn<'_>, node: NodeId, change: &NodeChange) -> 
         NodeChange::Addresses { peer, api } => {
             checks::address("peer", peer)?;
             checks::address("API", api)?;
-            turn.fact_text("peer_address", peer);
-            turn.fact_text("peer_address_before", &old.peer_address);
-            turn.fact_text("api_address", api);
-            turn.fact_text("api_address_before", &old.api_address);
+            ctx.audit_text("peer_address", peer);
+            ctx.audit_text("peer_address_before", &old.peer_address);
+            ctx.audit_text("api_address", api);
+            ctx.audit_text("api_address_before", &old.api_address);
             NodeInfo { peer_address: peer.clone(), api_address: api.clone(), ..old.clone() }
         }
         NodeChange::Seals(seals) if seals.is_empty() => {
             return refuse(Reason::InvalidArgument, format!("{node} must have at least one seal"));
         }
         NodeChange::Seals(seals) => {
-            turn.fact_text("seal_types", &SealKind::list(seals));
-            turn.fact_text("seal_types_before", &SealKind::list(&old.seals));
+            ctx.audit_text("seal_types", &SealKind::list(seals));
+            ctx.audit_text("seal_types_before", &SealKind::list(&old.seals));
             NodeInfo { seals: seals.clone(), ..old.clone() }
         }
     };
     if info.api_address != old.api_address {
-        turn.bump_trust();
+        ctx.bump_trust_revision();
     }
-    turn.state.put_node(node, Node { info, revision: turn.revision, ..row });
+    ctx.state.put_node(node, Node { info, revision: ctx.revision, ..row });
     Ok(Reply::Done)
 }
 
-/// The member that this very node already is, while it has not run yet.
-fn admitted_before(turn: &Turn<'_>, info: &NodeInfo) -> Option<NodeId> {
-    let found = turn.state.nodes().find(|(_, row)| row.info == *info).map(|(node, _)| node)?;
-    turn.state.report(found).is_none().then_some(found)
+/// Returns the node's ID if the same node was already admitted and has not reported yet.
+fn find_admitted(ctx: &ApplyContext<'_>, info: &NodeInfo) -> Option<NodeId> {
+    let node_id = ctx.state.nodes().find(|(_, row)| row.info == *info).map(|(node, _)| node)?;
+    ctx.state.report(node_id).is_none().then_some(node_id)
 }
 
-/// Anchors a node's audit head, takes its clock into state time, and follows its API address.
-pub(crate) fn report(turn: &mut Turn<'_>, report: &NodeReport) -> Handled {
-    let NodeReport { node, clock, audit_size, audit_root, api_address, supports, serves_bundle } = report;
-    let Some(row) = turn.state.node_table().get(node).cloned() else {
+/// Commits a node's audit log head, updates cluster time from its clock, and updates its API address.
+pub(crate) fn report(ctx: &mut ApplyContext<'_>, report: &NodeReport) -> HandlerResult {
+    let NodeReport { node, clock, audit_size, audit_root, api_address, max_version, serves_bundle } = report;
+    let Some(row) = ctx.state.node_table().get(node).cloned() else {
         return Err(Refusal::not_found("node", node));
     };
     checks::address("API", api_address)?;
-    if let Some(anchored) = turn.state.report(*node) {
-        check_audit(anchored, report)?;
+    if let Some(committed) = ctx.state.report(*node) {
+        check_audit(committed, report)?;
     }
-    let before = turn.state.time();
-    let (at, held) = clock::after_report(turn.state, *node, *clock);
-    let progress = turn.state.progress_mut();
-    (progress.time, progress.held) = (at, held);
-    if held.is_some() && at.since(before) > TIME_STEP_MAX {
-        // A hold ends by itself: what cannot be undone waits for somebody's word.
-        let from = progress.unconfirmed.map_or(before, |step| step.from);
-        progress.unconfirmed = Some(TimeStep { from, to: at });
+    let before = ctx.state.time();
+    let (at, pending_jump) = clock::time_after_report(ctx.state, *node, *clock);
+    let progress = ctx.state.progress_mut();
+    (progress.time, progress.pending_jump) = (at, pending_jump);
+    if pending_jump.is_some() && at.since(before) > CLOCK_JUMP_MAX {
+        // A pending jump is accepted automatically, but irreversible actions also wait for an admin's confirmation.
+        let from = progress.unconfirmed_jump.map_or(before, |jump| jump.from);
+        progress.unconfirmed_jump = Some(ClockJump { from, to: at });
     }
-    let anchored = Report {
+    let committed = Report {
         clock: *clock,
         at,
-        // Two clocks would have to be ahead for an absence to look short.
-        seen: at.max(turn.reading.min(*clock)),
+        // Both clocks would have to be fast for an absence to look shorter than it was.
+        last_seen: at.max(ctx.leader_time.min(*clock)),
         audit_size: *audit_size,
         audit_root: *audit_root,
-        supports: *supports,
+        max_version: *max_version,
         serves_bundle: *serves_bundle,
-        revision: turn.revision,
+        revision: ctx.revision,
     };
-    turn.state.put_report(*node, anchored);
-    // It is open: nobody has to let it in any more.
-    peer_unseal::end_that_for(turn, *node);
+    ctx.state.put_report(*node, committed);
+    // The node is unsealed, so it no longer needs an unseal grant.
+    peer_unseal::cancel_grant_for(ctx, *node);
     if row.info.api_address != *api_address {
         let info = NodeInfo { api_address: api_address.clone(), ..row.info.clone() };
-        turn.state.put_node(*node, Node { info, revision: turn.revision, ..row });
-        // Where a node is reached is in the trust document, but no decision rests on it.
-        turn.bump_trust();
+        ctx.state.put_node(*node, Node { info, revision: ctx.revision, ..row });
+        // API addresses are in the trust document, but no authorization decision depends on them.
+        ctx.bump_trust_revision();
     }
     Ok(Reply::Done)
 }
 
-/// A log only grows: a shorter one, or another root at the same size, is not the log whose head was anchored.
-fn check_audit(anchored: &Report, report: &NodeReport) -> Result<(), Refusal> {
-    let shorter = report.audit_size < anchored.audit_size;
-    let other = report.audit_size == anchored.audit_size && report.audit_root != anchored.audit_root;
-    if shorter || other {
+/// Checks the report against the committed head. An audit log only grows, so a shorter log, or a different root at the
+/// same size, is not the same log.
+fn check_audit(committed: &Report, report: &NodeReport) -> Result<(), Refusal> {
+    let is_shorter = report.audit_size < committed.audit_size;
+    let has_other_root = report.audit_size == committed.audit_size && report.audit_root != committed.audit_root;
+    if is_shorter || has_other_root {
         return refuse(
             Reason::PreconditionFailed,
             format!(
-                "the audit log of {} ends at {} and does not hold the anchored head of size {}, \
-                 restore it or replace the node",
-                report.node, report.audit_size, anchored.audit_size
+                "the audit log of {} has size {} and does not contain the committed head of size {}: \
+                 restore the log or replace the node",
+                report.node, report.audit_size, committed.audit_size
             ),
         );
     }

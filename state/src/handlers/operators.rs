@@ -1,128 +1,137 @@
-//! People and automation: enrolled by the hash of their key, for a year at most, revoked by one entry.
+//! Enrolls, recovers and revokes operators. An operator is a person or automation, identified by the hash of its public
+//! key and enrolled for at most a year.
 
-use types::limits::{BINDINGS_MAX, OPERATORS_MAX, RECOVERY_ROOM};
+use types::limits::{BINDINGS_MAX, OPERATORS_MAX, RECOVERY_RESERVE};
 use types::{Binding, OperatorName, Principal, Reason, Refusal, Role, Scope, SpkiHash, Time};
 
-use super::{checks, peer_unseal, roles, tokens, vouching};
+use super::{break_glass, checks, peer_unseal, roles, tokens};
 use crate::command::{Command, Reply};
+use crate::context::{ApplyContext, HandlerResult, refuse};
 use crate::outcome::Effect;
-use crate::rows::{Granted, Operator, Recovery, Withdrawn};
-use crate::turn::{Handled, Turn, refuse};
+use crate::rows::{Operator, Recovery, RevokedItem, RoleGrant};
 
-/// Enrols a new operator, prolongs one with the key it has, or gives a revoked or expired one a new key.
-pub(crate) fn enrol(turn: &mut Turn<'_>, name: &OperatorName, spki: SpkiHash, expires: Time) -> Handled {
+/// Enrolls a new operator, changes the expiry of an existing key, or gives a revoked or expired operator a new key.
+pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: SpkiHash, expires: Time) -> HandlerResult {
     let principal = Principal::Operator(name.clone());
-    checks::enrolment(expires, turn.now)?;
-    checks::fresh_spki(turn.state, &spki, &principal)?;
-    let old = turn.state.operator_table().get(name).cloned();
+    checks::enrollment_expiry(expires, ctx.now)?;
+    checks::spki_available(ctx.state, &spki, &principal)?;
+    let old = ctx.state.operator_table().get(name).cloned();
     match &old {
-        None => checks::room("operators", turn.state.operator_table().len(), OPERATORS_MAX)?,
-        Some(old) if old.revoked.is_none() && old.expires > turn.now && old.spki != spki => {
+        None => checks::capacity("operators", ctx.state.operator_table().len(), OPERATORS_MAX)?,
+        Some(old) if old.revoked.is_none() && old.expires > ctx.now && old.spki != spki => {
             return refuse(
                 Reason::AlreadyExists,
-                format!("operator `{name}` is enrolled with another key, revoke it first or choose another name"),
+                format!("operator `{name}` is enrolled with another key: revoke it first or choose another name"),
             );
         }
         Some(_) => {}
     }
-    // Whoever counts and stays who it was is made nothing by this.
-    let stands = old.as_ref().is_some_and(|old| old.spki == spki && old.revoked.is_none() && old.expires > turn.now);
+    // Re-enrolling a valid operator with the same key grants no new access.
+    let was_valid = old.as_ref().is_some_and(|old| old.spki == spki && old.revoked.is_none() && old.expires > ctx.now);
     let suspended_until = old.as_ref().filter(|old| old.spki == spki).and_then(|old| old.suspended_until);
     match old {
         Some(old) if old.spki != spki => {
-            turn.state.put_spent(old.spki, principal.clone());
-            turn.withdraw(Withdrawn::Operator(name.clone(), old.spki));
+            ctx.state.put_revoked_spki(old.spki, principal.clone());
+            ctx.add_to_journal(RevokedItem::OperatorRevoked(name.clone(), old.spki));
         }
-        Some(old) if expires < old.expires => turn.withdraw(Withdrawn::OperatorLimited(name.clone(), spki, expires)),
+        Some(old) if expires < old.expires => {
+            ctx.add_to_journal(RevokedItem::OperatorExpiryShortened(name.clone(), spki, expires))
+        }
         _ => {}
     }
-    if !stands {
-        // What was over stays over: nobody gives an approval again by prolonging who gave it.
-        peer_unseal::end_those_of(turn, &principal);
-        tokens::revoke_created_by(turn, &principal);
-        super::approvals::delete_requests_of(turn, &principal);
+    if !was_valid {
+        // Re-enrolling must not revive the operator's old unseal grants, join tokens or approval requests.
+        peer_unseal::cancel_grants_by(ctx, &principal);
+        tokens::revoke_created_by(ctx, &principal);
+        super::approvals::delete_requests_of(ctx, &principal);
     }
-    let row = Operator { spki, enrolled: turn.now, expires, revoked: None, suspended_until, revision: turn.revision };
-    turn.state.put_operator(name.clone(), row);
-    vouching::enrolled(turn, name, stands);
-    turn.bump_global();
-    turn.effect(Effect::PrincipalChanged(principal));
-    turn.fact_text("spki_sha256", &spki.to_hex());
-    turn.fact_text("expires", &expires.to_rfc3339());
+    let row = Operator { spki, enrolled: ctx.now, expires, revoked: None, suspended_until, revision: ctx.revision };
+    ctx.state.put_operator(name.clone(), row);
+    break_glass::on_enrolled(ctx, name, was_valid);
+    ctx.bump_global_revision();
+    ctx.push_effect(Effect::PrincipalChanged(principal));
+    ctx.audit_text("spki_sha256", &spki.to_hex());
+    ctx.audit_text("expires", &expires.to_rfc3339());
     Ok(Reply::Done)
 }
 
-/// Enrols an admin whom no admin vouches for: somebody has opened the seal of a node. Nothing that there is changes: the name
-/// must be one that nobody has had, and so must the key.
-pub(crate) fn recover(turn: &mut Turn<'_>, command: &Command) -> Handled {
-    let Command::RecoverOperator { name, spki, expires, opened, root_epoch } = command else {
-        return refuse(Reason::Internal, "not a recovery");
+/// Enrolls an admin using a node's seal as proof, without any existing admin. No existing operator is changed: both the
+/// name and the key must be new.
+pub(crate) fn recover(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
+    let Command::RecoverOperator { name, spki, expires, seal_proof, root_epoch } = command else {
+        return refuse(Reason::Internal, "expected a RecoverOperator command");
     };
     let (spki, expires) = (*spki, *expires);
     let principal = Principal::Operator(name.clone());
     let binding = Binding { principal: principal.clone(), role: Role::Admin, scope: Scope::Cluster };
-    turn.fact_text("seal", &format!("seal {} of nodes/{}: {}", opened.slot, opened.node.0, opened.by));
-    turn.fact_count("root_epoch", u64::from(*root_epoch));
-    if *root_epoch != turn.state.root_epoch() {
-        // What opened it may be what was just replaced.
-        let text = format!("root key {root_epoch} is not the active one any more: bring what opens the seal again");
-        return refuse(Reason::PreconditionFailed, text);
+    ctx.audit_text(
+        "seal",
+        &format!("seal {} of nodes/{}: {}", seal_proof.slot, seal_proof.node.0, seal_proof.description),
+    );
+    ctx.audit_count("root_epoch", u64::from(*root_epoch));
+    if *root_epoch != ctx.state.root_epoch() {
+        // The seal credentials may be the ones that the rotation just replaced.
+        let message = format!("root key {root_epoch} is no longer active: present the seal credentials again");
+        return refuse(Reason::PreconditionFailed, message);
     }
-    turn.state.check_seal_approved(opened.node, opened.kind)?;
-    if let Some(row) = turn.state.operator_table().get(name) {
-        // Asked again with the key that it was enrolled with: whoever asks may not have had the answer.
-        let again = row.spki == spki && row.revoked.is_none() && turn.state.recovery(name).is_some();
-        if again && turn.state.binding_table().contains(&binding) {
-            turn.fact_count("changed", 0);
+    ctx.state.check_seal_approved(seal_proof.node, seal_proof.kind)?;
+    if let Some(row) = ctx.state.operator_table().get(name) {
+        // A retry with the same key succeeds, because the caller may have missed the response.
+        let is_retry = row.spki == spki && row.revoked.is_none() && ctx.state.recovery(name).is_some();
+        if is_retry && ctx.state.binding_table().contains(&binding) {
+            ctx.audit_count("changed", 0);
             return Ok(Reply::Done);
         }
         return refuse(
             Reason::AlreadyExists,
-            format!("there is an operator `{name}` already, or was: a seal enrols a new one, choose another name"),
+            format!(
+                "operator `{name}` exists or existed before: recovery enrolls a new operator, so choose another name"
+            ),
         );
     }
-    checks::enrolment(expires, turn.now)?;
-    checks::fresh_spki(turn.state, &spki, &principal)?;
-    checks::room("operators", turn.state.operator_table().len(), OPERATORS_MAX + RECOVERY_ROOM)?;
-    checks::room("role bindings", turn.state.binding_table().len(), BINDINGS_MAX + RECOVERY_ROOM)?;
-    let (now, revision) = (turn.now, turn.revision);
-    turn.state.put_operator(
+    checks::enrollment_expiry(expires, ctx.now)?;
+    checks::spki_available(ctx.state, &spki, &principal)?;
+    checks::capacity("operators", ctx.state.operator_table().len(), OPERATORS_MAX + RECOVERY_RESERVE)?;
+    checks::capacity("role bindings", ctx.state.binding_table().len(), BINDINGS_MAX + RECOVERY_RESERVE)?;
+    let (now, revision) = (ctx.now, ctx.revision);
+    ctx.state.put_operator(
         name.clone(),
         Operator { spki, enrolled: now, expires, revoked: None, suspended_until: None, revision },
     );
-    turn.state.put_binding(binding, Granted { at: now, revision });
-    turn.state.put_recovery(name.clone(), Recovery { at: now, opened: opened.clone(), through: None, revision });
-    turn.bump_global();
-    turn.effect(Effect::PrincipalChanged(principal));
-    turn.effect(Effect::OperatorRecovered { name: name.clone(), opened: opened.clone() });
-    turn.fact_text("spki_sha256", &spki.to_hex());
-    turn.fact_text("expires", &expires.to_rfc3339());
-    turn.fact_text("role", Role::Admin.as_str());
+    ctx.state.put_binding(binding, RoleGrant { at: now, revision });
+    ctx.state
+        .put_recovery(name.clone(), Recovery { at: now, seal_proof: seal_proof.clone(), marked_by: None, revision });
+    ctx.bump_global_revision();
+    ctx.push_effect(Effect::PrincipalChanged(principal));
+    ctx.push_effect(Effect::OperatorRecovered { name: name.clone(), seal_proof: seal_proof.clone() });
+    ctx.audit_text("spki_sha256", &spki.to_hex());
+    ctx.audit_text("expires", &expires.to_rfc3339());
+    ctx.audit_text("role", Role::Admin.as_str());
     Ok(Reply::Done)
 }
 
-/// Revokes an operator and takes its roles, so that a later enrolment under the name starts with none.
-pub(crate) fn revoke(turn: &mut Turn<'_>, name: &OperatorName) -> Handled {
-    let Some(row) = turn.state.operator_table().get(name).cloned() else {
+/// Revokes an operator and removes its roles, so that a later enrollment under the same name starts with none.
+pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> HandlerResult {
+    let Some(row) = ctx.state.operator_table().get(name).cloned() else {
         return Err(Refusal::not_found("operator", name));
     };
     if row.revoked.is_some() {
-        return refuse(Reason::PreconditionFailed, format!("operator `{name}` is revoked already"));
+        return refuse(Reason::PreconditionFailed, format!("operator `{name}` is already revoked"));
     }
     let principal = Principal::Operator(name.clone());
-    roles::check_not_last_admin(turn, name)?;
-    turn.state.put_spent(row.spki, principal.clone());
-    turn.withdraw(Withdrawn::Operator(name.clone(), row.spki));
-    let now = turn.now;
-    turn.state.put_operator(name.clone(), Operator { revoked: Some(now), revision: turn.revision, ..row });
-    turn.state.remove_recovery(name);
-    peer_unseal::end_those_of(turn, &principal);
-    let bindings: Vec<_> = turn.state.bindings_of(&principal).cloned().collect();
+    roles::check_not_last_admin(ctx, name)?;
+    ctx.state.put_revoked_spki(row.spki, principal.clone());
+    ctx.add_to_journal(RevokedItem::OperatorRevoked(name.clone(), row.spki));
+    let now = ctx.now;
+    ctx.state.put_operator(name.clone(), Operator { revoked: Some(now), revision: ctx.revision, ..row });
+    ctx.state.remove_recovery(name);
+    peer_unseal::cancel_grants_by(ctx, &principal);
+    let bindings: Vec<_> = ctx.state.bindings_of(&principal).cloned().collect();
     for binding in &bindings {
-        roles::remove(turn, binding);
+        roles::remove(ctx, binding);
     }
-    turn.bump_global();
-    turn.effect(Effect::PrincipalChanged(principal));
-    turn.fact_count("roles_removed", u64::try_from(bindings.len()).unwrap_or(u64::MAX));
+    ctx.bump_global_revision();
+    ctx.push_effect(Effect::PrincipalChanged(principal));
+    ctx.audit_count("roles_removed", u64::try_from(bindings.len()).unwrap_or(u64::MAX));
     Ok(Reply::Done)
 }

@@ -1,219 +1,233 @@
-//! A root key that a member hands to another which has restarted (`docs/spec/seal.md`): whether the cluster does that at all,
-//! whom an admin has let in, and the release itself, an entry before the key leaves.
+//! Handles peer unseal, in which the leader sends the root key to a restarted node (`docs/spec/seal.md`). This covers
+//! the cluster-wide setting, unseal grants, and the key transfer, which is committed before the key is sent.
 
 use std::collections::BTreeMap;
 
-use types::limits::{PEER_UNSEAL_APPROVAL, PEER_UNSEAL_PAUSE, PEER_UNSEAL_WITHIN};
+use types::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
 use types::{Millis, NodeId, Principal, Reason, Refusal, Revision, Time};
 
 use crate::State;
-use crate::command::{Command, Release, Reply};
-use crate::rows::{Approval, PeerUnseal};
-use crate::turn::{Handled, Turn, refuse};
+use crate::command::{Command, KeyTransfer, Reply};
+use crate::context::{ApplyContext, HandlerResult, refuse};
+use crate::rows::{PeerUnseal, UnsealGrant};
 
-/// What concerns it, one command each.
-pub(crate) fn handle(turn: &mut Turn<'_>, command: &Command) -> Handled {
+pub(crate) fn handle(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
     match command {
-        Command::SetPeerUnseal { on } => switch(turn, *on),
-        Command::ApproveUnseal { node } => approve(turn, *node),
-        Command::CancelApproval { node } => cancel(turn, *node),
-        Command::ReleaseRoot(wanted) => release(turn, wanted),
-        _ => refuse(Reason::Internal, "nothing that opens a member"),
+        Command::SetPeerUnseal { enabled } => set_enabled(ctx, *enabled),
+        Command::ApproveUnseal { node } => approve(ctx, *node),
+        Command::CancelUnsealGrant { node } => cancel(ctx, *node),
+        Command::TransferRootKey(transfer) => record_transfer(ctx, transfer),
+        _ => refuse(Reason::Internal, "expected a peer unseal command"),
     }
 }
 
-/// Switches it on or off. Off, no approval is left over for when it is on again.
-fn switch(turn: &mut Turn<'_>, on: bool) -> Handled {
-    let before = current(turn);
-    let approved = if on { before.approved } else { Default::default() };
-    turn.fact_text("peer_unseal", if on { "on" } else { "off" });
-    put(turn, PeerUnseal { on, approved, ..before });
+/// Enables or disables peer unseal. Disabling it deletes all grants.
+fn set_enabled(ctx: &mut ApplyContext<'_>, enabled: bool) -> HandlerResult {
+    let before = current(ctx);
+    let grants = if enabled { before.grants } else { Default::default() };
+    ctx.audit_text("peer_unseal", if enabled { "on" } else { "off" });
+    put(ctx, PeerUnseal { enabled, grants, ..before });
     Ok(Reply::Done)
 }
 
-/// The next time that voter asks, within an hour, it gets the root key, however long it was away and from wherever it asks.
-fn approve(turn: &mut Turn<'_>, node: NodeId) -> Handled {
-    let mut row = current(turn);
-    check_on(&row)?;
-    check_voter(turn.state, node)?;
-    if turn.state.time_held().is_some() {
-        // Once it goes on, it may go on a day later: the hour would be over at once.
-        let text = "state time is held, so nobody knows when an hour is over: approve it once time is believed again, \
-                    `chancery cluster status`";
-        return refuse(Reason::PreconditionFailed, text);
+/// Grants a voter one key transfer within the next hour, regardless of how long it was offline and where it connects
+/// from.
+fn approve(ctx: &mut ApplyContext<'_>, node: NodeId) -> HandlerResult {
+    let mut row = current(ctx);
+    check_enabled(&row)?;
+    check_voter(ctx.state, node)?;
+    if ctx.state.pending_clock_jump().is_some() {
+        // Cluster time may still move by a day, which would expire the grant immediately.
+        let message = "a clock jump is pending, so the grant's expiry would be unreliable: try again once the jump is accepted \
+                    (see `chancery cluster status`)";
+        return refuse(Reason::PreconditionFailed, message);
     }
-    let (now, by) = (turn.now, turn.actor.clone());
-    let until = now.after(PEER_UNSEAL_APPROVAL);
-    row.approved.retain(|_, approval| approval.until > now);
-    row.approved.insert(node, Approval { until, given: turn.reading, by });
-    put(turn, row);
-    turn.fact_text("until", &until.to_rfc3339());
+    let (now, granted_by) = (ctx.now, ctx.actor.clone());
+    let expires = now.after(PEER_UNSEAL_GRANT_TTL);
+    row.grants.retain(|_, grant| grant.expires > now);
+    row.grants.insert(node, UnsealGrant { expires, granted_at: ctx.leader_time, granted_by });
+    put(ctx, row);
+    ctx.audit_text("until", &expires.to_rfc3339());
     Ok(Reply::Done)
 }
 
-/// That voter waits for somebody again.
-fn cancel(turn: &mut Turn<'_>, node: NodeId) -> Handled {
-    match drop_where(turn, |other, _| other == node).pop() {
-        Some(approval) => turn.fact_text("approved_by", &approval.by.to_string()),
-        None => return refuse(Reason::NotFound, format!("{node} has no approval, or has used it")),
+/// Cancels a voter's unseal grant.
+fn cancel(ctx: &mut ApplyContext<'_>, node: NodeId) -> HandlerResult {
+    match remove_grants(ctx, |other, _| other == node).pop() {
+        Some(grant) => ctx.audit_text("approved_by", &grant.granted_by.to_string()),
+        None => return refuse(Reason::NotFound, format!("{node} has no unseal grant, or has already used it")),
     }
     Ok(Reply::Done)
 }
 
-/// The leader is about to hand the root key out. What it has looked at itself, the connection, is in the command; the rest is
-/// judged here, so that a release after `off`, or a second one on one approval, is refused whoever leads.
-fn release(turn: &mut Turn<'_>, release: &Release) -> Handled {
-    turn.fact_count("node", release.node.0);
-    turn.fact_text("address", &release.address);
-    turn.fact_count("released_by", release.by.0);
-    let because = judge(turn.state, release, turn.reading)?;
-    let mut row = current(turn);
-    match because {
-        Because::Approved(by) => {
-            row.approved.remove(&release.node);
-            turn.fact_text("because", "an admin approved it");
-            turn.fact_text("approved_by", &by.to_string());
+/// Records a key transfer that the leader is about to make. The command carries what the leader observed about the
+/// connection. Everything else is checked here, so that a transfer after peer unseal was disabled, or a second one on
+/// the same grant, is refused under any leader.
+fn record_transfer(ctx: &mut ApplyContext<'_>, transfer: &KeyTransfer) -> HandlerResult {
+    ctx.audit_count("node", transfer.node.0);
+    ctx.audit_text("address", &transfer.address);
+    ctx.audit_count("released_by", transfer.leader.0);
+    let reason = authorize_transfer(ctx.state, transfer, ctx.leader_time)?;
+    let mut row = current(ctx);
+    match reason {
+        TransferReason::Granted(granted_by) => {
+            row.grants.remove(&transfer.node);
+            ctx.audit_text("because", "an admin approved it");
+            ctx.audit_text("approved_by", &granted_by.to_string());
         }
-        Because::JustLeft(away) => turn.fact_count("away_ms", away.0),
+        TransferReason::RecentlyOnline(offline) => ctx.audit_count("away_ms", offline.0),
     }
-    row.released.insert(release.node, turn.reading);
-    put(turn, row);
+    row.last_transfers.insert(transfer.node, ctx.leader_time);
+    put(ctx, row);
     Ok(Reply::Done)
 }
 
-/// Why a root key may be handed out.
-enum Because {
-    /// That admin has let the voter in.
-    Approved(Principal),
-    /// It was there so long ago.
-    JustLeft(Millis),
+/// The reason that a key transfer is allowed.
+enum TransferReason {
+    /// This admin granted it.
+    Granted(Principal),
+    /// The voter has been offline for only this long.
+    RecentlyOnline(Millis),
 }
 
 impl State {
-    /// Whether that release would be refused at `clock`, the leader's: nobody writes an entry for each knock at the door.
+    /// Checks whether a key transfer would be allowed at the leader's `clock`, so that refused attempts need no log
+    /// entry.
     ///
     /// # Errors
-    /// Why.
-    pub fn check_release(&self, release: &Release, clock: Time) -> Result<(), Refusal> {
-        judge(self, release, self.time().max(clock)).map(drop)
+    /// Returns the refusal that applying the transfer would produce.
+    pub fn check_key_transfer(&self, transfer: &KeyTransfer, clock: Time) -> Result<(), Refusal> {
+        authorize_transfer(self, transfer, self.time().max(clock)).map(drop)
     }
 }
 
-fn judge(state: &State, release: &Release, reading: Time) -> Result<Because, Refusal> {
-    let Release { node, by, address: _, at_home } = release;
+fn authorize_transfer(state: &State, transfer: &KeyTransfer, leader_time: Time) -> Result<TransferReason, Refusal> {
+    let KeyTransfer { node, leader, address: _, address_verified } = transfer;
     let row = state.peer_unseal().cloned().unwrap_or_default();
-    check_on(&row)?;
+    check_enabled(&row)?;
     check_voter(state, *node)?;
-    if node == by {
-        return refuse(Reason::PermissionDenied, format!("{node} has the root key itself"));
+    if node == leader {
+        return refuse(Reason::PermissionDenied, format!("{node} cannot transfer the root key to itself"));
     }
-    let refused = |text: String| {
-        let text = format!("{text}: an admin may let it in, `chancery seal approve {}`", node.0);
-        refuse(Reason::PermissionDenied, text)
+    let deny = |message: String| {
+        let message = format!("{message}: an admin can allow it with `chancery seal approve {}`", node.0);
+        refuse(Reason::PermissionDenied, message)
     };
-    // A time that is not believed says nothing about how long anybody was away, nor about the hour of an approval.
-    if state.time_held().is_some() {
-        return refused(format!("state time is held, so it is not known how long {node} was away"));
+    // During a pending clock jump, neither the time offline nor a grant's expiry is reliable.
+    if state.pending_clock_jump().is_some() {
+        return deny(format!("a clock jump is pending, so it is unknown how long {node} was offline"));
     }
-    if let Some(approval) = row.approved.get(node).filter(|approval| holds(state, approval, reading)) {
-        return check_pause(&row, *node, reading).map(|()| Because::Approved(approval.by.clone()));
+    if let Some(grant) = row.grants.get(node).filter(|grant| is_grant_valid(state, grant, leader_time)) {
+        return check_rate_limit(&row, *node, leader_time).map(|()| TransferReason::Granted(grant.granted_by.clone()));
     }
-    match away(state, *node, reading).filter(|away| *away < PEER_UNSEAL_WITHIN) {
-        Some(away) if *at_home => check_pause(&row, *node, reading).map(|()| Because::JustLeft(away)),
-        Some(_) => refused(format!("{node} does not ask from the address at which it is a member")),
-        None => refused(format!("{node} was away for too long")),
+    match time_offline(state, *node, leader_time).filter(|offline| *offline < PEER_UNSEAL_WINDOW) {
+        Some(offline) if *address_verified => {
+            check_rate_limit(&row, *node, leader_time).map(|()| TransferReason::RecentlyOnline(offline))
+        }
+        Some(_) => deny(format!("{node} is not connecting from its registered address")),
+        None => deny(format!("{node} was offline for too long")),
     }
 }
 
-/// How long ago that voter reported, by whichever time says more: after a night in which nobody was up state time is that of the evening,
-/// and a clock may have been set back. None when it never did, or will have done.
-fn away(state: &State, node: NodeId, reading: Time) -> Option<Millis> {
-    let report = state.report(node).filter(|report| report.at <= state.time() && report.seen <= reading)?;
-    Some(state.time().since(report.at).max(reading.since(report.seen)))
+/// Returns the time since the voter's last report, as the larger of the values by cluster time and by the leader's
+/// clock. Cluster time stalls while all nodes are down, and a clock may have been set back. Returns `None` if the voter
+/// never reported, or its report is dated in the future.
+fn time_offline(state: &State, node: NodeId, leader_time: Time) -> Option<Millis> {
+    let report = state.report(node).filter(|report| report.at <= state.time() && report.last_seen <= leader_time)?;
+    Some(state.time().since(report.at).max(leader_time.since(report.last_seen)))
 }
 
-/// Whether neither time says that its hour is over, and who gave it still counts.
-fn holds(state: &State, approval: &Approval, reading: Time) -> bool {
-    let Approval { until, given, by } = approval;
-    *until > state.time() && reading.since(*given) < PEER_UNSEAL_APPROVAL && state.check_standing(by, reading).is_ok()
+/// Whether the grant is unexpired by both clocks, and the granting operator's credential is still valid.
+fn is_grant_valid(state: &State, grant: &UnsealGrant, leader_time: Time) -> bool {
+    let UnsealGrant { expires, granted_at, granted_by } = grant;
+    *expires > state.time()
+        && leader_time.since(*granted_at) < PEER_UNSEAL_GRANT_TTL
+        && state.check_credential(granted_by, leader_time).is_ok()
 }
 
-/// A voter that has just got it is opening, or somebody else has asked in its place.
-/// By the later of both times, for state time may stand still until it is open; one that was set back says nothing about how long ago
-/// that was.
-fn check_pause(row: &PeerUnseal, node: NodeId, reading: Time) -> Result<(), Refusal> {
-    let last = row.released.get(&node).filter(|last| **last <= reading).map(|last| reading.since(*last));
-    if last.is_some_and(|last| last < PEER_UNSEAL_PAUSE) {
-        let text = format!("{node} got the root key a moment ago: once in {} s", PEER_UNSEAL_PAUSE.0 / 1_000);
-        return refuse(Reason::LimitExceeded, text);
+/// Rate-limits transfers per voter. A voter that just received the key is still unsealing, so a second request may be
+/// an impostor's. Uses `leader_time`, because cluster time may stall until the voter is unsealed. A last transfer dated
+/// in the future, after a clock was set back, is ignored.
+fn check_rate_limit(row: &PeerUnseal, node: NodeId, leader_time: Time) -> Result<(), Refusal> {
+    let last = row.last_transfers.get(&node).filter(|last| **last <= leader_time).map(|last| leader_time.since(*last));
+    if last.is_some_and(|last| last < PEER_UNSEAL_COOLDOWN) {
+        let message = format!(
+            "{node} received the root key a moment ago: the limit is one transfer every {} s",
+            PEER_UNSEAL_COOLDOWN.0 / 1_000
+        );
+        return refuse(Reason::LimitExceeded, message);
     }
     Ok(())
 }
 
-/// What that operator has approved and nobody has used is taken back with its rights.
-pub(crate) fn end_those_of(turn: &mut Turn<'_>, by: &Principal) {
-    let dropped = drop_where(turn, |_, approval| approval.by == *by).len();
+/// Cancels the unused unseal grants of an operator that lost its access.
+pub(crate) fn cancel_grants_by(ctx: &mut ApplyContext<'_>, operator: &Principal) {
+    let dropped = remove_grants(ctx, |_, grant| grant.granted_by == *operator).len();
     if dropped > 0 {
-        turn.fact_count("approvals_dropped", dropped as u64);
+        ctx.audit_count("approvals_dropped", dropped as u64);
     }
 }
 
-/// That node is open, or a member no more: nobody needs to let it in.
-pub(crate) fn end_that_for(turn: &mut Turn<'_>, node: NodeId) {
-    drop_where(turn, |other, _| other == node);
+/// Cancels the grant of a node that was unsealed or removed.
+pub(crate) fn cancel_grant_for(ctx: &mut ApplyContext<'_>, node: NodeId) {
+    remove_grants(ctx, |other, _| other == node);
 }
 
-/// That node is a member no more.
-pub(crate) fn forget(turn: &mut Turn<'_>, node: NodeId) {
-    end_that_for(turn, node);
-    let mut row = current(turn);
-    if row.released.remove(&node).is_some() {
-        put(turn, row);
+/// Removes all peer unseal state of a removed node.
+pub(crate) fn remove_node(ctx: &mut ApplyContext<'_>, node: NodeId) {
+    cancel_grant_for(ctx, node);
+    let mut row = current(ctx);
+    if row.last_transfers.remove(&node).is_some() {
+        put(ctx, row);
     }
 }
 
-fn drop_where(turn: &mut Turn<'_>, goes: impl Fn(NodeId, &Approval) -> bool) -> Vec<Approval> {
-    let Some(row) = turn.state.peer_unseal() else { return Vec::new() };
-    if !row.approved.iter().any(|(node, approval)| goes(*node, approval)) {
+fn remove_grants(ctx: &mut ApplyContext<'_>, matches: impl Fn(NodeId, &UnsealGrant) -> bool) -> Vec<UnsealGrant> {
+    let Some(row) = ctx.state.peer_unseal() else { return Vec::new() };
+    if !row.grants.iter().any(|(node, grant)| matches(*node, grant)) {
         return Vec::new();
     }
     let mut row = row.clone();
-    let (gone, left) = row.approved.into_iter().partition(|(node, approval)| goes(*node, approval));
-    let gone: BTreeMap<NodeId, Approval> = gone;
-    row.approved = left;
-    put(turn, row);
-    gone.into_values().collect()
+    let (removed, kept) = row.grants.into_iter().partition(|(node, grant)| matches(*node, grant));
+    let removed: BTreeMap<NodeId, UnsealGrant> = removed;
+    row.grants = kept;
+    put(ctx, row);
+    removed.into_values().collect()
 }
 
-/// In the next life of the cluster it is off again: whoever restores says whom to trust.
-pub(crate) fn end(turn: &mut Turn<'_>) {
-    if current(turn).revision != Revision::NONE {
-        put(turn, PeerUnseal::default());
+/// Disables peer unseal when a new generation starts. An admin must enable it again after a restore.
+pub(crate) fn reset(ctx: &mut ApplyContext<'_>) {
+    if current(ctx).revision != Revision::NONE {
+        put(ctx, PeerUnseal::default());
     }
 }
 
-fn check_on(row: &PeerUnseal) -> Result<(), Refusal> {
-    if row.on {
+fn check_enabled(row: &PeerUnseal) -> Result<(), Refusal> {
+    if row.enabled {
         return Ok(());
     }
-    refuse(Reason::PreconditionFailed, "peer unseal is off: an admin may switch it on, `chancery seal peer-unseal on`")
+    refuse(
+        Reason::PreconditionFailed,
+        "peer unseal is disabled: an admin can enable it with `chancery seal peer-unseal on`",
+    )
 }
 
 fn check_voter(state: &State, node: NodeId) -> Result<(), Refusal> {
     match state.node(node) {
         None => Err(Refusal::not_found("node", &node)),
-        Some(row) if !row.votes => {
-            refuse(Reason::PermissionDenied, format!("{node} is a learner: only voters get the root key from a peer"))
-        }
+        Some(row) if !row.is_voter => refuse(
+            Reason::PermissionDenied,
+            format!("{node} is a learner: only voters can receive the root key from a peer"),
+        ),
         Some(_) => Ok(()),
     }
 }
 
-fn current(turn: &Turn<'_>) -> PeerUnseal {
-    turn.state.peer_unseal().cloned().unwrap_or_default()
+fn current(ctx: &ApplyContext<'_>) -> PeerUnseal {
+    ctx.state.peer_unseal().cloned().unwrap_or_default()
 }
 
-fn put(turn: &mut Turn<'_>, row: PeerUnseal) {
-    let revision = turn.revision;
-    turn.state.put_peer_unseal(PeerUnseal { revision, ..row });
+fn put(ctx: &mut ApplyContext<'_>, row: PeerUnseal) {
+    let revision = ctx.revision;
+    ctx.state.put_peer_unseal(PeerUnseal { revision, ..row });
 }

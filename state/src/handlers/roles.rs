@@ -1,98 +1,98 @@
-//! Who holds which role where. The last admin keeps the admin role, or nobody could ever grant it again.
+//! Grants and revokes roles. The last admin cannot lose the admin role, because no operator could grant it again.
 
 use types::limits::BINDINGS_MAX;
 use types::{Binding, OperatorName, Principal, Reason, Refusal, Role, Scope};
 
-use super::{checks, peer_unseal, tokens, vouching};
+use super::{break_glass, checks, peer_unseal, tokens};
 use crate::command::Reply;
+use crate::context::{ApplyContext, HandlerResult, refuse};
 use crate::outcome::Effect;
-use crate::rows::{Granted, Withdrawn};
-use crate::turn::{Handled, Turn, refuse};
+use crate::rows::{RevokedItem, RoleGrant};
 
-pub(crate) fn grant(turn: &mut Turn<'_>, binding: &Binding) -> Handled {
-    check_holder(turn, binding)?;
-    check_scope(turn, binding)?;
-    if turn.state.binding_table().contains(binding) {
-        return refuse(Reason::AlreadyExists, format!("`{}` has the role already", binding.principal));
+pub(crate) fn grant(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
+    check_holder(ctx, binding)?;
+    check_scope(ctx, binding)?;
+    if ctx.state.binding_table().contains(binding) {
+        return refuse(Reason::AlreadyExists, format!("`{}` already has this role", binding.principal));
     }
-    checks::room("role bindings", turn.state.binding_table().len(), BINDINGS_MAX)?;
-    put(turn, binding.clone());
-    vouching::granted(turn, binding);
-    describe(turn, binding);
+    checks::capacity("role bindings", ctx.state.binding_table().len(), BINDINGS_MAX)?;
+    put(ctx, binding.clone());
+    break_glass::on_role_granted(ctx, binding);
+    audit_binding(ctx, binding);
     Ok(Reply::Done)
 }
 
-/// Adds a binding and moves the revisions that decisions under it rest on.
-pub(crate) fn put(turn: &mut Turn<'_>, binding: Binding) {
-    let granted = Granted { at: turn.now, revision: turn.revision };
-    changed(turn, &binding);
-    turn.state.put_binding(binding, granted);
+/// Adds a binding and bumps the revision of its scope.
+pub(crate) fn put(ctx: &mut ApplyContext<'_>, binding: Binding) {
+    let role_grant = RoleGrant { at: ctx.now, revision: ctx.revision };
+    mark_changed(ctx, &binding);
+    ctx.state.put_binding(binding, role_grant);
 }
 
-pub(crate) fn revoke(turn: &mut Turn<'_>, binding: &Binding) -> Handled {
-    if !turn.state.binding_table().contains(binding) {
-        let message = format!("`{}` does not have the role `{}` there", binding.principal, binding.role);
+pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
+    if !ctx.state.binding_table().contains(binding) {
+        let message = format!("`{}` does not have the role `{}` in this scope", binding.principal, binding.role);
         return refuse(Reason::NotFound, message);
     }
     if let (Principal::Operator(name), Role::Admin) = (&binding.principal, binding.role) {
-        check_not_last_admin(turn, name)?;
+        check_not_last_admin(ctx, name)?;
     }
-    remove(turn, binding);
-    describe(turn, binding);
+    remove(ctx, binding);
+    audit_binding(ctx, binding);
     Ok(Reply::Done)
 }
 
-/// Takes a binding away and moves the revisions that decisions under it rested on.
-pub(crate) fn remove(turn: &mut Turn<'_>, binding: &Binding) {
-    if turn.state.remove_binding(binding) {
-        turn.withdraw(Withdrawn::Role(binding.clone()));
+/// Removes a binding and bumps the revision of its scope.
+pub(crate) fn remove(ctx: &mut ApplyContext<'_>, binding: &Binding) {
+    if ctx.state.remove_binding(binding) {
+        ctx.add_to_journal(RevokedItem::RoleRevoked(binding.clone()));
         if binding.role == Role::Admin {
-            peer_unseal::end_those_of(turn, &binding.principal);
-            tokens::revoke_created_by(turn, &binding.principal);
-            super::approvals::delete_requests_of(turn, &binding.principal);
+            peer_unseal::cancel_grants_by(ctx, &binding.principal);
+            tokens::revoke_created_by(ctx, &binding.principal);
+            super::approvals::delete_requests_of(ctx, &binding.principal);
         }
-        changed(turn, binding);
+        mark_changed(ctx, binding);
     }
 }
 
-/// Refuses to touch the only operator that could undo it.
-pub(crate) fn check_not_last_admin(turn: &Turn<'_>, name: &OperatorName) -> Result<(), Refusal> {
-    let mut admins = turn.state.active_admins(turn.now);
+/// Refuses the change if `name` is the only remaining admin.
+pub(crate) fn check_not_last_admin(ctx: &ApplyContext<'_>, name: &OperatorName) -> Result<(), Refusal> {
+    let mut admins = ctx.state.active_admins(ctx.now);
     match (admins.next(), admins.next()) {
         (Some(only), None) if only == name => refuse(
             Reason::PreconditionFailed,
-            format!("`operators/{name}` is the last admin, make another admin first"),
+            format!("`operators/{name}` is the last admin: grant the admin role to another operator first"),
         ),
         _ => Ok(()),
     }
 }
 
-/// Only operators, agents and workloads of this cluster are ever bound; only operators administer, and only agents deliver.
-fn check_holder(turn: &Turn<'_>, binding: &Binding) -> Result<(), Refusal> {
+/// Checks that the principal can hold the role. Only this cluster's operators, agents and workloads hold roles. Only
+/// operators can be admins, and only agents can be deliverers.
+fn check_holder(ctx: &ApplyContext<'_>, binding: &Binding) -> Result<(), Refusal> {
     match &binding.principal {
-        // One that is still to come may have it: its entries can be there before it is.
-        Principal::Agent(name) if binding.role == Role::Deliverer => match turn.state.agent(name) {
+        // An agent can get the role before it enrolls, so that its entries can be created in advance.
+        Principal::Agent(name) if binding.role == Role::Deliverer => match ctx.state.agent(name) {
             Some(row) if row.banned => Err(Refusal::not_found("agent", name)),
             _ => Ok(()),
         },
-        Principal::Agent(_) => {
-            refuse(Reason::InvalidArgument, "an agent delivers and does nothing else: give it the role `deliverer`")
-        }
+        Principal::Agent(_) => refuse(Reason::InvalidArgument, "an agent can only have the role `deliverer`"),
         _ if binding.role == Role::Deliverer => {
-            refuse(Reason::InvalidArgument, "the role `deliverer` is for agents, name one as `agents/NAME`")
+            refuse(Reason::InvalidArgument, "the role `deliverer` is only for agents: specify one as `agents/NAME`")
         }
-        Principal::Operator(name) => match turn.state.operator(name) {
+        Principal::Operator(name) => match ctx.state.operator(name) {
             Some(row) if row.revoked.is_none() => Ok(()),
             _ => Err(Refusal::not_found("operator", name)),
         },
-        Principal::Workload(_) if binding.role == Role::Admin => {
-            refuse(Reason::InvalidArgument, "the role `admin` is for operators, give a workload a smaller one")
-        }
-        Principal::Workload(id) if turn.state.trust_domain() != Some(id.trust_domain()) => {
-            refuse(Reason::InvalidArgument, format!("`{id}` is not of this cluster's trust domain"))
+        Principal::Workload(_) if binding.role == Role::Admin => refuse(
+            Reason::InvalidArgument,
+            "the role `admin` is only for operators: give the workload a less privileged role",
+        ),
+        Principal::Workload(id) if ctx.state.trust_domain() != Some(id.trust_domain()) => {
+            refuse(Reason::InvalidArgument, format!("`{id}` is not in this cluster's trust domain"))
         }
         Principal::Workload(id) if id.path().is_empty() => {
-            refuse(Reason::InvalidArgument, format!("`{id}` is no workload: its path is empty"))
+            refuse(Reason::InvalidArgument, format!("`{id}` is not a workload ID: its path is empty"))
         }
         Principal::Workload(_) => Ok(()),
         Principal::Node(_)
@@ -101,33 +101,33 @@ fn check_holder(turn: &Turn<'_>, binding: &Binding) -> Result<(), Refusal> {
         | Principal::Seal
         | Principal::Unauthenticated => refuse(
             Reason::InvalidArgument,
-            format!("`{}` holds no roles, name an operator, a workload or an agent", binding.principal),
+            format!("`{}` cannot hold roles: specify an operator, a workload or an agent", binding.principal),
         ),
     }
 }
 
-fn check_scope(turn: &Turn<'_>, binding: &Binding) -> Result<(), Refusal> {
+fn check_scope(ctx: &ApplyContext<'_>, binding: &Binding) -> Result<(), Refusal> {
     match &binding.scope {
         Scope::Cluster => Ok(()),
         Scope::Namespace(_) if binding.role == Role::Admin => {
-            refuse(Reason::InvalidArgument, "the role `admin` holds in the whole cluster, use the scope `cluster`")
+            refuse(Reason::InvalidArgument, "the role `admin` is cluster-wide: use the scope `cluster`")
         }
-        Scope::Namespace(name) if !turn.state.namespace_table().contains(name) => {
+        Scope::Namespace(name) if !ctx.state.namespace_table().contains(name) => {
             Err(Refusal::not_found("namespace", name))
         }
         Scope::Namespace(_) => Ok(()),
     }
 }
 
-fn changed(turn: &mut Turn<'_>, binding: &Binding) {
+fn mark_changed(ctx: &mut ApplyContext<'_>, binding: &Binding) {
     match &binding.scope {
-        Scope::Cluster => turn.bump_global(),
-        Scope::Namespace(name) => turn.bump_namespace(name),
+        Scope::Cluster => ctx.bump_global_revision(),
+        Scope::Namespace(name) => ctx.bump_namespace_revision(name),
     }
-    turn.effect(Effect::PrincipalChanged(binding.principal.clone()));
+    ctx.push_effect(Effect::PrincipalChanged(binding.principal.clone()));
 }
 
-fn describe(turn: &mut Turn<'_>, binding: &Binding) {
-    turn.fact_text("holder", &binding.principal.to_string());
-    turn.fact_text("role", binding.role.as_str());
+fn audit_binding(ctx: &mut ApplyContext<'_>, binding: &Binding) {
+    ctx.audit_text("holder", &binding.principal.to_string());
+    ctx.audit_text("role", binding.role.as_str());
 }

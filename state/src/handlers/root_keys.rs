@@ -1,5 +1,5 @@
-//! The root key of the cluster: wanted, drawn, confirmed by every member, and only then the active one
-//! (`docs/spec/seal.md`). What is kept here are numbers and names; the keys are on the members' own disks.
+//! Handles root key rotation (`docs/spec/seal.md`). A new root key is requested, generated, confirmed by every node,
+//! and then activated. The state holds only epochs and IDs; the keys are on the nodes' own disks.
 
 use std::collections::BTreeSet;
 
@@ -8,181 +8,177 @@ use types::{NamespaceName, NodeId, Reason, Refusal, RootId};
 use super::checks;
 use crate::ROOT_EPOCH_FIRST;
 use crate::command::{Command, Reply};
+use crate::context::{ApplyContext, HandlerResult, refuse};
 use crate::rows::{Cluster, Namespace, RootKeys, StagedRoot};
-use crate::turn::{Handled, Turn, refuse};
 
-/// Longest public half of new shares: 32 verifiers in hexadecimal and what goes with them.
+/// Maximum size of the public data of new shares: 32 hex-encoded verifiers plus metadata.
 const QUORUM_BYTES_MAX: usize = 4_096;
 
-/// The steps of a new root key, one command each.
-pub(crate) fn handle(turn: &mut Turn<'_>, command: &Command) -> Handled {
+pub(crate) fn handle(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
     match command {
-        Command::BeginRekey { quorum } => begin(turn, quorum.as_deref()),
-        Command::CancelRekey => cancel(turn),
-        Command::StageRoot { epoch, id } => stage(turn, *epoch, *id),
-        Command::ConfirmRoot { node, epoch, id } => confirm(turn, *node, *epoch, *id),
-        Command::ActivateRoot { epoch, id, keks_wrapped, cluster_key_wrapped } => {
-            activate(turn, *epoch, *id, keks_wrapped, cluster_key_wrapped)
+        Command::RotateRootKey { quorum } => begin(ctx, quorum.as_deref()),
+        Command::CancelRootKeyRotation => cancel(ctx),
+        Command::StageRootKey { epoch, id } => stage(ctx, *epoch, *id),
+        Command::ConfirmRootKey { node, epoch, id } => confirm(ctx, *node, *epoch, *id),
+        Command::ActivateRootKey { epoch, id, keks_wrapped, cluster_key_wrapped } => {
+            activate(ctx, *epoch, *id, keks_wrapped, cluster_key_wrapped)
         }
-        _ => refuse(Reason::Internal, "not a step of a root key"),
+        _ => refuse(Reason::Internal, "expected a root key rotation command"),
     }
 }
 
-/// A new root key is wanted.
-fn begin(turn: &mut Turn<'_>, quorum: Option<&[u8]>) -> Handled {
-    let row = current(turn);
+/// Starts a root key rotation.
+fn begin(ctx: &mut ApplyContext<'_>, quorum: Option<&[u8]>) -> HandlerResult {
+    let row = current(ctx);
     if let Some(staged) = &row.staged {
         let message = format!(
-            "root key {} is on its way already{}: see `chancery seal status`, or give it up with \
+            "the rotation to root key {} is already in progress{}: see `chancery seal status`, or cancel it with \
              `chancery seal rekey --cancel`",
             staged.epoch,
-            waiting(turn)
+            waiting_suffix(ctx)
         );
         return refuse(Reason::PreconditionFailed, message);
     }
     if quorum.is_some_and(|quorum| quorum.is_empty() || quorum.len() > QUORUM_BYTES_MAX) {
-        return refuse(Reason::InvalidArgument, "the public half of the shares is not one");
+        return refuse(Reason::InvalidArgument, "the public data of the new shares is empty or too large");
     }
     let Some(epoch) = row.epoch.checked_add(1) else {
-        return refuse(Reason::LimitExceeded, "all root key numbers have been used");
+        return refuse(Reason::LimitExceeded, "all root key epochs have been used");
     };
     let staged = StagedRoot {
         epoch,
         id: None,
         quorum: quorum.map(<[u8]>::to_vec),
-        by: turn.actor.clone(),
-        since: turn.now,
+        requested_by: ctx.actor.clone(),
+        since: ctx.now,
         confirmed: BTreeSet::new(),
     };
-    put(turn, RootKeys { staged: Some(staged), ..row });
-    turn.fact_count("epoch", epoch.into());
-    turn.fact_count("new_shares", quorum.is_some().into());
+    put(ctx, RootKeys { staged: Some(staged), ..row });
+    ctx.audit_count("epoch", epoch.into());
+    ctx.audit_count("new_shares", quorum.is_some().into());
     Ok(Reply::Done)
 }
 
-/// It is not wanted any more. Members take it off their disks; nothing was ever written under it.
-fn cancel(turn: &mut Turn<'_>) -> Handled {
-    let row = current(turn);
+/// Cancels the rotation. Nodes then delete the staged key, which has never encrypted anything.
+fn cancel(ctx: &mut ApplyContext<'_>) -> HandlerResult {
+    let row = current(ctx);
     let Some(staged) = &row.staged else {
-        return refuse(Reason::PreconditionFailed, "no root key is on its way, so there is nothing to give up");
+        return refuse(Reason::PreconditionFailed, "no root key rotation is in progress");
     };
-    turn.fact_count("epoch", staged.epoch.into());
-    put(turn, RootKeys { staged: None, ..row });
+    ctx.audit_count("epoch", staged.epoch.into());
+    put(ctx, RootKeys { staged: None, ..row });
     Ok(Reply::Done)
 }
 
-/// A root key that was on its way in a life that has ended: its members had it, and who holds its new shares may have been
-/// told since that they count for nothing.
-pub(crate) fn end_staged(turn: &mut Turn<'_>) {
-    let row = current(turn);
+/// Abandons a rotation left over from a lost generation. Only that generation's nodes had the key, and the holders of
+/// the new shares may since have been told to discard them.
+pub(crate) fn abandon_staged(ctx: &mut ApplyContext<'_>) {
+    let row = current(ctx);
     if let Some(staged) = &row.staged {
-        turn.fact_count("root_key_given_up", staged.epoch.into());
-        put(turn, RootKeys { staged: None, ..row });
+        ctx.audit_count("root_key_given_up", staged.epoch.into());
+        put(ctx, RootKeys { staged: None, ..row });
     }
 }
 
-/// The leader has drawn one, or another because the one before died with whoever drew it. Whoever confirmed that one has
-/// not got this one.
-fn stage(turn: &mut Turn<'_>, epoch: u32, id: RootId) -> Handled {
-    let (row, staged) = on_its_way(turn, epoch)?;
-    if turn.state.has_confirmed_root() {
-        return refuse(Reason::PreconditionFailed, format!("a member has confirmed root key {epoch} already"));
+/// Stages the root key that the leader generated. It may replace an earlier one that was lost with the node that
+/// generated it, so existing confirmations are cleared.
+fn stage(ctx: &mut ApplyContext<'_>, epoch: u32, id: RootId) -> HandlerResult {
+    let (row, staged) = find_staged(ctx, epoch)?;
+    if ctx.state.has_staged_root_confirmation() {
+        return refuse(Reason::PreconditionFailed, format!("a node has already confirmed root key {epoch}"));
     }
-    let redrawn = staged.id.is_some();
-    put(turn, RootKeys { staged: Some(StagedRoot { id: Some(id), confirmed: BTreeSet::new(), ..staged }), ..row });
-    turn.fact_text("step", if redrawn { "drawn again" } else { "drawn" });
-    turn.fact_text("root_id", &id.to_hex());
+    let regenerated = staged.id.is_some();
+    put(ctx, RootKeys { staged: Some(StagedRoot { id: Some(id), confirmed: BTreeSet::new(), ..staged }), ..row });
+    ctx.audit_text("step", if regenerated { "drawn again" } else { "drawn" });
+    ctx.audit_text("root_id", &id.to_hex());
     Ok(Reply::Done)
 }
 
-/// A member has it on its disk.
-fn confirm(turn: &mut Turn<'_>, node: NodeId, epoch: u32, id: RootId) -> Handled {
-    let (row, mut staged) = named(turn, epoch, id)?;
-    if turn.state.node(node).is_none() {
+/// Records that a node has stored the staged key on disk.
+fn confirm(ctx: &mut ApplyContext<'_>, node: NodeId, epoch: u32, id: RootId) -> HandlerResult {
+    let (row, mut staged) = find_staged_with_id(ctx, epoch, id)?;
+    if ctx.state.node(node).is_none() {
         return Err(Refusal::not_found("node", &node));
     }
     staged.confirmed.insert(node);
-    put(turn, RootKeys { staged: Some(staged), ..row });
-    turn.fact_text("step", "confirmed");
-    turn.fact_text("root_id", &id.to_hex());
+    put(ctx, RootKeys { staged: Some(staged), ..row });
+    ctx.audit_text("step", "confirmed");
+    ctx.audit_text("root_id", &id.to_hex());
     Ok(Reply::Done)
 }
 
-/// It is the active one. Refused unless every member of this moment has it, and everything that a root key wraps was wrapped
-/// under it: a key that was left out would be lost with the root key before.
+/// Activates the staged key. Every current node must have confirmed it, and every wrapped key must have been rewrapped
+/// under it. A key that was left out would be lost with the old root key.
 fn activate(
-    turn: &mut Turn<'_>,
+    ctx: &mut ApplyContext<'_>,
     epoch: u32,
     id: RootId,
     keks: &[(NamespaceName, Vec<u8>)],
     cluster_key: &[u8],
-) -> Handled {
-    let (row, _) = named(turn, epoch, id)?;
-    let missing = waiting(turn);
+) -> HandlerResult {
+    let (row, _) = find_staged_with_id(ctx, epoch, id)?;
+    let missing = waiting_suffix(ctx);
     if !missing.is_empty() {
-        return refuse(
-            Reason::PreconditionFailed,
-            format!("root key {epoch} cannot become the active one yet{missing}"),
-        );
+        return refuse(Reason::PreconditionFailed, format!("root key {epoch} cannot be activated yet{missing}"));
     }
     checks::wrapped(cluster_key)?;
-    let all = turn.state.namespace_keys().map(|(name, _)| name);
-    if !all.eq(keks.iter().map(|(name, _)| name)) {
+    let namespace_names = ctx.state.undestroyed_namespaces().map(|(name, _)| name);
+    if !namespace_names.eq(keks.iter().map(|(name, _)| name)) {
         return refuse(Reason::PreconditionFailed, "the namespaces have changed since their keys were wrapped");
     }
     keks.iter().try_for_each(|(_, wrapped)| checks::wrapped(wrapped))?;
-    let Some(cluster) = turn.state.cluster().cloned() else {
-        return refuse(Reason::NotInitialized, "there is no cluster yet");
+    let Some(cluster) = ctx.state.cluster().cloned() else {
+        return refuse(Reason::NotInitialized, "the cluster is not initialized");
     };
 
     for (name, kek_wrapped) in keks {
-        if let Some(namespace) = turn.state.namespace(name).cloned() {
-            turn.state.put_namespace(name.clone(), Namespace { kek_wrapped: kek_wrapped.clone(), ..namespace });
+        if let Some(namespace) = ctx.state.namespace(name).cloned() {
+            ctx.state.put_namespace(name.clone(), Namespace { kek_wrapped: kek_wrapped.clone(), ..namespace });
         }
     }
-    turn.state.put_cluster(Cluster { key_wrapped: cluster_key.to_vec(), ..cluster });
-    put(turn, RootKeys { epoch, id: Some(id), since: Some(turn.now), staged: None, ..row });
-    // Whoever wrapped something for a namespace that is to be made wraps it again.
-    turn.bump_global();
-    turn.fact_text("step", "active");
-    turn.fact_text("root_id", &id.to_hex());
-    turn.fact_count("namespace_keys", keks.len() as u64);
+    ctx.state.put_cluster(Cluster { key_wrapped: cluster_key.to_vec(), ..cluster });
+    put(ctx, RootKeys { epoch, id: Some(id), since: Some(ctx.now), staged: None, ..row });
+    // A pending namespace creation must fail its preconditions and wrap its key again under the new root key.
+    ctx.bump_global_revision();
+    ctx.audit_text("step", "active");
+    ctx.audit_text("root_id", &id.to_hex());
+    ctx.audit_count("namespace_keys", keks.len() as u64);
     Ok(Reply::Done)
 }
 
-fn current(turn: &Turn<'_>) -> RootKeys {
-    turn.state.root_keys().cloned().unwrap_or(RootKeys {
+fn current(ctx: &ApplyContext<'_>) -> RootKeys {
+    ctx.state.root_keys().cloned().unwrap_or(RootKeys {
         epoch: ROOT_EPOCH_FIRST,
         id: None,
         since: None,
         staged: None,
-        revision: turn.revision,
+        revision: ctx.revision,
     })
 }
 
-fn put(turn: &mut Turn<'_>, row: RootKeys) {
-    let revision = turn.revision;
-    turn.state.put_root_keys(RootKeys { revision, ..row });
+fn put(ctx: &mut ApplyContext<'_>, row: RootKeys) {
+    let revision = ctx.revision;
+    ctx.state.put_root_keys(RootKeys { revision, ..row });
 }
 
-fn on_its_way(turn: &Turn<'_>, epoch: u32) -> Result<(RootKeys, StagedRoot), Refusal> {
-    let row = current(turn);
+fn find_staged(ctx: &ApplyContext<'_>, epoch: u32) -> Result<(RootKeys, StagedRoot), Refusal> {
+    let row = current(ctx);
     match row.staged.clone().filter(|staged| staged.epoch == epoch) {
         Some(staged) => Ok((row, staged)),
-        None => refuse(Reason::PreconditionFailed, format!("root key {epoch} is not on its way")),
+        None => refuse(Reason::PreconditionFailed, format!("no rotation to root key {epoch} is in progress")),
     }
 }
 
-fn named(turn: &Turn<'_>, epoch: u32, id: RootId) -> Result<(RootKeys, StagedRoot), Refusal> {
-    let (row, staged) = on_its_way(turn, epoch)?;
+fn find_staged_with_id(ctx: &ApplyContext<'_>, epoch: u32, id: RootId) -> Result<(RootKeys, StagedRoot), Refusal> {
+    let (row, staged) = find_staged(ctx, epoch)?;
     if staged.id != Some(id) {
-        return refuse(Reason::PreconditionFailed, format!("another root key {epoch} is on its way by now"));
+        return refuse(Reason::PreconditionFailed, format!("staged root key {epoch} has been replaced by another key"));
     }
     Ok((row, staged))
 }
 
-/// Which members it waits for, in words; empty when it waits for nobody.
-fn waiting(turn: &Turn<'_>) -> String {
-    let names: Vec<String> = turn.state.root_waits_for().map(|node| node.to_string()).collect();
-    if names.is_empty() { String::new() } else { format!(" and waits for {}", names.join(", ")) }
+/// Returns a message suffix that lists the nodes that have not confirmed, or an empty string if all have.
+fn waiting_suffix(ctx: &ApplyContext<'_>) -> String {
+    let names: Vec<String> = ctx.state.nodes_missing_staged_root().map(|node| node.to_string()).collect();
+    if names.is_empty() { String::new() } else { format!(" (waiting for {})", names.join(", ")) }
 }

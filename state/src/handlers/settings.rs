@@ -1,77 +1,83 @@
-//! What an admin may change about the cluster as a whole: the length of leases, and state time that has run away.
+//! Handles cluster-wide admin commands: setting the lease duration, and confirming or resetting cluster time.
 
-use types::limits::{NODE_LEASE_MAX, NODE_LEASE_MIN, TIME_STEP_MAX};
+use types::limits::{CLOCK_JUMP_MAX, NODE_LEASE_MAX, NODE_LEASE_MIN};
 use types::{Millis, Reason, Revision, Time};
 
 use crate::clock;
 use crate::command::Reply;
-use crate::rows::{Settings, TimeHeld, TimeStep};
-use crate::turn::{Handled, Turn, refuse};
+use crate::context::{ApplyContext, HandlerResult, refuse};
+use crate::rows::{ClockJump, PendingClockJump, Settings};
 
-/// Sets the length of the leases that are granted from now on. What was granted before runs on: a longer one is remembered
-/// until the leader knows that nobody can hold it any more (docs/spec/lease.md §4).
-pub(crate) fn set_lease(turn: &mut Turn<'_>, length: Millis) -> Handled {
-    if length < NODE_LEASE_MIN || length > NODE_LEASE_MAX {
+/// Sets the duration of future leases. Existing leases are unaffected, so a longer previous duration is kept until the
+/// leader knows that all such leases have expired (docs/spec/lease.md §4).
+pub(crate) fn set_lease(ctx: &mut ApplyContext<'_>, duration: Millis) -> HandlerResult {
+    if duration < NODE_LEASE_MIN || duration > NODE_LEASE_MAX {
         return refuse(
             Reason::InvalidArgument,
-            format!("a lease is between {} and {} seconds long", NODE_LEASE_MIN.0 / 1_000, NODE_LEASE_MAX.0 / 1_000),
+            format!(
+                "the lease duration must be between {} and {} seconds",
+                NODE_LEASE_MIN.0 / 1_000,
+                NODE_LEASE_MAX.0 / 1_000
+            ),
         );
     }
-    let old = turn.state.settings();
-    let longest = old.lease_before.map_or(old.lease, |before| before.max(old.lease));
-    let lease_before = Some(longest).filter(|longest| *longest > length);
-    turn.state.put_settings(Settings { lease: length, lease_before, revision: turn.revision });
-    turn.fact_count("lease_ms", length.0);
-    turn.fact_count("lease_ms_before", old.lease.0);
+    let old = ctx.state.settings();
+    let longest = old.previous_lease.map_or(old.lease, |before| before.max(old.lease));
+    let previous_lease = Some(longest).filter(|longest| *longest > duration);
+    ctx.state.put_settings(Settings { lease: duration, previous_lease, revision: ctx.revision });
+    ctx.audit_count("lease_ms", duration.0);
+    ctx.audit_count("lease_ms_before", old.lease.0);
     Ok(Reply::Done)
 }
 
-/// Forgets the longer lease. The leader proposes it when its lease table holds nothing longer; `revision` says which settings
-/// it went by.
-pub(crate) fn settle_lease(turn: &mut Turn<'_>, revision: Revision) -> Handled {
-    let old = turn.state.settings();
-    if old.revision != revision || old.lease_before.is_none() {
-        return refuse(Reason::NotDue, "the lease was settled or set meanwhile");
+/// Clears the previous, longer lease duration. The leader proposes this once its lease table holds no longer lease.
+/// `revision` identifies the settings that it checked.
+pub(crate) fn settle_lease(ctx: &mut ApplyContext<'_>, revision: Revision) -> HandlerResult {
+    let old = ctx.state.settings();
+    if old.revision != revision || old.previous_lease.is_none() {
+        return refuse(Reason::NotDue, "the lease duration was already settled or has changed");
     }
-    turn.state.put_settings(Settings { lease_before: None, revision: turn.revision, ..old });
-    turn.fact_text("settled", "no longer lease can be held any more");
+    ctx.state.put_settings(Settings { previous_lease: None, revision: ctx.revision, ..old });
+    ctx.audit_text("settled", "all longer leases have expired");
     Ok(Reply::Done)
 }
 
-/// The clocks were right, as after a week in which nothing ran: what became due by it may be carried out.
-pub(crate) fn confirm_time(turn: &mut Turn<'_>, seen: Time) -> Handled {
-    let Some(TimeStep { from, to }) = turn.state.time_unconfirmed() else {
-        return refuse(Reason::PreconditionFailed, "state time has made no step that nobody has confirmed");
+/// Confirms that a clock jump was correct, for example after a week of downtime. Destructions that became due can then
+/// proceed.
+pub(crate) fn confirm_time(ctx: &mut ApplyContext<'_>, expected: Time) -> HandlerResult {
+    let Some(ClockJump { from, to }) = ctx.state.unconfirmed_clock_jump() else {
+        return refuse(Reason::PreconditionFailed, "there is no unconfirmed clock jump");
     };
-    if to != seen {
-        let message = format!("state time has gone on to {to} at once, not to {seen}: look at `cluster status` again");
+    if to != expected {
+        let message = format!("cluster time jumped to {to}, not to {expected}: check `cluster status` again");
         return refuse(Reason::PreconditionFailed, message);
     }
-    turn.state.progress_mut().unconfirmed = None;
-    turn.bump_global();
-    turn.fact_text("from", &from.to_rfc3339());
-    turn.fact_text("to", &to.to_rfc3339());
+    ctx.state.progress_mut().unconfirmed_jump = None;
+    ctx.bump_global_revision();
+    ctx.audit_text("from", &from.to_rfc3339());
+    ctx.audit_text("to", &to.to_rfc3339());
     Ok(Reply::Done)
 }
 
-/// Sets state time back to the lower median of the members' clocks. Every decision made before is void, and what was forgotten
-/// under the later time stays refused.
-pub(crate) fn reset_time(turn: &mut Turn<'_>) -> Handled {
-    let agreed = clock::lower_median(turn.state.reports().map(|(_, report)| report.clock).collect());
-    if agreed >= turn.now {
+/// Resets cluster time to the lower median of the nodes' clocks. This invalidates all pending authorization decisions.
+/// Request IDs that were pruned under the later time stay refused.
+pub(crate) fn reset_time(ctx: &mut ApplyContext<'_>) -> HandlerResult {
+    let median = clock::lower_median(ctx.state.reports().map(|(_, report)| report.clock).collect());
+    if median >= ctx.now {
         return refuse(
             Reason::PreconditionFailed,
-            "state time is not ahead of the members' clocks: set those right first",
+            "cluster time is not ahead of the nodes' clocks: correct the clocks first",
         );
     }
-    // What is left of a step is as doubtful as the whole: some clocks were set right, and not yet enough of them.
-    let left = turn.state.time_unconfirmed().filter(|step| agreed.since(step.from) > TIME_STEP_MAX);
-    let left = left.map(|step| TimeStep { to: agreed, ..step });
-    let progress = turn.state.progress_mut();
-    (progress.time, progress.unconfirmed) = (agreed, left);
-    progress.held = left.map(|TimeStep { from, to }| TimeHeld { from, to, agreed: Millis::ZERO });
-    turn.bump_global();
-    turn.fact_text("from", &turn.now.to_rfc3339());
-    turn.fact_text("to", &agreed.to_rfc3339());
+    // If too few clocks were corrected, part of the jump remains, and it still needs confirmation.
+    let remaining = ctx.state.unconfirmed_clock_jump().filter(|jump| median.since(jump.from) > CLOCK_JUMP_MAX);
+    let remaining = remaining.map(|jump| ClockJump { to: median, ..jump });
+    let progress = ctx.state.progress_mut();
+    (progress.time, progress.unconfirmed_jump) = (median, remaining);
+    progress.pending_jump =
+        remaining.map(|ClockJump { from, to }| PendingClockJump { from, to, agreed_for: Millis::ZERO });
+    ctx.bump_global_revision();
+    ctx.audit_text("from", &ctx.now.to_rfc3339());
+    ctx.audit_text("to", &median.to_rfc3339());
     Ok(Reply::Done)
 }

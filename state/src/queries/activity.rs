@@ -1,121 +1,127 @@
-//! Whether versions are still needed (`docs/spec/activity.md` §3): since when nobody has used one, as far as that is known.
+//! Determines whether key versions are still in use, and how long they are known to have been idle
+//! (`docs/spec/activity.md` §3).
 
 use std::ops::RangeInclusive;
 
 use kms::{Key, KeyVersion, Purpose, VersionActivity, VersionState};
-use types::limits::{IDLE_PERIOD, USES_COUNTED_BEHIND, VERSIONS_DESTROYED_MAX};
+use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX, VERSIONS_DESTROYED_MAX};
 use types::{KeyId, KeyName, NodeId, Time};
 
 use crate::State;
 use crate::rows::Node;
 
-/// A time in which nobody used a version, on any node.
+/// A period in which no node used a key version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Idle {
-    /// It was used then, or may have been.
+pub struct IdlePeriod {
+    /// The last time the version was, or may have been, used.
     pub since: Time,
-    /// Up to here the uses of all members are counted.
+    /// The time up to which all nodes' uses are counted.
     pub through: Time,
 }
 
 impl State {
-    /// What a version did; none when it did nothing so far.
+    /// Returns a version's activity counters, or `None` if it was never used.
     #[must_use]
     pub fn activity(&self, key: &KeyId, version: u32) -> Option<&VersionActivity> {
         self.activity_table().get(&(*key, version))
     }
 
-    /// The first record of a node's audit log whose use of keys is not counted.
+    /// Returns the index of the first record in a node's audit log whose key uses are not counted yet.
     #[must_use]
-    pub fn uses_counted(&self, node: NodeId) -> u64 {
-        self.counted_table().get(&node).map_or(0, |counted| counted.upto)
+    pub fn next_uncounted_record(&self, node: NodeId) -> u64 {
+        self.activity_cursor_table().get(&node).map_or(0, |counted| counted.next_record)
     }
 
-    /// From when on every use of a key is known.
+    /// Returns the time since which usage data is complete.
     #[must_use]
-    pub fn uses_known_since(&self) -> Time {
-        let formed = self.cluster().map_or(Time::EPOCH, |cluster| cluster.formed);
-        self.known_row().get(&()).map_or(formed, |known| known.since)
+    pub fn uses_complete_since(&self) -> Time {
+        let created = self.cluster().map_or(Time::EPOCH, |cluster| cluster.created);
+        self.activity_coverage_row().get(&()).map_or(created, |coverage| coverage.since)
     }
 
-    /// Up to when the uses of all members are counted, and the member that holds it up.
+    /// Returns the time up to which all nodes' uses are counted, and the node that is furthest behind.
     #[must_use]
-    pub fn uses_known_through(&self) -> Option<(Time, NodeId)> {
+    pub fn uses_counted_through(&self) -> Option<(Time, NodeId)> {
         self.nodes().map(|(node, row)| (self.counted_through(node, row), node)).min()
     }
 
     fn counted_through(&self, node: NodeId, row: &Node) -> Time {
-        let (upto, counted) = (self.uses_counted(node), self.counted_table().get(&node).map(|counted| counted.through));
-        // Whatever it answered before it read that head is in the log up to there.
-        let whole = self.report(node).filter(|report| report.audit_size <= upto);
-        whole.map(|report| report.clock.min(report.at)).max(counted).unwrap_or(row.admitted)
+        let (next_record, counted) =
+            (self.next_uncounted_record(node), self.activity_cursor_table().get(&node).map(|counted| counted.through));
+        // If the reported head is fully counted, so is every request that the node served before that report.
+        let counted_report = self.report(node).filter(|report| report.audit_size <= next_record);
+        counted_report.map(|report| report.clock.min(report.at)).max(counted).unwrap_or(row.admitted)
     }
 
-    /// Since when nobody has used a version, and up to when that is known.
+    /// Returns the period in which a version is known to have been unused.
     #[must_use]
-    pub fn idle(&self, key: &KeyId, number: u32, version: &KeyVersion) -> Idle {
-        let used = self.activity(key, number).and_then(VersionActivity::last);
-        let since = version.created.max(self.uses_known_since()).max(used.unwrap_or(Time::EPOCH));
-        Idle { since, through: self.uses_known_through().map_or(since, |(through, _)| through) }
+    pub fn idle_period(&self, key: &KeyId, number: u32, version: &KeyVersion) -> IdlePeriod {
+        let last_used = self.activity(key, number).and_then(VersionActivity::last_use_time);
+        let since = version.created.max(self.uses_complete_since()).max(last_used.unwrap_or(Time::EPOCH));
+        IdlePeriod { since, through: self.uses_counted_through().map_or(since, |(through, _)| through) }
     }
 
-    /// Which of these versions of a key somebody still needs, or may, in words; none when they may go.
-    pub(crate) fn needed(&self, name: &KeyName, key: &Key, numbers: RangeInclusive<u32>) -> Option<String> {
-        let (through, last_heard) = self.uses_known_through()?;
-        let known_since = self.uses_known_since();
-        let is_idle = |since: Time| through.since(since.max(known_since)) >= IDLE_PERIOD;
-        let is_left = |number: &u32| {
+    /// Describes which of the given versions is, or may be, still in use. Returns `None` if all of them are idle.
+    pub(crate) fn in_use_reason(&self, name: &KeyName, key: &Key, numbers: RangeInclusive<u32>) -> Option<String> {
+        let (through, lagging_node) = self.uses_counted_through()?;
+        let complete_since = self.uses_complete_since();
+        let is_idle = |since: Time| through.since(since.max(complete_since)) >= IDLE_PERIOD;
+        let is_undestroyed = |number: &u32| {
             self.key_version(&key.id, *number).is_some_and(|version| version.state != VersionState::Destroyed)
         };
         let used = self.activity_table().range((key.id, *numbers.start())..=(key.id, *numbers.end())).rev();
-        for (looked_at, ((_, number), activity)) in used.enumerate() {
-            // A key may have a million versions, and no member applies anything else meanwhile.
-            if looked_at == VERSIONS_DESTROYED_MAX {
+        for (scanned, ((_, number), activity)) in used.enumerate() {
+            // Limit the scan: a key can have a million versions, and this blocks `apply` on every node.
+            if scanned == VERSIONS_DESTROYED_MAX {
                 let message =
-                    format!("more than {VERSIONS_DESTROYED_MAX} versions of `{name}` were used, too many to look at");
+                    format!("more than {VERSIONS_DESTROYED_MAX} versions of `{name}` were used, too many to check");
                 return Some(message);
             }
-            if let Some(at) = activity.last().filter(|at| !is_idle(*at) && is_left(number)) {
+            if let Some(at) = activity.last_use_time().filter(|at| !is_idle(*at) && is_undestroyed(number)) {
                 return Some(
-                    in_use((name, key.algorithm.purpose()), *number, activity, at) + &self.held_up(through, last_heard),
+                    in_use_message((name, key.algorithm.purpose()), *number, activity, at)
+                        + &self.lagging_node_suffix(through, lagging_node),
                 );
             }
         }
-        // Of a version that did nothing all of its life has to be known, up to now. They were made in the order of their numbers: what is
-        // true of none of the two at the ends is true of none between.
-        let behind = self.time().since(through) > USES_COUNTED_BEHIND;
-        let unknown = |version: &KeyVersion| (behind || version.created < known_since) && !is_idle(version.created);
-        let mut left = self.versions_left(&key.id, numbers);
-        let ends = [left.next(), left.next_back()];
-        let (number, _) = ends.into_iter().flatten().find(|(_, version)| unknown(version))?;
-        let why = if behind {
-            format!("{last_heard} was last heard of at {}", through.to_rfc3339())
+        // A version without activity is only known to be unused if usage data covers its whole lifetime. Versions are
+        // created in order, so it is enough to check the oldest and the newest.
+        let is_lagging = self.time().since(through) > USAGE_REPORT_LAG_MAX;
+        let is_unknown =
+            |version: &KeyVersion| (is_lagging || version.created < complete_since) && !is_idle(version.created);
+        let mut remaining = self.undestroyed_versions(&key.id, numbers);
+        let oldest_and_newest = [remaining.next(), remaining.next_back()];
+        let (number, _) = oldest_and_newest.into_iter().flatten().find(|(_, version)| is_unknown(version))?;
+        let reason = if is_lagging {
+            format!("{lagging_node} was last seen at {}", through.to_rfc3339())
         } else {
-            format!("uses before {} were not all counted", known_since.to_rfc3339())
+            format!("usage data before {} is incomplete", complete_since.to_rfc3339())
         };
-        Some(format!("whether version {number} of `{name}` is still needed is not known: {why}"))
+        Some(format!("cannot determine whether version {number} of `{name}` is still in use: {reason}"))
     }
 
-    /// Says so when it is a member that keeps a version from being idle.
-    fn held_up(&self, through: Time, node: NodeId) -> String {
+    /// Returns a message suffix that names a node whose missing reports keep versions from becoming idle, or an empty
+    /// string.
+    fn lagging_node_suffix(&self, through: Time, node: NodeId) -> String {
         if self.time().since(through) < IDLE_PERIOD {
             return String::new();
         }
-        format!(", and {node} was last heard of at {}: start it, or remove it", through.to_rfc3339())
+        format!(", and {node} was last seen at {}: start or remove it", through.to_rfc3339())
     }
 }
 
-/// What would break.
-fn in_use((name, purpose): (&KeyName, Purpose), number: u32, activity: &VersionActivity, at: Time) -> String {
-    let VersionActivity { made, opened, rewrapped, refused, .. } = activity;
-    let broken = match purpose {
-        Purpose::EncryptDecrypt | Purpose::AsymmetricDecrypt => "what was encrypted with it could not be read any more",
-        Purpose::Mac => "what it has authenticated could not be checked any more",
-        Purpose::SignVerify => "nothing could be signed with it any more",
-        Purpose::Import => "what was wrapped to it could not be imported any more",
+/// Describes a version's recent use, and what would break without it.
+fn in_use_message((name, purpose): (&KeyName, Purpose), number: u32, activity: &VersionActivity, at: Time) -> String {
+    let VersionActivity { protect_count, process_count, rewrap_count: rewrapped, refusal_count: refused, .. } =
+        activity;
+    let impact = match purpose {
+        Purpose::EncryptDecrypt | Purpose::AsymmetricDecrypt => "data encrypted with it could no longer be decrypted",
+        Purpose::Mac => "its MACs could no longer be verified",
+        Purpose::SignVerify => "it could no longer sign",
+        Purpose::Import => "material wrapped with it could no longer be imported",
     };
     format!(
-        "version {number} of `{name}` was used last at {} (made {made}, opened {opened}, rewrapped {rewrapped}, refused {refused}): {broken}",
+        "version {number} of `{name}` was last used at {} ({protect_count} encrypt or sign, {process_count} decrypt or verify, {rewrapped} rewrap, {refused} refused): {impact}",
         at.to_rfc3339()
     )
 }

@@ -1,125 +1,135 @@
-//! What waits for the word of others, and whose word counts.
+//! Queries on approval rules, pending requests and their signatures.
 
-use types::approvals::Guarded;
+use types::approvals::ApprovalKind;
 use types::limits::APPROVAL_TTL;
 use types::{Binding, OperatorName, Principal, Reason, Refusal, Revision, Role, Scope, Time};
 
 use super::page::{Page, page};
 use crate::State;
 use crate::command::Proposal;
-use crate::handlers::approvals::{check, is_open};
+use crate::handlers::approvals::{check, is_pending};
 use crate::rows::{ApprovalRules, PendingChange, Signature};
 
 impl State {
-    /// What one admin alone may not do; none: nothing.
+    /// Returns the approval rules, or `None` if approvals are disabled.
     #[must_use]
     pub fn approval_rules(&self) -> Option<&ApprovalRules> {
         self.approval_rules_row().get(&())
     }
 
-    /// A change that waits for approvals, or did until its time was over.
+    /// Returns an approval request, which may have expired.
     #[must_use]
-    pub fn approval(&self, asked: Revision) -> Option<&PendingChange> {
-        self.approval_table().get(&asked)
+    pub fn approval(&self, approval_id: Revision) -> Option<&PendingChange> {
+        self.approval_table().get(&approval_id)
     }
 
-    /// Those that are open, the first asked for first.
+    /// Returns a page of pending approval requests, oldest first.
     #[must_use]
     pub fn approvals(
         &self,
         after: Option<Revision>,
         size: usize,
-        reading: Time,
+        leader_time: Time,
     ) -> Page<(Revision, &PendingChange), Revision> {
         let from = after.map_or(Revision::NONE, |after| Revision(after.0.saturating_add(1)));
-        let open = self.approval_table().range(from..).filter(|(_, row)| is_open(row, self.time(), reading));
-        page(open.map(|(asked, row)| (*asked, row)), size, |(asked, _)| *asked)
+        let pending = self.approval_table().range(from..).filter(|(_, row)| is_pending(row, self.time(), leader_time));
+        page(pending.map(|(approval_id, row)| (*approval_id, row)), size, |(approval_id, _)| *approval_id)
     }
 
-    /// The open one of that principal's for that change.
+    /// Returns the requester's pending approval request for the given change.
     #[must_use]
-    pub fn approval_of(&self, by: &Principal, change: &[u8; 32], reading: Time) -> Option<(Revision, &PendingChange)> {
-        let found = self
-            .approval_table()
-            .iter()
-            .find(|(_, row)| row.by == *by && row.change == *change && is_open(row, self.time(), reading));
-        found.map(|(asked, row)| (*asked, row))
+    pub fn find_approval(
+        &self,
+        requester: &Principal,
+        change_hash: &[u8; 32],
+        leader_time: Time,
+    ) -> Option<(Revision, &PendingChange)> {
+        let matching = self.approval_table().iter().find(|(_, row)| {
+            row.requester == *requester && row.change_hash == *change_hash && is_pending(row, self.time(), leader_time)
+        });
+        matching.map(|(approval_id, row)| (*approval_id, row))
     }
 
-    /// When it can neither be agreed to nor carried out any more.
+    /// Returns the time at which an approval request expires.
     #[must_use]
-    pub fn approval_ends(row: &PendingChange) -> Time {
-        row.asked.after(APPROVAL_TTL)
+    pub fn approval_expiry(row: &PendingChange) -> Time {
+        row.requested_at.after(APPROVAL_TTL)
     }
 
-    /// How many others have to agree to what waits; zero: nobody may do it, or it needs nobody any more.
+    /// Returns the number of approvals that a request needs. Zero means that the operation is denied, or that approvals
+    /// were disabled.
     #[must_use]
     pub fn approvals_required(&self, row: &PendingChange) -> u32 {
         let rules = self.approval_rules().map(|rules| &rules.required);
-        let count = Guarded::of(row.action).zip(rules).and_then(|(kind, required)| required.get(&kind));
+        let count = ApprovalKind::for_action(row.action).zip(rules).and_then(|(kind, required)| required.get(&kind));
         count.copied().unwrap_or_default()
     }
 
-    /// The signatures that count now: of operators who are admins, under the key that they have.
-    pub fn approvals_counted<'a>(
+    /// Returns the signatures that currently count: those of valid admins, made with their current key.
+    pub fn valid_signatures<'a>(
         &'a self,
         row: &'a PendingChange,
-        reading: Time,
+        leader_time: Time,
     ) -> impl Iterator<Item = (&'a OperatorName, &'a Signature)> {
-        row.signed.iter().filter(move |(name, signature)| {
-            let holds = self.operator(name).is_some_and(|operator| operator.spki == ca::spki_hash(&signature.spki));
-            let standing = self.check_standing(&Principal::Operator((*name).clone()), reading);
-            holds && standing.is_ok() && self.is_admin(name)
+        row.signatures.iter().filter(move |(name, signature)| {
+            let key_matches =
+                self.operator(name).is_some_and(|operator| operator.spki == ca::spki_hash(&signature.spki));
+            let credential = self.check_credential(&Principal::Operator((*name).clone()), leader_time);
+            key_matches && credential.is_ok() && self.is_admin(name)
         })
     }
 
-    /// Whether a proposal would be refused for want of approvals: the leader asks, so that nobody writes an entry for it.
+    /// Checks a proposal's approvals in advance, so that the leader does not append an entry that would be refused.
     ///
     /// # Errors
-    /// As [`State::check_agreed`].
+    /// Returns the errors of [`State::check_change_approved`].
     pub fn check_approved(&self, proposal: &Proposal) -> Result<(), Refusal> {
         check(self, proposal, self.time().max(proposal.at)).map(drop)
     }
 
-    /// Whether enough others have agreed to that change of that principal's; which approval says so, when one is needed.
+    /// Checks that the requester's change has enough approvals, and returns the approval request that it uses, if it
+    /// needs one.
     ///
     /// # Errors
-    /// `ApprovalRequired` with how many are missing; `PermissionDenied` for what the rules let nobody do.
-    pub fn check_agreed(
+    /// Returns `ApprovalRequired` if approvals are missing, or `PermissionDenied` if the rules set no threshold for
+    /// `kind`.
+    pub fn check_change_approved(
         &self,
-        kind: Guarded,
-        by: &Principal,
-        change: &[u8; 32],
-        reading: Time,
+        kind: ApprovalKind,
+        requester: &Principal,
+        change_hash: &[u8; 32],
+        leader_time: Time,
     ) -> Result<Option<Revision>, Refusal> {
         let Some(rules) = self.approval_rules() else { return Ok(None) };
         let required = rules.required.get(&kind).copied().unwrap_or_default();
         if required == 0 {
-            let text = format!("nobody may do this here: the approval rules name no number for `{}`", kind.as_str());
-            return Err(Refusal::new(Reason::PermissionDenied, text));
+            let message =
+                format!("this operation is denied: the approval rules set no threshold for `{}`", kind.as_str());
+            return Err(Refusal::new(Reason::PermissionDenied, message));
         }
-        let Some((asked, row)) = self.approval_of(by, change, reading) else {
-            let text = format!("approvals by other admins are needed first, {required} of them");
-            return Err(Refusal::new(Reason::ApprovalRequired, text));
+        let Some((approval_id, row)) = self.find_approval(requester, change_hash, leader_time) else {
+            let message = format!("this change requires approval by other admins ({required} needed)");
+            return Err(Refusal::new(Reason::ApprovalRequired, message));
         };
-        let counted = self.approvals_counted(row, reading).count();
-        if u32::try_from(counted).is_ok_and(|counted| counted < required) {
-            let text = format!("approvals/{} has {counted} of {required} approvals by other admins", asked.0);
-            return Err(Refusal::new(Reason::ApprovalRequired, text));
+        let valid_count = self.valid_signatures(row, leader_time).count();
+        if u32::try_from(valid_count).is_ok_and(|valid_count| valid_count < required) {
+            let message =
+                format!("approvals/{} has {valid_count} of {required} approvals by other admins", approval_id.0);
+            return Err(Refusal::new(Reason::ApprovalRequired, message));
         }
-        Ok(Some(asked))
+        Ok(Some(approval_id))
     }
 
-    /// Whether that operator has the admin role.
+    /// Whether the operator has the admin role.
     pub(crate) fn is_admin(&self, name: &OperatorName) -> bool {
         let principal = Principal::Operator(name.clone());
         self.binding_table().contains(&Binding { principal, role: Role::Admin, scope: Scope::Cluster })
     }
 
-    /// The admins whose enrolment has not ended.
-    pub(crate) fn admins(&self, reading: Time) -> impl Iterator<Item = &OperatorName> {
-        let stands =
-            move |name: &OperatorName| self.check_standing(&Principal::Operator(name.clone()), reading).is_ok();
-        self.operator_table().iter().map(|(name, _)| name).filter(move |name| self.is_admin(name) && stands(name))
+    /// Returns the admins that are neither revoked nor expired.
+    pub(crate) fn admins(&self, leader_time: Time) -> impl Iterator<Item = &OperatorName> {
+        let is_valid =
+            move |name: &OperatorName| self.check_credential(&Principal::Operator(name.clone()), leader_time).is_ok();
+        self.operator_table().iter().map(|(name, _)| name).filter(move |name| self.is_admin(name) && is_valid(name))
     }
 }

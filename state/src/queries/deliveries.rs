@@ -1,58 +1,55 @@
-//! Which registrations an agent delivers, and how that differs from when somebody looked.
+//! Queries on the registration entries that an agent delivers, and on how they changed since a snapshot.
 
 use std::ops::Bound;
 
-use ca::{Parent, Whose};
+use ca::{Parent, RevocationTarget};
 use types::{AgentName, Binding, EntryName, NamespaceName, Principal, Role, Scope, Time, TrustDomain};
 
 use crate::State;
-use crate::rows::{Distrusted, Federation, Namespace};
+use crate::rows::{Federation, Namespace, SvidRevocation};
 use crate::table::Table;
 
-/// What decides over an agent's deliveries, as it was when somebody looked. It costs nothing to keep: what has not changed since is shared with
-/// the state of now.
+/// A snapshot of the state that determines an agent's entries. It is cheap to keep, because unchanged rows are shared
+/// with the current state.
 #[derive(Clone)]
-pub struct Deliveries {
+pub struct DeliverySnapshot {
     agent: AgentName,
     time: Time,
-    within: Vec<Scope>,
+    scopes: Vec<Scope>,
     entries: Table<(NamespaceName, EntryName), ca::Entry>,
     namespaces: Table<NamespaceName, Namespace>,
-    pub(super) distrusted: Table<(NamespaceName, Whose), Distrusted>,
+    pub(super) revocations: Table<(NamespaceName, RevocationTarget), SvidRevocation>,
     pub(super) federations: Table<TrustDomain, Federation>,
 }
 
-/// How an agent's deliveries differ from what they were.
-pub enum Difference<'a> {
-    /// In these registrations. None: the agent does not deliver it any more.
+/// How an agent's entries have changed since a snapshot.
+pub enum DeliveryDiff<'a> {
+    /// These entries changed. `None` means that the agent no longer delivers the entry.
     Entries(Vec<(&'a NamespaceName, &'a EntryName, Option<&'a ca::Entry>)>),
-    /// It may deliver for other namespaces, or something else holds for all entries of one: any of them may be different.
-    Everywhere,
+    /// Any entry may have changed, for example because the agent's namespaces or a namespace's selectors changed.
+    Full,
 }
 
 impl State {
-    /// Whether an agent may deliver the identities of a namespace: only there it can be the parent of entries.
+    /// Whether an agent may deliver a namespace's identities, and so be the parent of its entries.
     #[must_use]
     pub fn may_deliver(&self, agent: &AgentName, namespace: &NamespaceName) -> bool {
         let (principal, role) = (Principal::Agent(agent.clone()), Role::Deliverer);
-        let [everywhere, here] = [Scope::Cluster, Scope::Namespace(namespace.clone())].map(|scope| Binding {
-            principal: principal.clone(),
-            role,
-            scope,
-        });
-        self.binding_table().contains(&everywhere) || self.binding_table().contains(&here)
+        let [cluster_binding, namespace_binding] = [Scope::Cluster, Scope::Namespace(namespace.clone())]
+            .map(|scope| Binding { principal: principal.clone(), role, scope });
+        self.binding_table().contains(&cluster_binding) || self.binding_table().contains(&namespace_binding)
     }
 
-    /// Whether an agent is among those that hand out an entry's identities.
+    /// Whether an agent is a parent of the entry, either by name or as one of the namespace's deliverers.
     #[must_use]
     pub fn is_parent(&self, agent: &AgentName, namespace: &NamespaceName, entry: &ca::Entry) -> bool {
         match entry.parent() {
             Parent::Agent(parent) => parent == agent,
-            Parent::Every => self.may_deliver(agent, namespace),
+            Parent::AnyAgent => self.may_deliver(agent, namespace),
         }
     }
 
-    /// Whether anybody hands out an entry's identities now.
+    /// Whether any enrolled agent currently delivers the entry.
     #[must_use]
     pub fn is_delivered(&self, namespace: &NamespaceName, entry: &ca::Entry) -> bool {
         let now = self.time();
@@ -60,7 +57,7 @@ impl State {
             |agent: &AgentName| self.agent(agent).is_some_and(|row| row.revoked.is_none() && now < row.expires);
         match entry.parent() {
             Parent::Agent(agent) => is_enrolled(agent) && self.may_deliver(agent, namespace),
-            Parent::Every => {
+            Parent::AnyAgent => {
                 let mut scopes = [Scope::Cluster, Scope::Namespace(namespace.clone())].into_iter();
                 scopes.any(|scope| self.deliverers(&scope).any(is_enrolled))
             }
@@ -70,100 +67,117 @@ impl State {
     fn deliverers(&self, scope: &Scope) -> impl Iterator<Item = &AgentName> {
         let first = AgentName::parse("a").map_or(Bound::Unbounded, |name| Bound::Included((scope.clone(), name)));
         let deliverers = self.indexes().deliverers.range((first, Bound::Unbounded));
-        deliverers.take_while(move |(place, _)| place == scope).map(|(_, agent)| agent)
+        deliverers.take_while(move |(row_scope, _)| row_scope == scope).map(|(_, agent)| agent)
     }
 
-    /// The registrations that an agent delivers: those that have not ended of the namespaces whose identities it may deliver now, whose parent is
-    /// it or every such agent.
-    pub fn delivered_by(&self, agent: &AgentName) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
+    /// Returns the unexpired entries that an agent delivers: those in its allowed namespaces whose parent is this agent
+    /// or every agent.
+    pub fn entries_delivered_by(
+        &self,
+        agent: &AgentName,
+    ) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
         let now = self.time();
-        let within = self.delivers_within(agent).into_iter().map(|scope| match scope {
+        let namespace_filter = self.delivery_scopes(agent).into_iter().map(|scope| match scope {
             Scope::Cluster => None,
             Scope::Namespace(namespace) => Some(namespace),
         });
-        let parents = [Parent::Agent(agent.clone()), Parent::Every];
-        let places = within.flat_map(move |within| parents.clone().map(|parent| (parent, within.clone())));
-        let all = places.flat_map(|(parent, within)| self.entries_of(parent, within));
+        let parents = [Parent::Agent(agent.clone()), Parent::AnyAgent];
+        let lookups = namespace_filter
+            .flat_map(move |namespace_filter| parents.clone().map(|parent| (parent, namespace_filter.clone())));
+        let all = lookups.flat_map(|(parent, namespace_filter)| self.entries_with_parent(parent, namespace_filter));
         all.filter(move |(_, _, entry)| !entry.has_expired(now))
     }
 
-    /// The registrations with that parent, of one namespace or of all.
-    fn entries_of(
+    /// Returns the entries with the given parent, in one namespace or in all.
+    fn entries_with_parent(
         &self,
         parent: Parent,
-        within: Option<NamespaceName>,
+        namespace_filter: Option<NamespaceName>,
     ) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
-        let lowest = within.clone().or_else(|| NamespaceName::parse("a").ok()).zip(EntryName::parse("a").ok());
+        let lowest =
+            namespace_filter.clone().or_else(|| NamespaceName::parse("a").ok()).zip(EntryName::parse("a").ok());
         let first = lowest.map_or(Bound::Unbounded, |(ns, name)| Bound::Included((parent.clone(), ns, name)));
         let rows = self.indexes().entries_by_parent.range((first, Bound::Unbounded));
-        let own = rows.take_while(move |(by, ns, _)| *by == parent && within.as_ref().is_none_or(|only| only == ns));
-        own.filter_map(|(_, ns, name)| self.entry(ns, name).map(|entry| (ns, name, entry)))
+        let matching = rows.take_while(move |(row_parent, ns, _)| {
+            *row_parent == parent && namespace_filter.as_ref().is_none_or(|only| only == ns)
+        });
+        matching.filter_map(|(_, ns, name)| self.entry(ns, name).map(|entry| (ns, name, entry)))
     }
 
-    /// What decides over an agent's deliveries now, for [`Self::difference`].
+    /// Takes a snapshot of an agent's entries, for [`Self::delivery_diff`].
     #[must_use]
-    pub fn deliveries(&self, agent: &AgentName) -> Deliveries {
-        Deliveries {
+    pub fn delivery_snapshot(&self, agent: &AgentName) -> DeliverySnapshot {
+        DeliverySnapshot {
             agent: agent.clone(),
             time: self.time(),
-            within: self.delivers_within(agent),
+            scopes: self.delivery_scopes(agent),
             entries: self.entry_table().clone(),
             namespaces: self.namespace_table().clone(),
-            distrusted: self.distrusted_table().clone(),
+            revocations: self.revocation_table().clone(),
             federations: self.federation_table().clone(),
         }
     }
 
-    /// How an agent's deliveries differ from what they were. It takes as long as there are changes, however many registrations there are.
+    /// Returns how an agent's entries have changed since `snapshot`. The cost depends on the number of changes, not on
+    /// the number of entries.
     #[must_use]
-    pub fn difference<'a>(&'a self, then: &'a Deliveries) -> Difference<'a> {
+    pub fn delivery_diff<'a>(&'a self, snapshot: &'a DeliverySnapshot) -> DeliveryDiff<'a> {
         let now = self.time();
         let selectors = |row: Option<&'a Namespace>| row.map_or(&[][..], |row| &row.settings.selectors);
-        let mut namespaces = self.namespace_table().changes_since(&then.namespaces);
-        if now < then.time
-            || self.delivers_within(&then.agent) != then.within
-            || namespaces.any(|(_, was, is)| selectors(was) != selectors(is))
+        let mut namespaces = self.namespace_table().changes_since(&snapshot.namespaces);
+        if now < snapshot.time
+            || self.delivery_scopes(&snapshot.agent) != snapshot.scopes
+            || namespaces.any(|(_, old, new)| selectors(old) != selectors(new))
         {
-            return Difference::Everywhere;
+            return DeliveryDiff::Full;
         }
         let delivers = |namespace: &NamespaceName, entry: &ca::Entry, at: Time| {
-            let is_parent = self.is_parent(&then.agent, namespace, entry) && self.may_deliver(&then.agent, namespace);
+            let is_parent =
+                self.is_parent(&snapshot.agent, namespace, entry) && self.may_deliver(&snapshot.agent, namespace);
             is_parent && !entry.has_expired(at)
         };
-        let changed = self.entry_table().changes_since(&then.entries).filter_map(|((namespace, name), was, is)| {
-            let was = was.is_some_and(|entry| delivers(namespace, entry, then.time));
-            let is = is.filter(|entry| delivers(namespace, entry, now));
-            (was || is.is_some()).then_some((namespace, name, is))
-        });
-        // Those that have changed as well are among the others.
-        let was_so = |namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry| {
-            then.entries.get(&(namespace.clone(), name.clone())) == Some(entry) && delivers(namespace, entry, then.time)
+        let changed =
+            self.entry_table().changes_since(&snapshot.entries).filter_map(|((namespace, name), old, new)| {
+                let old = old.is_some_and(|entry| delivers(namespace, entry, snapshot.time));
+                let new = new.filter(|entry| delivers(namespace, entry, now));
+                (old || new.is_some()).then_some((namespace, name, new))
+            });
+        // Entries that both expired and changed are already in `changed`.
+        let is_unchanged = |namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry| {
+            snapshot.entries.get(&(namespace.clone(), name.clone())) == Some(entry)
+                && delivers(namespace, entry, snapshot.time)
         };
-        let ended = self.ended_since(then.time).filter(|(namespace, name, entry)| was_so(namespace, name, entry));
-        Difference::Entries(changed.chain(ended.map(|(namespace, name, _)| (namespace, name, None))).collect())
+        let expired = self
+            .entries_expired_since(snapshot.time)
+            .filter(|(namespace, name, entry)| is_unchanged(namespace, name, entry));
+        DeliveryDiff::Entries(changed.chain(expired.map(|(namespace, name, _)| (namespace, name, None))).collect())
     }
 
-    /// The registrations of a namespace that are not what they were in an older state, and are now: none when they are gone.
-    pub fn entries_since<'a>(
+    /// Returns the entries of a namespace that differ from `older`, with their current value, or `None` if they were
+    /// deleted.
+    pub fn entry_changes_since<'a>(
         &'a self,
         namespace: &'a NamespaceName,
-        then: &'a Self,
+        older: &'a Self,
     ) -> impl Iterator<Item = (&'a EntryName, Option<&'a ca::Entry>)> {
-        let changes = self.entry_table().changes_since(then.entry_table());
-        changes.filter(move |((of, _), _, _)| of == namespace).map(|((_, name), _, is)| (name, is))
+        let changes = self.entry_table().changes_since(older.entry_table());
+        changes
+            .filter(move |((row_namespace, _), _, _)| row_namespace == namespace)
+            .map(|((_, name), _, new)| (name, new))
     }
 
-    /// The registrations that have ended by themselves after `then`.
-    fn ended_since(&self, then: Time) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
-        let (now, after) = (self.time(), Time(then.0.saturating_add(1)));
+    /// Returns the entries that expired after `since`.
+    fn entries_expired_since(&self, since: Time) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
+        let (now, after) = (self.time(), Time(since.0.saturating_add(1)));
         let lowest = NamespaceName::parse("a").ok().zip(EntryName::parse("a").ok());
         let first = lowest.map_or(Bound::Unbounded, |(namespace, name)| Bound::Included((after, namespace, name)));
-        let ended = self.indexes().entry_ends.range((first, Bound::Unbounded)).take_while(move |(at, _, _)| *at <= now);
-        ended.filter_map(|(_, namespace, name)| self.entry(namespace, name).map(|entry| (namespace, name, entry)))
+        let expired =
+            self.indexes().entry_expiries.range((first, Bound::Unbounded)).take_while(move |(at, _, _)| *at <= now);
+        expired.filter_map(|(_, namespace, name)| self.entry(namespace, name).map(|entry| (namespace, name, entry)))
     }
 
-    /// Where an agent may deliver identities; nothing but the cluster when that is everywhere.
-    pub(super) fn delivers_within(&self, agent: &AgentName) -> Vec<Scope> {
+    /// Returns the scopes in which an agent may deliver identities. A cluster-wide grant yields only `Scope::Cluster`.
+    pub(super) fn delivery_scopes(&self, agent: &AgentName) -> Vec<Scope> {
         let principal = Principal::Agent(agent.clone());
         let bindings = self.bindings_of(&principal).filter(|binding| binding.role == Role::Deliverer);
         let scopes: Vec<Scope> = bindings.map(|binding| binding.scope.clone()).collect();

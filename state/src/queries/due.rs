@@ -1,56 +1,58 @@
-//! What ought to happen by now. Only questions: whoever leads proposes the answer as an ordinary command, and a repeat of
-//! it is refused by `apply`.
+//! Queries for work that is due. The leader proposes each result as an ordinary command, and `apply` refuses
+//! duplicates.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use ca::cycle::{Due, Holder, Knowledge, check_activation, check_holder, is_awaited, what_is_due};
+use ca::rotation::{DueAction, RotationContext, SvidHolder, check_activation, check_holder, due_actions, is_awaited};
 use ca::{Authority, Step};
 use kms::RotationCause;
 use types::limits::{
-    AGENT_ANSWERS_WITHIN, AGENT_SILENT_MAX, BUNDLE_REFRESH_HINT, EXPIRED_ENTRY_KEPT, SVID_TTL_DEFAULT, SVID_TTL_MAX,
+    AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, BUNDLE_REFRESH_HINT, EXPIRED_ENTRY_RETENTION, SVID_TTL_DEFAULT,
+    SVID_TTL_MAX,
 };
 use types::{AgentName, EntryName, KeyName, Millis, NamespaceName, NodeId, Refusal, Revision, SpkiHash, Time, TokenId};
 
 use crate::State;
 use crate::rows::Agent;
 
-/// A key whose next version is due.
+/// A key that is due for rotation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RotationDue<'a> {
-    /// Where.
+    /// Namespace of the key.
     pub namespace: &'a NamespaceName,
-    /// Which.
+    /// Key name.
     pub name: &'a KeyName,
-    /// Its row: `primary` is what to expect, `next_version()` what to wrap for.
+    /// The key's row. `primary` is the version to expect, and `next_version()` the version to wrap new material for.
     pub key: &'a kms::Key,
-    /// By time, or by how much its primary version was used.
+    /// Whether the schedule or usage triggers the rotation.
     pub cause: RotationCause,
 }
 
-/// When a key rotates next by itself.
+/// A forecast of a key's next automatic rotation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RotationForecast {
-    /// By what comes first; in the past when it is overdue, none when that hangs on a use whose pace is not known yet.
+    /// Time of the earliest trigger, which is in the past if the rotation is overdue. `None` if it depends on a usage
+    /// rate that is not known yet.
     pub time: Option<Time>,
-    /// By time, or by how much its primary version was used.
+    /// Whether the schedule or usage triggers the rotation.
     pub cause: RotationCause,
-    /// A guess, from how much it was used so far.
+    /// Whether `time` is extrapolated from usage so far.
     pub estimated: bool,
-    /// Why it does not rotate then, in words.
-    pub waits_for: Option<String>,
+    /// Describes what blocks the rotation, if anything.
+    pub blocked_by: Option<String>,
 }
 
-/// Something whose waiting period is over.
+/// A scheduled destruction whose waiting period has elapsed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DestructionDue<'a> {
     /// A key, or one version of it.
     Key {
-        /// Where.
+        /// Namespace of the key.
         namespace: &'a NamespaceName,
-        /// Which.
+        /// Key name.
         name: &'a KeyName,
-        /// None: the key as a whole.
+        /// The version, or `None` for the whole key.
         version: Option<u32>,
     },
     /// A namespace.
@@ -58,30 +60,31 @@ pub enum DestructionDue<'a> {
 }
 
 impl State {
-    /// The keys that are to be rotated by now, in turn one that was used for long enough and one by schedule, of these the longest overdue
-    /// first and none while time is held.
+    /// Returns the keys that are due for rotation, alternating between usage-based and scheduled rotations. Scheduled
+    /// rotations come most overdue first, and are omitted during a pending clock jump.
     pub fn rotations_due(&self, now: Time) -> impl Iterator<Item = RotationDue<'_>> {
-        let held = self.time_held().is_some();
-        // What is quarantined or closed is as if disabled: it is due when it is released or restored.
-        let open = |namespace: &NamespaceName| self.check_open(namespace).is_ok();
-        let used_up = self.indexes().used_up.iter().filter(move |(namespace, _)| open(namespace));
-        let used_up = used_up.flat_map(|(namespace, keys)| keys.iter().map(move |name| (namespace, name)));
-        let by_time = (!held).then(|| self.schedules_due(now)).into_iter().flatten();
-        let by_count = used_up.map(|place| (place, RotationCause::Count));
-        let by_time = by_time.map(|place| (place, RotationCause::Schedule));
-        taking_turns(by_count, by_time).filter_map(|((namespace, name), cause)| {
+        let jump_pending = self.pending_clock_jump().is_some();
+        // Keys in a quarantined or closed namespace are treated as disabled until it is released or restored.
+        let is_usable = |namespace: &NamespaceName| self.check_usable(namespace).is_ok();
+        let usage_due = self.indexes().usage_rotations.iter().filter(move |(namespace, _)| is_usable(namespace));
+        let usage_due = usage_due.flat_map(|(namespace, keys)| keys.iter().map(move |name| (namespace, name)));
+        let by_time = (!jump_pending).then(|| self.scheduled_rotations_due(now)).into_iter().flatten();
+        let by_count = usage_due.map(|key_path| (key_path, RotationCause::Count));
+        let by_time = by_time.map(|key_path| (key_path, RotationCause::Schedule));
+        interleave(by_count, by_time).filter_map(|((namespace, name), cause)| {
             let key = self.key(namespace, name)?;
-            // Due for both reasons, it is rotated once.
-            let counted = cause == RotationCause::Schedule && key.is_used_up(self.usage(&key.id, key.primary));
-            (!counted).then_some(RotationDue { namespace, name, key, cause })
+            // A key that is due for both reasons is rotated only once.
+            let due_by_usage =
+                cause == RotationCause::Schedule && key.is_usage_rotation_due(self.usage(&key.id, key.primary));
+            (!due_by_usage).then_some(RotationDue { namespace, name, key, cause })
         })
     }
 
-    /// The keys whose schedules are due, the longest overdue first. However many they are, the first come at once: the next one of each
-    /// namespace is looked at, not all of them.
-    fn schedules_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &KeyName)> {
-        let open = self.indexes().rotations.iter().filter(|(namespace, _)| self.check_open(namespace).is_ok());
-        let mut queues: Vec<_> = open.map(|(namespace, keys)| (namespace, keys.iter())).collect();
+    /// Returns the keys whose scheduled rotation is due, most overdue first. The per-namespace queues are merged
+    /// lazily, so the first results are cheap however many keys are due.
+    fn scheduled_rotations_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &KeyName)> {
+        let usable = self.indexes().rotations.iter().filter(|(namespace, _)| self.check_usable(namespace).is_ok());
+        let mut queues: Vec<_> = usable.map(|(namespace, keys)| (namespace, keys.iter())).collect();
         let heads =
             queues.iter_mut().enumerate().filter_map(|(queue, (_, keys))| keys.next().map(|next| (next, queue)));
         let mut heads: BinaryHeap<_> = heads.map(Reverse).collect();
@@ -93,205 +96,231 @@ impl State {
         })
     }
 
-    /// When a key rotates next by itself; none when it does not.
+    /// Forecasts a key's next automatic rotation. Returns `None` if the key does not rotate automatically.
     #[must_use]
     pub fn rotation_forecast(&self, namespace: &NamespaceName, key: &kms::Key) -> Option<RotationForecast> {
-        let (now, used) = (self.time(), self.usage(&key.id, key.primary));
-        let counted = !key.usage.rotate_after.is_none() || key.is_spent(key.primary);
-        if key.destroyed.is_some() || self.check_not_destroyed(namespace).is_err() || !counted && key.rotation.is_none()
+        let (now, usage) = (self.time(), self.usage(&key.id, key.primary));
+        let rotates_by_usage = !key.usage.rotate_after.is_unlimited() || key.is_exhausted_by_restore(key.primary);
+        if key.destroyed.is_some()
+            || self.check_not_destroyed(namespace).is_err()
+            || !rotates_by_usage && key.rotation.is_none()
         {
             return None;
         }
         let nodes = self.node_table().len() as u64;
         let by_schedule = key.rotation.map(|rotation| rotation.next_due);
-        let by_count = match used {
-            _ if key.is_spent(key.primary) => Some(now),
-            Some(used) => {
-                let bounds = [&key.usage.rotate_after, &key.usage.ceiling];
-                bounds.into_iter().filter_map(|bound| used.reaches(bound, nodes, now)).min()
+        let by_count = match usage {
+            _ if key.is_exhausted_by_restore(key.primary) => Some(now),
+            Some(usage) => {
+                let limits = [&key.usage.rotate_after, &key.usage.usage_limit];
+                limits.into_iter().filter_map(|limit| usage.forecast(limit, nodes, now)).min()
             }
             None => None,
         };
-        // What is due by use goes first, for held time holds up schedules only.
-        let sooner = by_count.is_some_and(|count| by_schedule.is_none_or(|schedule| count <= schedule));
+        // Usage wins a tie, because a pending clock jump blocks only scheduled rotations.
+        let usage_first = by_count.is_some_and(|count| by_schedule.is_none_or(|schedule| count <= schedule));
         let (time, cause) = match by_schedule {
-            Some(schedule) if !sooner && !key.is_used_up(used) => (Some(schedule), RotationCause::Schedule),
+            Some(schedule) if !usage_first && !key.is_usage_rotation_due(usage) => {
+                (Some(schedule), RotationCause::Schedule)
+            }
             _ => (by_count, RotationCause::Count),
         };
         let estimated = cause == RotationCause::Count && time.is_some_and(|time| time > now);
-        Some(RotationForecast { time, cause, estimated, waits_for: self.rotation_waits_for(namespace, key, cause) })
+        Some(RotationForecast { time, cause, estimated, blocked_by: self.rotation_blocker(namespace, key, cause) })
     }
 
-    fn rotation_waits_for(&self, namespace: &NamespaceName, key: &kms::Key, cause: RotationCause) -> Option<String> {
-        let may = key.usable().and_then(|()| key.next_version().map(drop)).and_then(|()| self.check_open(namespace));
-        match may {
+    fn rotation_blocker(&self, namespace: &NamespaceName, key: &kms::Key, cause: RotationCause) -> Option<String> {
+        let allowed =
+            key.check_usable().and_then(|()| key.next_version().map(drop)).and_then(|()| self.check_usable(namespace));
+        match allowed {
             Err(refusal) => Some(refusal.message),
-            Ok(()) if cause == RotationCause::Schedule && self.time_held().is_some() => Some(
-                "state time has moved on too far at once: schedules wait until most clocks have agreed for a while"
+            Ok(()) if cause == RotationCause::Schedule && self.pending_clock_jump().is_some() => Some(
+                "cluster time jumped forward: scheduled rotations are paused until most nodes' clocks have agreed for a while"
                     .to_owned(),
             ),
             Ok(()) => None,
         }
     }
 
-    /// The destructions whose waiting periods are over: of keys, versions and namespaces, each the longest overdue first. None while
-    /// nobody is sure of state time.
+    /// Returns the destructions whose waiting period has elapsed: keys, then versions, then namespaces, each most
+    /// overdue first. Returns nothing while a clock jump is pending or unconfirmed.
     pub fn destructions_due(&self, now: Time) -> impl Iterator<Item = DestructionDue<'_>> {
-        let sure = self.time_held().is_none() && self.time_unconfirmed().is_none();
+        let time_is_reliable = self.pending_clock_jump().is_none() && self.unconfirmed_clock_jump().is_none();
         let indexes = self.indexes();
-        let keys = indexes.key_ends.iter().take_while(move |(due, _)| sure && *due <= now).map(|(_, id)| (id, None));
-        let versions = indexes.version_ends.iter().take_while(move |(due, _, _)| sure && *due <= now);
+        let keys = indexes
+            .key_destructions
+            .iter()
+            .take_while(move |(due, _)| time_is_reliable && *due <= now)
+            .map(|(_, id)| (id, None));
+        let versions =
+            indexes.version_destructions.iter().take_while(move |(due, _, _)| time_is_reliable && *due <= now);
         let versions = versions.map(|(_, id, number)| (id, Some(*number)));
         let keys = keys.chain(versions).filter_map(move |(id, version)| {
             let (namespace, name, key) = self.key_by_id(id)?;
-            // What is protected or quarantined since then waits for the end of that.
-            let waits = key.deletion_protection || self.quarantine(namespace).is_some();
-            // With the key as a whole its versions go, too.
-            let with_key = version.is_some() && key.scheduled.is_some_and(|scheduled| scheduled.is_due(now));
-            (!waits && !with_key).then_some(DestructionDue::Key { namespace, name, version })
+            // Deletion protection or a quarantine added since then blocks the destruction.
+            let is_blocked = key.deletion_protection || self.quarantine(namespace).is_some();
+            // Destroying the whole key also destroys its versions.
+            let with_key =
+                version.is_some() && key.scheduled_destruction.is_some_and(|scheduled| scheduled.is_due(now));
+            (!is_blocked && !with_key).then_some(DestructionDue::Key { namespace, name, version })
         });
-        let namespaces = indexes.namespace_ends.iter().take_while(move |(due, _)| sure && *due <= now);
+        let namespaces =
+            indexes.namespace_destructions.iter().take_while(move |(due, _)| time_is_reliable && *due <= now);
         let namespaces = namespaces.map(|(_, name)| name).filter(|name| {
-            // As above: a key that is protected holds all of it up.
-            indexes.keys_of(name).protected == 0 && self.quarantine(name).is_none()
+            // As above. One protected key blocks the whole namespace.
+            indexes.key_count(name).protected == 0 && self.quarantine(name).is_none()
         });
         keys.chain(namespaces.map(DestructionDue::Namespace))
     }
 
-    /// The keys of which what is left is to go: those that were destroyed by themselves, the longest ago first, then those of destroyed
-    /// namespaces. None while nobody is sure of state time.
-    pub fn keys_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &KeyName)> {
-        let sure = self.time_held().is_none() && self.time_unconfirmed().is_none();
-        let is_past = move |end: Option<(Time, Revision)>| sure && end.is_some_and(|end| self.is_past(end, now));
-        // What a member is still to erase was destroyed later than the rest: nobody walks it.
-        let keys = self.indexes().ended_keys.iter().filter_map(|(_, id)| self.key_by_id(id));
-        let keys = keys.take_while(move |(namespace, _, key)| is_past(self.end_of(namespace, key)));
+    /// Returns the keys whose tombstones are due for removal: individually destroyed keys, oldest first, then the keys
+    /// of destroyed namespaces. Returns nothing while a clock jump is pending or unconfirmed.
+    pub fn tombstones_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &KeyName)> {
+        let time_is_reliable = self.pending_clock_jump().is_none() && self.unconfirmed_clock_jump().is_none();
+        let is_removable = move |destroyed: Option<(Time, Revision)>| {
+            time_is_reliable && destroyed.is_some_and(|destroyed| self.is_tombstone_removable(destroyed, now))
+        };
+        // Stop at the first key that is not due. Keys that a node has yet to erase were destroyed later than the rest.
+        let keys = self.indexes().destroyed_keys.iter().filter_map(|(_, id)| self.key_by_id(id));
+        let keys = keys.take_while(move |(namespace, _, key)| is_removable(self.key_destruction(namespace, key)));
         let namespaces = self.indexes().key_counts.keys();
-        let namespaces = namespaces.filter(move |name| is_past(self.namespace(name).and_then(|row| row.life.end())));
+        let namespaces = namespaces
+            .filter(move |name| is_removable(self.namespace(name).and_then(|row| row.lifecycle.destruction())));
         keys.map(|(namespace, name, _)| (namespace, name)).chain(namespaces.flat_map(|name| self.keys_in(name)))
     }
 
-    /// The registrations that ended long enough ago to be removed, the longest ago first; none while time is held.
+    /// Returns the expired entries that are due for removal, oldest first. Returns nothing during a pending clock jump.
     pub fn entries_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &EntryName)> {
-        let held = self.time_held().is_some();
-        let ended = self.indexes().entry_ends.iter();
-        let due = ended.take_while(move |(expires, _, _)| !held && expires.after(EXPIRED_ENTRY_KEPT) <= now);
+        let jump_pending = self.pending_clock_jump().is_some();
+        let expiries = self.indexes().entry_expiries.iter();
+        let due =
+            expiries.take_while(move |(expires, _, _)| !jump_pending && expires.after(EXPIRED_ENTRY_RETENTION) <= now);
         due.map(|(_, namespace, name)| (namespace, name))
     }
 
-    /// The agents that have been silent for long enough to be removed, though there was something to acknowledge: it was not the cluster that
-    /// slept. None while time is held. A banned one stays; one that was evicted goes when nothing that it had can be valid.
+    /// Returns the agents that are due for removal. A silent agent is due only if it missed a bundle, which shows that
+    /// the cluster itself was running. An evicted agent is due once all its SVIDs have expired, and a banned agent
+    /// never is. Returns nothing during a pending clock jump.
     pub fn agents_due(&self, now: Time) -> impl Iterator<Item = (&AgentName, &Agent)> {
-        let held = self.time_held().is_some();
-        let told = |held: &&Authority| held.published.is_some_and(|at| at.after(AGENT_ANSWERS_WITHIN) <= now);
-        let told = self.authorities().filter(told).map(|held| held.published_sequence).max().unwrap_or(0);
+        let held = self.pending_clock_jump().is_some();
+        let announced = |held: &&Authority| held.published.is_some_and(|at| at.after(AGENT_ACK_TIMEOUT) <= now);
+        let announced = self.authorities().filter(announced).map(|held| held.published_sequence).max().unwrap_or(0);
         let is_due = move |agent: &Agent| match agent.revoked {
-            None => agent.heard.after(AGENT_SILENT_MAX) <= now && agent.acknowledged < told,
-            // What it had may have been good until then.
+            None => agent.last_seen.after(AGENT_INACTIVITY_TIMEOUT) <= now && agent.acknowledged < announced,
+            // Its SVIDs may be valid until then.
             Some(evicted) => !agent.banned && evicted.after(SVID_TTL_MAX) <= now,
         };
         self.agent_table().iter().filter(move |(_, agent)| !held && is_due(agent))
     }
 
-    /// The steps that authorities are to take by now, in the order in which to propose them.
+    /// Returns the authority lifecycle steps that are due, in the order in which to propose them.
     #[must_use]
     pub fn authority_steps_due(&self, now: Time) -> Vec<(SpkiHash, Step)> {
         let steps = self.authorities_due(now).into_iter();
-        steps.filter_map(|due| if let Due::Step(key, step) = due { Some((key, step)) } else { None }).collect()
+        steps.filter_map(|due| if let DueAction::Step(key, step) = due { Some((key, step)) } else { None }).collect()
     }
 
-    /// The members that are to make themselves an authority by now.
+    /// Returns the nodes that need to generate a new authority.
     #[must_use]
-    pub fn authorities_wanted(&self, now: Time) -> Vec<NodeId> {
-        let wanted = self.authorities_due(now).into_iter();
-        wanted.filter_map(|due| if let Due::Generate(node) = due { Some(node) } else { None }).collect()
+    pub fn nodes_needing_authority(&self, now: Time) -> Vec<NodeId> {
+        let all_due = self.authorities_due(now).into_iter();
+        all_due.filter_map(|due| if let DueAction::Generate(node) = due { Some(node) } else { None }).collect()
     }
 
-    /// Whether an agent has acknowledged every root that it must know before it is issued another SVID.
+    /// Checks that an agent has acknowledged every root that it must know before it is issued another SVID.
     ///
     /// # Errors
-    /// Which bundle it has to acknowledge.
-    pub fn check_holder(&self, agent: &AgentName, now: Time) -> Result<(), Refusal> {
+    /// Returns a refusal that names the bundle to acknowledge.
+    pub fn check_agent_bundle(&self, agent: &AgentName, now: Time) -> Result<(), Refusal> {
         let acknowledged = self.agent(agent).map_or(0, |agent| agent.acknowledged);
         check_holder(now, acknowledged, self.authorities(), self.svid_ttl_max(now))
     }
 
-    /// The largest TTL that any unexpired SVID may have.
+    /// Returns the largest TTL that any unexpired SVID may have.
     #[must_use]
     pub fn svid_ttl_max(&self, now: Time) -> Millis {
         let registered = self.indexes().svid_ttls.get_max().map_or(SVID_TTL_DEFAULT, |(ttl, _)| *ttl);
-        let lowered = self.progress().lowered_ttl.filter(|(_, until)| now < *until).map(|(ttl, _)| ttl);
+        let lowered = self.progress().previous_svid_ttl.filter(|(_, until)| now < *until).map(|(ttl, _)| ttl);
         registered.max(lowered.unwrap_or(Millis::ZERO))
     }
 
-    /// Join tokens that open nothing any more, the longest expired first; none while time is held.
+    /// Returns the expired join tokens, oldest first. Returns nothing during a pending clock jump.
     pub fn expired_tokens(&self, now: Time) -> impl Iterator<Item = TokenId> {
-        let held = self.time_held().is_some();
-        let expired = self.indexes().token_expiries.iter().take_while(move |(expires, _)| !held && *expires <= now);
+        let jump_pending = self.pending_clock_jump().is_some();
+        let expired =
+            self.indexes().token_expiries.iter().take_while(move |(expires, _)| !jump_pending && *expires <= now);
         expired.map(|(_, id)| *id)
     }
 
-    /// What a published authority waits for before it signs.
+    /// Checks that a published authority can be activated.
     ///
     /// # Errors
-    /// That.
+    /// Returns a refusal that describes what the authority is waiting for.
     pub fn check_activation(&self, authority: &Authority, now: Time) -> Result<(), Refusal> {
-        self.with_knowledge(now, |all, knowledge| check_activation(now, authority, all, knowledge))
+        self.with_rotation_inputs(now, |all, inputs| check_activation(now, authority, all, inputs))
     }
 
-    /// The agents that an authority waits for ([`ca::cycle::is_awaited`]), by name.
+    /// Returns the agents that an authority is waiting for ([`ca::cycle::is_awaited`]), ordered by name.
     #[must_use]
     pub fn awaited_agents(&self, authority: &Authority, now: Time) -> Vec<&AgentName> {
-        self.with_knowledge(now, |_, knowledge| {
+        self.with_rotation_inputs(now, |_, inputs| {
             let agents = self.agent_table().iter();
-            let awaited = agents.filter(|(_, agent)| is_awaited(&holder(agent, now), authority, now, knowledge));
+            let awaited = agents.filter(|(_, agent)| is_awaited(&to_holder(agent, now), authority, now, inputs));
             awaited.map(|(name, _)| name).collect()
         })
     }
 
-    fn authorities_due(&self, now: Time) -> Vec<Due> {
-        // A root that has left the bundle takes what it signed with it.
-        let held = self.time_held().is_some();
-        let mut due = self.with_knowledge(now, |all, knowledge| what_is_due(now, all, knowledge));
-        due.retain(|due| !(held && matches!(due, Due::Step(_, Step::Retire))));
+    fn authorities_due(&self, now: Time) -> Vec<DueAction> {
+        // Do not retire during a pending clock jump: removing a root invalidates everything it signed.
+        let jump_pending = self.pending_clock_jump().is_some();
+        let mut due = self.with_rotation_inputs(now, |all, inputs| due_actions(now, all, inputs));
+        due.retain(|due| !(jump_pending && matches!(due, DueAction::Step(_, Step::Retire))));
         due
     }
 
-    fn with_knowledge<T>(&self, now: Time, ask: impl FnOnce(&[Authority], Knowledge<'_>) -> T) -> T {
+    fn with_rotation_inputs<T>(&self, now: Time, f: impl FnOnce(&[Authority], RotationContext<'_>) -> T) -> T {
         let authorities: Vec<_> = self.authorities().cloned().collect();
-        let (voters, holders) = (self.voters(), self.holders(now));
+        let (voters, svid_holders) = (self.voters(), self.svid_holders(now));
         // Federation can be one-way: another trust domain may poll our endpoint although we follow none.
         let serves_bundle = self.nodes().any(|(id, _)| self.report(id).is_some_and(|report| report.serves_bundle));
-        let others_ask =
+        let federation_delay =
             if serves_bundle || self.federations().next().is_some() { BUNDLE_REFRESH_HINT } else { Millis::ZERO };
         let svid_ttl_max = self.svid_ttl_max(now);
-        ask(&authorities, Knowledge { voters: &voters, holders: &holders, svid_ttl_max, others_ask })
+        f(
+            &authorities,
+            RotationContext {
+                voters: &voters,
+                holders: &svid_holders,
+                svid_ttl_max,
+                federation_refresh_interval: federation_delay,
+            },
+        )
     }
 
-    /// Every agent that may hold an unexpired SVID. Issuance leaves no trace in state, so an agent in good standing always
-    /// may; after its end, for as long as the longest SVID lasts.
-    fn holders(&self, now: Time) -> Vec<Holder> {
-        let holders = self.agent_table().iter().map(|(_, agent)| holder(agent, now));
-        holders.filter(|holder| now < holder.live_until).collect()
+    /// Returns every agent that may hold an unexpired SVID. Issuance is not recorded in the state, so this includes all
+    /// valid agents, and evicted or expired agents for the maximum SVID lifetime.
+    fn svid_holders(&self, now: Time) -> Vec<SvidHolder> {
+        let svid_holders = self.agent_table().iter().map(|(_, agent)| to_holder(agent, now));
+        svid_holders.filter(|candidate| now < candidate.svids_expire).collect()
     }
 }
 
-fn holder(agent: &Agent, now: Time) -> Holder {
+fn to_holder(agent: &Agent, now: Time) -> SvidHolder {
     let live_until = match agent.revoked {
-        // What it holds is believed by no node, and it can acknowledge nothing.
+        // All nodes reject a banned agent's SVIDs, and it can no longer acknowledge bundles.
         Some(at) if agent.banned => at,
         Some(at) => at.after(SVID_TTL_MAX),
         None if agent.expires <= now => agent.expires.after(SVID_TTL_MAX),
         None => Time::NEVER,
     };
-    Holder { acknowledged: agent.acknowledged, replaced: agent.replaced, live_until }
+    SvidHolder { acknowledged: agent.acknowledged, replaced: agent.tainted_replaced, svids_expire: live_until }
 }
 
-/// One of each in turn, so that neither waits for the end of the other.
-fn taking_turns<T>(mut one: impl Iterator<Item = T>, mut other: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
-    let mut turn = false;
+/// Alternates between two iterators, so that neither starves the other.
+fn interleave<T>(mut first: impl Iterator<Item = T>, mut second: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let mut take_first = false;
     std::iter::from_fn(move || {
-        turn = !turn;
-        if turn { one.next().or_else(|| other.next()) } else { other.next().or_else(|| one.next()) }
+        take_first = !take_first;
+        if take_first { first.next().or_else(|| second.next()) } else { second.next().or_else(|| first.next()) }
     })
 }

@@ -1,28 +1,28 @@
-//! Lists, a page at a time.
+//! Pagination of lists.
 
-/// A part of a list, and where the next part begins.
+/// One page of a list, with the cursor for the next page.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page<T, K> {
     /// The items, in order.
     pub items: Vec<T>,
-    /// The last item's key when more follow: the next page comes after it.
+    /// Key of the last item, if more items follow. The next page starts after it.
     pub next: Option<K>,
 }
 
 impl<T, K> Page<T, K> {
-    /// The same with each item turned into something else.
+    /// Applies `f` to each item, keeping the cursor.
     #[must_use]
-    pub fn map<U>(self, turn: impl FnMut(T) -> U) -> Page<U, K> {
-        Page { items: self.items.into_iter().map(turn).collect(), next: self.next }
+    pub fn map<U>(self, f: impl FnMut(T) -> U) -> Page<U, K> {
+        Page { items: self.items.into_iter().map(f).collect(), next: self.next }
     }
 }
 
-/// Takes up to `size` items, at least one; `key` names an item.
+/// Collects a page of up to `size` items, treating a size of zero as one. `key` returns an item's cursor.
 pub(crate) fn page<T, K>(items: impl Iterator<Item = T>, size: usize, key: impl Fn(&T) -> K) -> Page<T, K> {
     let mut items = items.fuse();
-    let taken: Vec<T> = items.by_ref().take(size.max(1)).collect();
-    let next = if items.next().is_some() { taken.last().map(key) } else { None };
-    Page { items: taken, next }
+    let page_items: Vec<T> = items.by_ref().take(size.max(1)).collect();
+    let next = if items.next().is_some() { page_items.last().map(key) } else { None };
+    Page { items: page_items, next }
 }
 
 #[cfg(test)]
@@ -30,11 +30,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_end_where_the_list_does() {
-        let of = |n: u32, size| page(0..n, size, |n| *n);
-        assert_eq!(of(0, 2), Page { items: vec![], next: None });
-        assert_eq!(of(2, 2), Page { items: vec![0, 1], next: None });
-        assert_eq!(of(3, 2), Page { items: vec![0, 1], next: Some(1) });
-        assert_eq!(of(3, 0), Page { items: vec![0], next: Some(0) });
+    fn last_page_has_no_cursor() {
+        let page_of = |n: u32, size| page(0..n, size, |n| *n);
+        assert_eq!(page_of(0, 2), Page { items: vec![], next: None });
+        assert_eq!(page_of(2, 2), Page { items: vec![0, 1], next: None });
+        assert_eq!(page_of(3, 2), Page { items: vec![0, 1], next: Some(1) });
+        assert_eq!(page_of(3, 0), Page { items: vec![0], next: Some(0) });
     }
 }

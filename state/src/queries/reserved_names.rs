@@ -15,7 +15,7 @@ impl State {
         let addresses = self.nodes().flat_map(|(_, node)| [&node.info.api_address, &node.info.peer_address]);
         let hosts = addresses.filter_map(|address| address.rsplit_once(':')).map(|(host, _port)| host);
         let extra = self.api_tls().into_iter().flat_map(|tls| &tls.names).map(String::as_str);
-        hosts.chain(extra).chain([ca::SPIFFE_SERVER_NAME]).any(|host| names_host(name, host))
+        hosts.chain(extra).chain([ca::SPIFFE_SERVER_NAME]).any(|host| matches_host(name, host))
     }
 
     /// Refuses the first reserved name among `names`.
@@ -30,7 +30,7 @@ impl State {
 }
 
 /// Whether a certificate for `name` would be valid for `host`. A node on loopback also answers as `localhost`.
-fn names_host(name: &str, host: &str) -> bool {
+fn matches_host(name: &str, host: &str) -> bool {
     let address = |text: &str| text.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
     match address(host) {
         Some(host) => address(name) == Some(host) || (host.is_loopback() && name.eq_ignore_ascii_case("localhost")),

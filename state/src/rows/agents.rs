@@ -1,18 +1,18 @@
-//! Workload agents, and what lets strangers become one.
+//! Rows for workload agents and attestors.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use types::{AttestorName, Revision, SpkiHash, Time};
 
-/// What lets strangers become agents.
+/// An attestor, which admits agents without a join token.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Attestor {
-    /// Whom it believes, and whom it makes of them.
+    /// The configuration: which evidence is trusted, and how it maps to agent names.
     pub attestor: ca::Attestor,
-    /// When it was last set.
-    pub set: Time,
-    /// The entry that did it.
+    /// When the attestor was last set.
+    pub updated: Time,
+    /// The entry that last set the attestor.
     pub revision: Revision,
     /// Why the last fetch of the issuer's keys failed, if it did.
     pub fetch_error: Option<String>,
@@ -21,33 +21,33 @@ pub struct Attestor {
 /// How an agent joined without a join token.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Admission {
-    /// By which attestor.
-    pub by: AttestorName,
-    /// What its variables stand for.
+    /// The attestor that admitted the agent.
+    pub attestor: AttestorName,
+    /// Values of the attestor's template variables.
     pub values: BTreeMap<String, String>,
 }
 
 /// A workload agent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Agent {
-    /// How it is recognised.
+    /// SHA-256 of the agent's public key.
     pub spki: SpkiHash,
     /// When this key was enrolled.
     pub enrolled: Time,
-    /// The enrolment ends at this state time.
+    /// Cluster time at which the enrollment expires.
     pub expires: Time,
-    /// From when on it is recognised no more.
+    /// When the agent was evicted or banned.
     pub revoked: Option<Time>,
-    /// Its name stays shut out. Otherwise it may join anew.
+    /// Whether the agent's name is blocked permanently. An agent that was only evicted may rejoin.
     pub banned: bool,
-    /// The bundle sequence that it has pushed to every attached stream.
+    /// Sequence number of the latest bundle that the agent has pushed to all its subscribed streams.
     pub acknowledged: u64,
-    /// The newest one of which it has said that nothing is left which its tainted authorities had signed.
-    pub replaced: u64,
-    /// When it last said anything new of these, or was enrolled.
-    pub heard: Time,
-    /// None: by a join token.
+    /// Sequence number of the latest bundle for which the agent has replaced all SVIDs from tainted authorities.
+    pub tainted_replaced: u64,
+    /// When the agent last advanced either sequence number, or enrolled.
+    pub last_seen: Time,
+    /// How the agent was attested, or `None` if it used a join token.
     pub admission: Option<Admission>,
-    /// The entry that last changed its status; acknowledgements do not count.
+    /// The entry that last changed the agent's status. Acknowledgments do not count.
     pub revision: Revision,
 }

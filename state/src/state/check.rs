@@ -1,136 +1,141 @@
-//! What must hold of every state, checked from the rows alone. Too slow for every entry; the simulation, and whoever
-//! suspects a state, ask for it.
+//! Consistency checks that use only the rows. They are too slow to run on every entry, and are meant for the simulation
+//! and for debugging.
 
 use super::{Indexes, State, write_rows};
-use crate::sum::RowSum;
+use crate::row_sum::RowSum;
 use crate::table::TableId;
 
 impl State {
-    /// Recomputes the hash and every index from the rows.
+    /// Recomputes the hash and every index from the rows, and compares them with the stored ones.
     ///
     /// # Errors
-    /// What differs, in words for the log.
+    /// Returns a description of the first mismatch.
     pub fn check(&self) -> Result<(), String> {
         let recomputed = [
-            (TableId::Cluster, self.cluster.recomputed()),
-            (TableId::Namespaces, self.namespaces.recomputed()),
-            (TableId::Operators, self.operators.recomputed()),
-            (TableId::Bindings, self.bindings.recomputed()),
-            (TableId::Agents, self.agents.recomputed()),
-            (TableId::Nodes, self.nodes.recomputed()),
-            (TableId::Reports, self.reports.recomputed()),
-            (TableId::Tokens, self.tokens.recomputed()),
-            (TableId::Spent, self.spent.recomputed()),
-            (TableId::Keys, self.keys.recomputed()),
-            (TableId::Versions, self.versions.recomputed()),
-            (TableId::Entries, self.entries.recomputed()),
-            (TableId::Authorities, self.authorities.recomputed()),
-            (TableId::Requests, self.requests.recomputed()),
-            (TableId::Horizons, self.horizons.recomputed()),
-            (TableId::Version, self.version.recomputed()),
-            (TableId::Settings, self.settings.recomputed()),
-            (TableId::Quarantines, self.quarantines.recomputed()),
-            (TableId::Destructions, self.destructions.recomputed()),
-            (TableId::Erasures, self.erasures.recomputed()),
-            (TableId::Departed, self.departed.recomputed()),
-            (TableId::RootKeys, self.root_keys.recomputed()),
-            (TableId::Withdrawals, self.withdrawals.recomputed()),
-            (TableId::Lives, self.lives.recomputed()),
-            (TableId::Recoveries, self.recoveries.recomputed()),
-            (TableId::PeerUnseal, self.peer_unseal.recomputed()),
-            (TableId::Aliases, self.aliases.recomputed()),
-            (TableId::Usages, self.usages.recomputed()),
-            (TableId::Activities, self.activities.recomputed()),
-            (TableId::Counted, self.counted.recomputed()),
-            (TableId::Known, self.known.recomputed()),
-            (TableId::Approvals, self.approvals.recomputed()),
-            (TableId::ApprovalRules, self.approval_rules.recomputed()),
-            (TableId::Attestors, self.attestors.recomputed()),
-            (TableId::Distrusted, self.distrusted.recomputed()),
-            (TableId::Federations, self.federations.recomputed()),
-            (TableId::LastUses, self.last_uses.recomputed()),
-            (TableId::ApiTls, self.api_tls.recomputed()),
+            (TableId::Cluster, self.cluster.recompute_sum()),
+            (TableId::Namespaces, self.namespaces.recompute_sum()),
+            (TableId::Operators, self.operators.recompute_sum()),
+            (TableId::Bindings, self.bindings.recompute_sum()),
+            (TableId::Agents, self.agents.recompute_sum()),
+            (TableId::Nodes, self.nodes.recompute_sum()),
+            (TableId::Reports, self.reports.recompute_sum()),
+            (TableId::Tokens, self.tokens.recompute_sum()),
+            (TableId::RevokedSpkis, self.revoked_spkis.recompute_sum()),
+            (TableId::Keys, self.keys.recompute_sum()),
+            (TableId::Versions, self.versions.recompute_sum()),
+            (TableId::Entries, self.entries.recompute_sum()),
+            (TableId::Authorities, self.authorities.recompute_sum()),
+            (TableId::IdempotencyRecords, self.idempotency_records.recompute_sum()),
+            (TableId::Horizons, self.horizons.recompute_sum()),
+            (TableId::Version, self.version.recompute_sum()),
+            (TableId::Settings, self.settings.recompute_sum()),
+            (TableId::Quarantines, self.quarantines.recompute_sum()),
+            (TableId::Destructions, self.destructions.recompute_sum()),
+            (TableId::Erasures, self.erasures.recompute_sum()),
+            (TableId::RemovedNodes, self.removed_nodes.recompute_sum()),
+            (TableId::RootKeys, self.root_keys.recompute_sum()),
+            (TableId::JournalRows, self.journal_rows.recompute_sum()),
+            (TableId::GenerationHistory, self.generation_history.recompute_sum()),
+            (TableId::Recoveries, self.recoveries.recompute_sum()),
+            (TableId::PeerUnseal, self.peer_unseal.recompute_sum()),
+            (TableId::Aliases, self.aliases.recompute_sum()),
+            (TableId::Usages, self.usages.recompute_sum()),
+            (TableId::Activities, self.activities.recompute_sum()),
+            (TableId::ActivityCursors, self.activity_cursors.recompute_sum()),
+            (TableId::ActivityCoverage, self.activity_coverage.recompute_sum()),
+            (TableId::Approvals, self.approvals.recompute_sum()),
+            (TableId::ApprovalRules, self.approval_rules.recompute_sum()),
+            (TableId::Attestors, self.attestors.recompute_sum()),
+            (TableId::Revocations, self.revocations.recompute_sum()),
+            (TableId::Federations, self.federations.recompute_sum()),
+            (TableId::LastUses, self.last_uses.recompute_sum()),
+            (TableId::ApiTls, self.api_tls.recompute_sum()),
         ];
-        for (kept, fresh) in self.sums().into_iter().zip(recomputed) {
-            if kept != fresh {
-                return Err(format!("the hash of table {:?} is {:?}, its rows give {:?}", kept.0, kept.1, fresh.1));
+        for (stored, actual) in self.sums().into_iter().zip(recomputed) {
+            if stored != actual {
+                return Err(format!(
+                    "hash mismatch in table {:?}: stored {:?}, recomputed {:?}",
+                    stored.0, stored.1, actual.1
+                ));
             }
         }
-        if self.with_progress(recomputed) != self.with_progress(self.sums()) {
-            return Err("the hash over all tables does not follow from theirs".to_owned());
+        if self.total_sum(recomputed) != self.total_sum(self.sums()) {
+            return Err("the state hash does not match the table hashes".to_owned());
         }
         self.check_indexes()
     }
 
-    /// Builds the state again row by row, as a snapshot's reader does, and compares.
+    /// Rebuilds the state row by row, as the snapshot reader does, and compares the indexes.
     fn check_indexes(&self) -> Result<(), String> {
-        let mut again = Self::new();
-        write_rows(self, &mut |row: &[u8]| again.read_row(row)).map_err(|error| error.to_string())?;
+        let mut rebuilt = Self::new();
+        write_rows(self, &mut |row: &[u8]| rebuilt.read_row(row)).map_err(|error| error.to_string())?;
         let Indexes {
             spkis,
             key_ids,
             rotations,
-            used_up,
+            usage_rotations,
             usage_levels,
-            key_ends,
-            ended_keys,
-            version_ends,
-            ending_versions,
+            key_destructions,
+            destroyed_keys,
+            version_destructions,
+            version_destructions_by_key,
             later_versions,
             receipts,
-            namespace_ends,
+            namespace_destructions,
             key_counts,
             entry_counts,
             alias_counts,
             token_expiries,
             entries_by_parent,
             deliverers,
-            entry_ends,
+            entry_expiries,
             svid_ttls,
-            shares,
+            request_shares,
             horizons,
         } = &self.indexes;
-        let fresh = &again.indexes;
-        let differing = [
-            ("spkis", *spkis == fresh.spkis),
-            ("key_ids", *key_ids == fresh.key_ids),
-            ("rotations", *rotations == fresh.rotations),
-            ("used_up", *used_up == fresh.used_up),
-            ("usage_levels", *usage_levels == fresh.usage_levels),
-            ("key_ends", *key_ends == fresh.key_ends),
-            ("ended_keys", *ended_keys == fresh.ended_keys),
-            ("version_ends", *version_ends == fresh.version_ends),
-            ("ending_versions", *ending_versions == fresh.ending_versions),
-            ("later_versions", *later_versions == fresh.later_versions),
-            ("receipts", *receipts == fresh.receipts),
-            ("namespace_ends", *namespace_ends == fresh.namespace_ends),
-            ("key_counts", *key_counts == fresh.key_counts),
-            ("entry_counts", *entry_counts == fresh.entry_counts),
-            ("alias_counts", *alias_counts == fresh.alias_counts),
-            ("token_expiries", *token_expiries == fresh.token_expiries),
-            ("entries_by_parent", *entries_by_parent == fresh.entries_by_parent),
-            ("deliverers", *deliverers == fresh.deliverers),
-            ("entry_ends", *entry_ends == fresh.entry_ends),
-            ("svid_ttls", *svid_ttls == fresh.svid_ttls),
-            ("shares", *shares == fresh.shares),
-            ("horizons", *horizons == fresh.horizons),
+        let expected = &rebuilt.indexes;
+        let comparisons = [
+            ("spkis", *spkis == expected.spkis),
+            ("key_ids", *key_ids == expected.key_ids),
+            ("rotations", *rotations == expected.rotations),
+            ("used_up", *usage_rotations == expected.usage_rotations),
+            ("usage_levels", *usage_levels == expected.usage_levels),
+            ("key_ends", *key_destructions == expected.key_destructions),
+            ("ended_keys", *destroyed_keys == expected.destroyed_keys),
+            ("version_ends", *version_destructions == expected.version_destructions),
+            ("ending_versions", *version_destructions_by_key == expected.version_destructions_by_key),
+            ("later_versions", *later_versions == expected.later_versions),
+            ("receipts", *receipts == expected.receipts),
+            ("namespace_ends", *namespace_destructions == expected.namespace_destructions),
+            ("key_counts", *key_counts == expected.key_counts),
+            ("entry_counts", *entry_counts == expected.entry_counts),
+            ("alias_counts", *alias_counts == expected.alias_counts),
+            ("token_expiries", *token_expiries == expected.token_expiries),
+            ("entries_by_parent", *entries_by_parent == expected.entries_by_parent),
+            ("deliverers", *deliverers == expected.deliverers),
+            ("entry_ends", *entry_expiries == expected.entry_expiries),
+            ("svid_ttls", *svid_ttls == expected.svid_ttls),
+            ("shares", *request_shares == expected.request_shares),
+            ("horizons", *horizons == expected.horizons),
         ];
-        match differing.iter().find(|(_, same)| !same) {
-            Some((name, _)) => Err(format!("the index {name} does not follow from its table")),
-            None if again.hash() != self.hash() => Err("rows that were written and read have another hash".to_owned()),
+        match comparisons.iter().find(|(_, same)| !same) {
+            Some((name, _)) => Err(format!("index {name} does not match its table")),
+            None if rebuilt.hash() != self.hash() => {
+                Err("the state hash changed after encoding and decoding all rows".to_owned())
+            }
             None => Ok(()),
         }
     }
 
-    /// The hash from the rows alone: what an index of the kept sums must give.
+    /// Recomputes the state hash from the rows. The result must equal [`State::hash`].
     #[must_use]
     pub fn recomputed_hash(&self) -> [u8; 32] {
         let mut sum = RowSum::default();
-        let counted: Result<(), std::convert::Infallible> = write_rows(self, &mut |row: &[u8]| {
-            sum.merge(&RowSum::of_encoded(row));
+        let result: Result<(), std::convert::Infallible> = write_rows(self, &mut |row: &[u8]| {
+            sum.merge(&RowSum::from_encoded(row));
             Ok(())
         });
-        debug_assert!(counted.is_ok());
+        debug_assert!(result.is_ok());
         sum.to_bytes()
     }
 }

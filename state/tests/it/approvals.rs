@@ -1,15 +1,15 @@
-//! What one admin alone may not do: counted in the entry that does it, by the signatures of others.
-#![expect(clippy::expect_used, reason = "a test: what cannot be built should stop it")]
+//! Tests of multi-admin approval. The signatures of other admins are counted when the guarded command is applied.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use std::collections::BTreeMap;
 
 use crypto::sign::P256Signer;
 use state::rows::QuarantineReason;
-use state::{Command, JoinKind, NamespaceSettings, NodeInfo, Proposal, Reply, RequestKey};
-use types::approvals::{Guarded, change_bytes, signed_bytes};
+use state::{Command, IdempotencyKey, JoinKind, NamespaceSettings, NodeInfo, Proposal, Reply};
+use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
 use types::limits::{
-    APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_OF_ONE_MAX, OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN,
-    ROTATION_FLOOR_MIN,
+    APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_PER_OPERATOR_MAX, OPERATOR_SUSPENSION,
+    OPERATOR_SUSPENSION_COOLDOWN, ROTATION_PERIOD_MIN,
 };
 use types::{
     Action, Binding, Millis, NamespaceName, OperatorName, Principal, Reason, Refusal, Revision, Role, Scope, SpkiHash,
@@ -18,87 +18,92 @@ use types::{
 
 use crate::common::{Cluster, proposal, request_id, root};
 
-fn named(name: &str) -> OperatorName {
-    OperatorName::parse(name).expect("a name")
+fn operator_name(name: &str) -> OperatorName {
+    OperatorName::parse(name).expect("valid name")
 }
 
-/// Two admins beside the first one, with real keys.
-struct Admins {
+/// A cluster with two additional admins, `alice` and `bob`, who have real signing keys.
+struct ApprovalFixture {
     cluster: Cluster,
     signers: BTreeMap<&'static str, P256Signer>,
 }
 
-impl Admins {
-    /// So many others have to agree to whatever there is.
-    fn with_rules(count: u32) -> Self {
-        Self::with(every(count))
+impl ApprovalFixture {
+    /// Requires `count` approvals for every kind of guarded operation.
+    fn with_threshold(count: u32) -> Self {
+        Self::with_rules(uniform_rules(count))
     }
 
-    fn with(required: BTreeMap<Guarded, u32>) -> Self {
-        let mut admins = Self { cluster: Cluster::formed(), signers: BTreeMap::new() };
+    fn with_rules(required: BTreeMap<ApprovalKind, u32>) -> Self {
+        let mut fixture = Self { cluster: Cluster::initialized(), signers: BTreeMap::new() };
         for name in ["alice", "bob"] {
             let signer = P256Signer::generate();
-            admins.enrol(name, &signer).expect("enrolled");
-            let (principal, scope) = (Principal::Operator(named(name)), Scope::Cluster);
-            admins.cluster.ask(Command::GrantRole(Binding { principal, role: Role::Admin, scope })).expect("granted");
-            admins.signers.insert(name, signer);
+            fixture.enroll(name, &signer).expect("enrolled");
+            let (principal, scope) = (Principal::Operator(operator_name(name)), Scope::Cluster);
+            fixture
+                .cluster
+                .execute(Command::GrantRole(Binding { principal, role: Role::Admin, scope }))
+                .expect("granted");
+            fixture.signers.insert(name, signer);
         }
-        admins.cluster.ask(Command::SetApprovalRules { required: Some(required) }).expect("set");
-        admins
+        fixture.cluster.execute(Command::SetApprovalRules { required: Some(required) }).expect("set");
+        fixture
     }
 
-    fn enrol(&mut self, name: &str, signer: &P256Signer) -> Result<Reply, Refusal> {
+    fn enroll(&mut self, name: &str, signer: &P256Signer) -> Result<Reply, Refusal> {
         let expires = self.cluster.state.time().after(Millis::from_days(30));
         let spki = ca::spki_hash(&signer.spki_der());
-        self.cluster.ask(Command::EnrolOperator { name: named(name), spki, expires })
+        self.cluster.execute(Command::EnrollOperator { name: operator_name(name), spki, expires })
     }
 
-    /// As the first operator, by a request whose bytes are those.
+    /// Proposes `command` as the first operator, with `request` as the request bytes.
     fn send(&mut self, action: Action, request: &[u8], command: Command) -> Result<Reply, Refusal> {
-        let number = u16::try_from(self.cluster.index).expect("few entries");
-        let proposal = self.decided(number, action, request, command);
-        let told = self.cluster.state.check_approved(&proposal);
+        let number = u16::try_from(self.cluster.index).expect("index fits in u16");
+        let proposal = self.build_proposal(number, action, request, command);
+        let precheck = self.cluster.state.check_approved(&proposal);
         let reply = self.cluster.propose(proposal).reply;
-        assert!(told.is_ok() || told.err() == reply.clone().err(), "what is said beforehand is what happens");
+        assert!(precheck.is_ok() || precheck.err() == reply.clone().err(), "precheck should match the result of apply");
         reply
     }
 
-    /// The same, under a request id of that number, not proposed yet.
-    fn decided(&self, number: u16, action: Action, request: &[u8], command: Command) -> Proposal {
+    /// Builds the proposal that `send` would submit, with a request ID derived from `number`.
+    fn build_proposal(&self, number: u16, action: Action, request: &[u8], command: Command) -> Proposal {
         let id = request_id(self.cluster.state.time(), number);
-        let request = Some(RequestKey { id, body: crypto::hash::sha256(&change_bytes(action, request)) });
-        let basis = Some(self.cluster.state.basis(&command, Time::NEVER));
-        Proposal { basis, request, ..proposal(root(), command) }
+        let request = Some(IdempotencyKey { id, body_hash: crypto::hash::sha256(&change_bytes(action, request)) });
+        let preconditions = Some(self.cluster.state.preconditions(&command, Time::NEVER));
+        Proposal { preconditions, request, ..proposal(root(), command) }
     }
 
-    fn ask(&mut self, action: Action, request: &[u8]) -> Revision {
-        match self.cluster.ask(Command::RequestApproval { action, request: request.to_vec() }) {
-            Ok(Reply::Approval(asked)) => asked,
+    fn request_approval(&mut self, action: Action, request: &[u8]) -> Revision {
+        match self.cluster.execute(Command::RequestApproval { action, request: request.to_vec() }) {
+            Ok(Reply::Approval(approval_id)) => approval_id,
             other => unreachable!("{other:?}"),
         }
     }
 
     fn approve(&mut self, name: &'static str, approval: Revision) -> Result<Reply, Refusal> {
-        let change = self.cluster.state.approval(approval).map_or([0; 32], |row| row.change);
+        let change = self.cluster.state.approval(approval).map_or([0; 32], |row| row.change_hash);
         let cluster = self.cluster.state.cluster().expect("formed").id;
-        let signer = self.signers.get(name).expect("an admin");
+        let signer = self.signers.get(name).expect("known admin");
         let (spki, signature) = (signer.spki_der(), signer.sign(&signed_bytes(cluster, approval, &change)));
         self.approve_as(name, Command::Approve { approval, spki, signature })
     }
 
     fn approve_as(&mut self, name: &str, command: Command) -> Result<Reply, Refusal> {
-        let basis = Some(self.cluster.state.basis(&command, Time::NEVER));
-        self.cluster.propose(Proposal { basis, ..proposal(Principal::Operator(named(name)), command) }).reply
+        let preconditions = Some(self.cluster.state.preconditions(&command, Time::NEVER));
+        self.cluster
+            .propose(Proposal { preconditions, ..proposal(Principal::Operator(operator_name(name)), command) })
+            .reply
     }
 }
 
-fn every(count: u32) -> BTreeMap<Guarded, u32> {
-    Guarded::ALL.map(|kind| (kind, count)).into()
+fn uniform_rules(count: u32) -> BTreeMap<ApprovalKind, u32> {
+    ApprovalKind::ALL.map(|kind| (kind, count)).into()
 }
 
-fn end_of(name: &str) -> Command {
+fn destroy_namespace(name: &str) -> Command {
     Command::DestroyNamespace {
-        name: NamespaceName::parse(name).expect("a name"),
+        name: NamespaceName::parse(name).expect("valid name"),
         waiting_period: None,
         urgent: false,
         force: false,
@@ -108,113 +113,131 @@ fn end_of(name: &str) -> Command {
 const DESTROY: Action = Action::DestroyNamespace;
 const EXPORT: Action = Action::ExportKeyVersion;
 
-const fn delete(approval: Revision) -> Command {
-    Command::DeleteApproval { approval, by: Action::DeleteApproval }
+const fn delete_approval(approval: Revision) -> Command {
+    Command::DeleteApproval { approval, action: Action::DeleteApproval }
 }
 
-/// What is proposed before a key leaves.
-const fn spend(approval: Revision) -> Command {
-    Command::DeleteApproval { approval, by: EXPORT }
+/// Returns the command that consumes an approval before a key is exported.
+const fn consume_for_export(approval: Revision) -> Command {
+    Command::DeleteApproval { approval, action: EXPORT }
 }
 
-fn reason(reply: Result<Reply, Refusal>) -> Option<Reason> {
+fn refusal_reason(reply: Result<Reply, Refusal>) -> Option<Reason> {
     reply.err().map(|refusal| refusal.reason)
 }
 
 #[test]
-fn it_takes_two_others_and_they_agree_to_one_change_once() {
-    let mut admins = Admins::with_rules(2);
-    let refused = admins.send(DESTROY, b"default", end_of("default"));
-    assert_eq!(reason(refused), Some(Reason::ApprovalRequired));
-    let asked = admins.ask(DESTROY, b"default");
-    assert_eq!(admins.ask(DESTROY, b"default"), asked, "nobody is asked twice");
+fn two_approvals_authorize_one_change_once() {
+    let mut fixture = ApprovalFixture::with_threshold(2);
+    let refused = fixture.send(DESTROY, b"default", destroy_namespace("default"));
+    assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired));
+    let approval_id = fixture.request_approval(DESTROY, b"default");
+    assert_eq!(
+        fixture.request_approval(DESTROY, b"default"),
+        approval_id,
+        "duplicate request should return the same approval"
+    );
 
-    admins.approve("alice", asked).expect("agrees");
-    admins.approve("alice", asked).expect("and again, which is one word");
-    let refused = admins.send(DESTROY, b"default", end_of("default")).expect_err("one is missing");
+    fixture.approve("alice", approval_id).expect("agrees");
+    fixture.approve("alice", approval_id).expect("repeated approval counts once");
+    let refused = fixture.send(DESTROY, b"default", destroy_namespace("default")).expect_err("one approval is missing");
     assert_eq!(refused.reason, Reason::ApprovalRequired);
     assert!(refused.message.contains("1 of 2"), "{refused}");
 
-    admins.approve("bob", asked).expect("agrees");
+    fixture.approve("bob", approval_id).expect("agrees");
     assert_eq!(
-        reason(admins.send(DESTROY, b"other", end_of("default"))),
+        refusal_reason(fixture.send(DESTROY, b"other", destroy_namespace("default"))),
         Some(Reason::ApprovalRequired),
-        "another request"
+        "approval does not cover a different request"
     );
-    admins.send(DESTROY, b"default", end_of("default")).expect("is carried out");
-    // Whoever was not told asks again, and asks nobody else for what is done.
-    let waits = |admins: &Admins| admins.cluster.state.approvals(None, 9, Time(0)).items.len();
-    let before = admins.cluster.state.substance_hash();
-    admins.send(DESTROY, b"default", end_of("default")).expect("it is so already");
-    assert_eq!((admins.cluster.state.substance_hash(), waits(&admins)), (before, 0), "nothing was done, nor asked");
+    fixture.send(DESTROY, b"default", destroy_namespace("default")).expect("approved change is executed");
+    // A caller that missed the response can repeat the change without a new approval.
+    let pending_count = |fixture: &ApprovalFixture| fixture.cluster.state.approvals(None, 9, Time(0)).items.len();
+    let before = fixture.cluster.state.content_hash();
+    fixture.send(DESTROY, b"default", destroy_namespace("default")).expect("change is already in effect");
+    assert_eq!(
+        (fixture.cluster.state.content_hash(), pending_count(&fixture)),
+        (before, 0),
+        "no change and no new approval request"
+    );
     let name = NamespaceName::default_namespace();
-    admins.cluster.ask(Command::RestoreNamespace { name }).expect("takes nothing away");
+    fixture.cluster.execute(Command::RestoreNamespace { name }).expect("restore needs no approval");
     assert_eq!(
-        reason(admins.send(DESTROY, b"default", end_of("default"))),
+        refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default"))),
         Some(Reason::ApprovalRequired),
-        "it was spent"
+        "approval was consumed"
     );
-    admins.cluster.state.check().expect("sound");
+    fixture.cluster.state.check().expect("valid");
 }
 
 #[test]
-fn a_request_that_came_before_others_agreed_is_carried_out_when_it_comes_again() {
-    let mut admins = Admins::with_rules(1);
-    let again = |admins: &mut Admins| {
-        let proposal = admins.decided(7, DESTROY, b"default", end_of("default"));
-        admins.cluster.propose(proposal).reply
+fn retry_succeeds_after_approval() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let submit = |fixture: &mut ApprovalFixture| {
+        let proposal = fixture.build_proposal(7, DESTROY, b"default", destroy_namespace("default"));
+        fixture.cluster.propose(proposal).reply
     };
-    assert_eq!(reason(again(&mut admins)), Some(Reason::ApprovalRequired));
-    let asked = admins.ask(DESTROY, b"default");
-    admins.approve("alice", asked).expect("agrees");
-    again(&mut admins).expect("under the same id");
+    assert_eq!(refusal_reason(submit(&mut fixture)), Some(Reason::ApprovalRequired));
+    let approval_id = fixture.request_approval(DESTROY, b"default");
+    fixture.approve("alice", approval_id).expect("agrees");
+    submit(&mut fixture).expect("retry with the same request ID");
 }
 
-/// A change of a kind of its own, and what makes room for it: at first, and again once it was made.
-struct Change {
-    kind: Guarded,
+/// A guarded change, and a function that prepares the cluster for it before each execution.
+struct GuardedChange {
+    kind: ApprovalKind,
     action: Action,
     command: Command,
-    make_room: fn(&mut Cluster),
+    prepare: fn(&mut Cluster),
 }
 
-/// Of the kinds that no other test here is about.
-fn changes() -> [Change; 5] {
-    let lower = |settings| Change {
-        kind: Guarded::Loosen,
+/// Returns changes of the kinds that no other test in this file covers.
+fn guarded_changes() -> [GuardedChange; 5] {
+    let lower = |settings| GuardedChange {
+        kind: ApprovalKind::Loosen,
         action: Action::UpdateNamespace,
         command: Command::UpdateNamespace { name: NamespaceName::default_namespace(), settings },
-        make_room: raise_floors,
+        prepare: raise_minimums,
     };
-    let usual = NamespaceSettings::default;
+    let defaults = NamespaceSettings::default;
     let release = Command::ReleaseNamespace { name: NamespaceName::default_namespace() };
-    let rekey = Command::BeginRekey { quorum: None };
+    let rotate_root = Command::RotateRootKey { quorum: None };
     [
-        lower(NamespaceSettings { rotation_floor: ROTATION_FLOOR_MIN, ..usual() }),
-        lower(NamespaceSettings { waiting_period_floor: Millis::ZERO, ..usual() }),
-        Change { kind: Guarded::Release, action: Action::ReleaseNamespace, command: release, make_room: restore },
-        Change {
-            kind: Guarded::ResetTime,
+        lower(NamespaceSettings { min_rotation_period: ROTATION_PERIOD_MIN, ..defaults() }),
+        lower(NamespaceSettings { min_waiting_period: Millis::ZERO, ..defaults() }),
+        GuardedChange {
+            kind: ApprovalKind::Release,
+            action: Action::ReleaseNamespace,
+            command: release,
+            prepare: restore_without_journal,
+        },
+        GuardedChange {
+            kind: ApprovalKind::ResetTime,
             action: Action::ResetTime,
             command: Command::ResetTime,
-            make_room: run_ahead,
+            prepare: run_clocks_ahead,
         },
-        Change { kind: Guarded::Rekey, action: Action::Rekey, command: rekey, make_room: give_up_rekey },
+        GuardedChange {
+            kind: ApprovalKind::Rekey,
+            action: Action::RotateRootKey,
+            command: rotate_root,
+            prepare: cancel_root_rotation,
+        },
     ]
 }
 
-fn raise_floors(cluster: &mut Cluster) {
+fn raise_minimums(cluster: &mut Cluster) {
     let (name, settings) = (NamespaceName::default_namespace(), NamespaceSettings::default());
-    cluster.ask(Command::UpdateNamespace { name, settings }).expect("a higher floor needs nobody");
+    cluster.execute(Command::UpdateNamespace { name, settings }).expect("raising a minimum needs no approval");
 }
 
-/// From a backup without a ledger, so that every namespace is quarantined.
-fn restore(cluster: &mut Cluster) {
-    let generation = cluster.state.generation().next().expect("a number");
-    let spki = SpkiHash([u8::try_from(generation.get()).expect("few lives"); 32]);
+/// Restores from a backup without a revocation journal, which quarantines every namespace.
+fn restore_without_journal(cluster: &mut Cluster) {
+    let generation = cluster.state.generation().next().expect("next generation");
+    let spki = SpkiHash([u8::try_from(generation.get()).expect("generation fits in u8"); 32]);
     let open = Command::OpenGeneration {
         generation,
-        backup: Some([0xbb; 32]),
+        backup_hash: Some([0xbb; 32]),
         info: NodeInfo {
             spki,
             peer_address: "a:1".to_owned(),
@@ -222,173 +245,197 @@ fn restore(cluster: &mut Cluster) {
             seals: [state::SealKind::File].into(),
         },
         compromised: false,
-        quarantine: Some(QuarantineReason::NoLedger),
-        accounted: 0,
+        quarantine: Some(QuarantineReason::NoJournal),
+        replayed_count: 0,
     };
     cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opens");
-    // Requests of that very moment may be of the lost life, and are refused.
-    cluster.reach(cluster.state.time().after(Millis(1)));
+    // Request IDs from the moment of the restore may belong to the previous generation and are refused.
+    cluster.advance_to(cluster.state.time().after(Millis(1)));
 }
 
-/// The members' clocks were half an hour ahead, and were set right.
-fn run_ahead(cluster: &mut Cluster) {
-    let right = cluster.state.time();
-    cluster.reach(right.after(Millis::from_secs(1_800)));
-    cluster.reach(right);
+/// Simulates node clocks that ran half an hour ahead and were then corrected.
+fn run_clocks_ahead(cluster: &mut Cluster) {
+    let correct_time = cluster.state.time();
+    cluster.advance_to(correct_time.after(Millis::from_secs(1_800)));
+    cluster.advance_to(correct_time);
 }
 
-fn give_up_rekey(cluster: &mut Cluster) {
+fn cancel_root_rotation(cluster: &mut Cluster) {
     if cluster.state.staged_root().is_some() {
-        cluster.ask(Command::CancelRekey).expect("needs nobody");
+        cluster.execute(Command::CancelRootKeyRotation).expect("canceling needs no approval");
     }
 }
 
 #[test]
-fn each_kind_waits_for_its_own_number_and_is_done_once_as_it_was_agreed_to() {
-    for Change { kind, action, command, make_room } in changes() {
-        let mut admins = Admins::with(Guarded::ALL.map(|other| (other, if other == kind { 2 } else { 1 })).into());
-        let waits = |admins: &mut Admins, request: &[u8], why: &str| {
-            let before = admins.cluster.state.substance_hash();
-            let refused = admins.send(action, request, command.clone());
-            assert_eq!(reason(refused), Some(Reason::ApprovalRequired), "{command:?}: {why}");
-            assert_eq!(admins.cluster.state.substance_hash(), before, "{command:?}: {why}");
+fn each_guarded_kind_uses_own_threshold() {
+    for GuardedChange { kind, action, command, prepare } in guarded_changes() {
+        let mut fixture = ApprovalFixture::with_rules(
+            ApprovalKind::ALL.map(|other| (other, if other == kind { 2 } else { 1 })).into(),
+        );
+        let assert_needs_approval = |fixture: &mut ApprovalFixture, request: &[u8], case: &str| {
+            let before = fixture.cluster.state.content_hash();
+            let refused = fixture.send(action, request, command.clone());
+            assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired), "{command:?}: {case}");
+            assert_eq!(fixture.cluster.state.content_hash(), before, "{command:?}: {case}");
         };
-        make_room(&mut admins.cluster);
-        waits(&mut admins, b"this", "nobody was asked");
-        let asked = admins.ask(action, b"this");
-        admins.approve("alice", asked).expect("agrees");
-        waits(&mut admins, b"this", "one of two has agreed");
-        admins.approve("bob", asked).expect("agrees");
-        waits(&mut admins, b"that", "they have agreed to another request");
-        admins.send(action, b"this", command.clone()).expect("is carried out");
-        assert_eq!(admins.cluster.state.approval(asked), None, "{command:?}: it was spent");
-        make_room(&mut admins.cluster);
-        waits(&mut admins, b"this", "it was done once");
-        admins.cluster.state.check().expect("sound");
+        prepare(&mut fixture.cluster);
+        assert_needs_approval(&mut fixture, b"this", "no approval was requested");
+        let approval_id = fixture.request_approval(action, b"this");
+        fixture.approve("alice", approval_id).expect("agrees");
+        assert_needs_approval(&mut fixture, b"this", "only one of two approvals");
+        fixture.approve("bob", approval_id).expect("agrees");
+        assert_needs_approval(&mut fixture, b"that", "approvals are for a different request");
+        fixture.send(action, b"this", command.clone()).expect("approved change is executed");
+        assert_eq!(fixture.cluster.state.approval(approval_id), None, "{command:?}: approval should be consumed");
+        prepare(&mut fixture.cluster);
+        assert_needs_approval(&mut fixture, b"this", "approval was already used");
+        fixture.cluster.state.check().expect("valid");
     }
 }
 
 #[test]
-fn a_word_counts_only_if_it_is_an_admins_own() {
-    let mut admins = Admins::with_rules(1);
-    let asked = admins.ask(DESTROY, b"default");
+fn approval_requires_signature_of_current_admin() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let approval_id = fixture.request_approval(DESTROY, b"default");
     let signer = P256Signer::generate();
     let (spki, signature) = (signer.spki_der(), signer.sign(b"anything"));
-    let own = Command::Approve { approval: asked, spki: spki.clone(), signature: signature.clone() };
-    assert_eq!(reason(admins.approve_as("root", own.clone())), Some(Reason::PermissionDenied), "one's own request");
-    assert_eq!(reason(admins.approve_as("alice", own)), Some(Reason::InvalidArgument), "another key");
-    let spki = admins.signers.get("alice").expect("an admin").spki_der();
-    let forged = Command::Approve { approval: asked, spki, signature };
-    assert_eq!(reason(admins.approve_as("alice", forged)), Some(Reason::InvalidSignature));
-    assert_eq!(reason(admins.approve("alice", Revision(1))), Some(Reason::NotFound));
+    let with_wrong_key = Command::Approve { approval: approval_id, spki: spki.clone(), signature: signature.clone() };
+    assert_eq!(
+        refusal_reason(fixture.approve_as("root", with_wrong_key.clone())),
+        Some(Reason::PermissionDenied),
+        "self-approval"
+    );
+    assert_eq!(refusal_reason(fixture.approve_as("alice", with_wrong_key)), Some(Reason::InvalidArgument), "wrong key");
+    let spki = fixture.signers.get("alice").expect("known admin").spki_der();
+    let forged = Command::Approve { approval: approval_id, spki, signature };
+    assert_eq!(refusal_reason(fixture.approve_as("alice", forged)), Some(Reason::InvalidSignature));
+    assert_eq!(refusal_reason(fixture.approve("alice", Revision(1))), Some(Reason::NotFound));
 
-    // Whoever was an admin then and is none now does not count.
-    admins.approve("alice", asked).expect("agrees");
-    admins.approve_as("alice", Command::RevokeOperator { name: named("alice") }).expect("admins may revoke themselves");
-    assert_eq!(reason(admins.send(DESTROY, b"default", end_of("default"))), Some(Reason::ApprovalRequired));
+    // An approval no longer counts once the approver has stopped being an admin.
+    fixture.approve("alice", approval_id).expect("agrees");
+    fixture
+        .approve_as("alice", Command::RevokeOperator { name: operator_name("alice") })
+        .expect("admins may revoke themselves");
+    assert_eq!(
+        refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default"))),
+        Some(Reason::ApprovalRequired)
+    );
 
-    // Nobody makes approvers of their own.
+    // An admin cannot create additional approvers without approval.
     let mallory = P256Signer::generate();
-    admins.enrol("mallory", &mallory).expect("an operator without a role");
-    let (principal, scope) = (Principal::Operator(named("mallory")), Scope::Cluster);
-    let grant = admins.cluster.ask(Command::GrantRole(Binding { principal, role: Role::Admin, scope }));
-    assert_eq!(reason(grant), Some(Reason::ApprovalRequired));
-    let later = admins.cluster.state.time().after(Millis::from_days(31));
-    while admins.cluster.state.time() < later {
-        let next = admins.cluster.state.time().after(Millis::from_secs(1_800));
-        admins.cluster.reach(next);
+    fixture.enroll("mallory", &mallory).expect("enroll operator without a role");
+    let (principal, scope) = (Principal::Operator(operator_name("mallory")), Scope::Cluster);
+    let grant = fixture.cluster.execute(Command::GrantRole(Binding { principal, role: Role::Admin, scope }));
+    assert_eq!(refusal_reason(grant), Some(Reason::ApprovalRequired));
+    let later = fixture.cluster.state.time().after(Millis::from_days(31));
+    while fixture.cluster.state.time() < later {
+        let next = fixture.cluster.state.time().after(Millis::from_secs(1_800));
+        fixture.cluster.advance_to(next);
     }
     assert_eq!(
-        reason(admins.enrol("bob", &P256Signer::generate())),
+        refusal_reason(fixture.enroll("bob", &P256Signer::generate())),
         Some(Reason::ApprovalRequired),
-        "an admin's name with another key"
+        "replacing an admin's key needs approval"
     );
 }
 
 #[test]
-fn no_other_power_of_one_admin_makes_another() {
-    let mut admins = Admins::with_rules(1);
-    let expires = admins.cluster.state.time().after(Millis::from_hours(1));
+fn single_admin_cannot_create_another_admin() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let expires = fixture.cluster.state.time().after(Millis::from_hours(1));
     let token = |kind| Command::CreateJoinToken {
         id: TokenId([1; 16]),
         secret_hash: [1; 32],
         kind,
         expires,
-        delivers: Vec::new(),
+        allowed_namespaces: Vec::new(),
     };
-    // A node gets the root key, and on its machine an admin is recovered.
-    assert_eq!(reason(admins.cluster.ask(token(JoinKind::Node))), Some(Reason::ApprovalRequired));
-    let agent = JoinKind::Agent(types::AgentName::parse("web-1").expect("a name"));
-    admins.cluster.ask(token(agent)).expect("an agent gets no keys");
+    // A new node receives the root key, and with it an admin could be recovered on that host.
+    assert_eq!(refusal_reason(fixture.cluster.execute(token(JoinKind::Node))), Some(Reason::ApprovalRequired));
+    let agent = JoinKind::Agent(types::AgentName::parse("web-1").expect("valid name"));
+    fixture.cluster.execute(token(agent)).expect("agent tokens need no approval");
 
-    // Others agree to a colleague, whose name then gets another key.
+    // A role grant is approved, and then the grantee's name is enrolled with a different key.
     let (carol, mallory) = (P256Signer::generate(), P256Signer::generate());
-    admins.enrol("carol", &carol).expect("enrolled");
-    let binding = Binding { principal: Principal::Operator(named("carol")), role: Role::Admin, scope: Scope::Cluster };
-    let asked = admins.ask(Action::GrantRole, b"carol");
-    admins.approve("alice", asked).expect("agrees");
-    admins.cluster.ask(Command::RevokeOperator { name: named("carol") }).expect("never waits");
-    admins.enrol("carol", &mallory).expect("a revoked name may have another key");
-    let refused = admins.send(Action::GrantRole, b"carol", Command::GrantRole(binding.clone())).expect_err("not her");
+    fixture.enroll("carol", &carol).expect("enrolled");
+    let binding =
+        Binding { principal: Principal::Operator(operator_name("carol")), role: Role::Admin, scope: Scope::Cluster };
+    let approval_id = fixture.request_approval(Action::GrantRole, b"carol");
+    fixture.approve("alice", approval_id).expect("agrees");
+    fixture
+        .cluster
+        .execute(Command::RevokeOperator { name: operator_name("carol") })
+        .expect("revocation needs no approval");
+    fixture.enroll("carol", &mallory).expect("a revoked name can be enrolled with a new key");
+    let refused = fixture
+        .send(Action::GrantRole, b"carol", Command::GrantRole(binding.clone()))
+        .expect_err("approval was for the previous key");
     assert_eq!(refused.reason, Reason::ApprovalRequired);
     assert!(refused.message.contains("was enrolled again"), "{refused}");
-    admins.cluster.ask(delete(asked)).expect("ended");
-    let asked = admins.ask(Action::GrantRole, b"carol");
-    admins.approve("bob", asked).expect("agrees to who has the name now");
-    admins.send(Action::GrantRole, b"carol", Command::GrantRole(binding)).expect("granted");
+    fixture.cluster.execute(delete_approval(approval_id)).expect("ended");
+    let approval_id = fixture.request_approval(Action::GrantRole, b"carol");
+    fixture.approve("bob", approval_id).expect("approve the current enrollment");
+    fixture.send(Action::GrantRole, b"carol", Command::GrantRole(binding)).expect("granted");
 }
 
 #[test]
-fn suspension_expires_and_repeating_it_needs_approval_until_the_cooldown_ends() {
-    let mut admins = Admins::with_rules(1);
-    let (alice, suspend) = (Principal::Operator(named("alice")), || Command::SuspendOperator { name: named("alice") });
-    let start = admins.cluster.state.time();
-    let renew = Command::RenewOperator { name: named("alice"), expires: start.after(Millis::from_days(300)) };
-    assert_eq!(reason(admins.cluster.ask(renew.clone())), Some(Reason::ApprovalRequired));
-    let asked = admins.ask(Action::RenewOperator, b"alice");
-    admins.approve("bob", asked).expect("approves");
-    admins.send(Action::RenewOperator, b"alice", renew).expect("renews");
-    admins.cluster.ask(suspend()).expect("the first suspension needs no approval");
+fn repeated_suspension_needs_approval_during_cooldown() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let (alice, suspend) =
+        (Principal::Operator(operator_name("alice")), || Command::SuspendOperator { name: operator_name("alice") });
+    let start = fixture.cluster.state.time();
+    let renew = Command::RenewOperator { name: operator_name("alice"), expires: start.after(Millis::from_days(300)) };
+    assert_eq!(refusal_reason(fixture.cluster.execute(renew.clone())), Some(Reason::ApprovalRequired));
+    let approval_id = fixture.request_approval(Action::RenewOperator, b"alice");
+    fixture.approve("bob", approval_id).expect("approves");
+    fixture.send(Action::RenewOperator, b"alice", renew).expect("renews");
+    fixture.cluster.execute(suspend()).expect("the first suspension needs no approval");
     let end = start.after(OPERATOR_SUSPENSION);
 
-    admins.cluster.reach(start.after(Millis::from_secs(1_800)));
-    admins.cluster.ask(suspend()).expect("repeating it changes nothing");
-    assert_eq!(admins.cluster.state.suspension_end(&alice, admins.cluster.state.time()), Some(end));
-    assert_eq!(admins.cluster.state.suspension_end(&alice, end), None);
+    fixture.cluster.advance_to(start.after(Millis::from_secs(1_800)));
+    fixture.cluster.execute(suspend()).expect("repeating it changes nothing");
+    assert_eq!(fixture.cluster.state.suspension_end(&alice, fixture.cluster.state.time()), Some(end));
+    assert_eq!(fixture.cluster.state.suspension_end(&alice, end), None);
 
     for (time, expected) in [(end, Some(Reason::ApprovalRequired)), (end.after(OPERATOR_SUSPENSION_COOLDOWN), None)] {
-        while admins.cluster.state.time() < time {
-            admins.cluster.reach(admins.cluster.state.time().after(Millis::from_secs(1_800)));
+        while fixture.cluster.state.time() < time {
+            fixture.cluster.advance_to(fixture.cluster.state.time().after(Millis::from_secs(1_800)));
         }
-        assert_eq!(reason(admins.cluster.ask(suspend())), expected);
+        assert_eq!(refusal_reason(fixture.cluster.execute(suspend())), expected);
     }
-    admins.cluster.state.check().expect("consistent");
+    fixture.cluster.state.check().expect("consistent");
 }
 
 #[test]
-fn letting_a_peer_unseal_a_node_needs_approval() {
-    let mut admins = Admins::with_rules(1);
-    let asked = admins.ask(Action::SetPeerUnseal, b"on");
-    admins.approve("alice", asked).expect("approves");
-    admins.send(Action::SetPeerUnseal, b"on", Command::SetPeerUnseal { on: true }).expect("turned on");
-    let refused = admins.cluster.ask(Command::ApproveUnseal { node: types::NodeId(1) });
-    assert_eq!(reason(refused), Some(Reason::ApprovalRequired));
+fn peer_unseal_grant_needs_approval() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let approval_id = fixture.request_approval(Action::SetPeerUnseal, b"on");
+    fixture.approve("alice", approval_id).expect("approves");
+    fixture.send(Action::SetPeerUnseal, b"on", Command::SetPeerUnseal { enabled: true }).expect("turn on peer unseal");
+    let refused = fixture.cluster.execute(Command::ApproveUnseal { node: types::NodeId(1) });
+    assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired));
 }
 
 #[test]
-fn a_token_for_a_node_ends_when_rules_are_set() {
-    let mut admins = Admins::with_rules(1);
-    let asked = admins.ask(Action::SetApprovalRules, b"off");
-    admins.approve("bob", asked).expect("agrees");
+fn setting_rules_invalidates_node_join_tokens() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let approval_id = fixture.request_approval(Action::SetApprovalRules, b"off");
+    fixture.approve("bob", approval_id).expect("agrees");
     let rules = |required| Command::SetApprovalRules { required };
-    admins.send(Action::SetApprovalRules, b"off", rules(None)).expect("off");
-    let expires = admins.cluster.state.time().after(Millis::from_hours(1));
+    fixture.send(Action::SetApprovalRules, b"off", rules(None)).expect("off");
+    let expires = fixture.cluster.state.time().after(Millis::from_hours(1));
     let (id, secret_hash) = (TokenId([1; 16]), [1; 32]);
-    admins
+    fixture
         .cluster
-        .ask(Command::CreateJoinToken { id, secret_hash, kind: JoinKind::Node, expires, delivers: Vec::new() })
-        .expect("made");
-    admins.cluster.ask(rules(Some(every(1)))).expect("set");
+        .execute(Command::CreateJoinToken {
+            id,
+            secret_hash,
+            kind: JoinKind::Node,
+            expires,
+            allowed_namespaces: Vec::new(),
+        })
+        .expect("created");
+    fixture.cluster.execute(rules(Some(uniform_rules(1)))).expect("set");
     let info = NodeInfo {
         spki: SpkiHash([9; 32]),
         peer_address: "a:1".to_owned(),
@@ -396,107 +443,128 @@ fn a_token_for_a_node_ends_when_rules_are_set() {
         seals: [state::SealKind::File].into(),
     };
     let redeem = Command::RedeemNodeToken { token: id, secret_hash, info, learner: true };
-    let redeemed = admins.cluster.propose(proposal(Principal::JoinToken, redeem)).reply;
-    assert_eq!(reason(redeemed), Some(Reason::TokenRejected));
+    let redeemed = fixture.cluster.propose(proposal(Principal::JoinToken, redeem)).reply;
+    assert_eq!(refusal_reason(redeemed), Some(Reason::TokenRejected));
 }
 
 #[test]
-fn nobody_is_asked_about_what_is_refused_all_the_same() {
-    let mut admins = Admins::with_rules(1);
-    let gone = NamespaceName::parse("gone").expect("a name");
-    let end = Command::DestroyNamespace { name: gone, waiting_period: None, urgent: false, force: false };
-    assert_eq!(reason(admins.send(DESTROY, b"gone", end)), Some(Reason::NotFound));
-    let again = Command::SetApprovalRules { required: Some(every(1)) };
-    admins.send(Action::SetApprovalRules, b"again", again).expect("these are the rules");
-    let binding = Binding { principal: Principal::Operator(named("bob")), role: Role::Admin, scope: Scope::Cluster };
+fn invalid_or_redundant_changes_skip_approval() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let missing = NamespaceName::parse("gone").expect("valid name");
+    let destroy = Command::DestroyNamespace { name: missing, waiting_period: None, urgent: false, force: false };
+    assert_eq!(refusal_reason(fixture.send(DESTROY, b"gone", destroy)), Some(Reason::NotFound));
+    let same_rules = Command::SetApprovalRules { required: Some(uniform_rules(1)) };
+    fixture.send(Action::SetApprovalRules, b"again", same_rules).expect("unchanged rules need no approval");
+    let binding =
+        Binding { principal: Principal::Operator(operator_name("bob")), role: Role::Admin, scope: Scope::Cluster };
     assert_eq!(
-        reason(admins.send(Action::GrantRole, b"bob", Command::GrantRole(binding))),
+        refusal_reason(fixture.send(Action::GrantRole, b"bob", Command::GrantRole(binding))),
         Some(Reason::AlreadyExists)
     );
 }
 
 #[test]
-fn an_export_spends_its_approval_once_whoever_asks_at_the_same_time_and_a_retry_spends_nothing() {
-    let mut admins = Admins::with_rules(2);
-    let asked = admins.ask(EXPORT, b"for us");
-    admins.approve("alice", asked).expect("agrees");
-    let refused = admins.send(EXPORT, b"for us", spend(asked));
-    assert_eq!(reason(refused), Some(Reason::ApprovalRequired), "one of two has agreed");
-    admins.approve("bob", asked).expect("agrees");
-    let refused = admins.send(EXPORT, b"for others", spend(asked));
-    assert_eq!(reason(refused), Some(Reason::ApprovalRequired), "they have agreed to another recipient");
-    assert!(admins.cluster.state.approval(asked).is_some(), "nothing was spent");
+fn export_consumes_approval_exactly_once() {
+    let mut fixture = ApprovalFixture::with_threshold(2);
+    let approval_id = fixture.request_approval(EXPORT, b"for us");
+    fixture.approve("alice", approval_id).expect("agrees");
+    let refused = fixture.send(EXPORT, b"for us", consume_for_export(approval_id));
+    assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired), "only one of two approvals");
+    fixture.approve("bob", approval_id).expect("agrees");
+    let refused = fixture.send(EXPORT, b"for others", consume_for_export(approval_id));
+    assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired), "approvals are for a different recipient");
+    assert!(fixture.cluster.state.approval(approval_id).is_some(), "approval should not be consumed");
 
-    // Two requests, decided on the same state.
-    let (first, second) =
-        (admins.decided(1, EXPORT, b"for us", spend(asked)), admins.decided(2, EXPORT, b"for us", spend(asked)));
-    assert_eq!(admins.cluster.propose(first.clone()).reply, Ok(Reply::Approval(asked)));
-    assert_eq!(admins.cluster.state.approval(asked), None, "it was spent");
-    assert_eq!(reason(admins.cluster.propose(second).reply), Some(Reason::Stale), "the other is decided again");
-
-    let again = admins.ask(EXPORT, b"for us");
-    let refused = admins.send(EXPORT, b"for us", spend(again));
-    assert_eq!(reason(refused), Some(Reason::ApprovalRequired), "nobody has agreed to another export");
-    admins.approve("alice", again).expect("agrees");
-    admins.approve("bob", again).expect("agrees");
-    assert_eq!(admins.cluster.propose(first).reply, Ok(Reply::Approval(asked)), "a retry is answered as before");
-    assert!(admins.cluster.state.approval(again).is_some(), "and spends nothing more");
-    admins.cluster.state.check().expect("sound");
-}
-
-#[test]
-fn an_approval_ends_with_its_day() {
-    let mut admins = Admins::with_rules(1);
-    let asked = admins.ask(DESTROY, b"default");
-    admins.approve("bob", asked).expect("agrees");
-    let over = admins.cluster.state.time().after(APPROVAL_TTL);
-    while admins.cluster.state.time() < over {
-        let next = admins.cluster.state.time().after(Millis::from_secs(1_800)).min(over);
-        admins.cluster.reach(next);
-    }
-    assert_eq!(reason(admins.send(DESTROY, b"default", end_of("default"))), Some(Reason::ApprovalRequired));
-    assert_eq!(reason(admins.approve("alice", asked)), Some(Reason::NotFound));
-    assert!(admins.ask(DESTROY, b"default") > asked);
-    assert!(admins.cluster.state.approval(asked).is_none(), "what is over goes with the next");
-}
-
-#[test]
-fn what_has_no_number_nobody_may_do_and_rules_can_always_change() {
-    let mut admins = Admins::with_rules(1);
-    let set = |required| Command::SetApprovalRules { required };
-    let change = |admins: &mut Admins, request: &'static [u8], required| {
-        let asked = admins.ask(Action::SetApprovalRules, request);
-        admins.approve("bob", asked).expect("agrees");
-        admins.send(Action::SetApprovalRules, request, set(required))
-    };
-    assert_eq!(reason(admins.cluster.ask(set(None))), Some(Reason::ApprovalRequired));
-    assert_eq!(reason(change(&mut admins, b"a", Some(BTreeMap::new()))), Some(Reason::InvalidArgument));
-    assert_eq!(
-        reason(change(&mut admins, b"b", Some(every(3)))),
-        Some(Reason::PreconditionFailed),
-        "there are two others"
+    // Two concurrent requests are authorized against the same state.
+    let (first, second) = (
+        fixture.build_proposal(1, EXPORT, b"for us", consume_for_export(approval_id)),
+        fixture.build_proposal(2, EXPORT, b"for us", consume_for_export(approval_id)),
     );
-    change(&mut admins, b"c", Some([(Guarded::Govern, 1), (Guarded::Destroy, 0)].into())).expect("set");
-    assert_eq!(reason(admins.send(DESTROY, b"default", end_of("default"))), Some(Reason::PermissionDenied));
-    change(&mut admins, b"d", None).expect("off");
-    admins.send(DESTROY, b"default", end_of("default")).expect("one admin may do everything");
-    let ask = Command::RequestApproval { action: DESTROY, request: Vec::new() };
-    assert_eq!(reason(admins.cluster.ask(ask)), Some(Reason::PreconditionFailed));
+    assert_eq!(fixture.cluster.propose(first.clone()).reply, Ok(Reply::Approval(approval_id)));
+    assert_eq!(fixture.cluster.state.approval(approval_id), None, "approval should be consumed");
+    assert_eq!(
+        refusal_reason(fixture.cluster.propose(second).reply),
+        Some(Reason::Conflict),
+        "second request must be authorized again"
+    );
+
+    let second_approval = fixture.request_approval(EXPORT, b"for us");
+    let refused = fixture.send(EXPORT, b"for us", consume_for_export(second_approval));
+    assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired), "second export is not approved");
+    fixture.approve("alice", second_approval).expect("agrees");
+    fixture.approve("bob", second_approval).expect("agrees");
+    assert_eq!(
+        fixture.cluster.propose(first).reply,
+        Ok(Reply::Approval(approval_id)),
+        "retry should get the original response"
+    );
+    assert!(fixture.cluster.state.approval(second_approval).is_some(), "retry should not consume another approval");
+    fixture.cluster.state.check().expect("valid");
 }
 
 #[test]
-fn what_waits_for_approvals_is_bounded() {
-    let mut admins = Admins::with_rules(1);
-    let long = Command::RequestApproval { action: DESTROY, request: vec![0; APPROVAL_REQUEST_BYTES_MAX + 1] };
-    assert_eq!(reason(admins.cluster.ask(long)), Some(Reason::LimitExceeded));
-    let free = Command::RequestApproval { action: Action::CreateKey, request: Vec::new() };
-    assert_eq!(reason(admins.cluster.ask(free)), Some(Reason::InvalidArgument), "it never needs any");
-    let mut last = Revision::NONE;
-    for number in 0..APPROVALS_OF_ONE_MAX {
-        last = admins.ask(DESTROY, &number.to_be_bytes());
+fn approval_expires_after_ttl() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let approval_id = fixture.request_approval(DESTROY, b"default");
+    fixture.approve("bob", approval_id).expect("agrees");
+    let expiry = fixture.cluster.state.time().after(APPROVAL_TTL);
+    while fixture.cluster.state.time() < expiry {
+        let next = fixture.cluster.state.time().after(Millis::from_secs(1_800)).min(expiry);
+        fixture.cluster.advance_to(next);
     }
-    let more = Command::RequestApproval { action: DESTROY, request: b"more".to_vec() };
-    assert_eq!(reason(admins.cluster.ask(more.clone())), Some(Reason::LimitExceeded));
-    admins.cluster.ask(delete(last)).expect("ended");
-    admins.cluster.ask(more).expect("there is room again");
+    assert_eq!(
+        refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default"))),
+        Some(Reason::ApprovalRequired)
+    );
+    assert_eq!(refusal_reason(fixture.approve("alice", approval_id)), Some(Reason::NotFound));
+    assert!(fixture.request_approval(DESTROY, b"default") > approval_id);
+    assert!(fixture.cluster.state.approval(approval_id).is_none(), "a new request should prune expired approvals");
+}
+
+#[test]
+fn missing_threshold_denies_and_rules_stay_changeable() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let set = |required| Command::SetApprovalRules { required };
+    let change = |fixture: &mut ApprovalFixture, request: &'static [u8], required| {
+        let approval_id = fixture.request_approval(Action::SetApprovalRules, request);
+        fixture.approve("bob", approval_id).expect("agrees");
+        fixture.send(Action::SetApprovalRules, request, set(required))
+    };
+    assert_eq!(refusal_reason(fixture.cluster.execute(set(None))), Some(Reason::ApprovalRequired));
+    assert_eq!(refusal_reason(change(&mut fixture, b"a", Some(BTreeMap::new()))), Some(Reason::InvalidArgument));
+    assert_eq!(
+        refusal_reason(change(&mut fixture, b"b", Some(uniform_rules(3)))),
+        Some(Reason::PreconditionFailed),
+        "only two other admins exist"
+    );
+    change(&mut fixture, b"c", Some([(ApprovalKind::Govern, 1), (ApprovalKind::Destroy, 0)].into())).expect("set");
+    assert_eq!(
+        refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default"))),
+        Some(Reason::PermissionDenied)
+    );
+    change(&mut fixture, b"d", None).expect("off");
+    fixture.send(DESTROY, b"default", destroy_namespace("default")).expect("no approval is needed without rules");
+    let request_command = Command::RequestApproval { action: DESTROY, request: Vec::new() };
+    assert_eq!(refusal_reason(fixture.cluster.execute(request_command)), Some(Reason::PreconditionFailed));
+}
+
+#[test]
+fn pending_approvals_are_limited() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let oversized = Command::RequestApproval { action: DESTROY, request: vec![0; APPROVAL_REQUEST_BYTES_MAX + 1] };
+    assert_eq!(refusal_reason(fixture.cluster.execute(oversized)), Some(Reason::LimitExceeded));
+    let unguarded = Command::RequestApproval { action: Action::CreateKey, request: Vec::new() };
+    assert_eq!(
+        refusal_reason(fixture.cluster.execute(unguarded)),
+        Some(Reason::InvalidArgument),
+        "this action never needs approval"
+    );
+    let mut last = Revision::NONE;
+    for number in 0..APPROVALS_PER_OPERATOR_MAX {
+        last = fixture.request_approval(DESTROY, &number.to_be_bytes());
+    }
+    let extra = Command::RequestApproval { action: DESTROY, request: b"more".to_vec() };
+    assert_eq!(refusal_reason(fixture.cluster.execute(extra.clone())), Some(Reason::LimitExceeded));
+    fixture.cluster.execute(delete_approval(last)).expect("ended");
+    fixture.cluster.execute(extra).expect("below the limit again");
 }

@@ -1,8 +1,8 @@
-//! What an attestor knows of its issuer.
-#![expect(clippy::expect_used, reason = "a test: what cannot be built should stop it")]
+//! Tests of the issuer keys and fetch errors that are stored for an attestor.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use ca::attest::TokenIssuer;
-use ca::{Attestor, Template, Trusted};
+use ca::{Attestor, Template, TrustSource};
 use state::{AttestorChange, Command, Reply};
 use types::{AttestorName, NamespaceName, NodeId, Principal, Reason, Revision};
 
@@ -11,42 +11,42 @@ use crate::common::{Cluster, proposal};
 const KEYS: &str = r#"{"keys":[{"kty":"RSA","kid":"1","n":"AQAB","e":"AQAB"}]}"#;
 
 fn name() -> AttestorName {
-    AttestorName::parse("ci").expect("a name")
+    AttestorName::parse("ci").expect("valid name")
 }
 
-fn set(cluster: &mut Cluster, issuer: &str) {
+fn set_attestor(cluster: &mut Cluster, issuer: &str) {
     let (issuer, audience, keys) = (issuer.to_owned(), "chancery".to_owned(), String::new());
     let attestor = Attestor {
-        trusted: Trusted::Issuer(TokenIssuer { issuer, audience, keys, discovered: true }),
+        trust_source: TrustSource::Issuer(TokenIssuer { issuer, audience, keys, uses_discovery: true }),
         conditions: vec!["sub={job}".to_owned()],
-        agent: Template::parse("ci-{job}").expect("a name"),
-        delivers: [NamespaceName::default_namespace()].into(),
+        agent: Template::parse("ci-{job}").expect("valid template"),
+        allowed_namespaces: [NamespaceName::default_namespace()].into(),
     };
     let attestor = Box::new(attestor);
-    cluster.ask(Command::Attestors(AttestorChange::Set { name: name(), attestor })).expect("set");
+    cluster.execute(Command::Attestors(AttestorChange::Set { name: name(), attestor })).expect("set");
 }
 
 fn revision(cluster: &Cluster) -> Revision {
-    cluster.state.attestor(&name()).expect("is there").revision
+    cluster.state.attestor(&name()).expect("row exists").revision
 }
 
-fn learn(cluster: &mut Cluster, revision: Revision, keys: &str) -> Result<(), Reason> {
-    let learnt = AttestorChange::LearnKeys { name: name(), revision, keys: keys.to_owned() };
-    let reply = cluster.propose(proposal(Principal::Node(NodeId(1)), Command::Attestors(learnt))).reply;
+fn store_keys(cluster: &mut Cluster, revision: Revision, keys: &str) -> Result<(), Reason> {
+    let change = AttestorChange::UpdateKeys { name: name(), revision, keys: keys.to_owned() };
+    let reply = cluster.propose(proposal(Principal::Node(NodeId(1)), Command::Attestors(change))).reply;
     reply.map(|reply| assert_eq!(reply, Reply::Done)).map_err(|refusal| refusal.reason)
 }
 
-fn known(cluster: &Cluster) -> &str {
-    match &cluster.state.attestor(&name()).expect("is there").attestor.trusted {
-        Trusted::Issuer(issuer) => &issuer.keys,
-        Trusted::Roots(_) => unreachable!("it believes an issuer"),
+fn stored_keys(cluster: &Cluster) -> &str {
+    match &cluster.state.attestor(&name()).expect("row exists").attestor.trust_source {
+        TrustSource::Issuer(issuer) => &issuer.keys,
+        TrustSource::Roots(_) => unreachable!("attestor was configured with an issuer"),
     }
 }
 
 #[test]
-fn a_fetch_error_is_stored_until_it_is_cleared() {
-    let mut cluster = Cluster::formed();
-    set(&mut cluster, "https://ci.example");
+fn fetch_error_is_stored_until_cleared() {
+    let mut cluster = Cluster::initialized();
+    set_attestor(&mut cluster, "https://ci.example");
     let current = revision(&cluster);
     let mut report = |actor, revision, error: Option<&str>| {
         let change = AttestorChange::SetFetchError { name: name(), revision, error: error.map(str::to_owned) };
@@ -62,19 +62,23 @@ fn a_fetch_error_is_stored_until_it_is_cleared() {
 }
 
 #[test]
-fn an_issuers_keys_are_learnt_while_its_attestor_is_what_it_was() {
-    let mut cluster = Cluster::formed();
-    set(&mut cluster, "https://ci.example");
+fn issuer_keys_require_current_attestor_revision() {
+    let mut cluster = Cluster::initialized();
+    set_attestor(&mut cluster, "https://ci.example");
     let first = revision(&cluster);
-    assert_eq!(learn(&mut cluster, first, "no keys"), Err(Reason::InvalidArgument));
-    assert_eq!(learn(&mut cluster, first, KEYS), Ok(()));
-    assert_eq!((learn(&mut cluster, first, KEYS), known(&cluster)), (Err(Reason::NotDue), KEYS), "that is known");
+    assert_eq!(store_keys(&mut cluster, first, "no keys"), Err(Reason::InvalidArgument));
+    assert_eq!(store_keys(&mut cluster, first, KEYS), Ok(()));
+    assert_eq!(
+        (store_keys(&mut cluster, first, KEYS), stored_keys(&cluster)),
+        (Err(Reason::NotDue), KEYS),
+        "keys are unchanged"
+    );
 
-    set(&mut cluster, "https://ci.example");
-    assert_eq!(known(&cluster), KEYS, "nobody has to wait because something else about it was changed");
-    assert_eq!(learn(&mut cluster, first, r#"{"keys":[]}"#), Err(Reason::NotDue), "asked before that");
+    set_attestor(&mut cluster, "https://ci.example");
+    assert_eq!(stored_keys(&cluster), KEYS, "keys should survive an update with the same issuer");
+    assert_eq!(store_keys(&mut cluster, first, r#"{"keys":[]}"#), Err(Reason::NotDue), "fetched before the update");
     let second = revision(&cluster);
-    assert_eq!(learn(&mut cluster, second, r#"{"keys":[]}"#), Ok(()), "it has withdrawn all of them");
-    set(&mut cluster, "https://other.example");
-    assert_eq!(known(&cluster), "", "another's keys are not its own");
+    assert_eq!(store_keys(&mut cluster, second, r#"{"keys":[]}"#), Ok(()), "issuer removed all keys");
+    set_attestor(&mut cluster, "https://other.example");
+    assert_eq!(stored_keys(&cluster), "", "changing the issuer should clear the keys");
 }

@@ -1,41 +1,46 @@
-//! Join tokens end with their creator's rights, and nodes use only the seal types that the cluster allows.
-#![expect(clippy::expect_used, reason = "a test that cannot be set up has failed")]
+//! Tests that join tokens become invalid when their creator loses admin rights, and that nodes only use seal types that
+//! the cluster allows.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use state::{Command, JoinKind, NodeChange, NodeInfo, Proposal, Reply, SealKind};
 use types::{
     AgentName, Binding, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time, TokenId,
 };
 
-use crate::common::{Cluster, FORMED, proposal};
+use crate::common::{Cluster, INIT_TIME, proposal};
 
 const NODE_TOKEN: TokenId = TokenId([1; 16]);
 const AGENT_TOKEN: TokenId = TokenId([2; 16]);
 const SECRET: [u8; 32] = [3; 32];
 
 fn eve() -> OperatorName {
-    OperatorName::parse("eve").expect("a name")
+    OperatorName::parse("eve").expect("valid name")
 }
 
-fn eve_is_admin() -> Binding {
+fn eve_admin_binding() -> Binding {
     Binding { principal: Principal::Operator(eve()), role: Role::Admin, scope: Scope::Cluster }
 }
 
 fn enroll_eve(minutes: u64) -> Command {
-    let expires = FORMED.after(Millis::from_secs(minutes * 60));
-    Command::EnrolOperator { name: eve(), spki: SpkiHash([0x31; 32]), expires }
+    let expires = INIT_TIME.after(Millis::from_secs(minutes * 60));
+    Command::EnrollOperator { name: eve(), spki: SpkiHash([0x31; 32]), expires }
 }
 
-/// A cluster in which `eve`, an admin for ten minutes, has created a node token and an agent token.
-fn with_tokens() -> Cluster {
-    let mut cluster = Cluster::formed();
-    cluster.ask(enroll_eve(10)).expect("enrolled");
-    cluster.ask(Command::GrantRole(eve_is_admin())).expect("granted");
-    let agent = JoinKind::Agent(AgentName::parse("edge").expect("a name"));
+/// Returns a cluster in which `eve`, an admin for ten minutes, has created a node token and an agent token.
+fn cluster_with_tokens() -> Cluster {
+    let mut cluster = Cluster::initialized();
+    cluster.execute(enroll_eve(10)).expect("enrolled");
+    cluster.execute(Command::GrantRole(eve_admin_binding())).expect("granted");
+    let agent = JoinKind::Agent(AgentName::parse("edge").expect("valid name"));
     for (id, kind) in [(NODE_TOKEN, JoinKind::Node), (AGENT_TOKEN, agent)] {
-        let expires = FORMED.after(Millis::from_hours(24));
-        let command = Command::CreateJoinToken { id, secret_hash: SECRET, kind, expires, delivers: Vec::new() };
-        let basis = Some(cluster.state.basis(&command, Time::NEVER));
-        cluster.propose(Proposal { basis, ..proposal(Principal::Operator(eve()), command) }).reply.expect("created");
+        let expires = INIT_TIME.after(Millis::from_hours(24));
+        let command =
+            Command::CreateJoinToken { id, secret_hash: SECRET, kind, expires, allowed_namespaces: Vec::new() };
+        let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
+        cluster
+            .propose(Proposal { preconditions, ..proposal(Principal::Operator(eve()), command) })
+            .reply
+            .expect("created");
     }
     cluster
 }
@@ -47,10 +52,10 @@ fn join(cluster: &mut Cluster, seal: SealKind) -> Result<Reply, Reason> {
     cluster.propose(proposal(Principal::JoinToken, command)).reply.map_err(|refusal| refusal.reason)
 }
 
-/// Whether the node token and the agent token are accepted.
-fn accepted(cluster: &mut Cluster) -> [bool; 2] {
+/// Redeems the node token and the agent token, and returns whether each was accepted.
+fn redeem_tokens(cluster: &mut Cluster) -> [bool; 2] {
     let listed = cluster.state.usable_tokens(None, 10).items.len();
-    let (spki, expires) = (SpkiHash([0x33; 32]), FORMED.after(Millis::from_days(1)));
+    let (spki, expires) = (SpkiHash([0x33; 32]), INIT_TIME.after(Millis::from_days(1)));
     let command = Command::RedeemAgentToken { token: AGENT_TOKEN, secret_hash: SECRET, spki, expires };
     let agent = cluster.propose(proposal(Principal::JoinToken, command)).reply.is_ok();
     let node = join(cluster, SealKind::File).is_ok();
@@ -58,37 +63,44 @@ fn accepted(cluster: &mut Cluster) -> [bool; 2] {
     [node, agent]
 }
 
-fn after(commands: Vec<Command>) -> [bool; 2] {
-    let mut cluster = with_tokens();
+fn redeem_tokens_after(commands: Vec<Command>) -> [bool; 2] {
+    let mut cluster = cluster_with_tokens();
     for command in commands {
-        cluster.ask(command).expect("accepted");
+        cluster.execute(command).expect("accepted");
     }
-    accepted(&mut cluster)
+    redeem_tokens(&mut cluster)
 }
 
 #[test]
-fn tokens_end_with_a_revocation_or_the_admin_role() {
-    assert_eq!(after(vec![enroll_eve(60)]), [true, true], "a renewal keeps them");
-    assert_eq!(after(vec![Command::RevokeJoinToken { id: NODE_TOKEN }]), [false, true]);
-    assert_eq!(after(vec![Command::RevokeOperator { name: eve() }]), [false, false]);
-    assert_eq!(after(vec![Command::RevokeRole(eve_is_admin()), Command::GrantRole(eve_is_admin())]), [false, false]);
+fn revoking_token_or_creator_invalidates_token() {
+    assert_eq!(
+        redeem_tokens_after(vec![enroll_eve(60)]),
+        [true, true],
+        "renewing the creator should keep the tokens valid"
+    );
+    assert_eq!(redeem_tokens_after(vec![Command::RevokeJoinToken { id: NODE_TOKEN }]), [false, true]);
+    assert_eq!(redeem_tokens_after(vec![Command::RevokeOperator { name: eve() }]), [false, false]);
+    assert_eq!(
+        redeem_tokens_after(vec![Command::RevokeRole(eve_admin_binding()), Command::GrantRole(eve_admin_binding())]),
+        [false, false]
+    );
 }
 
 #[test]
-fn tokens_end_when_their_creator_expires() {
-    let mut cluster = with_tokens();
-    cluster.reach(FORMED.after(Millis::from_secs(11 * 60)));
-    assert_eq!(accepted(&mut cluster), [false, false]);
-    cluster.ask(enroll_eve(60)).expect("enrolled again");
-    assert_eq!(accepted(&mut cluster), [false, false]);
+fn tokens_expire_with_their_creator() {
+    let mut cluster = cluster_with_tokens();
+    cluster.advance_to(INIT_TIME.after(Millis::from_secs(11 * 60)));
+    assert_eq!(redeem_tokens(&mut cluster), [false, false]);
+    cluster.execute(enroll_eve(60)).expect("enrolled again");
+    assert_eq!(redeem_tokens(&mut cluster), [false, false]);
 }
 
 #[test]
-fn allowed_seal_types_follow_the_seals_of_the_nodes() {
-    let mut cluster = with_tokens();
+fn allowed_seal_types_follow_node_seals() {
+    let mut cluster = cluster_with_tokens();
     assert_eq!(join(&mut cluster, SealKind::Shamir), Err(Reason::PreconditionFailed));
     let update = Command::UpdateNode { node: NodeId(1), change: NodeChange::Seals([SealKind::Shamir].into()) };
-    assert!(cluster.ask(update.clone()).is_err(), "only the node itself records its seals");
+    assert!(cluster.execute(update.clone()).is_err(), "only the node itself records its seals");
     cluster.propose(proposal(Principal::Node(NodeId(1)), update)).reply.expect("recorded");
     assert_eq!(join(&mut cluster, SealKind::File), Err(Reason::PreconditionFailed));
     assert_eq!(join(&mut cluster, SealKind::Shamir), Ok(Reply::Node(NodeId(2))));

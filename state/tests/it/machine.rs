@@ -1,44 +1,44 @@
-//! The rules of the state machine, one by one. What follows from their mixture is `tests/sim`'s.
-#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test: what cannot be built should stop it")]
+//! Tests of individual state machine rules. `tests/sim` tests how they interact.
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, FORMED, init, proposal, request_id, root};
+use crate::common::{Cluster, INIT_TIME, init, proposal, request_id, root};
 use kms::{Algorithm, RotationCause};
-use state::{Command, Entry, JoinKind, NodeInfo, NodeReport, Proposal, Reply, RequestKey, State, Unrecognised};
+use state::{Command, CredentialError, Entry, IdempotencyKey, JoinKind, NodeInfo, NodeReport, Proposal, Reply, State};
 use types::{
     Binding, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, Role, Scope,
     SpkiHash, Time, TokenId,
 };
 
-fn why<T>(answer: Result<T, Refusal>) -> Option<Reason> {
-    answer.err().map(|refusal| refusal.reason)
+fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
+    result.err().map(|refusal| refusal.reason)
 }
 
-fn default() -> NamespaceName {
+fn default_ns() -> NamespaceName {
     NamespaceName::default_namespace()
 }
 
 fn key(name: &str) -> KeyName {
-    KeyName::parse(name).expect("a name")
+    KeyName::parse(name).expect("valid name")
 }
 
 fn create_key(name: &str, period: Option<Millis>) -> Command {
     Command::CreateKey {
-        namespace: default(),
+        namespace: default_ns(),
         name: key(name),
         id: KeyId([name.as_bytes()[0]; 16]),
         algorithm: Algorithm::Aes256Gcm,
-        settings: kms::KeySettings::rotating(period),
-        material: kms::WrappedMaterial::secret(vec![9; 81]),
+        settings: kms::KeySettings::with_rotation_period(period),
+        material: kms::WrappedMaterial::symmetric(vec![9; 81]),
     }
 }
 
 fn rotate(name: &str, expect_last: u32, cause: RotationCause) -> Command {
     Command::AddKeyVersion {
-        namespace: default(),
+        namespace: default_ns(),
         name: key(name),
-        expect_last,
+        expected_last_version: expect_last,
         cause,
-        material: kms::WrappedMaterial::secret(vec![8; 81]),
+        material: kms::WrappedMaterial::symmetric(vec![8; 81]),
     }
 }
 
@@ -49,7 +49,7 @@ fn report(cluster: &mut Cluster, node: u64, clock: Time, audit_size: u64) -> Res
         audit_size,
         audit_root: [u8::try_from(audit_size).expect("small"); 32],
         api_address: "127.0.0.1:7443".to_owned(),
-        supports: 1,
+        max_version: 1,
         serves_bundle: false,
     };
     cluster.propose(proposal(Principal::Node(NodeId(node)), Command::ReportNode(report))).reply
@@ -62,9 +62,9 @@ fn join(cluster: &mut Cluster, number: u8) -> Result<Reply, Refusal> {
         secret_hash: [number; 32],
         kind: JoinKind::Node,
         expires,
-        delivers: Vec::new(),
+        allowed_namespaces: Vec::new(),
     };
-    cluster.ask(token).expect("a token");
+    cluster.execute(token).expect("create join token");
     redeem(cluster, number, number)
 }
 
@@ -72,7 +72,7 @@ fn redeem(cluster: &mut Cluster, number: u8, secret: u8) -> Result<Reply, Refusa
     redeem_as(cluster, number, number, secret)
 }
 
-/// A node with the key of that number presents the token of another.
+/// Redeems join token `number` for a node whose key is derived from `key`.
 fn redeem_as(cluster: &mut Cluster, key: u8, number: u8, secret: u8) -> Result<Reply, Refusal> {
     let info = NodeInfo {
         spki: SpkiHash([0xa0 | key; 32]),
@@ -86,109 +86,138 @@ fn redeem_as(cluster: &mut Cluster, key: u8, number: u8, secret: u8) -> Result<R
 }
 
 #[test]
-fn only_the_first_entry_forms_the_cluster() {
+fn cluster_is_initialized_first_and_once() {
     let mut state = State::new();
     let early = state.apply(&Entry { index: 1, proposal: proposal(root(), create_key("a", None)) });
-    assert_eq!((why(early.reply), early.record), (Some(Reason::NotInitialized), None));
-    let mut cluster = Cluster::formed();
-    assert_eq!(why(cluster.propose(proposal(Principal::LocalAdmin, init())).reply), Some(Reason::AlreadyInitialized));
-    assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), FORMED), Ok(root()));
+    assert_eq!((refusal_reason(early.reply), early.record), (Some(Reason::NotInitialized), None));
+    let mut cluster = Cluster::initialized();
+    assert_eq!(
+        refusal_reason(cluster.propose(proposal(Principal::LocalAdmin, init())).reply),
+        Some(Reason::AlreadyInitialized)
+    );
+    assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), INIT_TIME), Ok(root()));
 }
 
 #[test]
-fn an_index_is_applied_once() {
-    let mut cluster = Cluster::formed();
+fn log_index_is_applied_once() {
+    let mut cluster = Cluster::initialized();
     let before = cluster.state.hash();
-    let again = cluster.state.apply(&Entry { index: cluster.index, proposal: proposal(root(), create_key("a", None)) });
-    assert_eq!((why(again.reply), cluster.state.hash()), (Some(Reason::Internal), before));
+    let repeated =
+        cluster.state.apply(&Entry { index: cluster.index, proposal: proposal(root(), create_key("a", None)) });
+    assert_eq!((refusal_reason(repeated.reply), cluster.state.hash()), (Some(Reason::Internal), before));
 }
 
 #[test]
-fn a_retry_makes_one_version_and_another_body_none() {
-    let mut cluster = Cluster::formed();
-    cluster.ask(create_key("a", None)).expect("a key");
-    let id = request_id(FORMED, 1);
-    let first = cluster.ask_as(id, 1, rotate("a", 1, RotationCause::Operator));
+fn retried_rotation_creates_one_version() {
+    let mut cluster = Cluster::initialized();
+    cluster.execute(create_key("a", None)).expect("create key");
+    let id = request_id(INIT_TIME, 1);
+    let first = cluster.execute_with_id(id, 1, rotate("a", 1, RotationCause::Operator));
     assert_eq!(first, Ok(Reply::Version(2)));
-    assert_eq!(cluster.ask_as(id, 1, rotate("a", 2, RotationCause::Operator)), first);
-    assert_eq!(why(cluster.ask_as(id, 2, rotate("a", 2, RotationCause::Operator))), Some(Reason::RequestIdReused));
-    assert_eq!(cluster.state.key(&default(), &key("a")).map(|key| key.last_version), Some(2));
-    // A refusal is remembered as well: the retry is not carried out although it now could be.
-    let early = request_id(FORMED, 2);
-    assert_eq!(why(cluster.ask_as(early, 1, rotate("b", 1, RotationCause::Operator))), Some(Reason::NotFound));
-    cluster.ask(create_key("b", None)).expect("a key");
-    assert_eq!(why(cluster.ask_as(early, 1, rotate("b", 1, RotationCause::Operator))), Some(Reason::NotFound));
+    assert_eq!(cluster.execute_with_id(id, 1, rotate("a", 2, RotationCause::Operator)), first);
+    assert_eq!(
+        refusal_reason(cluster.execute_with_id(id, 2, rotate("a", 2, RotationCause::Operator))),
+        Some(Reason::RequestIdReused)
+    );
+    assert_eq!(cluster.state.key(&default_ns(), &key("a")).map(|key| key.last_version), Some(2));
+    // Refusals are stored too, so the retry is refused even though it could now succeed.
+    let early = request_id(INIT_TIME, 2);
+    assert_eq!(
+        refusal_reason(cluster.execute_with_id(early, 1, rotate("b", 1, RotationCause::Operator))),
+        Some(Reason::NotFound)
+    );
+    cluster.execute(create_key("b", None)).expect("create key");
+    assert_eq!(
+        refusal_reason(cluster.execute_with_id(early, 1, rotate("b", 1, RotationCause::Operator))),
+        Some(Reason::NotFound)
+    );
 }
 
 #[test]
-fn a_stale_decision_is_not_remembered() {
-    let mut cluster = Cluster::formed();
+fn failed_preconditions_leave_no_idempotency_record() {
+    let mut cluster = Cluster::initialized();
     let command = create_key("a", None);
-    let request = Some(RequestKey { id: request_id(FORMED, 1), body: [1; 32] });
-    let mut basis = cluster.state.basis(&command, Time::NEVER);
-    basis.global.0 += 1;
-    let stale = Proposal { request, basis: Some(basis), ..proposal(root(), command.clone()) };
+    let request = Some(IdempotencyKey { id: request_id(INIT_TIME, 1), body_hash: [1; 32] });
+    let mut preconditions = cluster.state.preconditions(&command, Time::NEVER);
+    preconditions.global.0 += 1;
+    let stale = Proposal { request, preconditions: Some(preconditions), ..proposal(root(), command.clone()) };
     let outcome = cluster.propose(stale);
-    assert_eq!((why(outcome.reply), outcome.record), (Some(Reason::Stale), None));
-    assert_eq!(cluster.ask_as(request_id(FORMED, 1), 1, command), Ok(Reply::Version(1)));
+    assert_eq!((refusal_reason(outcome.reply), outcome.record), (Some(Reason::Conflict), None));
+    assert_eq!(cluster.execute_with_id(request_id(INIT_TIME, 1), 1, command), Ok(Reply::Version(1)));
 }
 
 #[test]
-fn each_part_of_the_basis_is_compared() {
-    let mut cluster = Cluster::formed();
-    cluster.ask(create_key("a", None)).expect("a key");
+fn every_precondition_field_is_checked() {
+    let mut cluster = Cluster::initialized();
+    cluster.execute(create_key("a", None)).expect("create key");
     let command = rotate("a", 1, RotationCause::Operator);
-    let good = cluster.state.basis(&command, Time::NEVER);
-    let mut wrong = [good; 4];
-    wrong[0].global.0 -= 1;
-    wrong[1].namespace.0 -= 1;
-    wrong[2].resource.0 -= 1;
-    wrong[3].valid_until = cluster.state.time();
-    for basis in wrong {
-        let stale = Proposal { basis: Some(basis), ..proposal(root(), command.clone()) };
-        assert_eq!(why(cluster.propose(stale).reply), Some(Reason::Stale), "{basis:?}");
+    let current = cluster.state.preconditions(&command, Time::NEVER);
+    let mut outdated = [current; 4];
+    outdated[0].global.0 -= 1;
+    outdated[1].namespace.0 -= 1;
+    outdated[2].resource.0 -= 1;
+    outdated[3].valid_until = cluster.state.time();
+    for preconditions in outdated {
+        let stale = Proposal { preconditions: Some(preconditions), ..proposal(root(), command.clone()) };
+        assert_eq!(refusal_reason(cluster.propose(stale).reply), Some(Reason::Conflict), "{preconditions:?}");
     }
-    assert_eq!(why(cluster.propose(proposal(root(), command.clone())).reply), Some(Reason::PermissionDenied));
-    let fresh = Proposal { basis: Some(good), ..proposal(root(), command) };
+    assert_eq!(
+        refusal_reason(cluster.propose(proposal(root(), command.clone())).reply),
+        Some(Reason::PermissionDenied)
+    );
+    let fresh = Proposal { preconditions: Some(current), ..proposal(root(), command) };
     assert_eq!(cluster.propose(fresh).reply, Ok(Reply::Version(2)));
 }
 
 #[test]
-fn request_ids_from_the_future_are_refused() {
-    let mut cluster = Cluster::formed();
-    let edge = FORMED.after(types::limits::REQUEST_ID_FUTURE_MAX);
-    let late = request_id(edge.after(Millis(1)), 1);
-    assert_eq!(why(cluster.ask_as(late, 1, create_key("a", None))), Some(Reason::RequestIdExpired));
-    assert_eq!(cluster.ask_as(request_id(edge, 1), 1, create_key("a", None)), Ok(Reply::Version(1)));
+fn future_request_ids_are_refused() {
+    let mut cluster = Cluster::initialized();
+    let latest_allowed = INIT_TIME.after(types::limits::REQUEST_ID_FUTURE_MAX);
+    let too_far_ahead = request_id(latest_allowed.after(Millis(1)), 1);
+    assert_eq!(
+        refusal_reason(cluster.execute_with_id(too_far_ahead, 1, create_key("a", None))),
+        Some(Reason::RequestIdExpired)
+    );
+    assert_eq!(cluster.execute_with_id(request_id(latest_allowed, 1), 1, create_key("a", None)), Ok(Reply::Version(1)));
 }
 
 #[test]
-fn request_ids_of_yesterday_are_forgotten_and_refused() {
-    let mut cluster = Cluster::formed();
-    let old = request_id(FORMED, 1);
-    assert_eq!(cluster.ask_as(old, 1, create_key("a", None)), Ok(Reply::Version(1)));
-    let day = FORMED.after(types::limits::REQUEST_ID_PAST_MAX);
-    report(&mut cluster, 1, Time(day.0 - 1), 0).expect("a report");
-    assert_eq!(cluster.ask_as(old, 1, create_key("a", None)), Ok(Reply::Version(1)), "still remembered");
-    assert_eq!(cluster.ask_as(request_id(FORMED, 2), 1, create_key("b", None)), Ok(Reply::Version(1)));
+fn expired_request_ids_are_pruned_and_refused() {
+    let mut cluster = Cluster::initialized();
+    let old = request_id(INIT_TIME, 1);
+    assert_eq!(cluster.execute_with_id(old, 1, create_key("a", None)), Ok(Reply::Version(1)));
+    let day = INIT_TIME.after(types::limits::REQUEST_ID_PAST_MAX);
+    report(&mut cluster, 1, Time(day.0 - 1), 0).expect("report is accepted");
+    assert_eq!(
+        cluster.execute_with_id(old, 1, create_key("a", None)),
+        Ok(Reply::Version(1)),
+        "idempotency record should still exist"
+    );
+    assert_eq!(cluster.execute_with_id(request_id(INIT_TIME, 2), 1, create_key("b", None)), Ok(Reply::Version(1)));
 
-    report(&mut cluster, 1, day, 0).expect("a report");
-    assert_eq!(why(cluster.ask_as(request_id(FORMED, 3), 1, create_key("c", None))), Some(Reason::RequestIdExpired));
-    assert!(cluster.state.remembered(&root(), old).is_some(), "a refused id drops nothing");
-    assert_eq!(cluster.ask_as(request_id(day, 1), 1, create_key("c", None)), Ok(Reply::Version(1)));
-    for forgotten in [old, request_id(FORMED, 2)] {
-        assert_eq!(cluster.state.remembered(&root(), forgotten), None);
-        assert_eq!(why(cluster.ask_as(forgotten, 1, create_key("a", None))), Some(Reason::RequestIdExpired));
+    report(&mut cluster, 1, day, 0).expect("report is accepted");
+    assert_eq!(
+        refusal_reason(cluster.execute_with_id(request_id(INIT_TIME, 3), 1, create_key("c", None))),
+        Some(Reason::RequestIdExpired)
+    );
+    assert!(cluster.state.idempotency_record(&root(), old).is_some(), "a refused request should not prune records");
+    assert_eq!(cluster.execute_with_id(request_id(day, 1), 1, create_key("c", None)), Ok(Reply::Version(1)));
+    for expired_id in [old, request_id(INIT_TIME, 2)] {
+        assert_eq!(cluster.state.idempotency_record(&root(), expired_id), None);
+        assert_eq!(
+            refusal_reason(cluster.execute_with_id(expired_id, 1, create_key("a", None))),
+            Some(Reason::RequestIdExpired)
+        );
     }
-    cluster.state.check().expect("what is derived follows from the rows");
+    cluster.state.check().expect("indexes should match the rows");
 }
 
 #[test]
-fn state_time_is_the_lower_median_and_never_goes_back() {
-    let mut cluster = Cluster::formed();
+fn cluster_time_is_monotonic_lower_median() {
+    let mut cluster = Cluster::initialized();
     assert_eq!(join(&mut cluster, 2), Ok(Reply::Node(NodeId(2))));
     assert_eq!(join(&mut cluster, 3), Ok(Reply::Node(NodeId(3))));
-    let at = |seconds| FORMED.after(Millis::from_secs(seconds));
+    let at = |seconds| INIT_TIME.after(Millis::from_secs(seconds));
     for (node, clock, time) in [
         (1, at(10), at(10)),
         (2, at(5_000), at(10)),
@@ -197,128 +226,147 @@ fn state_time_is_the_lower_median_and_never_goes_back() {
         (1, at(1), at(30)),
         (3, at(40), at(40)),
     ] {
-        report(&mut cluster, node, clock, 0).expect("a report");
-        assert_eq!(cluster.state.time(), time, "after node {node} said {clock:?}");
+        report(&mut cluster, node, clock, 0).expect("report is accepted");
+        assert_eq!(cluster.state.time(), time, "after node {node} reported {clock:?}");
     }
 }
 
 #[test]
-fn an_audit_log_never_goes_back() {
-    let mut cluster = Cluster::formed();
-    report(&mut cluster, 1, FORMED, 5).expect("a report");
-    let shorter = report(&mut cluster, 1, FORMED.after(Millis(9)), 4);
-    assert_eq!((why(shorter), cluster.state.time()), (Some(Reason::PreconditionFailed), FORMED));
+fn truncated_or_forked_audit_log_is_refused() {
+    let mut cluster = Cluster::initialized();
+    report(&mut cluster, 1, INIT_TIME, 5).expect("report is accepted");
+    let shorter = report(&mut cluster, 1, INIT_TIME.after(Millis(9)), 4);
+    assert_eq!((refusal_reason(shorter), cluster.state.time()), (Some(Reason::PreconditionFailed), INIT_TIME));
     let forked = NodeReport {
         node: NodeId(1),
-        clock: FORMED,
+        clock: INIT_TIME,
         audit_size: 5,
         audit_root: [0xff; 32],
         api_address: "127.0.0.1:7443".to_owned(),
-        supports: 1,
+        max_version: 1,
         serves_bundle: false,
     };
     let forked = cluster.propose(proposal(Principal::Node(NodeId(1)), Command::ReportNode(forked)));
-    assert_eq!(why(forked.reply), Some(Reason::PreconditionFailed));
-    assert!(forked.record.is_some(), "the attempt is on record");
+    assert_eq!(refusal_reason(forked.reply), Some(Reason::PreconditionFailed));
+    assert!(forked.record.is_some(), "the attempt should be audited");
     let other = NodeReport {
         node: NodeId(1),
-        clock: FORMED,
+        clock: INIT_TIME,
         audit_size: 6,
         audit_root: [0; 32],
         api_address: "a:1".into(),
-        supports: 1,
+        max_version: 1,
         serves_bundle: false,
     };
     let other = proposal(Principal::Node(NodeId(2)), Command::ReportNode(other));
-    assert_eq!(why(cluster.propose(other).reply), Some(Reason::PermissionDenied));
+    assert_eq!(refusal_reason(cluster.propose(other).reply), Some(Reason::PermissionDenied));
 }
 
 #[test]
-fn a_node_that_died_before_it_noted_its_number_is_told_it_again_until_it_has_run() {
-    let mut cluster = Cluster::formed();
+fn node_join_is_retryable_until_first_report() {
+    let mut cluster = Cluster::initialized();
     assert_eq!(join(&mut cluster, 2), Ok(Reply::Node(NodeId(2))));
     assert_eq!(redeem(&mut cluster, 2, 2), Ok(Reply::Node(NodeId(2))));
     assert_eq!(cluster.state.nodes().count(), 2);
     let now = cluster.state.time();
-    report(&mut cluster, 2, now, 0).expect("a report");
-    assert_eq!(why(redeem(&mut cluster, 2, 2)), Some(Reason::TokenRejected));
+    report(&mut cluster, 2, now, 0).expect("report is accepted");
+    assert_eq!(refusal_reason(redeem(&mut cluster, 2, 2)), Some(Reason::TokenRejected));
 }
 
 #[test]
-fn a_token_opens_once_and_bad_ones_look_alike() {
-    let mut cluster = Cluster::formed();
-    let unknown = redeem(&mut cluster, 2, 2).expect_err("no such token");
+fn join_tokens_are_single_use_and_fail_uniformly() {
+    let mut cluster = Cluster::initialized();
+    let unknown = redeem(&mut cluster, 2, 2).expect_err("token does not exist");
     assert_eq!(join(&mut cluster, 2), Ok(Reply::Node(NodeId(2))));
     assert_eq!(redeem_as(&mut cluster, 9, 2, 2), Err(unknown.clone()), "spent");
     let hour = Millis::from_hours(1);
-    let (id, expires) = (TokenId([3; 16]), FORMED.after(hour));
-    let token =
-        Command::CreateJoinToken { id, secret_hash: [3; 32], kind: JoinKind::Node, expires, delivers: Vec::new() };
-    cluster.ask(token).expect("a token");
+    let (id, expires) = (TokenId([3; 16]), INIT_TIME.after(hour));
+    let token = Command::CreateJoinToken {
+        id,
+        secret_hash: [3; 32],
+        kind: JoinKind::Node,
+        expires,
+        allowed_namespaces: Vec::new(),
+    };
+    cluster.execute(token).expect("create join token");
     assert_eq!(redeem(&mut cluster, 3, 9), Err(unknown.clone()), "wrong secret");
-    assert_eq!(redeem(&mut cluster, 3, 3), Ok(Reply::Node(NodeId(3))), "a failed attempt does not spend it");
-    let late = Command::CreateJoinToken {
+    assert_eq!(redeem(&mut cluster, 3, 3), Ok(Reply::Node(NodeId(3))), "a failed attempt should not consume the token");
+    let expiring = Command::CreateJoinToken {
         id: TokenId([4; 16]),
         secret_hash: [4; 32],
         kind: JoinKind::Node,
         expires,
-        delivers: Vec::new(),
+        allowed_namespaces: Vec::new(),
     };
-    cluster.ask(late).expect("a token");
-    report(&mut cluster, 1, FORMED.after(hour), 0).expect("a report");
+    cluster.execute(expiring).expect("create join token");
+    report(&mut cluster, 1, INIT_TIME.after(hour), 0).expect("report is accepted");
     assert_eq!(redeem(&mut cluster, 4, 4), Err(unknown), "expired");
 }
 
 #[test]
-fn the_last_admin_stays() {
-    let mut cluster = Cluster::formed();
-    let name = OperatorName::parse("root").expect("a name");
+fn last_admin_cannot_be_removed() {
+    let mut cluster = Cluster::initialized();
+    let name = OperatorName::parse("root").expect("valid name");
     let binding = |principal| Binding { principal, role: Role::Admin, scope: Scope::Cluster };
-    assert_eq!(why(cluster.ask(Command::RevokeOperator { name: name.clone() })), Some(Reason::PreconditionFailed));
-    assert_eq!(why(cluster.ask(Command::RevokeRole(binding(root())))), Some(Reason::PreconditionFailed));
-    let second = OperatorName::parse("second").expect("a name");
-    let expires = FORMED.after(Millis::from_days(1));
-    cluster.ask(Command::EnrolOperator { name: second.clone(), spki: SpkiHash([9; 32]), expires }).expect("enrolled");
-    cluster.ask(Command::GrantRole(binding(Principal::Operator(second)))).expect("granted");
-    cluster.ask(Command::RevokeOperator { name: name.clone() }).expect("another admin is there");
-    assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), FORMED), Err(Unrecognised::Revoked));
-    // The key stays banned even when the name comes back with a new one, and its roles do not come back.
-    let command = Command::EnrolOperator { name: name.clone(), spki: SpkiHash([5; 32]), expires };
-    assert_eq!(why(cluster.ask(command)), Some(Reason::PreconditionFailed));
-    cluster.ask(Command::EnrolOperator { name, spki: SpkiHash([10; 32]), expires }).expect("a new key");
-    assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), FORMED), Err(Unrecognised::Revoked));
+    assert_eq!(
+        refusal_reason(cluster.execute(Command::RevokeOperator { name: name.clone() })),
+        Some(Reason::PreconditionFailed)
+    );
+    assert_eq!(refusal_reason(cluster.execute(Command::RevokeRole(binding(root())))), Some(Reason::PreconditionFailed));
+    let second = OperatorName::parse("second").expect("valid name");
+    let expires = INIT_TIME.after(Millis::from_days(1));
+    cluster
+        .execute(Command::EnrollOperator { name: second.clone(), spki: SpkiHash([9; 32]), expires })
+        .expect("enrolled");
+    cluster.execute(Command::GrantRole(binding(Principal::Operator(second)))).expect("granted");
+    cluster.execute(Command::RevokeOperator { name: name.clone() }).expect("another admin exists");
+    assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), INIT_TIME), Err(CredentialError::Revoked));
+    // The old key stays revoked when the name is enrolled with a new key, and the roles are not restored.
+    let command = Command::EnrollOperator { name: name.clone(), spki: SpkiHash([5; 32]), expires };
+    assert_eq!(refusal_reason(cluster.execute(command)), Some(Reason::PreconditionFailed));
+    cluster
+        .execute(Command::EnrollOperator { name, spki: SpkiHash([10; 32]), expires })
+        .expect("enroll with a new key");
+    assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), INIT_TIME), Err(CredentialError::Revoked));
     assert_eq!(cluster.state.bindings_of(&root()).count(), 0);
-    let end = cluster.state.principal_by_spki(&SpkiHash([10; 32]), expires);
-    assert_eq!(end, Err(Unrecognised::Expired));
+    let at_expiry = cluster.state.principal_by_spki(&SpkiHash([10; 32]), expires);
+    assert_eq!(at_expiry, Err(CredentialError::Expired));
 }
 
 #[test]
-fn a_schedule_is_served_once_when_it_is_due() {
-    let mut cluster = Cluster::formed();
+fn scheduled_rotation_runs_once_when_due() {
+    let mut cluster = Cluster::initialized();
     let hour = Millis::from_hours(1);
-    assert_eq!(why(cluster.ask(create_key("a", Some(Millis(hour.0 - 1))))), Some(Reason::InvalidArgument));
-    cluster.ask(create_key("a", Some(hour))).expect("a key");
+    assert_eq!(
+        refusal_reason(cluster.execute(create_key("a", Some(Millis(hour.0 - 1))))),
+        Some(Reason::InvalidArgument)
+    );
+    cluster.execute(create_key("a", Some(hour))).expect("create key");
     let tick = |cluster: &mut Cluster, expect| {
         let command = rotate("a", expect, RotationCause::Schedule);
         cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply
     };
-    assert_eq!(why(tick(&mut cluster, 1)), Some(Reason::NotDue));
-    report(&mut cluster, 1, FORMED.after(Millis::from_hours(5)), 0).expect("a report");
+    assert_eq!(refusal_reason(tick(&mut cluster, 1)), Some(Reason::NotDue));
+    report(&mut cluster, 1, INIT_TIME.after(Millis::from_hours(5)), 0).expect("report is accepted");
     assert_eq!(cluster.state.rotations_due(cluster.state.time()).count(), 1);
     assert_eq!(tick(&mut cluster, 1), Ok(Reply::Version(2)));
-    assert_eq!(why(tick(&mut cluster, 1)), Some(Reason::NotDue), "the same tick again");
-    assert_eq!(why(tick(&mut cluster, 2)), Some(Reason::NotDue), "missed ticks are caught up once");
+    assert_eq!(refusal_reason(tick(&mut cluster, 1)), Some(Reason::NotDue), "repeated tick");
+    assert_eq!(
+        refusal_reason(tick(&mut cluster, 2)),
+        Some(Reason::NotDue),
+        "missed ticks should cause only one rotation"
+    );
     assert_eq!(cluster.state.rotations_due(cluster.state.time()).count(), 0);
 }
 
 #[test]
-fn lists_come_page_by_page_and_stay_in_their_namespace() {
-    let mut cluster = Cluster::formed();
+fn lists_are_paginated_and_scoped_to_namespace() {
+    let mut cluster = Cluster::initialized();
     for name in ["c", "a", "b"] {
-        cluster.ask(create_key(name, None)).expect("a key");
+        cluster.execute(create_key(name, None)).expect("create key");
     }
     let names = |after: Option<&str>, size| {
-        let page = cluster.state.keys(&default(), after.map(key).as_ref(), size);
+        let page = cluster.state.keys(&default_ns(), after.map(key).as_ref(), size);
         (
             page.items.iter().map(|(name, _)| name.to_string()).collect::<Vec<_>>(),
             page.next.map(|name| name.to_string()),
@@ -326,8 +374,8 @@ fn lists_come_page_by_page_and_stay_in_their_namespace() {
     };
     assert_eq!(names(None, 2), (vec!["a".to_owned(), "b".to_owned()], Some("b".to_owned())));
     assert_eq!(names(Some("b"), 2), (vec!["c".to_owned()], None));
-    let other = NamespaceName::parse("a").expect("a name");
+    let other = NamespaceName::parse("a").expect("valid name");
     assert!(cluster.state.keys(&other, None, 9).items.is_empty());
-    let (_, name, found) = cluster.state.key_by_id(&KeyId([b'b'; 16])).expect("a key");
-    assert_eq!((name.as_str(), found.last_version), ("b", 1));
+    let (_, name, row) = cluster.state.key_by_id(&KeyId([b'b'; 16])).expect("key exists");
+    assert_eq!((name.as_str(), row.last_version), ("b", 1));
 }

@@ -1,23 +1,23 @@
-//! The state machine from outside, in one binary.
+//! Integration tests of the state machine's public API, built as one binary.
 
 mod activity;
 mod aliases;
 mod approvals;
 mod attestors;
-mod beliefs;
 mod common;
 mod destroy;
-mod ends;
 mod entries;
 mod joining;
-mod ledger;
+mod journal;
 mod machine;
-mod members;
+mod membership;
 mod peer_unseal;
 mod recovery;
 mod restore;
 mod root_keys;
+mod scheduled_destruction;
 mod snapshot;
 mod tenants;
 mod time;
+mod trust;
 mod usage;

@@ -1,61 +1,66 @@
-//! A cluster that comes back from a backup: nothing of the lost life acts in the new one, no number is given out twice, and
-//! what a namespace holds is used only after somebody has said so.
-#![expect(clippy::expect_used, reason = "a test: what cannot be built should stop it")]
+//! Tests of restoring a cluster from a backup. Nodes and tokens of the lost generation are invalid, no ID or version
+//! number is reused, and a quarantined namespace is unusable until it is released.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, FORMED, proposal, request_id};
+use crate::common::{Cluster, INIT_TIME, proposal, request_id};
 use kms::RotationCause;
 use state::rows::QuarantineReason;
 use state::{Command, JoinKind, NodeInfo, Outcome, Proposal, Reply};
-use types::limits::{KEY_VERSION_STEP, NODE_NUMBER_STEP};
+use types::limits::{KEY_VERSION_STEP, NODE_ID_STEP};
 use types::{
     Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, Time,
     TokenId,
 };
 
-const RESTORED: Time = Time(FORMED.0 + 7 * 24 * 3_600_000);
+const RESTORE_TIME: Time = Time(INIT_TIME.0 + 7 * 24 * 3_600_000);
 
-fn why<T>(result: Result<T, Refusal>) -> Option<Reason> {
+fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
     result.err().map(|refusal| refusal.reason)
 }
 
-fn default() -> NamespaceName {
+fn default_ns() -> NamespaceName {
     NamespaceName::default_namespace()
 }
 
 fn orders() -> KeyName {
-    KeyName::parse("orders").expect("a name")
+    KeyName::parse("orders").expect("valid name")
 }
 
-/// A cluster with a key of two versions.
-fn backed_up() -> Cluster {
-    let mut cluster = Cluster::formed();
+/// Returns a cluster with a join token and a key that has two versions.
+fn populated_cluster() -> Cluster {
+    let mut cluster = Cluster::initialized();
     let create = Command::CreateKey {
-        namespace: default(),
+        namespace: default_ns(),
         name: orders(),
         id: KeyId([8; 16]),
         algorithm: kms::Algorithm::Aes256Gcm,
-        settings: kms::KeySettings::rotating(Some(Millis::from_hours(2))),
-        material: kms::WrappedMaterial::secret(vec![9; 81]),
+        settings: kms::KeySettings::with_rotation_period(Some(Millis::from_hours(2))),
+        material: kms::WrappedMaterial::symmetric(vec![9; 81]),
     };
-    cluster.ask(create).expect("a key");
+    cluster.execute(create).expect("create key");
     assert_eq!(rotate(&mut cluster, 1), Ok(Reply::Version(2)));
-    let (id, expires) = (TokenId([1; 16]), FORMED.after(Millis::from_hours(1)));
-    let token =
-        Command::CreateJoinToken { id, secret_hash: [1; 32], kind: JoinKind::Node, expires, delivers: Vec::new() };
-    cluster.ask(token).expect("a token");
+    let (id, expires) = (TokenId([1; 16]), INIT_TIME.after(Millis::from_hours(1)));
+    let token = Command::CreateJoinToken {
+        id,
+        secret_hash: [1; 32],
+        kind: JoinKind::Node,
+        expires,
+        allowed_namespaces: Vec::new(),
+    };
+    cluster.execute(token).expect("create join token");
     cluster
 }
 
 fn rotate(cluster: &mut Cluster, expect_last: u32) -> Result<Reply, Refusal> {
-    let (namespace, name, material) = (default(), orders(), kms::WrappedMaterial::secret(vec![7; 81]));
+    let (namespace, name, material) = (default_ns(), orders(), kms::WrappedMaterial::symmetric(vec![7; 81]));
     let cause = RotationCause::Operator;
-    cluster.ask(Command::AddKeyVersion { namespace, name, expect_last, cause, material })
+    cluster.execute(Command::AddKeyVersion { namespace, name, expected_last_version: expect_last, cause, material })
 }
 
-fn opening(generation: u64, quarantine: Option<QuarantineReason>) -> Command {
+fn open_generation_command(generation: u64, quarantine: Option<QuarantineReason>) -> Command {
     Command::OpenGeneration {
-        generation: Generation::try_from(generation).expect("in range"),
-        backup: Some([0xbb; 32]),
+        generation: Generation::try_from(generation).expect("generation is in range"),
+        backup_hash: Some([0xbb; 32]),
         info: NodeInfo {
             spki: SpkiHash([0xee; 32]),
             peer_address: "b:1".to_owned(),
@@ -64,116 +69,143 @@ fn opening(generation: u64, quarantine: Option<QuarantineReason>) -> Command {
         },
         compromised: false,
         quarantine,
-        accounted: 0,
+        replayed_count: 0,
     }
 }
 
-fn open(cluster: &mut Cluster, command: Command) -> Outcome {
-    cluster.propose(Proposal { at: RESTORED, ..proposal(Principal::LocalAdmin, command) })
+fn propose_restore(cluster: &mut Cluster, command: Command) -> Outcome {
+    cluster.propose(Proposal { at: RESTORE_TIME, ..proposal(Principal::LocalAdmin, command) })
 }
 
 #[test]
-fn nothing_of_the_lost_life_acts_in_the_new_one() {
-    let mut cluster = backed_up();
+fn restore_invalidates_old_nodes_and_tokens() {
+    let mut cluster = populated_cluster();
     let (trust, bundle) = (cluster.state.trust_sequence(), cluster.state.bundle_sequence());
-    let opened = open(&mut cluster, opening(2, Some(QuarantineReason::NoLedger)));
-    assert_eq!(opened.reply, Ok(Reply::Node(NodeId(NODE_NUMBER_STEP))));
-    let leaf = String::from_utf8_lossy(&opened.record.expect("a record").bytes).into_owned();
+    let outcome = propose_restore(&mut cluster, open_generation_command(2, Some(QuarantineReason::NoJournal)));
+    assert_eq!(outcome.reply, Ok(Reply::Node(NodeId(NODE_ID_STEP))));
+    let leaf = String::from_utf8_lossy(&outcome.record.expect("audit record").bytes).into_owned();
     assert!(leaf.contains("BackupService.OpenGeneration") && leaf.contains("without a ledger"), "{leaf}");
 
     let state = &cluster.state;
     assert_eq!(state.generation().get(), 2);
     assert!(state.trust_sequence() >> 40 == 2 && state.trust_sequence() > trust && state.bundle_sequence() > bundle);
-    assert!(state.node(NodeId(1)).is_none() && state.is_spent(&SpkiHash([4; 32])), "the lost node is not recognised");
-    assert_eq!(state.voters().into_iter().collect::<Vec<_>>(), [NodeId(NODE_NUMBER_STEP)]);
-    assert!(state.token(&TokenId([1; 16])).is_none(), "a token may have been spent since");
-    assert_eq!(state.time(), RESTORED);
-    state.check().expect("whole");
+    assert!(
+        state.node(NodeId(1)).is_none() && state.is_spki_revoked(&SpkiHash([4; 32])),
+        "node of the lost generation should be revoked"
+    );
+    assert_eq!(state.voters().into_iter().collect::<Vec<_>>(), [NodeId(NODE_ID_STEP)]);
+    assert!(state.token(&TokenId([1; 16])).is_none(), "token may have been used after the backup");
+    assert_eq!(state.time(), RESTORE_TIME);
+    state.check().expect("consistent");
 }
 
 #[test]
-fn a_generation_is_opened_once_and_only_by_whoever_restores() {
-    let mut cluster = backed_up();
-    let by_operator = cluster.ask(opening(2, None));
-    assert_eq!(why(by_operator), Some(Reason::PermissionDenied));
-    let before = cluster.state.substance_hash();
-    assert_eq!(why(open(&mut cluster, opening(1, None)).reply), Some(Reason::PreconditionFailed), "its own");
-    assert_eq!(cluster.state.substance_hash(), before);
-    assert!(open(&mut cluster, opening(5, None)).reply.is_ok(), "the ledger may know of later ones");
+fn generation_opens_once_and_only_for_local_admin() {
+    let mut cluster = populated_cluster();
+    let by_operator = cluster.execute(open_generation_command(2, None));
+    assert_eq!(refusal_reason(by_operator), Some(Reason::PermissionDenied));
+    let before = cluster.state.content_hash();
+    assert_eq!(
+        refusal_reason(propose_restore(&mut cluster, open_generation_command(1, None)).reply),
+        Some(Reason::PreconditionFailed),
+        "generation must increase"
+    );
+    assert_eq!(cluster.state.content_hash(), before);
+    assert!(
+        propose_restore(&mut cluster, open_generation_command(5, None)).reply.is_ok(),
+        "generations may be skipped, since the journal may list later ones"
+    );
     assert_eq!(cluster.state.next_generation(Generation::FIRST).map(Generation::get), Ok(6));
-    let again = opening(6, None);
-    assert_eq!(why(open(&mut cluster, again).reply), Some(Reason::AlreadyExists), "the node's key has a holder");
+    let same_node_key = open_generation_command(6, None);
+    assert_eq!(
+        refusal_reason(propose_restore(&mut cluster, same_node_key).reply),
+        Some(Reason::AlreadyExists),
+        "node key is already in use"
+    );
 }
 
 #[test]
-fn a_quarantined_namespace_is_used_only_after_its_release() {
-    let mut cluster = backed_up();
-    open(&mut cluster, opening(2, Some(QuarantineReason::NoLedger))).reply.expect("opened");
-    let refused = cluster.state.check_released(&default()).expect_err("quarantined");
-    assert_eq!(refused.reason, Reason::RestoreQuarantine);
-    assert!(refused.message.contains("`chancery namespace release default`"), "{}", refused.message);
-    assert_eq!(cluster.state.rotations_due(Time::NEVER).count(), 0, "as if it were disabled");
-    let last = cluster.state.key(&default(), &orders()).expect("the key").last_version;
-    assert_eq!(why(rotate(&mut cluster, last)), Some(Reason::RestoreQuarantine));
+fn quarantined_namespace_is_unusable_until_released() {
+    let mut cluster = populated_cluster();
+    propose_restore(&mut cluster, open_generation_command(2, Some(QuarantineReason::NoJournal))).reply.expect("opened");
+    let refusal = cluster.state.check_not_quarantined(&default_ns()).expect_err("quarantined");
+    assert_eq!(refusal.reason, Reason::RestoreQuarantine);
+    assert!(refusal.message.contains("`chancery namespace release default`"), "{}", refusal.message);
+    assert_eq!(cluster.state.rotations_due(Time::NEVER).count(), 0, "quarantined keys should not be rotated");
+    let last = cluster.state.key(&default_ns(), &orders()).expect("key exists").last_version;
+    assert_eq!(refusal_reason(rotate(&mut cluster, last)), Some(Reason::RestoreQuarantine));
 
-    let release = || Command::ReleaseNamespace { name: default() };
-    let by_a_node = cluster.propose(proposal(Principal::Node(NodeId(NODE_NUMBER_STEP)), release()));
-    assert_eq!(why(by_a_node.reply), Some(Reason::PermissionDenied));
-    let other = Command::ReleaseNamespace { name: NamespaceName::parse("other").expect("a name") };
-    assert_eq!(why(cluster.ask(other)), Some(Reason::NotFound));
-    assert_eq!(cluster.ask(release()), Ok(Reply::Done));
-    assert!(cluster.state.check_released(&default()).is_ok());
-    assert_eq!(why(cluster.ask(release())), Some(Reason::PreconditionFailed), "there is nothing to release");
+    let release = || Command::ReleaseNamespace { name: default_ns() };
+    let by_node = cluster.propose(proposal(Principal::Node(NodeId(NODE_ID_STEP)), release()));
+    assert_eq!(refusal_reason(by_node.reply), Some(Reason::PermissionDenied));
+    let other = Command::ReleaseNamespace { name: NamespaceName::parse("other").expect("valid name") };
+    assert_eq!(refusal_reason(cluster.execute(other)), Some(Reason::NotFound));
+    assert_eq!(cluster.execute(release()), Ok(Reply::Done));
+    assert!(cluster.state.check_not_quarantined(&default_ns()).is_ok());
+    assert_eq!(refusal_reason(cluster.execute(release())), Some(Reason::PreconditionFailed), "already released");
     assert_eq!(cluster.state.rotations_due(Time::NEVER).count(), 1);
-    cluster.state.check().expect("whole");
+    cluster.state.check().expect("consistent");
 }
 
 #[test]
-fn no_version_number_is_made_a_second_time() {
-    let mut cluster = backed_up();
+fn version_numbers_are_not_reused_after_restore() {
+    let mut cluster = populated_cluster();
     let mut lost = Cluster { state: cluster.state.clone(), index: cluster.index };
-    open(&mut cluster, opening(2, None)).reply.expect("opened");
-    let key = cluster.state.key(&default(), &orders()).expect("the key");
-    assert_eq!((key.primary, key.last_version), (2, KEY_VERSION_STEP - 1), "what there is decrypts and encrypts on");
+    propose_restore(&mut cluster, open_generation_command(2, None)).reply.expect("opened");
+    let key = cluster.state.key(&default_ns(), &orders()).expect("key exists");
+    assert_eq!(
+        (key.primary, key.last_version),
+        (2, KEY_VERSION_STEP - 1),
+        "existing primary version should stay in use"
+    );
     assert_eq!(rotate(&mut cluster, KEY_VERSION_STEP - 1), Ok(Reply::Version(KEY_VERSION_STEP)));
-    // The lost life went on after the backup.
+    // The lost generation kept rotating after the backup.
     for last in 2..100 {
         assert_eq!(rotate(&mut lost, last), Ok(Reply::Version(last + 1)));
     }
 }
 
-/// A backup is restored, the life that came of it is lost as well, and the same backup is restored again.
+/// A backup is restored, the resulting generation is lost too, and the same backup is restored again.
 #[test]
-fn two_lives_from_one_backup_have_nothing_in_common() {
-    let mut first = backed_up();
+fn two_restores_of_one_backup_use_disjoint_numbers() {
+    let mut first = populated_cluster();
     let mut second = Cluster { state: first.state.clone(), index: first.index };
-    assert_eq!(open(&mut first, opening(2, None)).reply, Ok(Reply::Node(NodeId(NODE_NUMBER_STEP))));
-    assert_eq!(open(&mut second, opening(3, None)).reply, Ok(Reply::Node(NodeId(2 * NODE_NUMBER_STEP))));
-    let last = |cluster: &Cluster| cluster.state.key(&default(), &orders()).expect("the key").last_version;
+    assert_eq!(
+        propose_restore(&mut first, open_generation_command(2, None)).reply,
+        Ok(Reply::Node(NodeId(NODE_ID_STEP)))
+    );
+    assert_eq!(
+        propose_restore(&mut second, open_generation_command(3, None)).reply,
+        Ok(Reply::Node(NodeId(2 * NODE_ID_STEP)))
+    );
+    let last = |cluster: &Cluster| cluster.state.key(&default_ns(), &orders()).expect("key exists").last_version;
     assert_eq!((last(&first), last(&second)), (KEY_VERSION_STEP - 1, 2 * KEY_VERSION_STEP - 1));
 }
 
 #[test]
-fn a_request_of_the_lost_life_is_not_carried_out_again() {
-    let mut cluster = backed_up();
-    open(&mut cluster, opening(2, None)).reply.expect("opened");
-    let ask = |cluster: &mut Cluster, at: Time| {
-        let command = Command::SetKeyEnabled { namespace: default(), name: orders(), version: None, enabled: true };
-        cluster.ask_as(request_id(at, 1), 1, command)
+fn request_ids_from_before_restore_are_refused() {
+    let mut cluster = populated_cluster();
+    propose_restore(&mut cluster, open_generation_command(2, None)).reply.expect("opened");
+    let execute_at = |cluster: &mut Cluster, at: Time| {
+        let command = Command::SetKeyEnabled { namespace: default_ns(), name: orders(), version: None, enabled: true };
+        cluster.execute_with_id(request_id(at, 1), 1, command)
     };
-    assert_eq!(why(ask(&mut cluster, RESTORED)), Some(Reason::RequestIdExpired));
-    assert_eq!(why(ask(&mut cluster, RESTORED.before(Millis(1)))), Some(Reason::RequestIdExpired));
-    assert_eq!(ask(&mut cluster, RESTORED.after(Millis(1))), Ok(Reply::Done));
+    assert_eq!(refusal_reason(execute_at(&mut cluster, RESTORE_TIME)), Some(Reason::RequestIdExpired));
+    assert_eq!(
+        refusal_reason(execute_at(&mut cluster, RESTORE_TIME.before(Millis(1)))),
+        Some(Reason::RequestIdExpired)
+    );
+    assert_eq!(execute_at(&mut cluster, RESTORE_TIME.after(Millis(1))), Ok(Reply::Done));
 }
 
 #[test]
-fn a_root_key_that_was_on_its_way_in_the_lost_life_is_given_up() {
-    let mut cluster = backed_up();
-    cluster.ask(Command::BeginRekey { quorum: Some(vec![1]) }).expect("is wanted");
+fn restore_cancels_root_key_rotation() {
+    let mut cluster = populated_cluster();
+    cluster.execute(Command::RotateRootKey { quorum: Some(vec![1]) }).expect("begin root key rotation");
     let (epoch, id) = (2, RootId([1; 16]));
-    let stage = proposal(Principal::Node(NodeId(1)), Command::StageRoot { epoch, id });
-    cluster.propose(stage).reply.expect("is drawn");
-    open(&mut cluster, opening(2, None)).reply.expect("opens");
+    let stage = proposal(Principal::Node(NodeId(1)), Command::StageRootKey { epoch, id });
+    cluster.propose(stage).reply.expect("stage root key");
+    propose_restore(&mut cluster, open_generation_command(2, None)).reply.expect("opens");
     assert_eq!((cluster.state.root_epoch(), cluster.state.staged_root()), (1, None));
-    cluster.state.check().expect("whole");
+    cluster.state.check().expect("consistent");
 }

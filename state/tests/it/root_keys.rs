@@ -1,48 +1,59 @@
-//! A new root key: nothing makes it the active one before every member has it and everything is wrapped under it.
-#![expect(clippy::expect_used, reason = "a test: what cannot be built should stop it")]
+//! Tests of root key rotation. A new key becomes active only after every node has confirmed it and all keys are
+//! rewrapped under it.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, FORMED, proposal};
+use crate::common::{Cluster, INIT_TIME, proposal};
 use state::{Command, JoinKind, NamespaceSettings, NodeInfo, Reply, read_snapshot, write_snapshot};
 use types::{KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, TokenId};
 
-const ONE: NodeId = NodeId(1);
-const FIRST: RootId = RootId([1; 16]);
-const OTHER: RootId = RootId([2; 16]);
+const NODE_1: NodeId = NodeId(1);
+const FIRST_ROOT: RootId = RootId([1; 16]);
+const OTHER_ROOT: RootId = RootId([2; 16]);
 
-fn why(result: Result<Reply, Refusal>) -> Option<Reason> {
+fn refusal_reason(result: Result<Reply, Refusal>) -> Option<Reason> {
     result.err().map(|refusal| refusal.reason)
 }
 
-fn own(cluster: &mut Cluster, node: NodeId, command: Command) -> Result<Reply, Refusal> {
+fn propose_as_node(cluster: &mut Cluster, node: NodeId, command: Command) -> Result<Reply, Refusal> {
     cluster.propose(proposal(Principal::Node(node), command)).reply
 }
 
 fn begin(cluster: &mut Cluster) -> Result<Reply, Refusal> {
-    cluster.ask(Command::BeginRekey { quorum: None })
+    cluster.execute(Command::RotateRootKey { quorum: None })
 }
 
 fn stage(cluster: &mut Cluster, epoch: u32, id: RootId) -> Result<Reply, Refusal> {
-    own(cluster, ONE, Command::StageRoot { epoch, id })
+    propose_as_node(cluster, NODE_1, Command::StageRootKey { epoch, id })
 }
 
 fn confirm(cluster: &mut Cluster, node: NodeId, epoch: u32, id: RootId) -> Result<Reply, Refusal> {
-    own(cluster, node, Command::ConfirmRoot { node, epoch, id })
+    propose_as_node(cluster, node, Command::ConfirmRootKey { node, epoch, id })
 }
 
 fn activate(cluster: &mut Cluster, epoch: u32, id: RootId, namespaces: &[&str]) -> Result<Reply, Refusal> {
     let keks_wrapped = namespaces.iter().map(|name| (namespace(name), vec![0xaa; 81])).collect();
-    own(cluster, ONE, Command::ActivateRoot { epoch, id, keks_wrapped, cluster_key_wrapped: vec![0xbb; 187] })
+    propose_as_node(
+        cluster,
+        NODE_1,
+        Command::ActivateRootKey { epoch, id, keks_wrapped, cluster_key_wrapped: vec![0xbb; 187] },
+    )
 }
 
 fn namespace(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("a name")
+    NamespaceName::parse(name).expect("valid name")
 }
 
 fn join(cluster: &mut Cluster, number: u8) -> NodeId {
-    let (id, secret_hash, expires) = (TokenId([number; 16]), [number; 32], FORMED.after(Millis::from_hours(1)));
+    let (id, secret_hash, expires) = (TokenId([number; 16]), [number; 32], INIT_TIME.after(Millis::from_hours(1)));
     cluster
-        .ask(Command::CreateJoinToken { id, secret_hash, kind: JoinKind::Node, expires, delivers: Vec::new() })
-        .expect("a token");
+        .execute(Command::CreateJoinToken {
+            id,
+            secret_hash,
+            kind: JoinKind::Node,
+            expires,
+            allowed_namespaces: Vec::new(),
+        })
+        .expect("create join token");
     let info = NodeInfo {
         spki: SpkiHash([0xa0 | number; 32]),
         peer_address: "a:1".to_owned(),
@@ -56,145 +67,169 @@ fn join(cluster: &mut Cluster, number: u8) -> NodeId {
     }
 }
 
-fn waits_for(cluster: &Cluster) -> Vec<NodeId> {
-    cluster.state.root_waits_for().collect()
+fn unconfirmed_nodes(cluster: &Cluster) -> Vec<NodeId> {
+    cluster.state.nodes_missing_staged_root().collect()
 }
 
 #[test]
-fn a_root_key_becomes_active_when_every_member_has_it() {
-    let mut cluster = Cluster::formed();
+fn root_key_activates_after_all_nodes_confirm() {
+    let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2);
     assert_eq!((cluster.state.root_epoch(), cluster.state.root_keys()), (1, None));
-    begin(&mut cluster).expect("is wanted");
-    assert_eq!(why(confirm(&mut cluster, ONE, 2, FIRST)), Some(Reason::PreconditionFailed), "not drawn yet");
-    stage(&mut cluster, 2, FIRST).expect("is drawn");
-    assert_eq!(waits_for(&cluster), [ONE, two]);
-    confirm(&mut cluster, ONE, 2, FIRST).expect("has it");
-    let refused = activate(&mut cluster, 2, FIRST, &["default"]).expect_err("one has not got it");
-    assert!(refused.message.ends_with("waits for node-2"), "{}", refused.message);
+    begin(&mut cluster).expect("begin root key rotation");
+    assert_eq!(
+        refusal_reason(confirm(&mut cluster, NODE_1, 2, FIRST_ROOT)),
+        Some(Reason::PreconditionFailed),
+        "key is not staged yet"
+    );
+    stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
+    assert_eq!(unconfirmed_nodes(&cluster), [NODE_1, two]);
+    confirm(&mut cluster, NODE_1, 2, FIRST_ROOT).expect("confirm root key");
+    let refusal = activate(&mut cluster, 2, FIRST_ROOT, &["default"]).expect_err("node-2 has not confirmed");
+    assert!(refusal.message.ends_with("waits for node-2"), "{}", refusal.message);
     assert_eq!(cluster.state.root_epoch(), 1);
-    confirm(&mut cluster, two, 2, FIRST).expect("has it");
+    confirm(&mut cluster, two, 2, FIRST_ROOT).expect("confirm root key");
     let before = cluster.state.global_revision();
-    activate(&mut cluster, 2, FIRST, &["default"]).expect("becomes active");
+    activate(&mut cluster, 2, FIRST_ROOT, &["default"]).expect("activate root key");
     assert_eq!((cluster.state.root_epoch(), cluster.state.staged_root()), (2, None));
-    assert_eq!(cluster.state.root_keys().and_then(|row| row.id), Some(FIRST));
-    let row = cluster.state.namespace(&namespace("default")).expect("is there");
+    assert_eq!(cluster.state.root_keys().and_then(|row| row.id), Some(FIRST_ROOT));
+    let row = cluster.state.namespace(&namespace("default")).expect("row exists");
     assert_eq!(row.kek_wrapped, vec![0xaa; 81]);
-    assert_eq!(cluster.state.cluster().expect("is there").key_wrapped, vec![0xbb; 187]);
-    assert!(cluster.state.global_revision() > before, "what was wrapped under the key before is wrapped again");
-    assert_eq!(why(activate(&mut cluster, 2, FIRST, &["default"])), Some(Reason::PreconditionFailed), "once");
-    cluster.state.check().expect("whole");
+    assert_eq!(cluster.state.cluster().expect("row exists").key_wrapped, vec![0xbb; 187]);
+    assert!(
+        cluster.state.global_revision() > before,
+        "activation should invalidate requests that wrapped keys under the old root key"
+    );
+    assert_eq!(
+        refusal_reason(activate(&mut cluster, 2, FIRST_ROOT, &["default"])),
+        Some(Reason::PreconditionFailed),
+        "once"
+    );
+    cluster.state.check().expect("consistent");
 }
 
 #[test]
-fn a_member_that_came_meanwhile_is_waited_for_and_one_that_went_is_not() {
-    let mut cluster = Cluster::formed();
+fn rotation_waits_for_current_nodes_only() {
+    let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2);
-    begin(&mut cluster).expect("is wanted");
-    stage(&mut cluster, 2, FIRST).expect("is drawn");
-    confirm(&mut cluster, ONE, 2, FIRST).expect("has it");
+    begin(&mut cluster).expect("begin root key rotation");
+    stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
+    confirm(&mut cluster, NODE_1, 2, FIRST_ROOT).expect("confirm root key");
     let three = join(&mut cluster, 3);
-    confirm(&mut cluster, two, 2, FIRST).expect("has it");
-    assert_eq!(waits_for(&cluster), [three]);
-    assert_eq!(why(activate(&mut cluster, 2, FIRST, &["default"])), Some(Reason::PreconditionFailed));
+    confirm(&mut cluster, two, 2, FIRST_ROOT).expect("confirm root key");
+    assert_eq!(unconfirmed_nodes(&cluster), [three]);
+    assert_eq!(refusal_reason(activate(&mut cluster, 2, FIRST_ROOT, &["default"])), Some(Reason::PreconditionFailed));
     cluster
-        .ask(Command::RemoveNode { node: three, audit_closed: None, forced: true, compromised: false })
-        .expect("is removed");
-    activate(&mut cluster, 2, FIRST, &["default"]).expect("waits for nobody");
+        .execute(Command::RemoveNode { node: three, final_audit_size: None, forced: true, compromised: false })
+        .expect("remove node");
+    activate(&mut cluster, 2, FIRST_ROOT, &["default"]).expect("all remaining nodes have confirmed");
 }
 
 #[test]
-fn only_the_key_that_was_named_last_counts() {
-    let mut cluster = Cluster::formed();
-    begin(&mut cluster).expect("is wanted");
-    stage(&mut cluster, 2, FIRST).expect("is drawn");
-    stage(&mut cluster, 2, OTHER).expect("nobody has confirmed the one before");
-    assert_eq!(why(confirm(&mut cluster, ONE, 2, FIRST)), Some(Reason::PreconditionFailed));
-    confirm(&mut cluster, ONE, 2, OTHER).expect("has it");
-    assert_eq!(why(stage(&mut cluster, 2, FIRST)), Some(Reason::PreconditionFailed), "one has confirmed it");
-    assert_eq!(why(activate(&mut cluster, 2, FIRST, &["default"])), Some(Reason::PreconditionFailed));
-    assert_eq!(why(activate(&mut cluster, 3, OTHER, &["default"])), Some(Reason::PreconditionFailed));
-    activate(&mut cluster, 2, OTHER, &["default"]).expect("becomes active");
+fn only_last_staged_key_can_activate() {
+    let mut cluster = Cluster::initialized();
+    begin(&mut cluster).expect("begin root key rotation");
+    stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
+    stage(&mut cluster, 2, OTHER_ROOT).expect("unconfirmed key can be replaced");
+    assert_eq!(refusal_reason(confirm(&mut cluster, NODE_1, 2, FIRST_ROOT)), Some(Reason::PreconditionFailed));
+    confirm(&mut cluster, NODE_1, 2, OTHER_ROOT).expect("confirm root key");
+    assert_eq!(
+        refusal_reason(stage(&mut cluster, 2, FIRST_ROOT)),
+        Some(Reason::PreconditionFailed),
+        "confirmed key cannot be replaced"
+    );
+    assert_eq!(refusal_reason(activate(&mut cluster, 2, FIRST_ROOT, &["default"])), Some(Reason::PreconditionFailed));
+    assert_eq!(refusal_reason(activate(&mut cluster, 3, OTHER_ROOT, &["default"])), Some(Reason::PreconditionFailed));
+    activate(&mut cluster, 2, OTHER_ROOT, &["default"]).expect("activate root key");
 }
 
 #[test]
-fn a_key_that_only_a_removed_member_had_is_drawn_again() {
-    let mut cluster = Cluster::formed();
+fn key_confirmed_only_by_removed_node_is_replaceable() {
+    let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2);
-    begin(&mut cluster).expect("is wanted");
-    stage(&mut cluster, 2, FIRST).expect("is drawn");
-    confirm(&mut cluster, two, 2, FIRST).expect("has it");
-    assert_eq!(why(stage(&mut cluster, 2, OTHER)), Some(Reason::PreconditionFailed));
+    begin(&mut cluster).expect("begin root key rotation");
+    stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
+    confirm(&mut cluster, two, 2, FIRST_ROOT).expect("confirm root key");
+    assert_eq!(refusal_reason(stage(&mut cluster, 2, OTHER_ROOT)), Some(Reason::PreconditionFailed));
     cluster
-        .ask(Command::RemoveNode { node: two, audit_closed: None, forced: true, compromised: false })
-        .expect("is removed");
-    stage(&mut cluster, 2, OTHER).expect("nobody has the one before");
-    assert_eq!(waits_for(&cluster), [ONE]);
+        .execute(Command::RemoveNode { node: two, final_audit_size: None, forced: true, compromised: false })
+        .expect("remove node");
+    stage(&mut cluster, 2, OTHER_ROOT).expect("no remaining node has the previous key");
+    assert_eq!(unconfirmed_nodes(&cluster), [NODE_1]);
 }
 
 #[test]
-fn no_namespace_is_left_behind() {
-    let mut cluster = Cluster::formed();
-    begin(&mut cluster).expect("is wanted");
-    stage(&mut cluster, 2, FIRST).expect("is drawn");
-    confirm(&mut cluster, ONE, 2, FIRST).expect("has it");
+fn activation_must_rewrap_every_namespace() {
+    let mut cluster = Cluster::initialized();
+    begin(&mut cluster).expect("begin root key rotation");
+    stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
+    confirm(&mut cluster, NODE_1, 2, FIRST_ROOT).expect("confirm root key");
     let settings = NamespaceSettings::default();
     let (name, id) = (namespace("late"), KeyId([0x33; 16]));
-    cluster.ask(Command::CreateNamespace { name, id, settings, kek_wrapped: vec![1; 81] }).expect("is made");
+    cluster
+        .execute(Command::CreateNamespace { name, id, settings, kek_wrapped: vec![1; 81] })
+        .expect("create namespace");
     for namespaces in [&["default"][..], &[], &["default", "else"], &["late", "default"], &["default", "late", "x"]] {
-        let refused = activate(&mut cluster, 2, FIRST, namespaces);
-        assert_eq!(why(refused), Some(Reason::PreconditionFailed), "{namespaces:?}");
+        let refusal = activate(&mut cluster, 2, FIRST_ROOT, namespaces);
+        assert_eq!(refusal_reason(refusal), Some(Reason::PreconditionFailed), "{namespaces:?}");
     }
-    assert_eq!(cluster.state.namespace(&namespace("late")).expect("is there").kek_wrapped, vec![1; 81]);
-    activate(&mut cluster, 2, FIRST, &["default", "late"]).expect("becomes active");
-    assert_eq!(cluster.state.namespace(&namespace("late")).expect("is there").kek_wrapped, vec![0xaa; 81]);
+    assert_eq!(cluster.state.namespace(&namespace("late")).expect("row exists").kek_wrapped, vec![1; 81]);
+    activate(&mut cluster, 2, FIRST_ROOT, &["default", "late"]).expect("activate root key");
+    assert_eq!(cluster.state.namespace(&namespace("late")).expect("row exists").kek_wrapped, vec![0xaa; 81]);
 }
 
 #[test]
-fn one_is_on_its_way_at_a_time_and_it_can_be_given_up() {
-    let mut cluster = Cluster::formed();
-    assert_eq!(why(cluster.ask(Command::CancelRekey)), Some(Reason::PreconditionFailed));
-    begin(&mut cluster).expect("is wanted");
-    let refused = begin(&mut cluster).expect_err("is wanted already");
-    assert!(refused.message.contains("root key 2 is on its way already and waits for node-1"), "{}", refused.message);
-    stage(&mut cluster, 2, FIRST).expect("is drawn");
-    cluster.ask(Command::CancelRekey).expect("is given up");
-    assert_eq!(why(confirm(&mut cluster, ONE, 2, FIRST)), Some(Reason::PreconditionFailed));
-    begin(&mut cluster).expect("is wanted again");
-    assert_eq!(cluster.state.staged_root().and_then(|staged| staged.id), None, "what was given up does not come back");
-    assert_eq!(why(activate(&mut cluster, 2, FIRST, &["default"])), Some(Reason::PreconditionFailed));
+fn rotation_is_exclusive_and_can_be_canceled() {
+    let mut cluster = Cluster::initialized();
+    assert_eq!(refusal_reason(cluster.execute(Command::CancelRootKeyRotation)), Some(Reason::PreconditionFailed));
+    begin(&mut cluster).expect("begin root key rotation");
+    let refusal = begin(&mut cluster).expect_err("rotation is already in progress");
+    assert!(refusal.message.contains("root key 2 is on its way already and waits for node-1"), "{}", refusal.message);
+    stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
+    cluster.execute(Command::CancelRootKeyRotation).expect("cancel rotation");
+    assert_eq!(refusal_reason(confirm(&mut cluster, NODE_1, 2, FIRST_ROOT)), Some(Reason::PreconditionFailed));
+    begin(&mut cluster).expect("begin a new rotation");
+    assert_eq!(cluster.state.staged_root().and_then(|staged| staged.id), None, "canceled key must not be staged again");
+    assert_eq!(refusal_reason(activate(&mut cluster, 2, FIRST_ROOT, &["default"])), Some(Reason::PreconditionFailed));
 }
 
 #[test]
-fn nobody_speaks_for_another() {
-    let mut cluster = Cluster::formed();
+fn rotation_steps_require_correct_principal() {
+    let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2);
-    begin(&mut cluster).expect("is wanted");
-    stage(&mut cluster, 2, FIRST).expect("is drawn");
-    let forged = own(&mut cluster, two, Command::ConfirmRoot { node: ONE, epoch: 2, id: FIRST });
-    assert_eq!(why(forged), Some(Reason::PermissionDenied));
+    begin(&mut cluster).expect("begin root key rotation");
+    stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
+    let forged = propose_as_node(&mut cluster, two, Command::ConfirmRootKey { node: NODE_1, epoch: 2, id: FIRST_ROOT });
+    assert_eq!(refusal_reason(forged), Some(Reason::PermissionDenied));
     for command in [
-        Command::StageRoot { epoch: 2, id: OTHER },
-        Command::ConfirmRoot { node: ONE, epoch: 2, id: FIRST },
-        Command::ActivateRoot { epoch: 2, id: FIRST, keks_wrapped: Vec::new(), cluster_key_wrapped: vec![1] },
+        Command::StageRootKey { epoch: 2, id: OTHER_ROOT },
+        Command::ConfirmRootKey { node: NODE_1, epoch: 2, id: FIRST_ROOT },
+        Command::ActivateRootKey { epoch: 2, id: FIRST_ROOT, keks_wrapped: Vec::new(), cluster_key_wrapped: vec![1] },
     ] {
-        assert_eq!(why(cluster.ask(command)), Some(Reason::PermissionDenied), "an operator does not");
+        assert_eq!(
+            refusal_reason(cluster.execute(command)),
+            Some(Reason::PermissionDenied),
+            "operators cannot propose rotation steps"
+        );
     }
-    assert_eq!(why(own(&mut cluster, ONE, Command::BeginRekey { quorum: None })), Some(Reason::PermissionDenied));
+    assert_eq!(
+        refusal_reason(propose_as_node(&mut cluster, NODE_1, Command::RotateRootKey { quorum: None })),
+        Some(Reason::PermissionDenied)
+    );
 }
 
 #[test]
-fn it_is_in_snapshots() {
-    let mut cluster = Cluster::formed();
-    begin(&mut cluster).expect("is wanted");
-    stage(&mut cluster, 2, FIRST).expect("is drawn");
-    confirm(&mut cluster, ONE, 2, FIRST).expect("has it");
+fn staged_root_key_survives_snapshot() {
+    let mut cluster = Cluster::initialized();
+    begin(&mut cluster).expect("begin root key rotation");
+    stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
+    confirm(&mut cluster, NODE_1, 2, FIRST_ROOT).expect("confirm root key");
     let mut bytes = Vec::new();
-    write_snapshot(&cluster.state, &mut |piece| {
-        bytes.extend_from_slice(piece);
+    write_snapshot(&cluster.state, &mut |chunk| {
+        bytes.extend_from_slice(chunk);
         Ok(())
     })
     .expect("writes");
-    let read = read_snapshot(&mut bytes.as_slice()).expect("reads");
-    assert_eq!((read.root_keys(), read.hash()), (cluster.state.root_keys(), cluster.state.hash()));
+    let loaded = read_snapshot(&mut bytes.as_slice()).expect("reads");
+    assert_eq!((loaded.root_keys(), loaded.hash()), (cluster.state.root_keys(), cluster.state.hash()));
 }

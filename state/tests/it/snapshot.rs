@@ -1,32 +1,38 @@
-//! A state's bytes: what is written is what is read, damage is found, and the format does not move by accident.
-#![expect(clippy::expect_used, reason = "a test: what cannot be built should stop it")]
+//! Tests of the snapshot format: round trips, corruption detection, and format stability.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, FORMED, proposal, request_id};
+use crate::common::{Cluster, INIT_TIME, proposal, request_id};
 use expect_test::expect;
 use state::{Command, EntryBody, JoinKind, NodeReport, SnapshotError, State, read_snapshot, write_snapshot};
 use types::{AgentName, EntryName, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, SpkiHash, TokenId};
 
-fn some_state() -> State {
-    let mut cluster = Cluster::formed();
+fn sample_state() -> State {
+    let mut cluster = Cluster::initialized();
     let command = Command::CreateKey {
         namespace: NamespaceName::default_namespace(),
-        name: KeyName::parse("orders").expect("a name"),
+        name: KeyName::parse("orders").expect("valid name"),
         id: KeyId([8; 16]),
         algorithm: kms::Algorithm::Aes256Gcm,
-        settings: kms::KeySettings::rotating(Some(Millis::from_hours(2))),
-        material: kms::WrappedMaterial::secret(vec![9; 81]),
+        settings: kms::KeySettings::with_rotation_period(Some(Millis::from_hours(2))),
+        material: kms::WrappedMaterial::symmetric(vec![9; 81]),
     };
-    cluster.ask_as(request_id(FORMED, 1), 1, command).expect("a key");
-    let name = KeyName::parse("orders").expect("a name");
+    cluster.execute_with_id(request_id(INIT_TIME, 1), 1, command).expect("create key");
+    let name = KeyName::parse("orders").expect("valid name");
     let namespace = NamespaceName::default_namespace();
-    cluster.ask(Command::SetKeyEnabled { namespace, name, version: None, enabled: false }).expect("disabled");
-    let agent = AgentName::parse("edge").expect("a name");
-    let expires = FORMED.after(Millis::from_hours(1));
+    cluster.execute(Command::SetKeyEnabled { namespace, name, version: None, enabled: false }).expect("disabled");
+    let agent = AgentName::parse("edge").expect("valid name");
+    let expires = INIT_TIME.after(Millis::from_hours(1));
     for (number, kind) in [(1, JoinKind::Agent(agent.clone())), (2, JoinKind::Node)] {
         let id = TokenId([number; 16]);
         cluster
-            .ask(Command::CreateJoinToken { id, secret_hash: [number; 32], kind, expires, delivers: Vec::new() })
-            .expect("a token");
+            .execute(Command::CreateJoinToken {
+                id,
+                secret_hash: [number; 32],
+                kind,
+                expires,
+                allowed_namespaces: Vec::new(),
+            })
+            .expect("create join token");
     }
     let spki = SpkiHash([0x0a; 32]);
     let redeem = Command::RedeemAgentToken { token: TokenId([1; 16]), secret_hash: [1; 32], spki, expires };
@@ -42,63 +48,63 @@ fn some_state() -> State {
         labels: types::Labels::default(),
         federates_with: std::collections::BTreeSet::new(),
     };
-    let (namespace, name) = (NamespaceName::default_namespace(), EntryName::parse("api").expect("a name"));
-    cluster.ask(Command::CreateEntry { namespace, name, body }).expect("an entry");
-    cluster.ask(Command::RevokeAgent { name: agent, ban: true }).expect("revoked");
+    let (namespace, name) = (NamespaceName::default_namespace(), EntryName::parse("api").expect("valid name"));
+    cluster.execute(Command::CreateEntry { namespace, name, body }).expect("create entry");
+    cluster.execute(Command::RevokeAgent { name: agent, ban: true }).expect("revoked");
     let (node, api_address) = (NodeId(1), "127.0.0.1:7443".to_owned());
     let report = NodeReport {
         node,
-        clock: FORMED,
+        clock: INIT_TIME,
         audit_size: 3,
         audit_root: [0x0b; 32],
         api_address,
-        supports: 1,
+        max_version: 1,
         serves_bundle: false,
     };
     cluster.propose(proposal(Principal::Node(node), Command::ReportNode(report))).reply.expect("reported");
     cluster.state
 }
 
-fn written(state: &State) -> Vec<u8> {
+fn snapshot_bytes(state: &State) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let done = write_snapshot(state, &mut |piece| {
-        bytes.extend_from_slice(piece);
+    let result = write_snapshot(state, &mut |chunk| {
+        bytes.extend_from_slice(chunk);
         Ok(())
     });
-    done.expect("written");
+    result.expect("written");
     bytes
 }
 
 #[test]
-fn what_is_written_is_read() {
-    for state in [State::new(), some_state()] {
-        let bytes = written(&state);
-        let read = read_snapshot(&mut bytes.as_slice()).expect("reads");
-        assert_eq!(read.hash(), state.hash());
-        assert_eq!(read.recomputed_hash(), state.hash());
-        assert_eq!(written(&read), bytes);
-        read.check().expect("whole");
+fn snapshot_round_trip_preserves_state() {
+    for state in [State::new(), sample_state()] {
+        let bytes = snapshot_bytes(&state);
+        let loaded = read_snapshot(&mut bytes.as_slice()).expect("reads");
+        assert_eq!(loaded.hash(), state.hash());
+        assert_eq!(loaded.recomputed_hash(), state.hash());
+        assert_eq!(snapshot_bytes(&loaded), bytes);
+        loaded.check().expect("consistent");
     }
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_found() {
-    let bytes = written(&some_state());
-    for place in 0..bytes.len() {
-        let mut damaged = bytes.clone();
-        damaged[place] ^= 1;
-        assert!(read_snapshot(&mut damaged.as_slice()).is_err(), "a flipped bit at {place} was not found");
-        assert!(read_snapshot(&mut &bytes[..place]).is_err(), "a cut at {place} was not found");
+fn bit_flips_and_truncation_are_detected() {
+    let bytes = snapshot_bytes(&sample_state());
+    for offset in 0..bytes.len() {
+        let mut corrupted = bytes.clone();
+        corrupted[offset] ^= 1;
+        assert!(read_snapshot(&mut corrupted.as_slice()).is_err(), "flipped bit at offset {offset} was not detected");
+        assert!(read_snapshot(&mut &bytes[..offset]).is_err(), "truncation at offset {offset} was not detected");
     }
     let longer = [bytes.as_slice(), &[0]].concat();
     assert!(matches!(read_snapshot(&mut longer.as_slice()), Err(SnapshotError::Trailing)));
 }
 
-/// The bytes of format version 1. If this fails, stored snapshots of earlier builds no longer read: that needs a new
-/// version and a way to read the old one, not a new text here.
+/// Pins the bytes of format version 1. A failure means that snapshots from earlier builds can no longer be read. Add a
+/// new format version and a reader for the old one instead of updating the expected text.
 #[test]
 fn golden_bytes() {
-    let bytes = written(&some_state());
+    let bytes = snapshot_bytes(&sample_state());
     let digest: String = crypto::hash::sha256(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
     let head: String = bytes.iter().take(64).map(|byte| format!("{byte:02x}")).collect();
     expect![[r#"

@@ -1,6 +1,6 @@
-//! Tenants share a cluster, and none can tell: whatever happens in one namespace, another is answered as if it were
-//! alone.
-#![expect(clippy::expect_used, reason = "a test: what cannot be built should stop it")]
+//! Tests of tenant isolation. Each namespace gets the same responses as if it were alone in the cluster, regardless of
+//! what happens in other namespaces.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use std::collections::BTreeSet;
 
@@ -9,41 +9,43 @@ use kms::{Algorithm, KeySettings, RotationCause, WrappedMaterial};
 use proptest::prelude::*;
 use state::{Command, Effect, EntryBody, NamespaceSettings, Proposal, Reply, State};
 use types::{
-    AgentName, AliasName, Basis, Binding, EntryName, KeyId, KeyName, Labels, Millis, NamespaceName, Principal, Refusal,
-    Role, Scope, Time, limits,
+    AgentName, AliasName, Binding, EntryName, KeyId, KeyName, Labels, Millis, NamespaceName, Preconditions, Principal,
+    Refusal, Role, Scope, Time, limits,
 };
 
 use crate::common::{Cluster, proposal, root};
 
-/// The name of one begins as the other's does.
+/// One name is a prefix of the other, to catch errors in range scans.
 const TENANTS: [&str; 2] = ["pay", "pay-eu"];
 const KEYS: [&str; 3] = ["blue", "green", "red"];
 
 fn ns(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("a name")
+    NamespaceName::parse(name).expect("valid name")
 }
 
 fn edge() -> AgentName {
-    AgentName::parse("edge").expect("a name")
+    AgentName::parse("edge").expect("valid name")
 }
 
-/// With both namespaces, whose identities one agent delivers.
-fn shared() -> Cluster {
-    let mut cluster = Cluster::formed();
+/// Returns a cluster with both namespaces and one agent that delivers for both.
+fn cluster_with_tenants() -> Cluster {
+    let mut cluster = Cluster::initialized();
     for (number, name) in (1..).zip(TENANTS) {
         let (id, kek_wrapped) = (KeyId([number; 16]), vec![number; 64]);
-        cluster.ask(Command::CreateNamespace { name: ns(name), id, settings: roomy(), kek_wrapped }).expect("made");
-        cluster.delivers("edge", &ns(name));
+        cluster
+            .execute(Command::CreateNamespace { name: ns(name), id, settings: lenient_settings(), kek_wrapped })
+            .expect("created");
+        cluster.grant_deliverer("edge", &ns(name));
     }
     cluster
 }
 
-/// Keys may be destroyed at once.
-fn roomy() -> NamespaceSettings {
-    NamespaceSettings { waiting_period_floor: Millis::ZERO, ..NamespaceSettings::default() }
+/// Returns settings that allow keys to be destroyed immediately.
+fn lenient_settings() -> NamespaceSettings {
+    NamespaceSettings { min_waiting_period: Millis::ZERO, ..NamespaceSettings::default() }
 }
 
-fn strict() -> NamespaceSettings {
+fn strict_settings() -> NamespaceSettings {
     NamespaceSettings { keys_max: Some(2), entries_max: Some(1), ..NamespaceSettings::default() }
 }
 
@@ -61,23 +63,29 @@ fn body(namespace: &NamespaceName, number: u8) -> EntryBody {
     }
 }
 
-/// One of the changes that are made in a namespace, by a small number; the first makes a key. Some are refused.
-fn change(state: &State, namespace: NamespaceName, key: &str, (verb, number): (u8, u8)) -> Command {
-    let (name, alias) = (KeyName::parse(key).expect("a name"), AliasName::parse("current").expect("a name"));
-    let (entry, body) = (EntryName::parse(key).expect("a name"), body(&namespace, number));
+/// Builds the namespace command selected by `verb`. Verb 0 creates a key. The command may be refused.
+fn build_command(state: &State, namespace: NamespaceName, key: &str, (verb, number): (u8, u8)) -> Command {
+    let (name, alias) = (KeyName::parse(key).expect("valid name"), AliasName::parse("current").expect("valid name"));
+    let (entry, body) = (EntryName::parse(key).expect("valid name"), body(&namespace, number));
     let version = number.is_multiple_of(2).then_some(1);
     let expect_last = state.key(&namespace, &name).map_or(0, |key| key.last_version);
-    let material = WrappedMaterial::secret(vec![number; 81]);
+    let material = WrappedMaterial::symmetric(vec![number; 81]);
     let scope = Scope::Namespace(namespace.clone());
     let binding = Binding { principal: Principal::Agent(edge()), role: Role::Deliverer, scope };
     match verb {
         0 => {
-            let rotating = KeySettings::rotating(Some(Millis::from_hours(2)));
+            let rotating = KeySettings::with_rotation_period(Some(Millis::from_hours(2)));
             let settings = KeySettings { waiting_period: Some(Millis::ZERO), ..rotating };
             let (id, algorithm) = (KeyId([number; 16]), Algorithm::Aes256Gcm);
             Command::CreateKey { namespace, name, id, algorithm, settings, material }
         }
-        1 => Command::AddKeyVersion { namespace, name, expect_last, cause: RotationCause::Operator, material },
+        1 => Command::AddKeyVersion {
+            namespace,
+            name,
+            expected_last_version: expect_last,
+            cause: RotationCause::Operator,
+            material,
+        },
         2..5 => Command::SetKeyEnabled { namespace, name, version, enabled: verb == 2 },
         5..8 => Command::DestroyKey { namespace, name, version, urgent: false, force: false },
         8 => Command::RestoreKey { namespace, name, version },
@@ -89,31 +97,35 @@ fn change(state: &State, namespace: NamespaceName, key: &str, (verb, number): (u
         14 => Command::DeleteEntry { namespace, name: entry },
         15 => Command::GrantRole(binding),
         16 => Command::RevokeRole(binding),
-        17 => Command::UpdateNamespace { name: namespace, settings: strict() },
-        18 => Command::UpdateNamespace { name: namespace, settings: roomy() },
+        17 => Command::UpdateNamespace { name: namespace, settings: strict_settings() },
+        18 => Command::UpdateNamespace { name: namespace, settings: lenient_settings() },
         19 => Command::DestroyNamespace { name: namespace, waiting_period: None, urgent: false, force: false },
         _ => Command::RestoreNamespace { name: namespace },
     }
 }
 
-/// What the decision rests on, and all that comes of it but the number of the record: all namespaces share that log.
-fn answer(cluster: &mut Cluster, command: &Command) -> (Basis, Result<Reply, Refusal>, audit::Event, Vec<Effect>) {
-    let basis = cluster.state.basis(command, Time::NEVER);
-    let outcome = cluster.propose(Proposal { basis: Some(basis), ..proposal(root(), command.clone()) });
-    let record = audit::Record::from_leaf(&outcome.record.expect("a record").bytes).expect("reads");
-    (basis, outcome.reply, record.event, outcome.effects)
+/// Applies `command` and returns its preconditions, reply, audit event and effects. The audit record's index is
+/// omitted, because all namespaces share one log.
+fn observe(
+    cluster: &mut Cluster,
+    command: &Command,
+) -> (Preconditions, Result<Reply, Refusal>, audit::Event, Vec<Effect>) {
+    let preconditions = cluster.state.preconditions(command, Time::NEVER);
+    let outcome = cluster.propose(Proposal { preconditions: Some(preconditions), ..proposal(root(), command.clone()) });
+    let record = audit::Record::from_leaf(&outcome.record.expect("audit record").bytes).expect("reads");
+    (preconditions, outcome.reply, record.event, outcome.effects)
 }
 
-/// Whether there is the same to read in a namespace, down to the revisions.
+/// Checks that a namespace has the same contents in both states, including revisions.
 fn compare(both: &State, alone: &State, namespace: &NamespaceName) -> Result<(), TestCaseError> {
     prop_assert_eq!(both.namespace(namespace), alone.namespace(namespace));
-    prop_assert_eq!(both.counts(namespace), alone.counts(namespace));
+    prop_assert_eq!(both.key_and_entry_counts(namespace), alone.key_and_entry_counts(namespace));
     prop_assert_eq!(both.aliases(namespace, None, 100), alone.aliases(namespace, None, 100));
     prop_assert_eq!(both.entries(namespace, None, 100), alone.entries(namespace, None, 100));
     let keys = both.keys(namespace, None, 100);
     prop_assert_eq!(&keys, &alone.keys(namespace, None, 100));
     for (name, key) in keys.items {
-        prop_assert!(both.all_versions(&key.id).eq(alone.all_versions(&key.id)), "the versions of {name}");
+        prop_assert!(both.all_versions(&key.id).eq(alone.all_versions(&key.id)), "versions of {name} differ");
         prop_assert_eq!(both.rotation_forecast(namespace, key), alone.rotation_forecast(namespace, key));
     }
     Ok(())
@@ -122,23 +134,23 @@ fn compare(both: &State, alone: &State, namespace: &NamespaceName) -> Result<(),
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Beside the cluster of both there is one for each alone, in which only the place in the log is kept of what the
-    /// other does. Revisions are such places, so they are the same too. Not compared is what belongs to the cluster:
-    /// the numbers of audit records, the ledger's facts and the hash of the state. Time stands still.
+    /// Runs one cluster with both tenants and one cluster per tenant. A single-tenant cluster skips the log indexes of
+    /// the other tenant's commands, so revisions match too. Cluster-wide data is not compared: audit record indexes,
+    /// journal records and the state hash. Time does not advance.
     #[test]
-    fn a_namespace_is_answered_as_if_it_were_alone(
+    fn namespaces_do_not_affect_each_other(
         steps in proptest::collection::vec((0usize..2, 0usize..3, 0u8..23), 0..60),
     ) {
-        let (mut both, mut alone) = (shared(), [shared(), shared()]);
+        let (mut both, mut alone) = (cluster_with_tenants(), [cluster_with_tenants(), cluster_with_tenants()]);
         let keys = [(0, 0, 0), (1, 0, 0), (0, 1, 0), (1, 1, 0)];
         for (number, (tenant, key, verb)) in (100..).zip(keys.into_iter().chain(steps)) {
-            let command = change(&both.state, ns(TENANTS[tenant]), KEYS[key], (verb, number));
-            prop_assert_eq!(answer(&mut both, &command), answer(&mut alone[tenant], &command));
+            let command = build_command(&both.state, ns(TENANTS[tenant]), KEYS[key], (verb, number));
+            prop_assert_eq!(observe(&mut both, &command), observe(&mut alone[tenant], &command));
             alone[1 - tenant].index += 1;
             for (name, alone) in TENANTS.iter().zip(&alone) {
                 compare(&both.state, &alone.state, &ns(name))?;
             }
         }
-        both.state.check().expect("whole");
+        both.state.check().expect("consistent");
     }
 }

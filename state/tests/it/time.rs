@@ -1,22 +1,23 @@
-//! State time that runs away: held until it is confirmed, set back by an admin; and the length of leases.
-#![expect(clippy::expect_used, reason = "a test: what cannot be built should stop it")]
+//! Tests of clock jumps, which stay pending until the clocks agree or an admin resets cluster time, and of the node
+//! lease duration.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, FORMED, proposal, request_id};
+use crate::common::{Cluster, INIT_TIME, proposal, request_id};
 use state::{Command, JoinKind, NodeInfo, NodeReport, Reply};
 use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Revision, SpkiHash, Time, TokenId};
 
 const HOUR: Millis = Millis::from_hours(1);
 const MINUTE: Millis = Millis::from_secs(60);
 
-/// Three members that have reported.
-fn three() -> Cluster {
-    let mut cluster = Cluster::formed();
+/// Returns a cluster of three nodes that have all reported.
+fn three_node_cluster() -> Cluster {
+    let mut cluster = Cluster::initialized();
     for node in 2..=3 {
         let (id, hash) = (TokenId([node; 16]), [node; 32]);
-        let expires = FORMED.after(HOUR);
+        let expires = INIT_TIME.after(HOUR);
         let kind = JoinKind::Node;
-        let token = Command::CreateJoinToken { id, secret_hash: hash, kind, expires, delivers: Vec::new() };
-        cluster.ask(token).expect("a token");
+        let token = Command::CreateJoinToken { id, secret_hash: hash, kind, expires, allowed_namespaces: Vec::new() };
+        cluster.execute(token).expect("create join token");
         let info = NodeInfo {
             spki: SpkiHash([0x40 + node; 32]),
             peer_address: format!("127.0.0.{node}:7444"),
@@ -27,226 +28,253 @@ fn three() -> Cluster {
         let admitted = cluster.propose(proposal(Principal::JoinToken, redeem)).reply;
         assert_eq!(admitted, Ok(Reply::Node(NodeId(u64::from(node)))));
     }
-    all_say(&mut cluster, FORMED);
+    report_all_clocks(&mut cluster, INIT_TIME);
     cluster
 }
 
-fn say(cluster: &mut Cluster, node: u64, clock: Time) {
+fn report_clock(cluster: &mut Cluster, node: u64, clock: Time) {
     let report = NodeReport {
         node: NodeId(node),
         clock,
         audit_size: 0,
         audit_root: [0; 32],
-        supports: 1,
+        max_version: 1,
         serves_bundle: false,
         api_address: format!("127.0.0.{node}:7443"),
     };
-    let said = cluster.propose(proposal(Principal::Node(NodeId(node)), Command::ReportNode(report))).reply;
-    said.expect("a report");
+    let reply = cluster.propose(proposal(Principal::Node(NodeId(node)), Command::ReportNode(report))).reply;
+    reply.expect("report is accepted");
 }
 
-fn all_say(cluster: &mut Cluster, clock: Time) {
-    (1..=3).for_each(|node| say(cluster, node, clock));
+fn report_all_clocks(cluster: &mut Cluster, clock: Time) {
+    (1..=3).for_each(|node| report_clock(cluster, node, clock));
 }
 
 fn name() -> (NamespaceName, KeyName) {
-    (NamespaceName::parse("default").expect("a name"), KeyName::parse("orders").expect("a name"))
+    (NamespaceName::parse("default").expect("valid name"), KeyName::parse("orders").expect("valid name"))
 }
 
 fn create_key(cluster: &mut Cluster) {
     let (namespace, name) = name();
     let algorithm = kms::Algorithm::Aes256Gcm;
-    let (rotation_period, material) = (Some(Millis(2 * HOUR.0)), kms::WrappedMaterial::secret(vec![1; 64]));
+    let (rotation_period, material) = (Some(Millis(2 * HOUR.0)), kms::WrappedMaterial::symmetric(vec![1; 64]));
     let command = Command::CreateKey {
         namespace,
         name,
         id: KeyId([9; 16]),
         algorithm,
-        settings: kms::KeySettings::rotating(rotation_period),
+        settings: kms::KeySettings::with_rotation_period(rotation_period),
         material,
     };
-    cluster.ask(command).expect("a key");
+    cluster.execute(command).expect("create key");
 }
 
 fn rotate(cluster: &mut Cluster) -> Result<Reply, Reason> {
     let (namespace, name) = name();
-    let expect_last = cluster.state.key(&namespace, &name).expect("the key").last_version;
+    let expect_last = cluster.state.key(&namespace, &name).expect("key exists").last_version;
     let cause = kms::RotationCause::Schedule;
     let command = Command::AddKeyVersion {
         namespace,
         name,
-        expect_last,
+        expected_last_version: expect_last,
         cause,
-        material: kms::WrappedMaterial::secret(vec![2; 64]),
+        material: kms::WrappedMaterial::symmetric(vec![2; 64]),
     };
     cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply.map_err(|refusal| refusal.reason)
 }
 
-fn why(reply: Result<Reply, types::Refusal>) -> Option<Reason> {
+fn refusal_reason(reply: Result<Reply, types::Refusal>) -> Option<Reason> {
     reply.err().map(|refusal| refusal.reason)
 }
 
-/// A cluster that was switched off for a night: its schedules wait until most clocks have agreed for ten minutes.
+/// After a cluster was off overnight, scheduled rotations wait until a majority of clocks has agreed for ten minutes.
 #[test]
-fn a_step_of_more_than_an_hour_is_held_until_a_majority_has_agreed_for_ten_minutes() {
-    let mut cluster = three();
+fn clock_jump_needs_ten_minutes_of_agreement() {
+    let mut cluster = three_node_cluster();
     create_key(&mut cluster);
-    let morning = FORMED.after(Millis::from_hours(8));
-    say(&mut cluster, 1, morning);
-    assert_eq!((cluster.state.time(), cluster.state.time_held()), (FORMED, None), "one clock alone moves nothing");
-    say(&mut cluster, 2, morning);
-    let held = cluster.state.time_held().expect("is held");
-    assert_eq!((held.from, held.to, cluster.state.time()), (FORMED, morning, morning));
+    let morning = INIT_TIME.after(Millis::from_hours(8));
+    report_clock(&mut cluster, 1, morning);
+    assert_eq!(
+        (cluster.state.time(), cluster.state.pending_clock_jump()),
+        (INIT_TIME, None),
+        "one clock should not move cluster time"
+    );
+    report_clock(&mut cluster, 2, morning);
+    let pending = cluster.state.pending_clock_jump().expect("jump is pending");
+    assert_eq!((pending.from, pending.to, cluster.state.time()), (INIT_TIME, morning, morning));
     assert_eq!(cluster.state.rotations_due(morning).count(), 0);
     assert_eq!(rotate(&mut cluster), Err(Reason::NotDue));
     for minute in 1..10 {
         let now = morning.after(Millis(minute * MINUTE.0));
-        [1, 2].into_iter().for_each(|node| say(&mut cluster, node, now));
-        assert!(cluster.state.time_held().is_some(), "after {minute} min");
+        [1, 2].into_iter().for_each(|node| report_clock(&mut cluster, node, now));
+        assert!(cluster.state.pending_clock_jump().is_some(), "after {minute} min");
         assert_eq!(rotate(&mut cluster), Err(Reason::NotDue));
     }
     let now = morning.after(Millis(10 * MINUTE.0));
-    [1, 2].into_iter().for_each(|node| say(&mut cluster, node, now));
-    assert_eq!(cluster.state.time_held(), None);
+    [1, 2].into_iter().for_each(|node| report_clock(&mut cluster, node, now));
+    assert_eq!(cluster.state.pending_clock_jump(), None);
     assert_eq!(cluster.state.rotations_due(now).count(), 1);
     assert_eq!(rotate(&mut cluster), Ok(Reply::Version(2)));
 }
 
 #[test]
-fn an_hour_is_no_step_and_a_member_alone_believes_itself() {
-    let mut cluster = three();
-    all_say(&mut cluster, FORMED.after(HOUR));
-    assert_eq!(cluster.state.time_held(), None);
-    let mut alone = Cluster::formed();
-    create_key(&mut alone);
-    say(&mut alone, 1, FORMED.after(Millis::from_days(7)));
-    assert_eq!(alone.state.time_held(), None);
-    assert_eq!(rotate(&mut alone), Ok(Reply::Version(2)));
+fn one_hour_or_single_node_is_no_jump() {
+    let mut cluster = three_node_cluster();
+    report_all_clocks(&mut cluster, INIT_TIME.after(HOUR));
+    assert_eq!(cluster.state.pending_clock_jump(), None);
+    let mut single_node = Cluster::initialized();
+    create_key(&mut single_node);
+    report_clock(&mut single_node, 1, INIT_TIME.after(Millis::from_days(7)));
+    assert_eq!(single_node.state.pending_clock_jump(), None);
+    assert_eq!(rotate(&mut single_node), Ok(Reply::Version(2)));
 }
 
-/// Patience is counted in reports: one more jump does not make up for it.
+/// Agreement time accumulates over many reports, so a second jump cannot satisfy it.
 #[test]
-fn a_second_jump_confirms_nothing_and_doubt_begins_again() {
-    let mut cluster = three();
-    let far = FORMED.after(Millis::from_days(2));
-    all_say(&mut cluster, far);
-    let jump = far.after(Millis(59 * MINUTE.0));
-    all_say(&mut cluster, jump);
-    let held = cluster.state.time_held().expect("is held");
-    assert!(held.agreed <= MINUTE, "{held:?}");
-    assert_eq!(held.from, FORMED);
-    // Two of three have their clocks set right: nobody agrees with state time any more.
-    [1, 2].into_iter().for_each(|node| say(&mut cluster, node, FORMED.after(MINUTE)));
-    assert_eq!(cluster.state.time_held().map(|held| held.agreed), Some(Millis::ZERO));
-    assert_eq!(cluster.state.time(), jump, "state time does not go back by itself");
+fn second_jump_does_not_count_as_agreement() {
+    let mut cluster = three_node_cluster();
+    let far_ahead = INIT_TIME.after(Millis::from_days(2));
+    report_all_clocks(&mut cluster, far_ahead);
+    let jump = far_ahead.after(Millis(59 * MINUTE.0));
+    report_all_clocks(&mut cluster, jump);
+    let pending = cluster.state.pending_clock_jump().expect("jump is pending");
+    assert!(pending.agreed_for <= MINUTE, "{pending:?}");
+    assert_eq!(pending.from, INIT_TIME);
+    // Two of the three clocks are corrected, so a majority no longer agrees with cluster time.
+    [1, 2].into_iter().for_each(|node| report_clock(&mut cluster, node, INIT_TIME.after(MINUTE)));
+    assert_eq!(cluster.state.pending_clock_jump().map(|pending| pending.agreed_for), Some(Millis::ZERO));
+    assert_eq!(cluster.state.time(), jump, "cluster time should not go back without a reset");
 }
 
 #[test]
-fn an_admin_sets_state_time_back_and_every_decision_is_made_again() {
-    let mut cluster = three();
-    assert_eq!(why(cluster.ask(Command::ResetTime)), Some(Reason::PreconditionFailed), "nothing has run away");
-    let far = FORMED.after(Millis::from_days(2));
-    all_say(&mut cluster, far);
-    let right = FORMED.after(MINUTE);
-    all_say(&mut cluster, right);
+fn time_reset_rewinds_and_invalidates_preconditions() {
+    let mut cluster = three_node_cluster();
+    assert_eq!(
+        refusal_reason(cluster.execute(Command::ResetTime)),
+        Some(Reason::PreconditionFailed),
+        "cluster time is not ahead"
+    );
+    let far_ahead = INIT_TIME.after(Millis::from_days(2));
+    report_all_clocks(&mut cluster, far_ahead);
+    let correct_time = INIT_TIME.after(MINUTE);
+    report_all_clocks(&mut cluster, correct_time);
     let before = cluster.state.global_revision();
-    // By a request of now, which state time takes for one of the day before yesterday.
-    assert_eq!(cluster.ask_as(request_id(right, 1), 1, Command::ResetTime), Ok(Reply::Done));
-    assert_eq!((cluster.state.time(), cluster.state.time_held()), (right, None));
+    // The request ID has the correct time, which is two days old in cluster time.
+    assert_eq!(cluster.execute_with_id(request_id(correct_time, 1), 1, Command::ResetTime), Ok(Reply::Done));
+    assert_eq!((cluster.state.time(), cluster.state.pending_clock_jump()), (correct_time, None));
     assert!(cluster.state.global_revision() > before);
-    all_say(&mut cluster, right.after(MINUTE));
-    assert_eq!(cluster.state.time(), right.after(MINUTE));
+    report_all_clocks(&mut cluster, correct_time.after(MINUTE));
+    assert_eq!(cluster.state.time(), correct_time.after(MINUTE));
 }
 
-/// An answer that was forgotten under the later time would be carried out twice once time is set back.
+/// If an idempotency record was pruned while time was ahead, its request must not execute again after a time reset.
 #[test]
-fn what_was_forgotten_under_a_later_time_is_not_carried_out_again() {
-    let mut cluster = three();
-    let id = request_id(FORMED, 1);
-    let body = Command::UpdateNamespace { name: name().0, settings: cluster_settings() };
-    cluster.ask_as(id, 1, body.clone()).expect("is done");
-    let far = FORMED.after(Millis::from_days(2));
-    all_say(&mut cluster, far);
-    // While time is held nothing is forgotten; confirmed by a majority that is wrong, it is.
-    cluster.ask_as(request_id(far, 2), 2, body.clone()).expect("is done");
-    assert!(cluster.state.remembered(&crate::common::root(), id).is_some(), "forgotten while time is held");
+fn pruned_requests_stay_refused_after_time_reset() {
+    let mut cluster = three_node_cluster();
+    let id = request_id(INIT_TIME, 1);
+    let command = Command::UpdateNamespace { name: name().0, settings: default_settings() };
+    cluster.execute_with_id(id, 1, command.clone()).expect("execute request");
+    let far_ahead = INIT_TIME.after(Millis::from_days(2));
+    report_all_clocks(&mut cluster, far_ahead);
+    // No records are pruned while the jump is pending. They are pruned once a majority of wrong clocks has agreed.
+    cluster.execute_with_id(request_id(far_ahead, 2), 2, command.clone()).expect("execute request");
+    assert!(
+        cluster.state.idempotency_record(&crate::common::root(), id).is_some(),
+        "record was pruned during a pending clock jump"
+    );
     for second in 0..700 {
-        let now = far.after(Millis::from_secs(second));
-        [1, 2].into_iter().for_each(|node| say(&mut cluster, node, now));
+        let now = far_ahead.after(Millis::from_secs(second));
+        [1, 2].into_iter().for_each(|node| report_clock(&mut cluster, node, now));
     }
-    assert_eq!(cluster.state.time_held(), None);
-    cluster.ask_as(request_id(far, 3), 3, body.clone()).expect("is done");
-    assert!(cluster.state.remembered(&crate::common::root(), id).is_none());
-    all_say(&mut cluster, FORMED.after(MINUTE));
-    cluster.ask(Command::ResetTime).expect("is set back");
-    assert_eq!(why(cluster.ask_as(id, 1, body.clone())), Some(Reason::RequestIdExpired));
-    let fresh = request_id(FORMED.after(MINUTE), 4);
-    cluster.ask_as(fresh, 4, body).expect("new requests are carried out");
+    assert_eq!(cluster.state.pending_clock_jump(), None);
+    cluster.execute_with_id(request_id(far_ahead, 3), 3, command.clone()).expect("execute request");
+    assert!(cluster.state.idempotency_record(&crate::common::root(), id).is_none());
+    report_all_clocks(&mut cluster, INIT_TIME.after(MINUTE));
+    cluster.execute(Command::ResetTime).expect("reset time");
+    assert_eq!(refusal_reason(cluster.execute_with_id(id, 1, command.clone())), Some(Reason::RequestIdExpired));
+    let fresh = request_id(INIT_TIME.after(MINUTE), 4);
+    cluster.execute_with_id(fresh, 4, command).expect("new requests are executed");
 }
 
-fn cluster_settings() -> state::NamespaceSettings {
+fn default_settings() -> state::NamespaceSettings {
     state::NamespaceSettings::default()
 }
 
 #[test]
-fn a_longer_lease_is_reckoned_with_until_it_is_settled() {
-    let mut cluster = three();
+fn longer_previous_lease_applies_until_settled() {
+    let mut cluster = three_node_cluster();
     let lease = |cluster: &Cluster| (cluster.state.settings().lease, cluster.state.longest_lease());
-    let (thirty, day) = (types::limits::NODE_LEASE_DEFAULT, Millis::from_hours(24));
-    assert_eq!(lease(&cluster), (thirty, thirty));
+    let (default_lease, day) = (types::limits::NODE_LEASE_DEFAULT, Millis::from_hours(24));
+    assert_eq!(lease(&cluster), (default_lease, default_lease));
     for length in [Millis(4_999), Millis(day.0 + 1)] {
-        assert_eq!(why(cluster.ask(Command::SetLease { length })), Some(Reason::InvalidArgument));
+        assert_eq!(
+            refusal_reason(cluster.execute(Command::SetLease { duration: length })),
+            Some(Reason::InvalidArgument)
+        );
     }
-    cluster.ask(Command::SetLease { length: day }).expect("is set");
+    cluster.execute(Command::SetLease { duration: day }).expect("set lease");
     assert_eq!(lease(&cluster), (day, day));
     let early = Command::SettleLease { revision: cluster.state.settings().revision };
     let early = cluster.propose(proposal(Principal::Node(NodeId(1)), early)).reply;
-    assert_eq!(why(early), Some(Reason::NotDue), "there is no longer one");
-    cluster.ask(Command::SetLease { length: HOUR }).expect("is set");
+    assert_eq!(refusal_reason(early), Some(Reason::NotDue), "no longer lease is outstanding");
+    cluster.execute(Command::SetLease { duration: HOUR }).expect("set lease");
     let before = cluster.state.settings().revision;
-    cluster.ask(Command::SetLease { length: thirty }).expect("is set");
-    assert_eq!(lease(&cluster), (thirty, day), "the longest of all that may still be held");
+    cluster.execute(Command::SetLease { duration: default_lease }).expect("set lease");
+    assert_eq!(lease(&cluster), (default_lease, day), "longest lease that may still be outstanding");
     let settle = |cluster: &mut Cluster, revision: Revision| {
         cluster.propose(proposal(Principal::Node(NodeId(1)), Command::SettleLease { revision })).reply
     };
-    assert_eq!(why(settle(&mut cluster, before)), Some(Reason::NotDue), "it was set again meanwhile");
+    assert_eq!(
+        refusal_reason(settle(&mut cluster, before)),
+        Some(Reason::NotDue),
+        "lease was changed again since that revision"
+    );
     let now = cluster.state.settings().revision;
-    settle(&mut cluster, now).expect("is settled");
-    assert_eq!(lease(&cluster), (thirty, thirty));
-    let by_an_operator = cluster.ask(Command::SettleLease { revision: now });
-    assert_eq!(why(by_an_operator), Some(Reason::PermissionDenied));
+    settle(&mut cluster, now).expect("settle lease");
+    assert_eq!(lease(&cluster), (default_lease, default_lease));
+    let by_operator = cluster.execute(Command::SettleLease { revision: now });
+    assert_eq!(refusal_reason(by_operator), Some(Reason::PermissionDenied));
 }
 
-/// A standby that had outlived its use kept its place until time was no longer held: a cluster that had been off for a month
-/// issued nothing for ten minutes (`chaos run --only away`).
+/// Regression test: an obsolete standby authority kept its slot during a pending clock jump, so a cluster that had been
+/// off for a month issued nothing for ten minutes (`chaos run --only away`).
 #[test]
-fn after_a_month_a_new_authority_takes_the_place_of_a_spent_one_at_once() {
-    let mut cluster = three();
-    publish(&mut cluster, 1, FORMED).expect("enters the bundle");
-    assert_eq!(publish(&mut cluster, 2, FORMED), Err(Reason::PreconditionFailed), "one stands by");
-    let month = FORMED.after(Millis::from_days(30));
-    all_say(&mut cluster, month);
-    assert!(cluster.state.time_held().is_some(), "a month is a step");
-    assert!(cluster.state.authorities_wanted(month).contains(&NodeId(1)));
-    publish(&mut cluster, 3, month).expect("takes the place of the spent one");
-    assert_eq!(publish(&mut cluster, 4, month), Err(Reason::PreconditionFailed), "one stands by again");
+fn obsolete_standby_is_replaced_during_clock_jump() {
+    let mut cluster = three_node_cluster();
+    publish_authority(&mut cluster, 1, INIT_TIME).expect("publish authority");
+    assert_eq!(
+        publish_authority(&mut cluster, 2, INIT_TIME),
+        Err(Reason::PreconditionFailed),
+        "a standby authority already exists"
+    );
+    let month = INIT_TIME.after(Millis::from_days(30));
+    report_all_clocks(&mut cluster, month);
+    assert!(cluster.state.pending_clock_jump().is_some(), "a month should count as a clock jump");
+    assert!(cluster.state.nodes_needing_authority(month).contains(&NodeId(1)));
+    publish_authority(&mut cluster, 3, month).expect("replace the obsolete authority");
+    assert_eq!(
+        publish_authority(&mut cluster, 4, month),
+        Err(Reason::PreconditionFailed),
+        "a standby authority exists again"
+    );
     let steps = cluster.state.authority_steps_due(month);
     assert!(matches!(steps.as_slice(), [(_, ca::Step::Activate)]), "{steps:?}");
-    cluster.state.check().expect("whole");
+    cluster.state.check().expect("consistent");
 }
 
-pub(crate) fn publish(cluster: &mut Cluster, serial: u8, generated: Time) -> Result<Reply, Reason> {
-    let domain = cluster.state.trust_domain().expect("is formed").clone();
+pub(crate) fn publish_authority(cluster: &mut Cluster, serial: u8, generated: Time) -> Result<Reply, Reason> {
+    let domain = cluster.state.trust_domain().expect("cluster is initialized").clone();
     let signer = crypto::sign::P256Signer::generate();
     let serial = ca::Serial::from_random([serial; 32]);
-    let certificate = ca::generate_authority(NodeId(1), &domain, &signer, serial, generated).expect("a certificate");
+    let certificate =
+        ca::generate_authority(NodeId(1), &domain, &signer, serial, generated).expect("generate certificate");
     let command = Command::PublishAuthority {
         node: NodeId(1),
         certificate: certificate.into_der(),
         jwt_key: crypto::sign::P256Signer::generate().public_point(),
         generated,
-        not_after: generated.after(types::limits::AUTHORITY_LIFE),
+        not_after: generated.after(types::limits::AUTHORITY_LIFETIME),
     };
-    let asked = proposal(Principal::Node(NodeId(1)), command);
-    cluster.propose(asked).reply.map_err(|refusal| refusal.reason)
+    let request = proposal(Principal::Node(NodeId(1)), command);
+    cluster.propose(request).reply.map_err(|refusal| refusal.reason)
 }

@@ -1,7 +1,7 @@
-//! How much a version is used: handed out in blocks, never past a ceiling, and what follows from it.
-#![expect(clippy::expect_used, reason = "a test: what cannot be built should stop it")]
+//! Tests of key usage: leasing blocks of uses, usage limits, and count-based rotation.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, FORMED, proposal, root};
+use crate::common::{Cluster, INIT_TIME, proposal, root};
 use kms::{
     KeyChange, KeySettings, LimitsChange, RotationCause, Usage, UsageChange, UsageLevel, UsageLimits, UsagePolicy,
 };
@@ -12,7 +12,7 @@ use types::{Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal
 
 const ID: KeyId = KeyId([8; 16]);
 
-fn why<T>(result: Result<T, Refusal>) -> Option<Reason> {
+fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
     result.err().map(|refusal| refusal.reason)
 }
 
@@ -21,7 +21,7 @@ fn ns() -> NamespaceName {
 }
 
 fn orders() -> KeyName {
-    KeyName::parse("orders").expect("a name")
+    KeyName::parse("orders").expect("valid name")
 }
 
 fn uses(uses: u64) -> UsageLimits {
@@ -29,32 +29,38 @@ fn uses(uses: u64) -> UsageLimits {
 }
 
 fn material() -> WrappedMaterial {
-    WrappedMaterial::secret(vec![0x91; 81])
+    WrappedMaterial::symmetric(vec![0x91; 81])
 }
 
-fn with_key(usage: UsagePolicy) -> Cluster {
-    let mut cluster = Cluster::formed();
+fn cluster_with_key(usage: UsagePolicy) -> Cluster {
+    let mut cluster = Cluster::initialized();
     let settings = KeySettings { usage, ..KeySettings::default() };
     let (algorithm, material) = (kms::Algorithm::Aes256Gcm, material());
     cluster
-        .ask(Command::CreateKey { namespace: ns(), name: orders(), id: ID, algorithm, settings, material })
-        .expect("a key");
+        .execute(Command::CreateKey { namespace: ns(), name: orders(), id: ID, algorithm, settings, material })
+        .expect("create key");
     cluster
 }
 
-fn lease_of(node: u64, version: u32, uses: u64) -> Command {
-    let least = Usage { uses, bytes: 0 };
-    Command::LeaseUsage { node: NodeId(node), namespace: ns(), name: orders(), version, least }
+fn lease_command(node: u64, version: u32, uses: u64) -> Command {
+    let min = Usage { uses, bytes: 0 };
+    Command::LeaseUsage { node: NodeId(node), namespace: ns(), name: orders(), version, min_block: min }
 }
 
 fn lease(cluster: &mut Cluster, version: u32, uses: u64) -> Result<u64, Refusal> {
-    let reply = cluster.propose(proposal(Principal::Node(NodeId(1)), lease_of(1, version, uses))).reply?;
+    let reply = cluster.propose(proposal(Principal::Node(NodeId(1)), lease_command(1, version, uses))).reply?;
     let block = if let Reply::Usage { block, .. } = reply { Some(block) } else { None };
-    Ok(block.expect("a block was to be handed out").uses)
+    Ok(block.expect("reply contains a block").uses)
 }
 
 fn rotate(cluster: &mut Cluster, expect_last: u32, cause: RotationCause) -> Result<Reply, Refusal> {
-    let command = Command::AddKeyVersion { namespace: ns(), name: orders(), expect_last, cause, material: material() };
+    let command = Command::AddKeyVersion {
+        namespace: ns(),
+        name: orders(),
+        expected_last_version: expect_last,
+        cause,
+        material: material(),
+    };
     cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply
 }
 
@@ -63,70 +69,82 @@ fn granted(cluster: &Cluster, version: u32) -> Option<Usage> {
 }
 
 #[test]
-fn a_ceiling_is_handed_out_once() {
-    let mut cluster = with_key(UsagePolicy { ceiling: uses(10_000), ..UsagePolicy::default() });
-    let mut handed = 0;
-    // One node, so each block is an eighth of the rest, and at last single uses.
+fn leases_never_exceed_usage_limit() {
+    let mut cluster = cluster_with_key(UsagePolicy { usage_limit: uses(10_000), ..UsagePolicy::default() });
+    let mut leased = 0;
+    // With one node, each block is an eighth of the remainder, down to single uses.
     let refused = loop {
         match lease(&mut cluster, 1, 1) {
-            Ok(block) => handed += block,
+            Ok(block) => leased += block,
             Err(refusal) => break refusal,
         }
     };
-    assert_eq!((refused.reason, handed), (Reason::UsageExhausted, 10_000));
-    assert!(refused.message.contains("ceiling of 10000 uses"), "{refused}");
+    assert_eq!((refused.reason, leased), (Reason::UsageExhausted, 10_000));
+    assert!(refused.message.contains("usage_limit of 10000 uses"), "{refused}");
     assert_eq!(granted(&cluster, 1), Some(Usage { uses: 10_000, bytes: 0 }));
     assert_eq!(cluster.state.usage_levels(), [(UsageLevel::Exhausted, 1)].into());
-    // Nothing is due: the key says nothing of rotating.
+    // The key has no rotation policy, so no rotation is due.
     assert_eq!(cluster.state.rotations_due(Time::NEVER).count(), 0);
-    rotate(&mut cluster, 1, RotationCause::Count).expect_err("not due");
+    rotate(&mut cluster, 1, RotationCause::Count).expect_err("rotation is not due");
     let command = Command::AddKeyVersion {
         namespace: ns(),
         name: orders(),
-        expect_last: 1,
+        expected_last_version: 1,
         cause: RotationCause::Operator,
         material: material(),
     };
-    cluster.ask(command).expect("rotates");
-    assert_eq!(lease(&mut cluster, 2, 1), Ok(1_250), "the next version begins anew");
-    assert_eq!(why(lease(&mut cluster, 1, 1)), Some(Reason::UsageExhausted), "the one before does not");
+    cluster.execute(command).expect("rotates");
+    assert_eq!(lease(&mut cluster, 2, 1), Ok(1_250), "new version should start at zero");
+    assert_eq!(
+        refusal_reason(lease(&mut cluster, 1, 1)),
+        Some(Reason::UsageExhausted),
+        "old version should stay exhausted"
+    );
     assert_eq!(cluster.state.usage_levels(), [].into());
-    cluster.state.check().expect("whole");
+    cluster.state.check().expect("consistent");
 }
 
 #[test]
-fn a_version_that_was_used_often_enough_is_rotated_once() {
-    let mut cluster = with_key(UsagePolicy { rotate_after: uses(1_000), ..UsagePolicy::default() });
+fn count_threshold_triggers_one_rotation() {
+    let mut cluster = cluster_with_key(UsagePolicy { rotate_after: uses(1_000), ..UsagePolicy::default() });
     assert_eq!(lease(&mut cluster, 1, 999), Ok(999));
-    assert_eq!(cluster.state.rotations_due(FORMED).count(), 0);
-    assert_eq!(why(rotate(&mut cluster, 1, RotationCause::Count)), Some(Reason::NotDue));
+    assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), 0);
+    assert_eq!(refusal_reason(rotate(&mut cluster, 1, RotationCause::Count)), Some(Reason::NotDue));
     assert_eq!(lease(&mut cluster, 1, 1), Ok(125));
-    let due: Vec<_> = cluster.state.rotations_due(FORMED).map(|due| (due.name.clone(), due.cause)).collect();
+    let due: Vec<_> = cluster.state.rotations_due(INIT_TIME).map(|due| (due.name.clone(), due.cause)).collect();
     assert_eq!(due, [(orders(), RotationCause::Count)]);
-    // Until the next one is made, this one is still used.
+    // The version stays usable until the rotation happens.
     assert_eq!(lease(&mut cluster, 1, 1), Ok(125));
     let by_operator = Command::AddKeyVersion {
         namespace: ns(),
         name: orders(),
-        expect_last: 1,
+        expected_last_version: 1,
         cause: RotationCause::Count,
         material: material(),
     };
-    assert_eq!(why(cluster.ask(by_operator)), Some(Reason::PermissionDenied));
+    assert_eq!(refusal_reason(cluster.execute(by_operator)), Some(Reason::PermissionDenied));
     assert_eq!(rotate(&mut cluster, 1, RotationCause::Count), Ok(Reply::Version(2)));
-    assert_eq!(why(rotate(&mut cluster, 1, RotationCause::Count)), Some(Reason::NotDue), "the same again");
-    assert_eq!(why(rotate(&mut cluster, 2, RotationCause::Count)), Some(Reason::NotDue), "nothing was used yet");
-    assert_eq!(cluster.state.rotations_due(FORMED).count(), 0);
+    assert_eq!(
+        refusal_reason(rotate(&mut cluster, 1, RotationCause::Count)),
+        Some(Reason::NotDue),
+        "repeated rotation"
+    );
+    assert_eq!(
+        refusal_reason(rotate(&mut cluster, 2, RotationCause::Count)),
+        Some(Reason::NotDue),
+        "new version is unused"
+    );
+    assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), 0);
     assert_eq!(cluster.state.key_version(&ID, 2).map(|row| row.cause), Some(RotationCause::Count));
-    cluster.state.check().expect("whole");
+    cluster.state.check().expect("consistent");
 }
 
 #[test]
-fn due_by_time_and_by_count_it_is_rotated_once() {
-    let mut cluster = with_key(UsagePolicy { rotate_after: uses(1_000), ..UsagePolicy::default() });
-    let change = KeyChange::of_rotation(Some(Millis::from_hours(1)));
-    cluster.ask(Command::UpdateKey { namespace: ns(), name: orders(), change }).expect("changes");
-    lease(&mut cluster, 1, 1_000).expect("a block");
+fn key_due_by_time_and_count_rotates_once() {
+    let mut cluster = cluster_with_key(UsagePolicy { rotate_after: uses(1_000), ..UsagePolicy::default() });
+    let change = KeyChange::with_rotation_period(Some(Millis::from_hours(1)));
+    cluster.execute(Command::UpdateKey { namespace: ns(), name: orders(), change }).expect("changes");
+    lease(&mut cluster, 1, 1_000).expect("lease block");
     assert_eq!(
         cluster.state.rotations_due(Time::NEVER).map(|due| due.cause).collect::<Vec<_>>(),
         [RotationCause::Count]
@@ -134,71 +152,96 @@ fn due_by_time_and_by_count_it_is_rotated_once() {
 }
 
 #[test]
-fn nobody_has_a_block_that_may_not_use_the_key() {
-    let mut cluster = with_key(UsagePolicy { ceiling: uses(10_000), ..UsagePolicy::default() });
-    let before = cluster.state.substance_hash();
-    let by = |cluster: &mut Cluster, actor, command| why(cluster.propose(proposal(actor, command)).reply);
-    let one = Principal::Node(NodeId(1));
-    assert_eq!(by(&mut cluster, one.clone(), lease_of(2, 1, 1)), Some(Reason::PermissionDenied), "for another");
-    assert_eq!(by(&mut cluster, Principal::Node(NodeId(2)), lease_of(2, 1, 1)), Some(Reason::NotFound), "no member");
-    assert_eq!(why(cluster.ask(lease_of(1, 1, 1))), Some(Reason::PermissionDenied), "an operator");
-    assert_eq!(by(&mut cluster, one.clone(), lease_of(1, 2, 1)), Some(Reason::NotFound), "no version");
-    assert_eq!(by(&mut cluster, one, lease_of(1, 1, 10_001)), Some(Reason::UsageExhausted), "more than there is");
-    assert_eq!(cluster.state.substance_hash(), before, "a refusal takes nothing");
+fn invalid_lease_requests_are_refused() {
+    let mut cluster = cluster_with_key(UsagePolicy { usage_limit: uses(10_000), ..UsagePolicy::default() });
+    let before = cluster.state.content_hash();
+    let refusal_for =
+        |cluster: &mut Cluster, actor, command| refusal_reason(cluster.propose(proposal(actor, command)).reply);
+    let node_1 = Principal::Node(NodeId(1));
+    assert_eq!(
+        refusal_for(&mut cluster, node_1.clone(), lease_command(2, 1, 1)),
+        Some(Reason::PermissionDenied),
+        "lease for another node"
+    );
+    assert_eq!(
+        refusal_for(&mut cluster, Principal::Node(NodeId(2)), lease_command(2, 1, 1)),
+        Some(Reason::NotFound),
+        "unknown node"
+    );
+    assert_eq!(
+        refusal_reason(cluster.execute(lease_command(1, 1, 1))),
+        Some(Reason::PermissionDenied),
+        "operators cannot lease"
+    );
+    assert_eq!(
+        refusal_for(&mut cluster, node_1.clone(), lease_command(1, 2, 1)),
+        Some(Reason::NotFound),
+        "unknown version"
+    );
+    assert_eq!(
+        refusal_for(&mut cluster, node_1, lease_command(1, 1, 10_001)),
+        Some(Reason::UsageExhausted),
+        "request exceeds the limit"
+    );
+    assert_eq!(cluster.state.content_hash(), before, "refusals should not consume usage");
     let disable = Command::SetKeyEnabled { namespace: ns(), name: orders(), version: None, enabled: false };
-    cluster.ask(disable).expect("disables");
-    assert_eq!(why(lease(&mut cluster, 1, 1)), Some(Reason::KeyDisabled));
+    cluster.execute(disable).expect("disables");
+    assert_eq!(refusal_reason(lease(&mut cluster, 1, 1)), Some(Reason::KeyDisabled));
     let enable = Command::SetKeyEnabled { namespace: ns(), name: orders(), version: None, enabled: true };
-    cluster.ask(enable).expect("enables");
+    cluster.execute(enable).expect("enables");
     cluster
-        .ask(Command::DestroyNamespace { name: ns(), waiting_period: None, urgent: false, force: false })
+        .execute(Command::DestroyNamespace { name: ns(), waiting_period: None, urgent: false, force: false })
         .expect("closes");
-    assert_eq!(why(lease(&mut cluster, 1, 1)), Some(Reason::NamespaceClosed));
+    assert_eq!(refusal_reason(lease(&mut cluster, 1, 1)), Some(Reason::NamespaceClosed));
 }
 
 #[test]
-fn a_ceiling_that_is_lowered_counts_what_was_handed_out_before() {
-    let mut cluster = with_key(UsagePolicy { ceiling: uses(10_000), ..UsagePolicy::default() });
-    lease(&mut cluster, 1, 600).expect("a block");
+fn lowered_limit_counts_earlier_leases() {
+    let mut cluster = cluster_with_key(UsagePolicy { usage_limit: uses(10_000), ..UsagePolicy::default() });
+    lease(&mut cluster, 1, 600).expect("lease block");
     let set = |cluster: &mut Cluster, uses| {
-        let ceiling = LimitsChange { uses: Some(uses), bytes: None };
-        let change = KeyChange { usage: UsageChange { ceiling, ..UsageChange::default() }, ..KeyChange::default() };
+        let usage_limit = LimitsChange { uses: Some(uses), bytes: None };
+        let change = KeyChange { usage: UsageChange { usage_limit, ..UsageChange::default() }, ..KeyChange::default() };
         let command = Command::UpdateKey { namespace: ns(), name: orders(), change };
-        assert!(command.takes_away(), "nodes that have not heard of it would go on");
-        cluster.ask(command)
+        assert!(command.requires_fence(), "without a fence, stale nodes would keep using the old limit");
+        cluster.execute(command)
     };
     set(&mut cluster, Some(100)).expect("lowers");
-    assert_eq!(why(lease(&mut cluster, 1, 1)), Some(Reason::UsageExhausted));
+    assert_eq!(refusal_reason(lease(&mut cluster, 1, 1)), Some(Reason::UsageExhausted));
     assert_eq!(cluster.state.usage_levels(), [(UsageLevel::Exhausted, 1)].into());
-    // Taken away for a while and set again: what is known is not forgotten.
-    set(&mut cluster, None).expect("takes away");
-    assert_eq!(why(lease(&mut cluster, 1, 1)), Some(Reason::PreconditionFailed), "nobody counts");
+    // Removing the limit and setting it again keeps the leased total.
+    set(&mut cluster, None).expect("remove limit");
+    assert_eq!(
+        refusal_reason(lease(&mut cluster, 1, 1)),
+        Some(Reason::PreconditionFailed),
+        "usage is not counted without a limit"
+    );
     set(&mut cluster, Some(700)).expect("sets");
     assert_eq!(granted(&cluster, 1).map(|used| used.uses), Some(1_250));
-    assert_eq!(why(lease(&mut cluster, 1, 1)), Some(Reason::UsageExhausted));
-    assert_eq!(why(set(&mut cluster, Some(0))), Some(Reason::InvalidArgument));
-    cluster.state.check().expect("whole");
+    assert_eq!(refusal_reason(lease(&mut cluster, 1, 1)), Some(Reason::UsageExhausted));
+    assert_eq!(refusal_reason(set(&mut cluster, Some(0))), Some(Reason::InvalidArgument));
+    cluster.state.check().expect("consistent");
 }
 
-/// The level that the record of an answer names.
-fn told(outcome: Outcome) -> Option<String> {
-    let record = audit::Record::from_leaf(&outcome.record.expect("a record").bytes).expect("reads");
+/// Returns the usage level in the outcome's audit record.
+fn audited_level(outcome: Outcome) -> Option<String> {
+    let record = audit::Record::from_leaf(&outcome.record.expect("audit record").bytes).expect("reads");
     match record.event.detail.get("level") {
-        Some(audit::Fact::Text(level)) => Some(level.as_str().to_owned()),
+        Some(audit::DetailValue::Text(level)) => Some(level.as_str().to_owned()),
         _ => None,
     }
 }
 
-/// What metrics count the only key under.
-fn counted(cluster: &Cluster) -> &'static str {
+/// Returns the usage level under which metrics count the only key.
+fn metric_level(cluster: &Cluster) -> &'static str {
     cluster.state.usage_levels().into_keys().next().map_or("low", UsageLevel::as_str)
 }
 
 #[test]
-fn the_record_of_whatever_reaches_a_level_names_it_and_no_other_record_does() {
-    let mut cluster = with_key(UsagePolicy { ceiling: uses(100), ..UsagePolicy::default() });
+fn usage_level_is_audited_only_on_change() {
+    let mut cluster = cluster_with_key(UsagePolicy { usage_limit: uses(100), ..UsagePolicy::default() });
     let mut reached = "low";
-    for (least, sum, level) in [
+    for (min, sum, level) in [
         (78, 78, None),
         (1, 80, Some("warning")),
         (14, 94, None),
@@ -206,14 +249,14 @@ fn the_record_of_whatever_reaches_a_level_names_it_and_no_other_record_does() {
         (4, 99, None),
         (1, 100, Some("exhausted")),
     ] {
-        let leased = cluster.propose(proposal(Principal::Node(NodeId(1)), lease_of(1, 1, least)));
+        let leased = cluster.propose(proposal(Principal::Node(NodeId(1)), lease_command(1, 1, min)));
         assert_eq!(granted(&cluster, 1).map(|used| used.uses), Some(sum));
-        assert_eq!(told(leased).as_deref(), level, "{sum} of 100");
+        assert_eq!(audited_level(leased).as_deref(), level, "{sum} of 100");
         reached = level.unwrap_or(reached);
-        assert_eq!(counted(&cluster), reached, "{sum} of 100");
+        assert_eq!(metric_level(&cluster), reached, "{sum} of 100");
     }
-    // The same when it is the ceiling that moves.
-    for (most, level) in [
+    // Changing the limit reports level changes in the same way.
+    for (max, level) in [
         (105, Some("critical")),
         (106, Some("warning")),
         (125, None),
@@ -221,42 +264,47 @@ fn the_record_of_whatever_reaches_a_level_names_it_and_no_other_record_does() {
         (100, Some("exhausted")),
         (99, None),
     ] {
-        let ceiling = LimitsChange { uses: Some(Some(most)), bytes: None };
-        let change = KeyChange { usage: UsageChange { ceiling, ..UsageChange::default() }, ..KeyChange::default() };
+        let usage_limit = LimitsChange { uses: Some(Some(max)), bytes: None };
+        let change = KeyChange { usage: UsageChange { usage_limit, ..UsageChange::default() }, ..KeyChange::default() };
         let command = Command::UpdateKey { namespace: ns(), name: orders(), change };
-        let basis = Some(cluster.state.basis(&command, Time::NEVER));
-        let moved = cluster.propose(Proposal { basis, ..proposal(root(), command) });
-        assert_eq!(told(moved).as_deref(), level, "100 of {most}");
+        let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
+        let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+        assert_eq!(audited_level(outcome).as_deref(), level, "100 of {max}");
         reached = level.unwrap_or(reached);
-        assert_eq!(counted(&cluster), reached, "100 of {most}");
+        assert_eq!(metric_level(&cluster), reached, "100 of {max}");
     }
 }
 
 #[test]
-fn what_was_handed_out_is_in_the_snapshot_and_so_is_what_is_due() {
-    let mut cluster = with_key(UsagePolicy { rotate_after: uses(1_000), ceiling: uses(1_200) });
-    lease(&mut cluster, 1, 1_150).expect("a block");
+fn usage_and_due_rotations_survive_snapshot() {
+    let mut cluster = cluster_with_key(UsagePolicy { rotate_after: uses(1_000), usage_limit: uses(1_200) });
+    lease(&mut cluster, 1, 1_150).expect("lease block");
     let mut bytes = Vec::new();
-    let written = write_snapshot(&cluster.state, &mut |piece: &[u8]| {
-        bytes.extend_from_slice(piece);
+    let result = write_snapshot(&cluster.state, &mut |chunk: &[u8]| {
+        bytes.extend_from_slice(chunk);
         Ok(())
     });
-    written.expect("writes");
-    let read: State = read_snapshot(&mut bytes.as_slice()).expect("reads");
-    read.check().expect("whole");
-    assert_eq!(read.usage(&ID, 1), cluster.state.usage(&ID, 1));
-    assert_eq!(read.rotations_due(FORMED).count(), 1);
-    assert_eq!(read.usage_levels(), [(UsageLevel::Critical, 1)].into());
-    let row = VersionUsage { granted: Usage { uses: 1_150, bytes: 0 }, since: FORMED, at: FORMED, blocks: 1 };
-    assert_eq!(read.usage(&ID, 1), Some(&row));
+    result.expect("writes");
+    let loaded: State = read_snapshot(&mut bytes.as_slice()).expect("reads");
+    loaded.check().expect("consistent");
+    assert_eq!(loaded.usage(&ID, 1), cluster.state.usage(&ID, 1));
+    assert_eq!(loaded.rotations_due(INIT_TIME).count(), 1);
+    assert_eq!(loaded.usage_levels(), [(UsageLevel::Critical, 1)].into());
+    let row = VersionUsage {
+        granted: Usage { uses: 1_150, bytes: 0 },
+        since: INIT_TIME,
+        last_grant_time: INIT_TIME,
+        blocks: 1,
+    };
+    assert_eq!(loaded.usage(&ID, 1), Some(&row));
 }
 
 #[test]
-fn the_lost_life_may_have_used_the_rest_of_a_ceiling() {
-    let mut cluster = with_key(UsagePolicy { ceiling: uses(10_000), ..UsagePolicy::default() });
+fn restore_treats_usage_limit_as_exhausted() {
+    let mut cluster = cluster_with_key(UsagePolicy { usage_limit: uses(10_000), ..UsagePolicy::default() });
     let open = Command::OpenGeneration {
-        generation: Generation::FIRST.next().expect("a number"),
-        backup: Some([3; 32]),
+        generation: Generation::FIRST.next().expect("next generation"),
+        backup_hash: Some([3; 32]),
         info: NodeInfo {
             spki: SpkiHash([9; 32]),
             peer_address: "127.0.0.1:7444".to_owned(),
@@ -264,94 +312,100 @@ fn the_lost_life_may_have_used_the_rest_of_a_ceiling() {
             seals: [state::SealKind::File].into(),
         },
         compromised: false,
-        quarantine: Some(QuarantineReason::NoLedger),
-        accounted: 0,
+        quarantine: Some(QuarantineReason::NoJournal),
+        replayed_count: 0,
     };
     cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opens");
     let (node, last) = (cluster.state.nodes().next().expect("one").0, 65_535);
-    let ask = |cluster: &mut Cluster, version| {
-        let command = lease_of(node.0, version, 1);
+    let request_lease = |cluster: &mut Cluster, version| {
+        let command = lease_command(node.0, version, 1);
         cluster.propose(proposal(Principal::Node(node), command)).reply
     };
-    assert_eq!(cluster.state.rotations_due(FORMED).count(), 0, "not in quarantine");
-    cluster.ask(Command::ReleaseNamespace { name: ns() }).expect("releases");
-    assert_eq!(why(ask(&mut cluster, 1)), Some(Reason::UsageExhausted));
-    assert_eq!(cluster.state.rotations_due(FORMED).map(|due| due.cause).collect::<Vec<_>>(), [RotationCause::Count]);
+    assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), 0, "no rotation is due during quarantine");
+    cluster.execute(Command::ReleaseNamespace { name: ns() }).expect("releases");
+    assert_eq!(refusal_reason(request_lease(&mut cluster, 1)), Some(Reason::UsageExhausted));
+    assert_eq!(cluster.state.rotations_due(INIT_TIME).map(|due| due.cause).collect::<Vec<_>>(), [RotationCause::Count]);
     let next = Command::AddKeyVersion {
         namespace: ns(),
         name: orders(),
-        expect_last: last,
+        expected_last_version: last,
         cause: RotationCause::Count,
         material: material(),
     };
-    let made = cluster.propose(proposal(Principal::Node(node), next)).reply;
-    assert_eq!(made, Ok(Reply::Version(last + 1)));
-    assert!(ask(&mut cluster, last + 1).is_ok());
-    cluster.state.check().expect("whole");
+    let reply = cluster.propose(proposal(Principal::Node(node), next)).reply;
+    assert_eq!(reply, Ok(Reply::Version(last + 1)));
+    assert!(request_lease(&mut cluster, last + 1).is_ok());
+    cluster.state.check().expect("consistent");
 }
 
 #[test]
-fn a_forecast_says_what_comes_first_and_what_is_in_the_way() {
-    let mut cluster = with_key(UsagePolicy { rotate_after: uses(1_000), ..UsagePolicy::default() });
+fn forecast_reports_earliest_cause_and_blocker() {
+    let mut cluster = cluster_with_key(UsagePolicy { rotate_after: uses(1_000), ..UsagePolicy::default() });
     let forecast = |cluster: &Cluster| {
-        let key = cluster.state.key(&ns(), &orders()).expect("the key");
-        cluster.state.rotation_forecast(&ns(), key).map(|it| (it.time, it.cause, it.estimated))
+        let key = cluster.state.key(&ns(), &orders()).expect("key exists");
+        cluster
+            .state
+            .rotation_forecast(&ns(), key)
+            .map(|prediction| (prediction.time, prediction.cause, prediction.estimated))
     };
-    let waits_for = |cluster: &Cluster| {
-        let key = cluster.state.key(&ns(), &orders()).expect("the key");
-        cluster.state.rotation_forecast(&ns(), key).and_then(|it| it.waits_for)
+    let blocker = |cluster: &Cluster| {
+        let key = cluster.state.key(&ns(), &orders()).expect("key exists");
+        cluster.state.rotation_forecast(&ns(), key).and_then(|prediction| prediction.blocked_by)
     };
     assert_eq!(forecast(&cluster), Some((None, RotationCause::Count, false)));
-    // Three blocks of 125, which is enough to know a pace by.
+    // Three blocks of 125 are enough to estimate the usage rate.
     for _ in 0..3 {
-        lease(&mut cluster, 1, 1).expect("a block");
+        lease(&mut cluster, 1, 1).expect("lease block");
     }
-    let hour = FORMED.after(Millis::from_hours(1));
-    cluster.reach(hour);
-    let full = FORMED.after(Millis(9_600_000));
-    assert_eq!(forecast(&cluster), Some((Some(full), RotationCause::Count, true)));
+    let hour = INIT_TIME.after(Millis::from_hours(1));
+    cluster.advance_to(hour);
+    let estimated_due = INIT_TIME.after(Millis(9_600_000));
+    assert_eq!(forecast(&cluster), Some((Some(estimated_due), RotationCause::Count, true)));
     let schedule = |cluster: &mut Cluster, hours| {
-        let change = KeyChange::of_rotation(Some(Millis::from_hours(hours)));
-        cluster.ask(Command::UpdateKey { namespace: ns(), name: orders(), change }).expect("changes");
+        let change = KeyChange::with_rotation_period(Some(Millis::from_hours(hours)));
+        cluster.execute(Command::UpdateKey { namespace: ns(), name: orders(), change }).expect("changes");
     };
     schedule(&mut cluster, 2);
-    assert_eq!(forecast(&cluster), Some((Some(FORMED.after(Millis::from_hours(2))), RotationCause::Schedule, false)));
+    assert_eq!(
+        forecast(&cluster),
+        Some((Some(INIT_TIME.after(Millis::from_hours(2))), RotationCause::Schedule, false))
+    );
     schedule(&mut cluster, 5);
-    assert_eq!(forecast(&cluster), Some((Some(full), RotationCause::Count, true)));
-    lease(&mut cluster, 1, 750).expect("a block");
-    assert_eq!(forecast(&cluster), Some((Some(hour), RotationCause::Count, false)), "it is due");
-    assert_eq!(waits_for(&cluster), None);
+    assert_eq!(forecast(&cluster), Some((Some(estimated_due), RotationCause::Count, true)));
+    lease(&mut cluster, 1, 750).expect("lease block");
+    assert_eq!(forecast(&cluster), Some((Some(hour), RotationCause::Count, false)), "rotation should be due");
+    assert_eq!(blocker(&cluster), None);
     let disable = Command::SetKeyEnabled { namespace: ns(), name: orders(), version: None, enabled: false };
-    cluster.ask(disable).expect("disables");
-    assert!(waits_for(&cluster).is_some_and(|why| why.contains("disabled")));
+    cluster.execute(disable).expect("disables");
+    assert!(blocker(&cluster).is_some_and(|text| text.contains("disabled")));
     cluster
-        .ask(Command::DestroyNamespace { name: ns(), waiting_period: None, urgent: false, force: false })
+        .execute(Command::DestroyNamespace { name: ns(), waiting_period: None, urgent: false, force: false })
         .expect("closes");
-    assert!(waits_for(&cluster).is_some());
-    // Without any rule there is nothing to forecast.
-    let other = with_key(UsagePolicy { ceiling: uses(5), ..UsagePolicy::default() });
+    assert!(blocker(&cluster).is_some());
+    // A key without a rotation policy has no forecast.
+    let other = cluster_with_key(UsagePolicy { usage_limit: uses(5), ..UsagePolicy::default() });
     assert_eq!(forecast(&other), None);
 }
 
 #[test]
-fn what_is_due_longest_comes_first_whatever_its_namespace() {
-    let mut cluster = Cluster::formed();
-    let pay = NamespaceName::parse("pay").expect("a name");
+fn due_rotations_are_ordered_by_due_time() {
+    let mut cluster = Cluster::initialized();
+    let pay = NamespaceName::parse("pay").expect("valid name");
     let settings = NamespaceSettings::default();
     let kek_wrapped = vec![6; 64];
     cluster
-        .ask(Command::CreateNamespace { name: pay.clone(), id: KeyId([20; 16]), settings, kek_wrapped })
-        .expect("a namespace");
+        .execute(Command::CreateNamespace { name: pay.clone(), id: KeyId([20; 16]), settings, kek_wrapped })
+        .expect("create namespace");
     for (id, namespace, name, hours) in
         [(1, ns(), "a", 4), (2, pay.clone(), "b", 1), (3, ns(), "c", 2), (4, pay, "d", 3), (5, ns(), "e", 9)]
     {
-        let settings = KeySettings::rotating(Some(Millis::from_hours(hours)));
-        let (name, algorithm) = (KeyName::parse(name).expect("a name"), kms::Algorithm::Aes256Gcm);
+        let settings = KeySettings::with_rotation_period(Some(Millis::from_hours(hours)));
+        let (name, algorithm) = (KeyName::parse(name).expect("valid name"), kms::Algorithm::Aes256Gcm);
         let (id, material) = (KeyId([id; 16]), material());
-        cluster.ask(Command::CreateKey { namespace, name, id, algorithm, settings, material }).expect("a key");
+        cluster.execute(Command::CreateKey { namespace, name, id, algorithm, settings, material }).expect("create key");
     }
     let due = |hours| {
-        let now = FORMED.after(Millis::from_hours(hours));
+        let now = INIT_TIME.after(Millis::from_hours(hours));
         cluster.state.rotations_due(now).map(|due| due.name.as_str().to_owned()).collect::<Vec<_>>().concat()
     };
     assert_eq!((due(0), due(2), due(5), due(9)), (String::new(), "bc".into(), "bcda".into(), "bcdae".into()));

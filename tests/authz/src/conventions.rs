@@ -1,5 +1,5 @@
-//! What every call of its kind offers, and who does not: changes can be repeated and tried, lists are paged and filtered, and whoever was shown
-//! an etag can have it compared.
+//! Finds RPCs that deviate from the API conventions: mutations are idempotent and support dry runs, lists support
+//! paging and filters, and changes to a resource with an etag accept that etag.
 
 use std::collections::BTreeMap;
 
@@ -8,108 +8,110 @@ use prost_types::FileDescriptorSet;
 use types::Action;
 use types::action::ActionKind;
 
-/// Whose uses are no uses of keys, but do something to the node that answers.
-const OF_NODES: [&str; 2] = ["ClusterService.", "SealService."];
+/// Services whose `Use` actions change the responding node instead of using a key.
+const NODE_SERVICES: [&str; 2] = ["ClusterService.", "SealService."];
 
-/// The calls that have an action, and all messages.
+/// The RPCs that have an action, and all message types.
 struct Api {
-    calls: Vec<Call>,
-    /// By full name, the fields with the names of their own messages, if they are any.
+    rpcs: Vec<Rpc>,
+    /// Maps each message's full name to its fields, and each field to its type name (empty for scalars).
     messages: BTreeMap<String, BTreeMap<String, String>>,
 }
 
-struct Call {
+struct Rpc {
     /// `Service.Method`.
     name: String,
     kind: ActionKind,
-    /// The full names of its messages.
+    /// Full names of the request and response messages.
     request: String,
-    answer: String,
+    response: String,
 }
 
 impl Api {
     fn read() -> Result<Self, prost::DecodeError> {
         let set = FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET)?;
-        let (mut calls, mut messages) = (Vec::new(), BTreeMap::new());
+        let (mut rpcs, mut messages) = (Vec::new(), BTreeMap::new());
         for file in &set.file {
             for message in &file.message_type {
                 let fields = message.field.iter().map(|field| (field.name().to_owned(), field.type_name().to_owned()));
                 messages.insert(format!(".{}.{}", file.package(), message.name()), fields.collect());
             }
-            for (service, method) in
-                file.service.iter().flat_map(|one| one.method.iter().map(move |method| (one, method)))
+            for (service, method) in file
+                .service
+                .iter()
+                .flat_map(|descriptor| descriptor.method.iter().map(move |method| (descriptor, method)))
             {
                 let name = format!("{}.{}", service.name(), method.name());
                 let Some(action) = Action::parse(&name) else { continue };
-                let (request, answer) = (method.input_type().to_owned(), method.output_type().to_owned());
-                calls.push(Call { name, kind: action.kind(), request, answer });
+                let (request, response) = (method.input_type().to_owned(), method.output_type().to_owned());
+                rpcs.push(Rpc { name, kind: action.kind(), request, response });
             }
         }
-        Ok(Self { calls, messages })
+        Ok(Self { rpcs, messages })
     }
 
-    fn has(&self, message: &str, field: &str) -> bool {
+    fn has_field(&self, message: &str, field: &str) -> bool {
         self.messages.get(message).is_some_and(|fields| fields.contains_key(field))
     }
 
-    fn lacks(&self, message: &str, fields: &[&'static str]) -> Vec<&'static str> {
-        fields.iter().copied().filter(|field| !self.has(message, field)).collect()
+    fn missing_fields(&self, message: &str, fields: &[&'static str]) -> Vec<&'static str> {
+        fields.iter().copied().filter(|field| !self.has_field(message, field)).collect()
     }
 
-    /// Whether it answers with something that has an etag, or deletes such a thing.
-    fn is_about_etag(&self, call: &Call) -> bool {
-        let deleted = call.request.replace(".Delete", ".");
-        self.has(&call.answer, "etag") || self.has(deleted.trim_end_matches("Request"), "etag")
+    /// Returns whether the RPC returns or deletes a resource that has an etag.
+    fn affects_etag_resource(&self, rpc: &Rpc) -> bool {
+        let deleted = rpc.request.replace(".Delete", ".");
+        self.has_field(&rpc.response, "etag") || self.has_field(deleted.trim_end_matches("Request"), "etag")
     }
 
-    /// Whether an etag can be sent, by itself or with the thing that has it.
-    fn takes_etag(&self, call: &Call) -> bool {
-        let mut things = self.messages.get(&call.request).into_iter().flat_map(BTreeMap::values);
-        self.has(&call.request, "etag") || things.any(|thing| self.has(thing, "etag"))
+    /// Returns whether the request has an etag, directly or in a nested resource.
+    fn accepts_etag(&self, rpc: &Rpc) -> bool {
+        let mut field_types = self.messages.get(&rpc.request).into_iter().flat_map(BTreeMap::values);
+        self.has_field(&rpc.request, "etag") || field_types.any(|field_type| self.has_field(field_type, "etag"))
     }
 }
 
-/// A line for each call that lacks something.
-fn lines<'a>(calls: impl Iterator<Item = (&'a Call, Vec<&'static str>)>) -> String {
-    let lacking = calls.filter(|(_, lacks)| !lacks.is_empty());
-    lacking.fold(String::new(), |text, (call, lacks)| format!("{text}{} {}\n", call.name, lacks.join(" ")))
+/// Formats one line for each RPC that has missing fields.
+fn format_report<'a>(rpcs: impl Iterator<Item = (&'a Rpc, Vec<&'static str>)>) -> String {
+    let incomplete = rpcs.filter(|(_, missing)| !missing.is_empty());
+    incomplete.fold(String::new(), |text, (rpc, missing)| format!("{text}{} {}\n", rpc.name, missing.join(" ")))
 }
 
-/// The changes whose requests have no id, by which a retry is recognised (AIP-155), or cannot be tried (AIP-163), and which of the two they lack.
+/// Lists the mutations that lack a request ID (AIP-155) or `validate_only` (AIP-163), with the missing fields.
 ///
 /// # Errors
-/// A descriptor set that does not decode: the generated code is damaged.
-pub fn not_tried() -> Result<String, prost::DecodeError> {
+/// Fails if the generated descriptor set cannot be decoded.
+pub fn missing_mutation_fields() -> Result<String, prost::DecodeError> {
     let api = Api::read()?;
-    let of_node = |call: &Call| OF_NODES.iter().any(|service| call.name.starts_with(service));
-    let changes = api.calls.iter().filter(|call| match call.kind {
+    let is_node_service = |rpc: &Rpc| NODE_SERVICES.iter().any(|service| rpc.name.starts_with(service));
+    let mutations = api.rpcs.iter().filter(|rpc| match rpc.kind {
         ActionKind::Mutate => true,
-        ActionKind::Use => of_node(call),
+        ActionKind::Use => is_node_service(rpc),
         ActionKind::Read => false,
     });
-    Ok(lines(changes.map(|call| (call, api.lacks(&call.request, &["request_id", "validate_only"])))))
+    Ok(format_report(mutations.map(|rpc| (rpc, api.missing_fields(&rpc.request, &["request_id", "validate_only"])))))
 }
 
-/// The lists that do not come in pages (AIP-158) or cannot be filtered (AIP-160), and what they lack.
+/// Lists the list RPCs that lack paging (AIP-158) or filtering (AIP-160), with the missing fields.
 ///
 /// # Errors
-/// As [`not_tried`].
-pub fn not_paged() -> Result<String, prost::DecodeError> {
+/// Fails if the generated descriptor set cannot be decoded.
+pub fn missing_list_fields() -> Result<String, prost::DecodeError> {
     let api = Api::read()?;
-    let lists = api.calls.iter().filter(|call| call.name.contains(".List"));
-    let lacks = |call: &Call| {
-        let asked = api.lacks(&call.request, &["page_size", "page_token", "filter"]);
-        [asked, api.lacks(&call.answer, &["next_page_token"])].concat()
+    let lists = api.rpcs.iter().filter(|rpc| rpc.name.contains(".List"));
+    let missing = |rpc: &Rpc| {
+        let request_fields = api.missing_fields(&rpc.request, &["page_size", "page_token", "filter"]);
+        [request_fields, api.missing_fields(&rpc.response, &["next_page_token"])].concat()
     };
-    Ok(lines(lists.map(|call| (call, lacks(call)))))
+    Ok(format_report(lists.map(|rpc| (rpc, missing(rpc)))))
 }
 
-/// The changes of what has an etag that do not take it (AIP-154).
+/// Lists the mutations that affect a resource with an etag but do not accept one (AIP-154).
 ///
 /// # Errors
-/// As [`not_tried`].
-pub fn not_compared() -> Result<String, prost::DecodeError> {
+/// Fails if the generated descriptor set cannot be decoded.
+pub fn missing_etags() -> Result<String, prost::DecodeError> {
     let api = Api::read()?;
-    let changes = api.calls.iter().filter(|call| call.kind == ActionKind::Mutate && api.is_about_etag(call));
-    Ok(lines(changes.map(|call| (call, if api.takes_etag(call) { Vec::new() } else { vec!["etag"] }))))
+    let mutations = api.rpcs.iter().filter(|rpc| rpc.kind == ActionKind::Mutate && api.affects_etag_resource(rpc));
+    Ok(format_report(mutations.map(|rpc| (rpc, if api.accepts_etag(rpc) { Vec::new() } else { vec!["etag"] }))))
 }

@@ -1,4 +1,4 @@
-//! Every endpoint of the API beside the action that policy decides and audit records for it.
+//! Lists every API endpoint with the action used to authorize and audit it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -7,32 +7,34 @@ use prost::Message;
 use types::Action;
 use types::action::ActionKind;
 
-/// Packages that only members call, on the peer port, where the connection's pinned key is the authorization.
-const MEMBERS_ONLY: &[&str] = &["chancery.raft.v1", "chancery.member.v1"];
+/// Packages served only on the peer port, where the connection's pinned key is the authorization.
+const PEER_ONLY_PACKAGES: &[&str] = &["chancery.raft.v1", "chancery.member.v1"];
 
-/// Every `Service.Method` that a client may call, by package.
+/// Returns the package and `Service.Method` of every client-facing RPC.
 ///
 /// # Errors
-/// A descriptor set that does not decode: the generated code is damaged.
-pub fn of_the_api() -> Result<BTreeSet<(String, String)>, prost::DecodeError> {
+/// Fails if the generated descriptor set cannot be decoded.
+pub fn api_endpoints() -> Result<BTreeSet<(String, String)>, prost::DecodeError> {
     let set = prost_types::FileDescriptorSet::decode(proto::FILE_DESCRIPTOR_SET)?;
-    let mut found = BTreeSet::new();
-    for file in set.file.iter().filter(|f| f.package().starts_with("chancery.") && !MEMBERS_ONLY.contains(&f.package()))
+    let mut endpoints = BTreeSet::new();
+    for file in
+        set.file.iter().filter(|f| f.package().starts_with("chancery.") && !PEER_ONLY_PACKAGES.contains(&f.package()))
     {
         for service in &file.service {
             let methods = service.method.iter().map(|m| format!("{}.{}", service.name(), m.name()));
-            found.extend(methods.map(|name| (file.package().to_owned(), name)));
+            endpoints.extend(methods.map(|name| (file.package().to_owned(), name)));
         }
     }
-    Ok(found)
+    Ok(endpoints)
 }
 
-/// The table: each endpoint with the kind of its action, then the endpoints that have none, then the actions without an endpoint.
+/// Formats a table of each endpoint with its action kind (or `NO ACTION`), followed by the actions that have no
+/// endpoint.
 ///
 /// # Errors
-/// As [`of_the_api`].
+/// Fails if the generated descriptor set cannot be decoded.
 pub fn table() -> Result<String, prost::DecodeError> {
-    let endpoints = of_the_api()?;
+    let endpoints = api_endpoints()?;
     let mut text = String::new();
     // Writing to a String cannot fail.
     for (package, name) in &endpoints {

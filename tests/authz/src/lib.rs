@@ -1,7 +1,9 @@
-//! Every endpoint of the API beside the action that policy decides and audit records for it, compared with a reviewed text file.
+//! Maps every API endpoint to the action used for authorization and auditing, and compares the result with a reviewed
+//! file.
 //!
-//! After an intended change run the test with `UPDATE_EXPECT=1` and read the difference as carefully as the code: `NO ACTION` is an
-//! endpoint without policy or record. Who may do which action is the matrix in `policy/tests`.
+//! After an intended change, run the test with `UPDATE_EXPECT=1` and review the diff as carefully as the code. `NO
+//! ACTION` marks an endpoint with no policy check or audit record. The matrix in `policy/tests` covers who may perform
+//! each action.
 
 pub mod conventions;
 pub mod endpoints;

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use types::Action;
 use types::action::ActionKind;
-use types::approvals::Guarded;
+use types::approvals::ApprovalKind;
 
-/// `every_endpoint_has_an_action` ties the actions to the list of RPCs.
+/// `every_endpoint_has_an_action` checks that the actions match the RPCs.
 #[test]
-fn every_mutation_has_a_reviewed_approval_kind() {
+fn every_mutation_has_reviewed_approval_kind() {
     let mut reviewed = BTreeMap::new();
     for row in include_str!("../approvals.txt").lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
         let mut words = row.split_whitespace();
         let (call, kind) = (words.next().unwrap(), words.next().unwrap());
-        assert!(words.next().is_some(), "{call}: give the condition or the reason");
+        assert!(words.next().is_some(), "{call}: the row needs a condition or a reason");
         assert!(reviewed.insert(call, kind).is_none(), "{call} has two rows");
     }
     let is_listed = |action: &&Action| match action.kind() {
@@ -22,7 +22,7 @@ fn every_mutation_has_a_reviewed_approval_kind() {
         ActionKind::Read => false,
     };
     for action in Action::ALL.iter().filter(is_listed) {
-        let (call, in_code) = (action.as_str(), Guarded::of(*action).map_or("none", Guarded::as_str));
+        let (call, in_code) = (action.as_str(), ApprovalKind::for_action(*action).map_or("none", ApprovalKind::as_str));
         assert_eq!(reviewed.remove(call), Some(in_code), "{call}: add or correct its row in tests/authz/approvals.txt");
     }
     assert!(reviewed.is_empty(), "rows for unknown calls: {reviewed:?}");

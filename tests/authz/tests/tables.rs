@@ -1,4 +1,4 @@
-//! The tables as they are, against the tables as they were reviewed.
+//! Compares tables derived from the API definition with their reviewed versions.
 
 use authz::{conventions, endpoints};
 use expect_test::{expect, expect_file};
@@ -8,10 +8,11 @@ fn every_endpoint_has_an_action() {
     expect_file!["../endpoints.out"].assert_eq(&endpoints::table().unwrap());
 }
 
-/// Those that a program makes for itself, or that open or close something: nobody has a reason to try them. Leadership is handed over and a node
-/// drained once, however often that is asked.
+/// The exceptions to `validate_only` are calls that programs make for themselves and calls that initialize, seal,
+/// unseal or recover, for which a dry run has no use. Leadership transfer and draining are idempotent without a request
+/// ID.
 #[test]
-fn every_change_can_be_repeated_and_tried() {
+fn mutations_support_request_id_and_dry_run() {
     expect![[r#"
         AgentService.Attest validate_only
         AgentService.RedeemToken validate_only
@@ -24,29 +25,30 @@ fn every_change_can_be_repeated_and_tried() {
         SealService.Seal validate_only
         SealService.RecoverOperator validate_only
     "#]]
-    .assert_eq(&conventions::not_tried().unwrap());
+    .assert_eq(&conventions::missing_mutation_fields().unwrap());
 }
 
-/// Records are numbered, and searched by what they hold. Of authorities there are a few for each voter, and whoever asks wants all.
+/// The exceptions: audit records are listed by index and have a separate search, and there are only a few authorities
+/// per voter.
 #[test]
-fn every_list_that_can_grow_comes_in_pages_and_takes_a_filter() {
+fn unbounded_lists_support_paging_and_filters() {
     expect![[r#"
         AuditService.ListRecords page_token filter next_page_token
         AuthorityService.ListAuthorities page_size page_token filter next_page_token
     "#]]
-    .assert_eq(&conventions::not_paged().unwrap());
+    .assert_eq(&conventions::missing_list_fields().unwrap());
 }
 
-/// Those that make something, which nobody has seen before.
+/// The exceptions create a resource, so the caller cannot have its etag yet.
 #[test]
-fn whoever_was_shown_an_etag_can_have_it_compared() {
+fn mutations_accept_resource_etags() {
     expect![[r#"
         AgentService.Attest etag
         AgentService.RedeemToken etag
-        OperatorService.EnrolOperator etag
+        OperatorService.EnrollOperator etag
         KeyService.CreateKey etag
         KeyService.CreateAlias etag
         KeyService.ImportKey etag
     "#]]
-    .assert_eq(&conventions::not_compared().unwrap());
+    .assert_eq(&conventions::missing_etags().unwrap());
 }

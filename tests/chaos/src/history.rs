@@ -1,78 +1,78 @@
-//! What callers saw: one record a call, grouped by key.
+//! The operation history that clients record: one record for each call, grouped by key.
 
-/// Nanoseconds since the run began, on one monotonic clock of the process that called.
+/// Nanoseconds since the start of the run, on the monotonic clock of the test process.
 pub type Nanos = u64;
 
-/// A call on a key, from before it was sent until after its answer came.
+/// One call on a key, timed from before the request was sent until after the response arrived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// The caller: one call after the other.
+    /// ID of the client. Each client makes one call at a time.
     pub process: u32,
-    /// When it was sent.
-    pub began: Nanos,
-    /// When its outcome was known.
-    pub ended: Nanos,
-    /// What was asked.
+    /// Time at which the request was sent.
+    pub start: Nanos,
+    /// Time at which the outcome was known.
+    pub end: Nanos,
+    /// The requested operation.
     pub call: Call,
-    /// What came of it.
+    /// The result of the call.
     pub outcome: Outcome,
 }
 
-/// What is asked of a key.
+/// An operation on a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Call {
-    /// Make it, with version 1.
+    /// Creates the key with version 1.
     Create,
-    /// Make the next version.
+    /// Adds the next version.
     Rotate,
-    /// Let it be used, or not.
+    /// Enables or disables the key.
     SetEnabled(bool),
-    /// Describe it.
+    /// Reads the key's metadata.
     Get,
-    /// Encrypt or decrypt under it: answered from what a node has applied, under its lease.
+    /// Encrypts or decrypts with the key. A node serves this from its applied state, under its lease.
     Use,
 }
 
-/// What a caller knows afterwards. Reads that failed say nothing and are not recorded.
+/// The result of a call as the client sees it. Failed reads carry no information and are not recorded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It was done; the version is the one that was made, read or used.
+    /// The call succeeded.
     Done {
-        /// Version made, read or used; of [`Call::SetEnabled`] nothing is told.
+        /// The version that was created, read or used. Meaningless for [`Call::SetEnabled`].
         version: u32,
-        /// Only [`Call::Get`] tells.
+        /// Whether the key is enabled. Meaningful only for [`Call::Get`].
         enabled: bool,
     },
-    /// Refused: there is no such key.
+    /// The call was refused because the key does not exist.
     NotFound,
-    /// Refused: the key is disabled.
+    /// The call was refused because the key is disabled.
     Disabled,
-    /// Refused: the name is taken.
-    Taken,
-    /// No answer: it may have happened, it may happen yet, or never.
+    /// The call was refused because the key already exists.
+    AlreadyExists,
+    /// There was no definite response. The call may have taken effect, may take effect later, or may never do so.
     Unknown,
 }
 
 impl Operation {
-    /// Whether it changes the key when it is carried out.
+    /// Returns whether the call modifies the key if it succeeds.
     #[must_use]
     pub const fn is_write(&self) -> bool {
         matches!(self.call, Call::Create | Call::Rotate | Call::SetEnabled(_))
     }
 
-    /// Whether it may have taken effect.
+    /// Returns whether the call may have taken effect.
     #[must_use]
     pub const fn may_have_happened(&self) -> bool {
         matches!(self.outcome, Outcome::Done { .. } | Outcome::Unknown)
     }
 
-    /// Whether the answer claims to be as new as everything acknowledged before the call.
+    /// Returns whether the response must reflect every write acknowledged before the call started.
     #[must_use]
     pub const fn is_linearizable(&self) -> bool {
         !matches!(self.call, Call::Use)
     }
 
-    /// The version that was told, if one was.
+    /// Returns the version in the response, if there is one.
     #[must_use]
     pub const fn version(&self) -> Option<u32> {
         match (self.call, self.outcome) {

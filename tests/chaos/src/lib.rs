@@ -1,9 +1,9 @@
-//! Judges what a cluster answered while it was being broken: histories of calls on keys, and two ways to find a lie in them.
+//! Checkers for the histories of key operations that clients record during a chaos run.
 //!
-//! [`check::register`] asks whether some order of the calls explains every answer (linearizability, per key);
-//! [`check::oracle`] asks cheap questions of every single answer, so that a failure names the call that lied;
-//! [`check::dates`] finds certificates that were signed by a wrong clock. Nothing here starts a process or reads a
-//! clock: the binary beside it does.
+//! [`check::register`] checks that the history of each key is linearizable. [`check::oracle`] runs cheap checks on
+//! every response, so that a failure identifies the offending call. [`check::svid_expiry`] detects certificates that
+//! were signed by a node with a wrong clock. This library starts no processes and reads no clocks; the `chaos` binary
+//! does that.
 
 pub mod check;
 pub mod history;

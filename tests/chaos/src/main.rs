@@ -1,19 +1,19 @@
-//! Breaks real clusters and says what was lost: `chaos run`, `chaos power-cut`.
+//! Injects faults into real clusters and reports any violations: `chaos run`, `chaos power-cut`.
 //!
-//! Each scenario is a process of its own, so that one that hangs is ended, and one that must be on another network can be.
-//! What a scenario needs and this machine lacks is said aloud, and the scenario counts as skipped, never as passed. The nodes
-//! are this binary again, as `chaos chancery server …`: the same library call as the `chancery` program.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "figures and findings are what this program is for")]
+//! Each scenario runs in its own process, so that it can be killed if it hangs and can run in another network
+//! namespace. If the machine lacks a prerequisite, the scenario is reported as skipped, never as passed. Nodes run this
+//! same binary as `chaos chancery server …`, which calls the same library entry point as the `chancery` program.
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "this program prints measurements and violations")]
 
 mod cluster;
-mod figures;
-mod hosts;
+mod netns;
 mod node;
-mod orchestra;
 mod probes;
+mod report;
+mod runner;
 mod scenario;
+mod stats;
 mod tools;
-mod verdict;
 mod workload;
 
 use std::path::PathBuf;
@@ -21,41 +21,41 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use crate::scenario::{Order, Scenario};
+use crate::scenario::{Scenario, ScenarioConfig};
 
-/// A run ends at the first thing that keeps it from judging, and says it.
-pub(crate) type Fault = Box<dyn std::error::Error + Send + Sync>;
+/// An error that aborts a run before its result can be determined.
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Real processes under real faults
+/// Inject faults into a cluster of real processes
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
-    part: Part,
+    part: ChaosCommand,
 }
 
 #[derive(Subcommand)]
-enum Part {
-    /// Every fault that needs no power cut: kill, cuts, pause, full disk, failed sync, clocks, damage
-    Run(orchestra::Run),
-    /// Loop-mounted disks that lose what was not synced
-    PowerCut(orchestra::PowerCut),
-    /// One scenario, in this process
+enum ChaosCommand {
+    /// Run the fault scenarios: kills, partitions, pauses, full disks, failed syncs, clock skew, file corruption
+    Run(runner::RunArgs),
+    /// Simulate power cuts with loop-mounted disks that lose unsynced data
+    PowerCut(runner::PowerCutArgs),
+    /// Run one scenario in this process
     #[command(hide = true)]
     Scenario {
         scenario: Scenario,
-        /// Faults injected
+        /// Number of faults to inject
         #[arg(long)]
         rounds: u32,
-        /// Voters
+        /// Number of voters
         #[arg(long)]
         nodes: usize,
-        /// Of the choices that a scenario makes
+        /// Seed for the scenario's random choices
         #[arg(long)]
         seed: u64,
-        /// Scratch folder
+        /// Scratch directory
         #[arg(long)]
         folder: PathBuf,
-        /// Network namespaces made for it, by the part of their names before the number
+        /// Name prefix of the network namespaces created for the scenario
         #[arg(long)]
         hosts: Option<String>,
     },
@@ -70,29 +70,29 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return failed(&error.into()),
+        Err(error) => return report_error(&error.into()),
     };
     let outcome = match arguments.part {
-        Part::Run(run) => orchestra::run(&run),
-        Part::PowerCut(run) => orchestra::power_cut(&run),
-        Part::Scenario { scenario, rounds, nodes, seed, folder, hosts } => {
-            let order = Order { rounds, nodes, seed, folder, hosts };
-            runtime.block_on(scenario::play(scenario, order)).and_then(|verdict| {
-                println!("{}", serde_json::to_string(&verdict)?);
+        ChaosCommand::Run(run) => runner::run(&run),
+        ChaosCommand::PowerCut(run) => runner::power_cut(&run),
+        ChaosCommand::Scenario { scenario, rounds, nodes, seed, folder, hosts } => {
+            let config = ScenarioConfig { rounds, nodes, seed, dir: folder, hosts };
+            runtime.block_on(scenario::run(scenario, config)).and_then(|report| {
+                println!("{}", serde_json::to_string(&report)?);
                 Ok(true)
             })
         }
     };
-    // A thread that still checks a history must not keep it.
+    // Do not wait for a thread that is still checking a history.
     runtime.shutdown_background();
     match outcome {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(fault) => failed(&fault),
+        Err(failure) => report_error(&failure),
     }
 }
 
-fn failed(fault: &Fault) -> ExitCode {
-    eprintln!("error: {fault}");
+fn report_error(error: &BoxError) -> ExitCode {
+    eprintln!("error: {error}");
     ExitCode::FAILURE
 }

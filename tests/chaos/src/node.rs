@@ -1,4 +1,4 @@
-//! One node: a process, its folder, its addresses and what it printed.
+//! A node process with its data directory, listen addresses and log file.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -11,115 +11,114 @@ use std::time::{Duration, Instant};
 use chancery_client::Address;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::Fault;
+use crate::BoxError;
 
-/// Ports are taken from below the range of outgoing connections (32768 and up on Linux): those of a killed node stay
-/// free until it starts again, whoever connects somewhere meanwhile.
+/// Ports for nodes. The range is below the ephemeral range (32768 and up on Linux), so that no outgoing connection
+/// takes the ports of a killed node before it restarts.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
-/// A node that was told to stop and has not is ended.
-const STOPS_WITHIN: Duration = Duration::from_secs(30);
+/// Maximum time for a graceful shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where and how a node runs.
+/// Settings for starting a node process.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
-    /// Its data folder.
+pub(crate) struct NodeConfig {
+    /// Data directory.
     pub(crate) dir: PathBuf,
-    /// API, peers, health.
+    /// API, peer and health listen addresses.
     pub(crate) listen: [SocketAddr; 3],
-    /// What stands before the program's name, for example `ip netns exec ch-1`.
-    pub(crate) through: Vec<OsString>,
-    /// Beside what every node is given.
-    pub(crate) variables: Vec<(String, String)>,
-    /// Another build of `chancery`; this program itself when there is none.
+    /// Arguments placed before the program name, for example `ip netns exec ch-1`.
+    pub(crate) command_prefix: Vec<OsString>,
+    /// Additional environment variables.
+    pub(crate) env: Vec<(String, String)>,
+    /// Path of another `chancery` build. If `None`, the node runs this binary.
     pub(crate) program: Option<PathBuf>,
 }
 
-impl Place {
-    /// On loopback, on free ports.
-    pub(crate) fn on_loopback(dir: PathBuf) -> Result<Self, Fault> {
+impl NodeConfig {
+    /// Creates a configuration that listens on free loopback ports.
+    pub(crate) fn on_loopback(dir: PathBuf) -> Result<Self, BoxError> {
         let listen = [free_port()?, free_port()?, free_port()?];
-        Ok(Self { dir, listen, through: Vec::new(), variables: Vec::new(), program: None })
+        Ok(Self { dir, listen, command_prefix: Vec::new(), env: Vec::new(), program: None })
     }
 
-    /// On an address of its own.
-    pub(crate) fn at(dir: PathBuf, ip: Ipv4Addr, through: Vec<OsString>) -> Self {
+    /// Creates a configuration that listens on the default ports of a dedicated IP address.
+    pub(crate) fn on_address(dir: PathBuf, ip: Ipv4Addr, command_prefix: Vec<OsString>) -> Self {
         let listen = [7443, 7444, 7445].map(|port| SocketAddr::new(IpAddr::V4(ip), port));
-        Self { dir, listen, through, variables: Vec::new(), program: None }
+        Self { dir, listen, command_prefix, env: Vec::new(), program: None }
     }
 }
 
-/// A node, running or not.
+/// A node whose process may or may not be running.
 pub(crate) struct Node {
-    place: Place,
-    output: PathBuf,
+    config: NodeConfig,
+    log_path: PathBuf,
     child: Option<Child>,
 }
 
 impl Node {
-    pub(crate) fn new(place: Place, output: PathBuf) -> Self {
-        Self { place, output, child: None }
+    pub(crate) fn new(config: NodeConfig, log_path: PathBuf) -> Self {
+        Self { config, log_path, child: None }
     }
 
-    /// Its data folder.
+    /// Returns the data directory.
     pub(crate) fn dir(&self) -> &Path {
-        &self.place.dir
+        &self.config.dir
     }
 
-    /// How it is run from its next start on.
-    pub(crate) fn place(&mut self) -> &mut Place {
-        &mut self.place
+    /// Returns the configuration for modification. Changes take effect at the next start.
+    pub(crate) fn config(&mut self) -> &mut NodeConfig {
+        &mut self.config
     }
 
-    /// Where clients reach it.
-    pub(crate) fn api(&self) -> Result<Address, Fault> {
-        Ok(Address::parse(&self.place.listen[0].to_string())?)
+    /// Returns the API address.
+    pub(crate) fn api_address(&self) -> Result<Address, BoxError> {
+        Ok(Address::parse(&self.config.listen[0].to_string())?)
     }
 
-    /// Starts it.
-    pub(crate) fn start(&mut self) -> Result<(), Fault> {
+    pub(crate) fn start(&mut self) -> Result<(), BoxError> {
         self.start_with(&[])
     }
 
-    /// Starts it for the first time, with a join token.
-    pub(crate) fn join(&mut self, token: &str) -> Result<(), Fault> {
-        let file = self.output.with_extension("token");
+    /// Starts the node for the first time, with a join token.
+    pub(crate) fn join(&mut self, token: &str) -> Result<(), BoxError> {
+        let file = self.log_path.with_extension("token");
         chancery_client::private_file::write(&file, token.as_bytes())?;
         self.start_with(&["--join".into(), file.into()])
     }
 
-    fn start_with(&mut self, flags: &[OsString]) -> Result<(), Fault> {
+    fn start_with(&mut self, flags: &[OsString]) -> Result<(), BoxError> {
         if self.child.is_some() {
-            return Err("the node runs already".into());
+            return Err("node is already running".into());
         }
-        let output = File::options().create(true).append(true).open(&self.output)?;
-        let program: Vec<OsString> = match &self.place.program {
+        let output = File::options().create(true).append(true).open(&self.log_path)?;
+        let program: Vec<OsString> = match &self.config.program {
             Some(other) => vec![other.into()],
             None => vec![std::env::current_exe()?.into(), "chancery".into()],
         };
-        let mut words = self.place.through.iter().cloned().chain(program);
-        let mut command = Command::new(words.next().ok_or("no program")?);
-        command.args(words).args(["server", "--seal", "file", "--until-stdin-closes"]);
-        for (flag, address) in ["--api-listen", "--peer-listen", "--health-listen"].iter().zip(self.place.listen) {
+        let mut argv = self.config.command_prefix.iter().cloned().chain(program);
+        let mut command = Command::new(argv.next().ok_or("command line is empty")?);
+        command.args(argv).args(["server", "--seal", "file", "--until-stdin-closes"]);
+        for (flag, address) in ["--api-listen", "--peer-listen", "--health-listen"].iter().zip(self.config.listen) {
             command.arg(flag).arg(address.to_string());
         }
-        command.arg("--data-dir").arg(&self.place.dir).args(flags);
+        command.arg("--data-dir").arg(&self.config.dir).args(flags);
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("CHANCERY_")) {
             command.env_remove(name);
         }
         command.env("CHANCERY_AUDIT_RESERVE_BYTES", "1048576");
-        command.envs(self.place.variables.iter().map(|(name, value)| (name, value)));
+        command.envs(self.config.env.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::piped()).stdout(output.try_clone()?).stderr(output);
         self.child = Some(command.spawn()?);
         Ok(())
     }
 
-    /// The process's number, while it runs.
-    pub(crate) fn pid(&self) -> Result<u32, Fault> {
-        Ok(self.child.as_ref().ok_or("the node does not run")?.id())
+    /// Returns the ID of the running process.
+    pub(crate) fn pid(&self) -> Result<u32, BoxError> {
+        Ok(self.child.as_ref().ok_or("node is not running")?.id())
     }
 
-    /// Ends it with SIGKILL, wherever it is.
-    pub(crate) fn kill(&mut self) -> Result<(), Fault> {
+    /// Kills the process with SIGKILL.
+    pub(crate) fn kill(&mut self) -> Result<(), BoxError> {
         if let Some(mut child) = self.child.take() {
             child.kill()?;
             child.wait()?;
@@ -127,29 +126,29 @@ impl Node {
         Ok(())
     }
 
-    /// Ends it in good order, as a supervisor does; one that does not end is an error.
-    pub(crate) fn stop(&mut self) -> Result<(), Fault> {
+    /// Shuts the node down gracefully, as a supervisor would. Fails if the process does not exit in time.
+    pub(crate) fn stop(&mut self) -> Result<(), BoxError> {
         let Some(child) = self.child.as_mut() else { return Ok(()) };
         drop(child.stdin.take());
-        let told = Instant::now();
-        while told.elapsed() < STOPS_WITHIN {
+        let started = Instant::now();
+        while started.elapsed() < SHUTDOWN_TIMEOUT {
             if child.try_wait()?.is_some() {
                 self.child = None;
                 return Ok(());
             }
             std::thread::sleep(Duration::from_millis(5));
         }
-        Err(format!("a node that was told to stop had not after {STOPS_WITHIN:?}").into())
+        Err(format!("node did not shut down within {SHUTDOWN_TIMEOUT:?}").into())
     }
 
-    /// Stops it, or lets it go on.
-    pub(crate) fn signal(&self, signal: Signal) -> Result<(), Fault> {
-        let child = self.child.as_ref().ok_or("the node does not run")?;
+    /// Sends a signal to the process, such as SIGSTOP or SIGCONT.
+    pub(crate) fn signal(&self, signal: Signal) -> Result<(), BoxError> {
+        let child = self.child.as_ref().ok_or("node is not running")?;
         Ok(kill_process(Pid::from_child(child), signal)?)
     }
 
-    /// How it ended, if it has.
-    pub(crate) fn ended(&mut self) -> Result<Option<ExitStatus>, Fault> {
+    /// Returns the exit status if the process has exited since the last check.
+    pub(crate) fn try_wait(&mut self) -> Result<Option<ExitStatus>, BoxError> {
         let Some(child) = self.child.as_mut() else { return Ok(None) };
         let status = child.try_wait()?;
         if status.is_some() {
@@ -158,31 +157,30 @@ impl Node {
         Ok(status)
     }
 
-    /// Whether its process is there.
-    pub(crate) fn runs(&mut self) -> Result<bool, Fault> {
-        self.ended()?;
+    pub(crate) fn is_running(&mut self) -> Result<bool, BoxError> {
+        self.try_wait()?;
         Ok(self.child.is_some())
     }
 
-    /// The last line in which it said why it ended.
-    pub(crate) fn last_words(&self) -> String {
-        let text = String::from_utf8_lossy(&std::fs::read(&self.output).unwrap_or_default()).into_owned();
-        let said = text.lines().rev().find(|line| line.starts_with("error: ") || line.contains("panicked at"));
-        said.unwrap_or("it said nothing").to_owned()
+    /// Returns the last error or panic line in the node's log.
+    pub(crate) fn last_error_line(&self) -> String {
+        let text = String::from_utf8_lossy(&std::fs::read(&self.log_path).unwrap_or_default()).into_owned();
+        let error_line = text.lines().rev().find(|line| line.starts_with("error: ") || line.contains("panicked at"));
+        error_line.unwrap_or("no error in the node's log").to_owned()
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // A stopped process takes SIGKILL too.
+        // SIGKILL also terminates a process that is stopped by SIGSTOP.
         let _ = self.kill();
     }
 }
 
-fn free_port() -> Result<SocketAddr, Fault> {
+fn free_port() -> Result<SocketAddr, BoxError> {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let span = PORTS.end - PORTS.start;
-    // Scenarios that run at the same time begin at different places.
+    // Start at a PID-dependent offset, so that concurrent scenarios try different ports.
     let first = u16::try_from(std::process::id().wrapping_mul(97) % u32::from(span))?;
     for _ in 0..span {
         let next = NEXT.fetch_add(1, Ordering::Relaxed) % span;

@@ -1,5 +1,6 @@
-//! Watches each node from outside: a decryption and an issuance over and over, on a bare channel without retries, so that
-//! every refusal is counted against the node that gave it.
+//! Probes each node continuously with a decryption and an SVID issuance.
+//!
+//! The probes use raw channels without retries, so that every error is attributed to the node that returned it.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use chancery_client::Error;
 use chancery_client::tls::Identity;
-use chaos::check::dates::Terms;
+use chaos::check::svid_expiry::ExpiryCheck;
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::ca::v1::agent_service_client::AgentServiceClient;
@@ -20,228 +21,243 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use types::Time;
 
-use crate::Fault;
-use crate::cluster::{Doors, now, until};
+use crate::BoxError;
+use crate::cluster::{ClusterClients, now, wait_until};
 
-/// The pause between two calls, and the deadline of one. The deadline is generous so that a busy machine is no error.
-const PAUSE: Duration = Duration::from_millis(25);
-const DEADLINE: Duration = Duration::from_secs(2);
+/// Interval between two calls of one probe. The timeout below is generous so that a busy machine does not cause errors.
+const PROBE_INTERVAL: Duration = Duration::from_millis(25);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PLAINTEXT: &[u8] = b"attack at dawn";
 
-/// The watchers.
+/// The running probe tasks and their results.
 pub(crate) struct Probes {
-    marks: Arc<Mutex<Vec<Mark>>>,
+    results: Arc<Mutex<Vec<ProbeResult>>>,
     stop: Arc<AtomicBool>,
-    /// By how many milliseconds the clocks of most nodes are ahead.
-    most_ahead: Arc<AtomicI64>,
-    watchers: Vec<JoinHandle<()>>,
+    /// Clock offset of the majority of nodes, in milliseconds.
+    majority_offset_ms: Arc<AtomicI64>,
+    tasks: Vec<JoinHandle<()>>,
 }
 
-/// One answer of one node.
+/// The result of one probe of one node.
 #[derive(Clone, Debug)]
-pub(crate) struct Mark {
+pub(crate) struct ProbeResult {
     pub(crate) node: usize,
-    pub(crate) kind: Kind,
-    pub(crate) began: Instant,
-    pub(crate) ended: Instant,
-    /// Why not.
+    pub(crate) kind: ProbeKind,
+    pub(crate) start: Instant,
+    pub(crate) end: Instant,
+    /// The error, or `None` if the probe succeeded.
     pub(crate) error: Option<String>,
-    /// It answered, and wrongly: that is no refusal, and nothing excuses it.
-    pub(crate) wrong: bool,
+    /// Whether the node returned an incorrect response. Unlike a refusal, this is a failure even during an outage.
+    pub(crate) is_incorrect: bool,
 }
 
-/// What was asked.
+/// The call that a probe makes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum ProbeKind {
     Decrypt,
     Issue,
 }
 
-/// A node was made unable to answer from here to there.
+/// A period during which a node is not expected to serve.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Down {
+pub(crate) struct Outage {
     pub(crate) node: usize,
     pub(crate) from: Instant,
     pub(crate) until: Instant,
 }
 
 impl Probes {
-    /// Enrols an agent with one entry, makes a ciphertext, and starts asking every node.
-    pub(crate) async fn start(doors: &Doors) -> Result<Self, Fault> {
-        let key = doors.all.keys().create(named("probed")).await?.name;
+    /// Enrolls an agent with one entry, encrypts a test value, and starts probing every node.
+    pub(crate) async fn start(clients: &ClusterClients) -> Result<Self, BoxError> {
+        let key = clients.all.keys().create(create_key_request("probed")).await?.name;
         let encrypt = kms::EncryptRequest { name: key, plaintext: PLAINTEXT.to_vec(), ..Default::default() };
-        let ciphertext = doors.all.crypto().encrypt(encrypt).await?.ciphertext;
-        let (agent, entry) = (enrol(doors, "probe").await?, register(doors, "probe").await?);
+        let ciphertext = clients.all.crypto().encrypt(encrypt).await?.ciphertext;
+        let (agent, entry) = (enroll_agent(clients, "probe").await?, create_entry(clients, "probe").await?);
         let csr = chancery_client::certificate_request(&P256Signer::generate())?;
-        let issuers_end = first_end(doors).await?;
-        let (marks, stop, most_ahead) = (Arc::default(), Arc::new(AtomicBool::new(false)), Arc::default());
-        let mut probes = Self { marks, stop, most_ahead, watchers: Vec::new() };
-        for node in 0..doors.each.len() {
+        let issuer_expiry = earliest_authority_expiry(clients).await?;
+        let (results, stop, majority_offset_ms) = (Arc::default(), Arc::new(AtomicBool::new(false)), Arc::default());
+        let mut probes = Self { results, stop, majority_offset_ms, tasks: Vec::new() };
+        for node in 0..clients.per_node.len() {
             let decrypt = kms::DecryptRequest {
                 parent: "namespaces/default".into(),
                 ciphertext: ciphertext.clone(),
                 ..Default::default()
             };
-            let client = CryptoServiceClient::new(doors.bare(&doors.operator, node)?);
-            probes.watch(node, Kind::Decrypt, move || {
-                let (mut client, request) = (client.clone(), within(decrypt.clone()));
+            let client = CryptoServiceClient::new(clients.raw_channel(&clients.operator, node)?);
+            probes.spawn_probe(node, ProbeKind::Decrypt, move || {
+                let (mut client, request) = (client.clone(), with_timeout(decrypt.clone()));
                 async move {
-                    let answer = client.decrypt(request).await?.into_inner();
-                    if answer.plaintext == PLAINTEXT { Ok(()) } else { Err(Status::data_loss("another plaintext")) }
+                    let response = client.decrypt(request).await?.into_inner();
+                    if response.plaintext == PLAINTEXT { Ok(()) } else { Err(Status::data_loss("wrong plaintext")) }
                 }
             });
             let issue = ca::IssueX509SvidRequest { entry: entry.clone(), csr: csr.clone(), ..Default::default() };
-            let client = SvidServiceClient::new(doors.bare(&agent, node)?);
-            let agents = AgentServiceClient::new(doors.bare(&agent, node)?);
-            let most_ahead = Arc::clone(&probes.most_ahead);
-            probes.watch(node, Kind::Issue, move || {
-                let (mut client, agents, request) = (client.clone(), agents.clone(), within(issue.clone()));
-                let terms = Terms { issuers_end, most_ahead: most_ahead.load(Ordering::Relaxed) };
+            let client = SvidServiceClient::new(clients.raw_channel(&agent, node)?);
+            let agents = AgentServiceClient::new(clients.raw_channel(&agent, node)?);
+            let majority_offset_ms = Arc::clone(&probes.majority_offset_ms);
+            probes.spawn_probe(node, ProbeKind::Issue, move || {
+                let (mut client, agents, request) = (client.clone(), agents.clone(), with_timeout(issue.clone()));
+                let expiry_check =
+                    ExpiryCheck { issuer_expiry, majority_offset_ms: majority_offset_ms.load(Ordering::Relaxed) };
                 async move {
                     match client.issue_x509_svid(request).await {
-                        Ok(answer) => ends_in_time(answer.get_ref(), terms),
-                        Err(refused) => Err(acknowledge(agents, refused).await),
+                        Ok(response) => check_svid_expiry(response.get_ref(), expiry_check),
+                        Err(refusal) => Err(ack_bundle_if_required(agents, refusal).await),
                     }
                 }
             });
         }
-        let count = doors.each.len();
-        let answered = until("every node to serve and issue", async || probes.all_answered(2 * count)).await;
-        answered.map_err(|error| {
-            format!("{error}: {:?}", (0..count).map(|n| probes.newest_error(n)).collect::<Vec<_>>())
-        })?;
-        lock(&probes.marks).clear();
+        let count = clients.per_node.len();
+        let ready = wait_until("every node to decrypt and issue SVIDs", async || probes.all_succeeded(2 * count)).await;
+        ready
+            .map_err(|error| format!("{error}: {:?}", (0..count).map(|n| probes.last_error(n)).collect::<Vec<_>>()))?;
+        lock(&probes.results).clear();
         Ok(probes)
     }
 
-    /// Waits until the node has answered both questions, asked after `since`.
-    pub(crate) async fn serves(&self, node: usize, since: Instant) -> Result<(), Fault> {
-        self.answers(node, &[Kind::Decrypt, Kind::Issue], since).await
+    /// Waits until `node` has passed both kinds of probe, started after `since`.
+    pub(crate) async fn wait_serving(&self, node: usize, since: Instant) -> Result<(), BoxError> {
+        self.wait_for_success(node, &[ProbeKind::Decrypt, ProbeKind::Issue], since).await
     }
 
-    /// The same of those questions only.
-    pub(crate) async fn answers(&self, node: usize, kinds: &[Kind], since: Instant) -> Result<(), Fault> {
-        until("the node to answer", async || {
-            let marks = lock(&self.marks);
+    /// Waits until `node` has passed the given kinds of probe, started after `since`.
+    pub(crate) async fn wait_for_success(
+        &self,
+        node: usize,
+        kinds: &[ProbeKind],
+        since: Instant,
+    ) -> Result<(), BoxError> {
+        wait_until("a successful probe", async || {
+            let results = lock(&self.results);
             kinds.iter().all(|kind| {
-                let mut newest = marks.iter().rev().filter(|mark| mark.node == node && mark.kind == *kind);
-                newest.next().is_some_and(|mark| mark.error.is_none() && mark.began > since)
+                let mut newest = results.iter().rev().filter(|result| result.node == node && result.kind == *kind);
+                newest.next().is_some_and(|result| result.error.is_none() && result.start > since)
             })
         })
         .await
-        .map_err(|error| format!("node {}: {error} {kinds:?}: {:?}", node + 1, self.newest_error(node)).into())
+        .map_err(|error| format!("node {}: {error} {kinds:?}: {:?}", node + 1, self.last_error(node)).into())
     }
 
-    /// From the next question on, SVIDs may be dated by a clock that is so far ahead, too.
-    pub(crate) fn most_are_ahead(&self, seconds: i64) {
-        self.most_ahead.store(seconds.saturating_mul(1_000), Ordering::Relaxed);
+    /// Makes subsequent probes also accept SVIDs dated by a clock that is `seconds` ahead.
+    pub(crate) fn set_majority_offset(&self, seconds: i64) {
+        self.majority_offset_ms.store(seconds.saturating_mul(1_000), Ordering::Relaxed);
     }
 
-    /// Ends the watching; everything that was answered.
-    pub(crate) async fn stop(mut self) -> Result<Vec<Mark>, Fault> {
+    /// Stops the probes and returns all results.
+    pub(crate) async fn stop(mut self) -> Result<Vec<ProbeResult>, BoxError> {
         self.stop.store(true, Ordering::Relaxed);
-        for watcher in self.watchers.drain(..) {
-            watcher.await?;
+        for task in self.tasks.drain(..) {
+            task.await?;
         }
-        Ok(std::mem::take(&mut *lock(&self.marks)))
+        Ok(std::mem::take(&mut *lock(&self.results)))
     }
 
-    fn watch<U>(&mut self, node: usize, kind: Kind, ask: impl Fn() -> U + Send + 'static)
+    fn spawn_probe<U>(&mut self, node: usize, kind: ProbeKind, probe: impl Fn() -> U + Send + 'static)
     where
         U: Future<Output = Result<(), Status>> + Send,
     {
-        let (marks, stop) = (Arc::clone(&self.marks), Arc::clone(&self.stop));
-        self.watchers.push(tokio::spawn(async move {
+        let (results, stop) = (Arc::clone(&self.results), Arc::clone(&self.stop));
+        self.tasks.push(tokio::spawn(async move {
             while !stop.load(Ordering::Relaxed) {
-                let began = Instant::now();
-                let answer = tokio::time::timeout(DEADLINE, ask()).await;
-                let (error, wrong) = match answer {
+                let start = Instant::now();
+                let response = tokio::time::timeout(PROBE_TIMEOUT, probe()).await;
+                let (error, is_incorrect) = match response {
                     Ok(Ok(())) => (None, false),
-                    Ok(Err(status)) => (Some(why(&status)), status.code() == Code::DataLoss),
-                    Err(_) => (Some("no answer in time".to_owned()), false),
+                    Ok(Err(status)) => (Some(describe_status(&status)), status.code() == Code::DataLoss),
+                    Err(_) => (Some("timed out".to_owned()), false),
                 };
-                lock(&marks).push(Mark { node, kind, began, ended: Instant::now(), error, wrong });
-                tokio::time::sleep(PAUSE).await;
+                lock(&results).push(ProbeResult { node, kind, start, end: Instant::now(), error, is_incorrect });
+                tokio::time::sleep(PROBE_INTERVAL).await;
             }
         }));
     }
 
-    fn all_answered(&self, count: usize) -> bool {
-        let marks = lock(&self.marks);
-        let good: std::collections::BTreeSet<_> = marks
+    fn all_succeeded(&self, count: usize) -> bool {
+        let results = lock(&self.results);
+        let succeeded: std::collections::BTreeSet<_> = results
             .iter()
-            .filter(|mark| mark.error.is_none())
-            .map(|mark| (mark.node, mark.kind == Kind::Issue))
+            .filter(|result| result.error.is_none())
+            .map(|result| (result.node, result.kind == ProbeKind::Issue))
             .collect();
-        good.len() == count
+        succeeded.len() == count
     }
 
-    fn newest_error(&self, node: usize) -> Option<String> {
-        lock(&self.marks).iter().rev().find(|mark| mark.node == node && mark.error.is_some())?.error.clone()
+    fn last_error(&self, node: usize) -> Option<String> {
+        lock(&self.results).iter().rev().find(|result| result.node == node && result.error.is_some())?.error.clone()
     }
 }
 
-/// An agent says which bundle it has pushed to its workloads before it is given more. This one has none, so it says so when it is asked.
-async fn acknowledge(mut agents: AgentServiceClient<Channel>, refused: Status) -> Status {
-    let wanted =
-        refused.message().split_once("push bundle ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
-    if let Some(sequence) = wanted {
+/// Acknowledges the bundle named in a refusal, if any, and returns the refusal.
+///
+/// An agent must acknowledge that it pushed a bundle to its workloads before it gets more SVIDs. The probe agent has no
+/// workloads, so it acknowledges on demand.
+async fn ack_bundle_if_required(mut agents: AgentServiceClient<Channel>, refusal: Status) -> Status {
+    let required_sequence =
+        refusal.message().split_once("push bundle ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+    if let Some(sequence) = required_sequence {
         let request_id = chancery_client::api::request_id();
-        let told = agents.ack_bundle(within(ca::AckBundleRequest { sequence, request_id, ..Default::default() })).await;
-        // It is asked again when that was lost.
-        drop(told);
+        let ack_result =
+            agents.ack_bundle(with_timeout(ca::AckBundleRequest { sequence, request_id, ..Default::default() })).await;
+        // If the acknowledgment is lost, the next refusal triggers another one.
+        drop(ack_result);
     }
-    refused
+    refusal
 }
 
-/// By the clock of this process, which is right whatever the nodes' clocks say.
-fn ends_in_time(answer: &ca::IssueX509SvidResponse, terms: Terms) -> Result<(), Status> {
+/// Checks the SVID's expiry time against the clock of this process, which is never skewed.
+fn check_svid_expiry(response: &ca::IssueX509SvidResponse, expiry_check: ExpiryCheck) -> Result<(), Status> {
     let now = now().map_err(|error| Status::internal(error.to_string()))?;
-    terms.check(time(answer.expire_time.as_ref()), now).map_err(Status::data_loss)
+    expiry_check.check(timestamp_to_time(response.expire_time.as_ref()), now).map_err(Status::data_loss)
 }
 
-/// When the first of the authorities ends: no SVID may outlive its issuer.
-async fn first_end(doors: &Doors) -> Result<Time, Fault> {
-    let found = doors.all.authorities().list(ca::ListAuthoritiesRequest {}).await?.authorities;
-    let ends = found.iter().map(|authority| time(authority.expire_time.as_ref()));
-    ends.min().ok_or_else(|| "there is no authority".into())
+/// Returns the earliest expiry time of any authority. No SVID may outlive its issuer.
+async fn earliest_authority_expiry(clients: &ClusterClients) -> Result<Time, BoxError> {
+    let authorities = clients.all.authorities().list(ca::ListAuthoritiesRequest {}).await?.authorities;
+    let expiries = authorities.iter().map(|authority| timestamp_to_time(authority.expire_time.as_ref()));
+    expiries.min().ok_or_else(|| "cluster has no authority".into())
 }
 
-fn time(stamp: Option<&prost_types::Timestamp>) -> Time {
+fn timestamp_to_time(stamp: Option<&prost_types::Timestamp>) -> Time {
     let seconds = stamp.and_then(|stamp| u64::try_from(stamp.seconds).ok()).unwrap_or_default();
     Time(seconds.saturating_mul(1_000))
 }
 
-/// What nodes refused that nothing had been done to, and how many answers they gave.
-pub(crate) fn errors_outside(marks: &[Mark], downs: &[Down]) -> (Vec<Mark>, usize) {
-    let up = |mark: &&Mark| {
-        !downs.iter().any(|down| down.node == mark.node && mark.ended >= down.from && mark.began <= down.until)
+/// Returns the refusals that occurred outside any outage, and the total number of probes outside outages.
+pub(crate) fn errors_outside_outages(results: &[ProbeResult], outages: &[Outage]) -> (Vec<ProbeResult>, usize) {
+    let up = |result: &&ProbeResult| {
+        !outages
+            .iter()
+            .any(|outage| outage.node == result.node && result.end >= outage.from && result.start <= outage.until)
     };
-    let up: Vec<&Mark> = marks.iter().filter(up).collect();
-    let errors = up.iter().filter(|mark| mark.error.is_some() && !mark.wrong).map(|mark| (*mark).clone()).collect();
+    let up: Vec<&ProbeResult> = results.iter().filter(up).collect();
+    let errors = up
+        .iter()
+        .filter(|result| result.error.is_some() && !result.is_incorrect)
+        .map(|result| (*result).clone())
+        .collect();
     (errors, up.len())
 }
 
-fn named(id: &str) -> kms::CreateKeyRequest {
+fn create_key_request(id: &str) -> kms::CreateKeyRequest {
     kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: id.into(), ..Default::default() }
 }
 
-/// An agent of that name.
-pub(crate) async fn enrol(doors: &Doors, name: &str) -> Result<Identity, Fault> {
+/// Enrolls an agent with the given name and returns its credentials.
+pub(crate) async fn enroll_agent(clients: &ClusterClients, name: &str) -> Result<Identity, BoxError> {
     let request = cluster::CreateJoinTokenRequest {
         kind: cluster::JoinTokenKind::Agent.into(),
         agent_id: name.into(),
         ..Default::default()
     };
-    let token = doors.all.cluster().create_join_token(request).await?.token;
+    let token = clients.all.cluster().create_join_token(request).await?.token;
     let agent = Identity::self_signed(&P256Signer::generate(), &format!("agents/{name}"), now()?)?;
-    let redeem = ca::RedeemAgentTokenRequest { token, ..Default::default() };
-    doors.another_as(&agent, 0).await?.agents().redeem_token(redeem).await?;
+    let redeem = ca::RedeemTokenRequest { token, ..Default::default() };
+    clients.new_client_as(&agent, 0).await?.agents().redeem_token(redeem).await?;
     Ok(agent)
 }
 
-/// The full name of an entry for that agent, and named like it.
-pub(crate) async fn register(doors: &Doors, name: &str) -> Result<String, Fault> {
+/// Creates an entry called `name` for the agent of the same name, and returns its resource name.
+pub(crate) async fn create_entry(clients: &ClusterClients, name: &str) -> Result<String, BoxError> {
     let entry = ca::Entry {
         parent_agent: format!("agents/{name}"),
         path: format!("/ns/default/{name}"),
@@ -254,16 +270,16 @@ pub(crate) async fn register(doors: &Doors, name: &str) -> Result<String, Fault>
         entry: Some(entry),
         ..Default::default()
     };
-    Ok(doors.all.entries().create(create).await?.name)
+    Ok(clients.all.entries().create(create).await?.name)
 }
 
-fn within<T>(message: T) -> Request<T> {
+fn with_timeout<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(DEADLINE);
+    request.set_timeout(PROBE_TIMEOUT);
     request
 }
 
-fn why(status: &Status) -> String {
+fn describe_status(status: &Status) -> String {
     let error = Error::from_status(status);
     error.reason().map_or_else(|| error.to_string(), |reason| format!("{} ({})", reason.as_str(), status.message()))
 }

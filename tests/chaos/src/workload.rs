@@ -1,5 +1,7 @@
-//! The load: callers that create, rotate, enable, disable, read and use a few keys at the same time, and write down what they
-//! were told. Keys are retired before their histories grow too long to be decided, and new ones take their places.
+//! The workload: concurrent clients that create, rotate, enable, disable, read and use a few keys, and record every
+//! response.
+//!
+//! A key is replaced by a new one before its history grows too long to check.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -13,173 +15,179 @@ use proto::kms::v1 as kms;
 use tokio::task::JoinHandle;
 use types::Reason;
 
-use crate::Fault;
-use crate::cluster::Doors;
-use crate::figures::Dice;
-use crate::verdict::Verdict;
+use crate::BoxError;
+use crate::cluster::ClusterClients;
+use crate::report::ScenarioReport;
+use crate::stats::SeededRng;
 
-/// Keys in use at a time: few, so that callers meet.
-const KEYS: usize = 5;
-/// A key is retired at this length, well below what the search takes.
-const RETIRED_AT: usize = 700;
-/// Writes without an answer that one history may hold: each doubles what the search may have to try.
-const UNKNOWN_MAX: usize = 6;
-/// Callers of each kind, and the pause between two calls of one.
+/// Number of keys in use at a time. It is small so that clients contend.
+const ACTIVE_KEYS: usize = 5;
+/// History length at which a key is retired, well below the checker's limit.
+const HISTORY_LEN_MAX: usize = 700;
+/// Maximum number of writes with an unknown outcome in one history. Each one can double the search space.
+const UNKNOWN_OUTCOMES_MAX: usize = 6;
+/// Number of clients that create and rotate keys.
 const WRITERS: u32 = 4;
-const PAUSE: Duration = Duration::from_millis(8);
-/// How long a history may take to decide.
-const DECIDED_WITHIN: Duration = Duration::from_secs(60);
-/// Findings that are printed; a broken cluster has thousands.
-const SHOWN: usize = 10;
+const CALL_INTERVAL: Duration = Duration::from_millis(8);
+/// Time allowed for checking one history.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of violations to print. A broken cluster produces thousands.
+const VIOLATIONS_SHOWN_MAX: usize = 10;
 const NAMESPACE: &str = "namespaces/default";
 const PLAINTEXT: &[u8] = b"attack at dawn";
 
-/// The callers at work.
+/// The running client tasks.
 pub(crate) struct Workload {
-    book: Arc<Book>,
-    callers: Vec<JoinHandle<()>>,
+    state: Arc<WorkloadState>,
+    tasks: Vec<JoinHandle<()>>,
 }
 
-/// What callers share: the histories.
-pub(crate) struct Book {
+/// The histories and counters that all clients share.
+pub(crate) struct WorkloadState {
     started: Instant,
     stop: AtomicBool,
-    keys: Mutex<Keys>,
+    keys: Mutex<KeyHistories>,
     next_key: AtomicU32,
-    /// Writes acknowledged.
+    /// Number of acknowledged writes.
     writes: AtomicU64,
-    /// Calls of clients that know every node and got no answer: what an application would have seen.
-    unanswered: AtomicU64,
-    newest_error: Mutex<String>,
+    /// Number of writes that failed despite failover. An application would have seen these errors.
+    client_errors: AtomicU64,
+    last_error: Mutex<String>,
     ciphertexts: Mutex<BTreeMap<u32, Vec<u8>>>,
-    lies: Mutex<Vec<String>>,
+    violations: Mutex<Vec<String>>,
 }
 
 #[derive(Default)]
-struct Keys {
+struct KeyHistories {
     active: Vec<u32>,
     histories: BTreeMap<u32, Vec<Operation>>,
 }
 
 impl Workload {
-    /// Sets the callers to work.
-    pub(crate) async fn start(doors: &Doors, seed: u64) -> Result<Self, Fault> {
-        let book = Arc::new(Book {
+    /// Starts the clients.
+    pub(crate) async fn start(clients: &ClusterClients, seed: u64) -> Result<Self, BoxError> {
+        let state = Arc::new(WorkloadState {
             started: Instant::now(),
             stop: AtomicBool::new(false),
             keys: Mutex::default(),
             next_key: AtomicU32::new(0),
             writes: AtomicU64::new(0),
-            unanswered: AtomicU64::new(0),
-            newest_error: Mutex::default(),
+            client_errors: AtomicU64::new(0),
+            last_error: Mutex::default(),
             ciphertexts: Mutex::default(),
-            lies: Mutex::default(),
+            violations: Mutex::default(),
         });
-        let mut callers = Vec::new();
+        let mut tasks = Vec::new();
         for process in 0..WRITERS {
             let first = usize::try_from(process)?;
-            let caller = Caller::new(&book, process, doors.another(first).await?, seed);
-            callers.push(tokio::spawn(caller.write()));
+            let caller = WorkloadClient::new(&state, process, clients.new_client(first).await?, seed);
+            tasks.push(tokio::spawn(caller.write_loop()));
         }
-        callers.push(tokio::spawn(Caller::new(&book, WRITERS, doors.another(0).await?, seed).toggle()));
-        for (client, process) in doors.each.iter().zip(WRITERS + 1..) {
-            let caller = Caller::new(&book, process, client.clone(), seed);
-            callers.push(tokio::spawn(caller.read()));
-            let caller = Caller::new(&book, process + 100, client.clone(), seed);
-            callers.push(tokio::spawn(caller.r#use(doors.each.clone())));
+        tasks
+            .push(tokio::spawn(WorkloadClient::new(&state, WRITERS, clients.new_client(0).await?, seed).toggle_loop()));
+        for (client, process) in clients.per_node.iter().zip(WRITERS + 1..) {
+            let caller = WorkloadClient::new(&state, process, client.clone(), seed);
+            tasks.push(tokio::spawn(caller.read_loop()));
+            let caller = WorkloadClient::new(&state, process + 100, client.clone(), seed);
+            tasks.push(tokio::spawn(caller.r#use(clients.per_node.clone())));
         }
-        Ok(Self { book, callers })
+        Ok(Self { state, tasks })
     }
 
-    /// Writes acknowledged so far.
+    /// Returns the number of writes acknowledged so far.
     pub(crate) fn writes(&self) -> u64 {
-        self.book.writes.load(Ordering::Relaxed)
+        self.state.writes.load(Ordering::Relaxed)
     }
 
-    /// Ends the load and judges everything: every history, and what every node has in the end.
-    pub(crate) async fn judge(self, doors: &Doors, verdict: &mut Verdict) -> Result<(), Fault> {
-        self.book.stop.store(true, Ordering::Relaxed);
-        for caller in self.callers {
+    /// Stops the clients, then checks every history and the final state of every node.
+    pub(crate) async fn finish(self, clients: &ClusterClients, report: &mut ScenarioReport) -> Result<(), BoxError> {
+        self.state.stop.store(true, Ordering::Relaxed);
+        for caller in self.tasks {
             caller.await?;
         }
-        let histories = std::mem::take(&mut self.book.keys().histories);
-        verdict.fact("acknowledged writes", self.book.writes.load(Ordering::Relaxed));
-        verdict.fact("calls recorded", histories.values().map(Vec::len).sum::<usize>());
-        verdict.fact("histories", histories.len());
-        let unanswered = self.book.unanswered.load(Ordering::Relaxed);
-        verdict.fact("client errors", unanswered);
-        // A cluster of one node is away while the node is: its callers have nobody else to turn to.
-        if unanswered > 0 && doors.each.len() > 1 {
-            let (newest, deadline) = (lock(&self.book.newest_error).clone(), crate::cluster::CALL);
-            verdict.fail(format!("{unanswered} writes had no answer within {deadline:?}, for example: {newest}"));
+        let histories = std::mem::take(&mut self.state.keys().histories);
+        report.record("acknowledged writes", self.state.writes.load(Ordering::Relaxed));
+        report.record("calls recorded", histories.values().map(Vec::len).sum::<usize>());
+        report.record("histories", histories.len());
+        let client_errors = self.state.client_errors.load(Ordering::Relaxed);
+        report.record("client errors", client_errors);
+        // Client errors are expected in a single-node cluster, where there is no node to fail over to.
+        if client_errors > 0 && clients.per_node.len() > 1 {
+            let (last_error, deadline) = (lock(&self.state.last_error).clone(), crate::cluster::CALL_TIMEOUT);
+            report
+                .fail(format!("{client_errors} writes did not succeed within {deadline:?}, for example: {last_error}"));
         }
-        let mut findings: Vec<String> = lock(&self.book.lies).drain(..).collect();
-        let (broken, slow) = decide(&histories).await?;
-        verdict.fact("non-linearizable histories", broken.len());
-        findings.extend(broken.iter().map(|key| format!("the history of k{key} is not linearizable")));
-        findings.extend(slow.iter().map(|why| format!("not decided: {why}")));
+        let mut violations: Vec<String> = lock(&self.state.violations).drain(..).collect();
+        let (non_linearizable, unchecked) = check_linearizability(&histories).await?;
+        report.record("non-linearizable histories", non_linearizable.len());
+        violations.extend(non_linearizable.iter().map(|key| format!("history of k{key} is not linearizable")));
+        violations.extend(unchecked.iter().map(|reason| format!("linearizability check incomplete: {reason}")));
         for (key, history) in &histories {
-            findings.extend(oracle::check(history).iter().map(|finding| format!("k{key}: {finding}")));
+            violations.extend(oracle::check(history).iter().map(|violation| format!("k{key}: {violation}")));
         }
-        let lost = survey(doors, &histories).await?;
-        verdict.fact("lost writes", lost.len());
-        findings.extend(lost);
-        findings.extend(self.book.reopen(doors).await?);
-        let count = findings.len();
-        findings.into_iter().take(SHOWN).for_each(|finding| verdict.fail(finding));
-        if count > SHOWN {
-            verdict.fail(format!("and {} more findings", count - SHOWN));
+        let lost = check_final_versions(clients, &histories).await?;
+        report.record("lost writes", lost.len());
+        violations.extend(lost);
+        violations.extend(self.state.check_ciphertexts(clients).await?);
+        let count = violations.len();
+        violations.into_iter().take(VIOLATIONS_SHOWN_MAX).for_each(|violation| report.fail(violation));
+        if count > VIOLATIONS_SHOWN_MAX {
+            report.fail(format!("and {} more violations", count - VIOLATIONS_SHOWN_MAX));
         }
         Ok(())
     }
 }
 
-/// Decides every history, each on a thread that may be given up. Which are broken, and which were not decided.
-async fn decide(histories: &BTreeMap<u32, Vec<Operation>>) -> Result<(Vec<u32>, Vec<String>), Fault> {
-    let (mut broken, mut slow) = (Vec::new(), Vec::new());
+/// Checks each history for linearizability on a thread that can be abandoned. Returns the keys that failed, and a
+/// reason for each history that could not be checked.
+async fn check_linearizability(histories: &BTreeMap<u32, Vec<Operation>>) -> Result<(Vec<u32>, Vec<String>), BoxError> {
+    let (mut non_linearizable, mut unchecked) = (Vec::new(), Vec::new());
     for (key, history) in histories {
         let owned = history.clone();
-        let judging = tokio::task::spawn_blocking(move || register::check(&owned));
-        match tokio::time::timeout(DECIDED_WITHIN, judging).await {
-            Ok(judged) => match judged? {
+        let check = tokio::task::spawn_blocking(move || register::check(&owned));
+        match tokio::time::timeout(CHECK_TIMEOUT, check).await {
+            Ok(result) => match result? {
                 Ok(()) => {}
-                Err(register::Fault::NotLinearizable) => broken.push(*key),
-                Err(register::Fault::TooLong(calls)) => slow.push(format!("k{key} has {calls} calls")),
+                Err(register::CheckError::NotLinearizable) => non_linearizable.push(*key),
+                Err(register::CheckError::TooLong(calls)) => unchecked.push(format!("k{key} has {calls} calls")),
             },
-            Err(_) => slow.push(format!("k{key} took longer than {DECIDED_WITHIN:?}")),
+            Err(_) => unchecked.push(format!("k{key} took longer than {CHECK_TIMEOUT:?}")),
         }
     }
-    Ok((broken, slow))
+    Ok((non_linearizable, unchecked))
 }
 
-/// Asks every node for every version of every key.
-async fn survey(doors: &Doors, histories: &BTreeMap<u32, Vec<Operation>>) -> Result<Vec<String>, Fault> {
+/// Lists the versions of every key on every node and compares them with the histories.
+async fn check_final_versions(
+    clients: &ClusterClients,
+    histories: &BTreeMap<u32, Vec<Operation>>,
+) -> Result<Vec<String>, BoxError> {
     let mut lost = Vec::new();
-    for (node, client) in doors.each.iter().enumerate() {
+    for (node, client) in clients.per_node.iter().enumerate() {
         for (key, history) in histories {
             let versions = versions(client, &name(*key)).await?;
-            let findings = oracle::check_versions(history, node + 1, &versions);
-            lost.extend(findings.iter().map(|finding| format!("k{key}: {finding}")));
+            let violations = oracle::check_versions(history, node + 1, &versions);
+            lost.extend(violations.iter().map(|violation| format!("k{key}: {violation}")));
         }
     }
     Ok(lost)
 }
 
-/// The versions that a node lists; none when it does not know the key.
-pub(crate) async fn versions(client: &Client, key: &str) -> Result<BTreeSet<u32>, Fault> {
-    let (mut found, mut page_token) = (BTreeSet::new(), String::new());
+/// Returns the versions of a key that a node lists, or an empty set if the key does not exist.
+pub(crate) async fn versions(client: &Client, key: &str) -> Result<BTreeSet<u32>, BoxError> {
+    let (mut listed, mut page_token) = (BTreeSet::new(), String::new());
     loop {
         let request =
             kms::ListKeyVersionsRequest { parent: key.to_owned(), page_size: 1_000, page_token, ..Default::default() };
-        let page = match client.keys().versions(request).await {
+        let page = match client.keys().list_versions(request).await {
             Ok(page) => page,
-            Err(error) if error.reason() == Some(Reason::NotFound) => return Ok(found),
+            Err(error) if error.reason() == Some(Reason::NotFound) => return Ok(listed),
             Err(error) => return Err(error.to_string().into()),
         };
-        found.extend(page.versions.iter().map(|version| version.version));
+        listed.extend(page.versions.iter().map(|version| version.version));
         page_token = page.next_page_token;
         if page_token.is_empty() {
-            return Ok(found);
+            return Ok(listed);
         }
     }
 }
@@ -192,8 +200,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Book {
-    fn keys(&self) -> MutexGuard<'_, Keys> {
+impl WorkloadState {
+    fn keys(&self) -> MutexGuard<'_, KeyHistories> {
         lock(&self.keys)
     }
 
@@ -201,16 +209,16 @@ impl Book {
         Nanos::try_from(self.started.elapsed().as_nanos()).unwrap_or(Nanos::MAX)
     }
 
-    fn runs(&self) -> bool {
+    fn is_running(&self) -> bool {
         !self.stop.load(Ordering::Relaxed)
     }
 
-    fn lie(&self, what: String) {
-        lock(&self.lies).push(what);
+    fn record_violation(&self, message: String) {
+        lock(&self.violations).push(message);
     }
 
-    /// Writes a call down; retires the key when its history has grown enough.
-    fn note(&self, key: u32, operation: Operation) {
+    /// Appends an operation to a key's history, and retires the key if the history has reached a limit.
+    fn record(&self, key: u32, operation: Operation) {
         if operation.is_write() && matches!(operation.outcome, Outcome::Done { .. }) {
             self.writes.fetch_add(1, Ordering::Relaxed);
         }
@@ -218,130 +226,136 @@ impl Book {
         let history = keys.histories.entry(key).or_default();
         history.push(operation);
         let unknown = history.iter().filter(|o| o.outcome == Outcome::Unknown).count();
-        if history.len() >= RETIRED_AT || unknown >= UNKNOWN_MAX {
+        if history.len() >= HISTORY_LEN_MAX || unknown >= UNKNOWN_OUTCOMES_MAX {
             keys.active.retain(|active| *active != key);
         }
     }
 
-    /// One of the keys in use; a free place is taken by a new key, which the caller has to create.
-    fn pick(&self, dice: &mut Dice) -> (u32, bool) {
+    /// Picks an active key, or allocates a new one if there are too few. The flag is true if the caller must create the
+    /// key.
+    fn pick_or_allocate_key(&self, rng: &mut SeededRng) -> (u32, bool) {
         let mut keys = self.keys();
-        if keys.active.len() < KEYS {
+        if keys.active.len() < ACTIVE_KEYS {
             let key = self.next_key.fetch_add(1, Ordering::Relaxed);
             keys.active.push(key);
             return (key, true);
         }
-        let at = dice.below(keys.active.len());
-        (keys.active.get(at).copied().unwrap_or(0), false)
+        let index = rng.below(keys.active.len());
+        (keys.active.get(index).copied().unwrap_or(0), false)
     }
 
-    /// One of the keys in use, or none yet.
-    fn peek(&self, dice: &mut Dice) -> Option<u32> {
+    /// Picks a random active key, if there is one.
+    fn pick_key(&self, rng: &mut SeededRng) -> Option<u32> {
         let keys = self.keys();
-        keys.active.get(dice.below(keys.active.len())).copied()
+        keys.active.get(rng.below(keys.active.len())).copied()
     }
 
-    /// Every key is enabled, and every ciphertext that was made is opened on every node: a version that was used is durable
-    /// with its material.
-    async fn reopen(&self, doors: &Doors) -> Result<Vec<String>, Fault> {
+    /// Enables each key with a saved ciphertext and decrypts that ciphertext on every node. This verifies that the
+    /// material of a version that was used is durable.
+    async fn check_ciphertexts(&self, clients: &ClusterClients) -> Result<Vec<String>, BoxError> {
         let ciphertexts = std::mem::take(&mut *lock(&self.ciphertexts));
-        let mut findings = Vec::new();
+        let mut violations = Vec::new();
         for key in ciphertexts.keys() {
             let request = kms::EnableKeyRequest { name: name(*key), ..Default::default() };
-            doors.all.keys().enable(request).await.map_err(|error| error.to_string())?;
+            clients.all.keys().enable(request).await.map_err(|error| error.to_string())?;
         }
-        for (node, client) in doors.each.iter().enumerate() {
+        for (node, client) in clients.per_node.iter().enumerate() {
             for (key, ciphertext) in &ciphertexts {
-                let opened = client.crypto().decrypt(opening(ciphertext.clone())).await;
-                match opened {
-                    Ok(opened) if opened.plaintext == PLAINTEXT => {}
-                    Ok(_) => findings.push(format!("node {} opens a ciphertext of k{key} to something else", node + 1)),
-                    Err(error) => findings.push(format!("node {} does not open k{key}: {error}", node + 1)),
+                let decrypted = client.crypto().decrypt(decrypt_request(ciphertext.clone())).await;
+                match decrypted {
+                    Ok(decrypted) if decrypted.plaintext == PLAINTEXT => {}
+                    Ok(_) => violations
+                        .push(format!("node {} decrypted a ciphertext of k{key} to the wrong plaintext", node + 1)),
+                    Err(error) => {
+                        violations.push(format!("node {} cannot decrypt a ciphertext of k{key}: {error}", node + 1))
+                    }
                 }
             }
         }
-        Ok(findings)
+        Ok(violations)
     }
 }
 
-fn opening(ciphertext: Vec<u8>) -> kms::DecryptRequest {
+fn decrypt_request(ciphertext: Vec<u8>) -> kms::DecryptRequest {
     kms::DecryptRequest { parent: NAMESPACE.into(), ciphertext, ..Default::default() }
 }
 
-/// One caller: one call after the other.
-struct Caller {
-    book: Arc<Book>,
+/// A client that makes one call at a time.
+struct WorkloadClient {
+    state: Arc<WorkloadState>,
     process: u32,
     client: Client,
-    dice: Dice,
+    rng: SeededRng,
 }
 
-impl Caller {
-    fn new(book: &Arc<Book>, process: u32, client: Client, seed: u64) -> Self {
-        Self { book: Arc::clone(book), process, client, dice: Dice::new(seed ^ u64::from(process) << 32) }
+impl WorkloadClient {
+    fn new(state: &Arc<WorkloadState>, process: u32, client: Client, seed: u64) -> Self {
+        Self { state: Arc::clone(state), process, client, rng: SeededRng::new(seed ^ u64::from(process) << 32) }
     }
 
-    /// Creates and rotates; every fifth rotation is sent twice at once under one request id.
-    async fn write(mut self) {
-        while self.book.runs() {
-            let (key, new) = self.book.pick(&mut self.dice);
+    /// Creates, rotates and reads keys. One in five calls on an existing key is a rotation sent twice concurrently with
+    /// the same request ID.
+    async fn write_loop(mut self) {
+        while self.state.is_running() {
+            let (key, new) = self.state.pick_or_allocate_key(&mut self.rng);
             if new {
                 self.create(key).await;
-            } else if self.dice.below(5) == 0 {
+            } else if self.rng.below(5) == 0 {
                 self.rotate_twice(key).await;
-            } else if self.dice.below(3) == 0 {
+            } else if self.rng.below(3) == 0 {
                 self.get(key).await;
             } else {
                 let keys = self.client.keys();
-                let sent = async move { keys.rotate(rotation(key)).await.map(|key| key.primary_version) };
-                self.call(key, Call::Rotate, sent).await;
+                let request_future =
+                    async move { keys.rotate(rotate_request(key)).await.map(|key| key.primary_version) };
+                self.record_write(key, Call::Rotate, request_future).await;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(CALL_INTERVAL).await;
         }
     }
 
-    /// Disables a key now and then, and enables it again.
-    async fn toggle(mut self) {
+    /// Repeatedly disables a key and enables it again.
+    async fn toggle_loop(mut self) {
         let mut enabled = false;
         let mut key = None;
-        while self.book.runs() {
-            key = if enabled { key } else { self.book.peek(&mut self.dice) };
+        while self.state.is_running() {
+            key = if enabled { key } else { self.state.pick_key(&mut self.rng) };
             if let Some(key) = key {
                 let (name, keys) = (name(key), self.client.keys());
-                let sent = async move {
+                let request_future = async move {
                     let done = match enabled {
                         true => keys.enable(kms::EnableKeyRequest { name, ..Default::default() }).await,
                         false => keys.disable(kms::DisableKeyRequest { name, ..Default::default() }).await,
                     };
                     done.map(|_| 0)
                 };
-                self.call(key, Call::SetEnabled(enabled), sent).await;
+                self.record_write(key, Call::SetEnabled(enabled), request_future).await;
                 enabled = !enabled;
             }
-            tokio::time::sleep(4 * PAUSE).await;
+            tokio::time::sleep(4 * CALL_INTERVAL).await;
         }
     }
 
-    /// Reads from one node.
-    async fn read(mut self) {
-        while self.book.runs() {
-            if let Some(key) = self.book.peek(&mut self.dice) {
+    /// Reads keys from one node.
+    async fn read_loop(mut self) {
+        while self.state.is_running() {
+            if let Some(key) = self.state.pick_key(&mut self.rng) {
                 self.get(key).await;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(CALL_INTERVAL).await;
         }
     }
 
-    /// Encrypts on one node and decrypts on another.
+    /// Encrypts on one node and decrypts on a random node.
     async fn r#use(mut self, others: Vec<Client>) {
-        while self.book.runs() {
-            if let Some(key) = self.book.peek(&mut self.dice) {
-                let at = self.dice.below(others.len());
-                if let Some(other) = others.get(at).cloned() {
+        while self.state.is_running() {
+            if let Some(key) = self.state.pick_key(&mut self.rng) {
+                let index = self.rng.below(others.len());
+                if let Some(other) = others.get(index).cloned() {
                     self.round_trip(key, &other).await;
                 }
             }
-            tokio::time::sleep(2 * PAUSE).await;
+            tokio::time::sleep(2 * CALL_INTERVAL).await;
         }
     }
 
@@ -353,83 +367,91 @@ impl Caller {
             ..Default::default()
         };
         let keys = self.client.keys();
-        self.call(key, Call::Create, async move { keys.create(request).await.map(|key| key.primary_version) }).await;
+        self.record_write(key, Call::Create, async move { keys.create(request).await.map(|key| key.primary_version) })
+            .await;
     }
 
     async fn get(&mut self, key: u32) {
-        let began = self.book.now();
-        let answer = self.client.keys().get(kms::GetKeyRequest { name: name(key) }).await;
-        let outcome = match answer {
+        let start = self.state.now();
+        let response = self.client.keys().get(kms::GetKeyRequest { name: name(key) }).await;
+        let outcome = match response {
             Ok(key) => Outcome::Done { version: key.primary_version, enabled: key.enabled },
             Err(error) if error.reason() == Some(Reason::NotFound) => Outcome::NotFound,
-            Err(_) => return, // says nothing
+            Err(_) => return, // A failed read carries no information.
         };
-        self.note(key, began, Call::Get, outcome);
+        self.record(key, start, Call::Get, outcome);
     }
 
-    /// One request, sent twice at once: both must be told of the one version that it made.
+    /// Sends the same rotation request twice concurrently. Both responses must report the same version.
     async fn rotate_twice(&mut self, key: u32) {
-        let (began, request, keys) = (self.book.now(), rotation(key), self.client.keys());
+        let (start, request, keys) = (self.state.now(), rotate_request(key), self.client.keys());
         let (one, two) = tokio::join!(keys.rotate(request.clone()), keys.rotate(request));
         if let (Ok(one), Ok(two)) = (&one, &two)
             && one.primary_version != two.primary_version
         {
             let (one, two) = (one.primary_version, two.primary_version);
-            self.book.lie(format!("k{key}: one request was told of versions {one} and {two}"));
+            self.state.record_violation(format!("k{key}: one request returned two versions, {one} and {two}"));
         }
-        let outcome = self.outcome(one.or(two).map(|key| key.primary_version));
-        self.note(key, began, Call::Rotate, outcome);
+        let outcome = self.classify_response(one.or(two).map(|key| key.primary_version));
+        self.record(key, start, Call::Rotate, outcome);
     }
 
     async fn round_trip(&mut self, key: u32, other: &Client) {
-        let began = self.book.now();
+        let start = self.state.now();
         let request = kms::EncryptRequest { name: name(key), plaintext: PLAINTEXT.to_vec(), ..Default::default() };
-        let Ok(sealed) = self.client.crypto().encrypt(request).await else { return };
+        let Ok(encrypted) = self.client.crypto().encrypt(request).await else { return };
         let done = |version| Outcome::Done { version, enabled: true };
-        self.note(key, began, Call::Use, done(sealed.version));
-        let began = self.book.now();
-        let Ok(opened) = other.crypto().decrypt(opening(sealed.ciphertext.clone())).await else { return };
-        if opened.plaintext != PLAINTEXT || opened.version != sealed.version {
-            self.book.lie(format!("k{key}: version {} opened to something else", sealed.version));
+        self.record(key, start, Call::Use, done(encrypted.version));
+        let start = self.state.now();
+        let Ok(decrypted) = other.crypto().decrypt(decrypt_request(encrypted.ciphertext.clone())).await else { return };
+        if decrypted.plaintext != PLAINTEXT || decrypted.version != encrypted.version {
+            self.state
+                .record_violation(format!("k{key}: ciphertext of version {} decrypted incorrectly", encrypted.version));
         }
-        self.note(key, began, Call::Use, done(opened.version));
-        lock(&self.book.ciphertexts).insert(key, sealed.ciphertext);
+        self.record(key, start, Call::Use, done(decrypted.version));
+        lock(&self.state.ciphertexts).insert(key, encrypted.ciphertext);
     }
 
-    /// Makes a call that changes the key, and writes down what was told.
-    async fn call(&mut self, key: u32, call: Call, sent: impl Future<Output = Result<u32, Error>> + Send) {
-        let began = self.book.now();
-        let answer = sent.await;
-        let outcome = self.outcome(answer);
-        self.note(key, began, call, outcome);
+    /// Performs a write and records its outcome.
+    async fn record_write(
+        &mut self,
+        key: u32,
+        call: Call,
+        request_future: impl Future<Output = Result<u32, Error>> + Send,
+    ) {
+        let start = self.state.now();
+        let response = request_future.await;
+        let outcome = self.classify_response(response);
+        self.record(key, start, call, outcome);
     }
 
-    fn note(&self, key: u32, began: Nanos, call: Call, outcome: Outcome) {
-        let (process, ended) = (self.process, self.book.now());
-        self.book.note(key, Operation { process, began, ended, call, outcome });
+    fn record(&self, key: u32, start: Nanos, call: Call, outcome: Outcome) {
+        let (process, end) = (self.process, self.state.now());
+        self.state.record(key, Operation { process, start, end, call, outcome });
     }
 
-    fn outcome(&self, answer: Result<u32, Error>) -> Outcome {
-        let error = match answer {
+    fn classify_response(&self, response: Result<u32, Error>) -> Outcome {
+        let error = match response {
             Ok(version) => return Outcome::Done { version, enabled: true },
             Err(error) => error,
         };
         match error.reason() {
             Some(Reason::NotFound) => Outcome::NotFound,
             Some(Reason::KeyDisabled) => Outcome::Disabled,
-            Some(Reason::AlreadyExists) => Outcome::Taken,
-            // Contention is an answer, if not one that says what the key is; so is a fence that waits for a node that is away.
-            Some(Reason::Stale | Reason::PreconditionFailed | Reason::FencePending) => Outcome::Unknown,
+            Some(Reason::AlreadyExists) => Outcome::AlreadyExists,
+            // Conflicts and pending propagation to an unreachable node are valid responses, not client errors, but they
+            // do not reveal the key's state.
+            Some(Reason::Conflict | Reason::PreconditionFailed | Reason::PropagationPending) => Outcome::Unknown,
             _ => {
-                self.book.unanswered.fetch_add(1, Ordering::Relaxed);
-                *lock(&self.book.newest_error) = error.to_string();
+                self.state.client_errors.fetch_add(1, Ordering::Relaxed);
+                *lock(&self.state.last_error) = error.to_string();
                 Outcome::Unknown
             }
         }
     }
 }
 
-fn rotation(key: u32) -> kms::RotateKeyRequest {
+fn rotate_request(key: u32) -> kms::RotateKeyRequest {
     let request_id = chancery_client::api::request_id();
     kms::RotateKeyRequest { name: name(key), request_id, ..Default::default() }
 }

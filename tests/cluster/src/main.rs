@@ -1,4 +1,5 @@
-//! The program under test: the same library call as `chancery`, built where `cargo test` finds it.
+//! The binary under test. It calls the same entry point as `chancery`, and lives in this package so that `cargo test`
+//! builds it.
 
 fn main() -> std::process::ExitCode {
     cli::run(std::env::args_os())

@@ -12,22 +12,22 @@ kms, services = grpc.protos_and_services("chancery/kms/v1/crypto.proto")
 
 
 def read(file):
-    with open(file, "rb") as opened:
-        return opened.read()
+    with open(file, "rb") as stream:
+        return stream.read()
 
 
 credentials = grpc.ssl_channel_credentials(read(bundle), read(key), read(cert))
 with grpc.secure_channel(address, credentials) as channel:
     crypto = services.CryptoServiceStub(channel)
     context = {"file": path}
-    plain = read(path)
-    sealed = crypto.Encrypt(kms.EncryptRequest(name=name, plaintext=plain, context=context))
+    plaintext = read(path)
+    encrypted = crypto.Encrypt(kms.EncryptRequest(name=name, plaintext=plaintext, context=context))
     namespace = "/".join(name.split("/")[:2])
-    opened = crypto.Decrypt(kms.DecryptRequest(parent=namespace, ciphertext=sealed.ciphertext, context=context))
-    assert opened.plaintext == plain and sealed.ciphertext != plain
+    decrypted = crypto.Decrypt(kms.DecryptRequest(parent=namespace, ciphertext=encrypted.ciphertext, context=context))
+    assert decrypted.plaintext == plaintext and encrypted.ciphertext != plaintext
     try:
-        crypto.Decrypt(kms.DecryptRequest(parent=namespace, ciphertext=sealed.ciphertext))
-        sys.exit("decrypted under another context")
+        crypto.Decrypt(kms.DecryptRequest(parent=namespace, ciphertext=encrypted.ciphertext))
+        sys.exit("decryption succeeded with the wrong context")
     except grpc.RpcError as error:
         assert error.code() == grpc.StatusCode.INVALID_ARGUMENT, error
-print(f"{len(plain)} bytes encrypted under {name} v{sealed.version} and decrypted")
+print(f"{len(plaintext)} bytes encrypted under {name} v{encrypted.version} and decrypted")

@@ -1,6 +1,6 @@
-"""Prints the X.509 context at the Workload API's socket as a line of JSON, again at every update, with py-spiffe.
+"""Watches the Workload API with py-spiffe, and prints the X.509 context as one JSON line initially and on each update.
 
-SPIFFE_ENDPOINT_SOCKET says where; ends when its standard input does.
+Connects to SPIFFE_ENDPOINT_SOCKET. Exits when standard input is closed.
 """
 import json
 import sys
@@ -9,32 +9,32 @@ import threading
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from spiffe import WorkloadApiClient
 
-wrote = threading.Lock()
+output_lock = threading.Lock()
 
 
-def public(key):
+def public_key_der(key):
     return key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
 
 
-def show(context):
+def print_context(context):
     svid = context.default_svid
     bundle = context.x509_bundle_set.get_bundle_for_trust_domain(svid.spiffe_id.trust_domain)
     line = {
         "spiffe_id": str(svid.spiffe_id),
         "serial": format(svid.leaf.serial_number, "x"),
-        "key_matches": public(svid.private_key.public_key()) == public(svid.leaf.public_key()),
+        "key_matches": public_key_der(svid.private_key.public_key()) == public_key_der(svid.leaf.public_key()),
         "authorities": len(bundle.x509_authorities),
     }
-    with wrote:
+    with output_lock:
         print(json.dumps(line), flush=True)
 
 
-def fail(error):
-    with wrote:
+def print_error(error):
+    with output_lock:
         print(json.dumps({"error": repr(error)}), flush=True)
 
 
 with WorkloadApiClient() as client:
-    stream = client.stream_x509_contexts(on_success=show, on_error=fail)
+    stream = client.stream_x509_contexts(on_success=print_context, on_error=print_error)
     sys.stdin.read()
     stream.cancel()

@@ -1,4 +1,4 @@
-//! A real cluster: `chancery dev` as a user starts it, in a folder of its own, ended with the test.
+//! Runs a real cluster with `chancery dev` in a temporary directory, and stops it when the test ends.
 
 use std::future::ready;
 use std::io::{BufRead, BufReader};
@@ -11,58 +11,59 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::in_process::eventually;
 
-/// A running `chancery dev`, or a cluster that was started by hand beside it.
-pub struct Dev {
+/// A running `chancery dev` cluster, or a second cluster started manually next to it.
+pub struct DevCluster {
     processes: Vec<Child>,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     program: PathBuf,
-    /// What `CHANCERY_ADDR` should be.
+    /// Value for `CHANCERY_ADDR`.
     addresses: String,
 }
 
-/// The program under test: only the one that `CHANCERY_BIN` names, for one that lies about may be an old one.
+/// Returns the binary named by `CHANCERY_BIN`. There is no fallback, because any other copy might be outdated.
 fn program() -> Option<PathBuf> {
     std::env::var_os("CHANCERY_BIN").map(PathBuf::from)
 }
 
-impl Dev {
-    /// Starts it and waits for the end of its tour. `None`, loudly, when the program has not been built.
+impl DevCluster {
+    /// Starts `chancery dev` and waits for its introductory tour to finish. Reports `check` as skipped and returns
+    /// `None` if `CHANCERY_BIN` is not set.
     pub async fn start(check: &str) -> Option<Self> {
         let Some(program) = program() else {
-            crate::skipped(check, "set CHANCERY_BIN to a built `chancery`; `make interop` does");
+            crate::report_skipped(check, "set CHANCERY_BIN to a built `chancery` binary, or run `make interop`");
             return None;
         };
-        let folder = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
         let mut child = Command::new(&program)
             .args(["dev", "--dir"])
-            .arg(folder.path())
+            .arg(dir.path())
             .stdout(Stdio::piped())
             .stdin(Stdio::null())
             .spawn()
-            .expect("chancery starts");
+            .expect("failed to start chancery");
         let stdout = child.stdout.take().expect("piped");
-        // From here on the process ends with this value, whatever happens.
-        let mut dev = Self { processes: vec![child], folder, program, addresses: String::new() };
-        let addresses = tokio::task::spawn_blocking(move || addresses_in(BufReader::new(stdout)));
+        // From here on, dropping `dev` stops the process, even after a panic.
+        let mut dev = Self { processes: vec![child], dir, program, addresses: String::new() };
+        let addresses = tokio::task::spawn_blocking(move || read_addresses(BufReader::new(stdout)));
         let addresses = tokio::time::timeout(Duration::from_secs(120), addresses).await;
-        dev.addresses = addresses.expect("the tour ends").expect("reads");
-        eventually("the agent's socket is there", || async { dev.socket().exists().then_some(()) }).await;
+        dev.addresses = addresses.expect("timed out waiting for `chancery dev` to start").expect("reads");
+        eventually("the agent socket to exist", || async { dev.socket().exists().then_some(()) }).await;
         Some(dev)
     }
 
-    /// Another cluster, for `dev` has the same trust domain everywhere: a node and its agent, started as
-    /// docs/operate/getting-started.md says.
-    pub async fn beside(&self, trust_domain: &str) -> Self {
-        let (folder, program) = (tempfile::tempdir().expect("a folder"), self.program.clone());
-        let path = |name: &str| folder.path().join(name).display().to_string();
+    /// Starts a second cluster with one node and one agent, as described in docs/operate/getting-started.md. `chancery
+    /// dev` cannot be used, because its trust domain is fixed.
+    pub async fn start_second_cluster(&self, trust_domain: &str) -> Self {
+        let (dir, program) = (tempfile::tempdir().expect("failed to create temp dir"), self.program.clone());
+        let path = |name: &str| dir.path().join(name).display().to_string();
         let (data, socket, token, state) = (path("node-1"), path("agent.sock"), path("token"), path("agent"));
-        let admin_socket = folder.path().join("node-1/admin.sock");
+        let admin_socket = dir.path().join("node-1/admin.sock");
         let ports = ["--api-listen", "--peer-listen", "--health-listen", "--web-listen"];
         let ports = ports.into_iter().flat_map(|port| [port, "127.0.0.1:0"]);
         let node = start(Command::new(&program).args(["server", "--seal", "file", "--data-dir", &data]).args(ports));
-        let mut other = Self { processes: vec![node], folder, program, addresses: String::new() };
-        eventually("the node listens", || ready(UnixStream::connect(&admin_socket).ok())).await;
-        other.addresses = other.listens("api");
+        let mut other = Self { processes: vec![node], dir, program, addresses: String::new() };
+        eventually("the node to listen", || ready(UnixStream::connect(&admin_socket).ok())).await;
+        other.addresses = other.listen_address("api");
         other.admin(&["init", "--dir", &data, "--trust-domain", trust_domain, "--dangerous-unencrypted-key"]);
         other.admin(&["cluster", "token", "--for", "agent", "--agent", "edge", "--out", &token]);
         let agent = ["agent", "--data-dir", &state, "--socket", &socket, "--join-token-file", &token];
@@ -71,74 +72,78 @@ impl Dev {
         other
     }
 
-    /// The agent's socket.
+    /// Returns the path of the agent's socket.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
-        self.folder.path().join("agent.sock")
+        self.dir.path().join("agent.sock")
     }
 
-    /// The socket as clients are told of it.
+    /// Returns the agent's socket as a `unix://` URL.
     #[must_use]
     pub fn endpoint(&self) -> String {
         format!("unix://{}", self.socket().display())
     }
 
-    /// The first node's API, `host:port`.
+    /// Returns the API address of the first node, as `host:port`.
     #[must_use]
     pub fn address(&self) -> &str {
-        self.addresses.split(',').next().expect("one at least")
+        self.addresses.split(',').next().expect("cluster should have at least one address")
     }
 
-    /// The first node's web port, `host:port`.
+    /// Returns the web address of the first node, as `host:port`.
     #[must_use]
     pub fn web_address(&self) -> String {
-        self.listens("web")
+        self.listen_address("web")
     }
 
-    fn listens(&self, port: &str) -> String {
+    fn listen_address(&self, port: &str) -> String {
         let file =
-            std::fs::read(self.folder.path().join("node-1/addresses.json")).expect("a node says where it listens");
+            std::fs::read(self.dir.path().join("node-1/addresses.json")).expect("node should write addresses.json");
         let addresses: serde_json::Value = serde_json::from_slice(&file).expect("JSON");
-        addresses[port].as_str().expect("an address").to_owned()
+        addresses[port].as_str().expect("address should be a string").to_owned()
     }
 
-    /// Whom relying parties are told of.
+    /// Returns the issuer URL for JWT relying parties.
     #[must_use]
     pub fn issuer(&self) -> String {
-        format!("https://localhost:{}", self.web_address().rsplit(':').next().expect("a port"))
+        format!("https://localhost:{}", self.web_address().rsplit(':').next().expect("address should have a port"))
     }
 
-    /// The administrator's unencrypted key (PKCS#8 PEM), as only `dev` has it.
+    /// Returns the path of the admin's private key (PKCS#8 PEM), which `chancery dev` stores unencrypted.
     #[must_use]
     pub fn admin_key(&self) -> PathBuf {
-        self.folder.path().join("admin/operator.key")
+        self.dir.path().join("admin/operator.key")
     }
 
-    /// Runs an administrator's command and returns what it printed.
+    /// Runs a CLI command as the admin and returns its stdout. Panics if the command fails.
     pub fn admin(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("text")
     }
 
-    /// Runs an administrator's command that fails, and returns its exit code.
-    pub fn refused(&self, arguments: &[&str]) -> i32 {
+    /// Runs a CLI command as the admin, asserts that it fails, and returns its exit code.
+    pub fn admin_fails(&self, arguments: &[&str]) -> i32 {
         let output = self.run(arguments);
-        assert!(!output.status.success(), "{arguments:?} was not refused");
-        output.status.code().expect("ends by itself")
+        assert!(!output.status.success(), "{arguments:?} should have failed");
+        output.status.code().expect("command should not be killed by a signal")
     }
 
-    /// Runs lines as an administrator types them, `chancery` among other programs, and returns what they printed. The first that fails ends them.
-    pub fn shell(&self, script: &str, folder: &Path) -> String {
-        let (own, path) = (self.program.parent().expect("a folder"), std::env::var("PATH").unwrap_or_default());
+    /// Runs a bash script as the admin, with `chancery` on the `PATH`, and returns its stdout. Panics at the first
+    /// command that fails.
+    pub fn shell(&self, script: &str, dir: &Path) -> String {
+        let (bin_dir, path) = (
+            self.program.parent().expect("binary should have a parent directory"),
+            std::env::var("PATH").unwrap_or_default(),
+        );
         let mut bash = Command::new("bash");
-        bash.args(["-euo", "pipefail", "-c", script]).env("PATH", format!("{}:{path}", own.display()));
-        let output = self.as_administrator(bash.current_dir(folder)).output().expect("runs");
+        bash.args(["-euo", "pipefail", "-c", script]).env("PATH", format!("{}:{path}", bin_dir.display()));
+        let output = self.as_administrator(bash.current_dir(dir)).output().expect("runs");
         assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).expect("text")
     }
 
-    /// An administrator's command, to be started.
+    /// Builds a CLI command that runs as the admin.
     #[must_use]
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
@@ -152,10 +157,11 @@ impl Dev {
 
     fn as_administrator<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         let command = command.env("CHANCERY_ADDR", &self.addresses).env("SPIFFE_ENDPOINT_SOCKET", self.endpoint());
-        command.env("CHANCERY_IDENTITY", self.folder.path().join("admin")).stdin(Stdio::null())
+        command.env("CHANCERY_IDENTITY", self.dir.path().join("admin")).stdin(Stdio::null())
     }
 
-    /// Registers every process of this user, with the shortest life an SVID may have, so that rotation can be awaited.
+    /// Creates an entry for all processes of the current user and returns its SPIFFE ID. The entry has the minimum SVID
+    /// TTL, so that tests can wait for a rotation.
     pub fn register_own_uid(&self, path: &str) -> String {
         let selector = format!("unix:uid:{}", rustix::process::geteuid().as_raw());
         let parent = ["--parent", "agents/dev"];
@@ -163,15 +169,15 @@ impl Dev {
         format!("spiffe://dev.chancery{path}")
     }
 
-    /// Writes `svid.pem`, `key.pem` and `bundle.pem` as the CLI does.
-    pub fn fetch_files(&self, folder: &Path) {
-        self.admin(&["svid", "fetch", "--write", folder.to_str().expect("text")]);
+    /// Writes `svid.pem`, `key.pem` and `bundle.pem` to `dir` using the CLI.
+    pub fn fetch_files(&self, dir: &Path) {
+        self.admin(&["svid", "fetch", "--write", dir.to_str().expect("text")]);
     }
 }
 
-impl Drop for Dev {
+impl Drop for DevCluster {
     fn drop(&mut self) {
-        // Like Ctrl-C: `dev` then ends its nodes itself. An agent goes before its node.
+        // On SIGINT, `chancery dev` stops its own nodes. The reverse order stops an agent before its node.
         for process in self.processes.iter_mut().rev() {
             let interrupted = kill_process(Pid::from_child(process), Signal::INT);
             if interrupted.is_err() {
@@ -182,19 +188,20 @@ impl Drop for Dev {
     }
 }
 
-/// Starts a node or an agent, which ends with this process at the latest.
+/// Starts a node or an agent that exits when this process does, at the latest.
 fn start(command: &mut Command) -> Child {
     let command = command.args(["--until-stdin-closes", "--log-level", "error"]);
-    command.stdin(Stdio::piped()).spawn().expect("chancery starts")
+    command.stdin(Stdio::piped()).spawn().expect("failed to start chancery")
 }
 
-/// Reads what `dev` prints until it says how another terminal reaches it; goes on reading so that it never blocks.
-fn addresses_in(mut stdout: impl BufRead + Send + 'static) -> String {
-    let mut seen = String::new();
+/// Reads the output of `chancery dev` up to the `CHANCERY_ADDR` line and returns the addresses. A background thread
+/// drains the rest, so that the process never blocks.
+fn read_addresses(mut stdout: impl BufRead + Send + 'static) -> String {
+    let mut output = String::new();
     loop {
         let mut line = String::new();
-        assert!(stdout.read_line(&mut line).expect("text") > 0, "`chancery dev` ended:\n{seen}");
-        seen.push_str(&line);
+        assert!(stdout.read_line(&mut line).expect("text") > 0, "`chancery dev` exited early:\n{output}");
+        output.push_str(&line);
         if let Some(rest) = line.split("CHANCERY_ADDR=").nth(1) {
             let addresses = rest.split_whitespace().next().expect("addresses").to_owned();
             std::thread::spawn(move || std::io::copy(&mut stdout, &mut std::io::sink()));

@@ -1,21 +1,23 @@
-//! The examples of the Rust client, each run as a reader of them would.
+//! Runs the examples of the Rust client against a real cluster.
 
 use std::path::Path;
 
-use chancery_client::envelope::{Bound, CacheLimits, CachedKeys, EnvelopeError, ServiceKeys, open_value, seal_value};
-use chancery_client::identity::Folder;
+use chancery_client::credentials::CredentialsDir;
+use chancery_client::envelope::{
+    AssociatedData, CacheLimits, CachingKeyProvider, EnvelopeError, KmsKeyProvider, decrypt_value, encrypt_value,
+};
 use chancery_client::proto::kms::v1::{CreateKeyRequest, DecryptStreamStart, DisableKeyRequest, EncryptStreamStart};
 use chancery_client::tls::Identity;
 use chancery_client::workload::socket_path;
 use chancery_client::{Client, Config, Reason, SpiffeId};
 
-use crate::dev::Dev;
+use crate::dev::DevCluster;
 use crate::in_process::eventually;
 
 macro_rules! examples {
     ($($name:ident in $file:literal;)*) => {$(
         #[path = $file]
-        #[allow(dead_code, unreachable_pub, reason = "its `main` is for people, and its own page says what it is")]
+        #[allow(dead_code, unreachable_pub, reason = "tests do not call an example's `main`")]
         mod $name;
     )*};
 }
@@ -28,87 +30,118 @@ examples! {
     workload in "../../../client/examples/workload.rs";
 }
 
-/// Runs all of them with the administrator's identity, or as the workload `id` that this process was registered as.
-pub async fn all(dev: &Dev, files: &Path, id: &str) {
-    let folder = Folder::open(dev.admin_key().parent().expect("a folder")).expect("opens");
-    let config = Config::from_folder(&folder, &|| Err("dev encrypts no key".to_owned())).expect("is whole");
+/// Runs all examples, either as the admin or as the workload `id` that this process is registered as.
+pub async fn run_all(dev: &DevCluster, files: &Path, id: &str) {
+    let credentials_dir =
+        CredentialsDir::open(dev.admin_key().parent().expect("admin key should have a parent directory"))
+            .expect("opens");
+    let config = Config::from_credentials_dir(&credentials_dir, &|| Err("dev keys are not encrypted".to_owned()))
+        .expect("admin credentials should be complete");
     let cluster_key = config.cluster_key_hash.to_hex();
     let client = Client::connect(config).await.expect("connects");
     dev.admin(&["key", "create", "examples"]);
     let key = "namespaces/default/keys/examples";
     values::run(client.clone(), key).await.expect("values");
-    many_values::run(client.clone(), key).await.expect("many values");
+    many_values::run(client.clone(), key).await.expect("many_values example failed");
 
     let (plain, copy) = (files.join("backup"), files.join("backup.copy"));
     let content: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
     std::fs::write(&plain, &content).expect("writes");
     files::run(client.clone(), key, &plain).await.expect("files");
-    assert!(std::fs::read(copy).expect("is there") == content);
+    assert!(std::fs::read(copy).expect("example should write a copy") == content);
 
-    streams(&client, key).await;
-    kept_keys(&client).await;
-    mutual_tls::run(&socket_path(&dev.endpoint()).expect("a socket")).await.expect("mutual TLS");
-    as_a_workload(dev, &cluster_key, id, key).await;
+    check_streaming(&client, key).await;
+    check_data_key_cache(&client).await;
+    mutual_tls::run(&socket_path(&dev.endpoint()).expect("endpoint should be a socket URL"))
+        .await
+        .expect("mutual_tls example failed");
+    check_workload_client(dev, &cluster_key, id, key).await;
 }
 
-/// One client outlives its SVID, and the stream on which its agent gave it.
-async fn as_a_workload(dev: &Dev, cluster_key: &str, id: &str, key: &str) {
+/// Checks that a workload's client keeps working after its SVID is revoked and after its Workload API stream ends.
+async fn check_workload_client(dev: &DevCluster, cluster_key: &str, id: &str, key: &str) {
     let client = workload::connect(&dev.endpoint(), dev.address(), cluster_key).await.expect("connects");
-    let used = || async { workload::run(client.clone(), key).await.ok() };
+    let try_call = || async { workload::run(client.clone(), key).await.ok() };
     let refusal = async || workload::run(client.clone(), key).await.err()?.downcast_ref::<EnvelopeError>()?.reason();
-    assert_eq!(refusal().await, Some(Reason::NotFound), "it has no role");
+    assert_eq!(refusal().await, Some(Reason::NotFound), "workload has no role yet");
     let warns =
         |role| dev.shell(&format!("chancery operator grant {id} {role} 2>&1"), Path::new("/")).contains("warning");
     assert_eq!(["key-user --in default", "key-verifier --cluster-wide"].map(warns), [false, true]);
-    assert_eq!(used().await, Some(()));
+    assert_eq!(try_call().await, Some(()));
     dev.admin(&["identity", "revoke", id, "--reason", "a test"]);
-    eventually("a call with the next SVID", used).await;
+    eventually("a call to succeed with the next SVID", try_call).await;
     dev.admin(&["identity", "quarantine", id, "--reason", "a test"]);
     assert_eq!(refusal().await, Some(Reason::CredentialRejected));
     dev.admin(&["identity", "release", id, "--reason", "a test"]);
-    eventually("a call after the release", used).await;
+    eventually("a call to succeed after the quarantine is released", try_call).await;
 
-    let (socket, other) = (dev.socket(), SpiffeId::parse(&format!("{id}/other")).expect("an id"));
-    let error = Identity::of_workload(&socket, Some(&other)).await.expect_err("it is not that");
+    let (socket, other) = (dev.socket(), SpiffeId::parse(&format!("{id}/other")).expect("invalid SPIFFE ID"));
+    let error = Identity::from_workload_api(&socket, Some(&other))
+        .await
+        .expect_err("workload should not get another SPIFFE ID");
     assert!(error.to_string().contains(&format!("no SVID of {other}")), "{error}");
 }
 
-/// A disabled key is out of use at once where nothing is kept, and with `forget` where data keys are.
-async fn kept_keys(client: &Client) {
+/// Checks that disabling a key takes effect immediately without a data key cache, and only after the cache is cleared
+/// with one.
+async fn check_data_key_cache(client: &Client) {
     let created = CreateKeyRequest { parent: "namespaces/default".into(), key_id: "kept".into(), ..Default::default() };
-    let key = client.keys().create(created).await.expect("a key").name;
-    let service = ServiceKeys::of_key(client.clone(), key.clone());
-    let kept = CachedKeys::new(service.clone(), CacheLimits::default()).expect("limits");
-    let bound = Bound::new("default", [("table", "customers")]).expect("a context");
-    let row = seal_value(&kept, &bound, b"a row").await.expect("seals");
-    assert_eq!(open_value(&kept, &bound, &row).await.expect("opens").expose(), b"a row");
+    let key = client.keys().create(created).await.expect("failed to create key").name;
+    let service = KmsKeyProvider::new(client.clone(), key.clone());
+    let cached = CachingKeyProvider::new(service.clone(), CacheLimits::default()).expect("limits");
+    let associated_data = AssociatedData::new("default", [("table", "customers")]).expect("invalid encryption context");
+    let row = encrypt_value(&cached, &associated_data, b"a row").await.expect("seals");
+    assert_eq!(decrypt_value(&cached, &associated_data, &row).await.expect("opens").expose(), b"a row");
 
     client.keys().disable(DisableKeyRequest { name: key.clone(), ..Default::default() }).await.expect("disabled");
-    let refused = |error: EnvelopeError| assert!(error.to_string().contains("disabled"), "{error}");
-    refused(seal_value(&service, &bound, b"a row").await.expect_err("no new data key"));
-    refused(open_value(&service, &bound, &row).await.expect_err("nor an old one"));
-    let later = seal_value(&kept, &bound, b"another").await.expect("what is kept goes on, as its page says");
-    assert_eq!(open_value(&kept, &bound, &row).await.expect("opens").expose(), b"a row");
-    kept.forget();
-    refused(seal_value(&kept, &bound, b"a row").await.expect_err("nothing is kept any more"));
-    refused(open_value(&kept, &bound, &later).await.expect_err("nothing is kept any more"));
+    let assert_disabled = |error: EnvelopeError| assert!(error.to_string().contains("disabled"), "{error}");
+    assert_disabled(
+        encrypt_value(&service, &associated_data, b"a row")
+            .await
+            .expect_err("disabled key should not generate a data key"),
+    );
+    assert_disabled(
+        decrypt_value(&service, &associated_data, &row).await.expect_err("disabled key should not decrypt a data key"),
+    );
+    let later = encrypt_value(&cached, &associated_data, b"another")
+        .await
+        .expect("cached data key should still work, as documented");
+    assert_eq!(decrypt_value(&cached, &associated_data, &row).await.expect("opens").expose(), b"a row");
+    cached.clear();
+    assert_disabled(
+        encrypt_value(&cached, &associated_data, b"a row")
+            .await
+            .expect_err("encryption should fail after the cache is cleared"),
+    );
+    assert_disabled(
+        decrypt_value(&cached, &associated_data, &later)
+            .await
+            .expect_err("decryption should fail after the cache is cleared"),
+    );
 }
 
-/// What a node encrypts as it comes, for those without a client of ours, comes back through ours, and is refused when it was cut.
-async fn streams(client: &Client, key: &str) {
+/// Checks that server-side streaming encryption round-trips, and that a truncated stream is rejected.
+async fn check_streaming(client: &Client, key: &str) {
     let crypto = client.crypto();
     for bytes in [0, 1, 65_536, 131_072, 5_000_000] {
         let plaintext: Vec<u8> = (0..bytes).map(|n: u32| (n % 251) as u8).collect();
-        let (mut sealed, mut opened) = (Vec::new(), Vec::new());
+        let (mut ciphertext, mut decrypted) = (Vec::new(), Vec::new());
         let start = EncryptStreamStart { name: key.to_owned(), ..Default::default() };
-        let made = crypto.encrypt_stream(start, &plaintext[..], &mut sealed).await.expect("encrypts");
-        assert_eq!((made.version, made.bytes), (1, u64::from(bytes)));
+        let encrypt_summary = crypto.encrypt_stream(start, &plaintext[..], &mut ciphertext).await.expect("encrypts");
+        assert_eq!((encrypt_summary.version, encrypt_summary.bytes), (1, u64::from(bytes)));
         let start = DecryptStreamStart { parent: "namespaces/default".to_owned(), ..Default::default() };
-        let told = crypto.decrypt_stream(start.clone(), &sealed[..], &mut opened).await.expect("decrypts");
-        assert_eq!((told.key.as_str(), told.version, told.bytes), (key, 1, u64::from(bytes)));
-        assert!(opened == plaintext, "{bytes} bytes");
-        let cut = &sealed[..sealed.len() - 1];
-        let error = crypto.decrypt_stream(start, cut, tokio::io::sink()).await.expect_err("is cut");
+        let decrypt_summary =
+            crypto.decrypt_stream(start.clone(), &ciphertext[..], &mut decrypted).await.expect("decrypts");
+        assert_eq!(
+            (decrypt_summary.key.as_str(), decrypt_summary.version, decrypt_summary.bytes),
+            (key, 1, u64::from(bytes))
+        );
+        assert!(decrypted == plaintext, "{bytes} bytes");
+        let truncated = &ciphertext[..ciphertext.len() - 1];
+        let error = crypto
+            .decrypt_stream(start, truncated, tokio::io::sink())
+            .await
+            .expect_err("truncated stream should be rejected");
         assert_eq!(error.reason(), Some(Reason::InvalidCiphertext), "{bytes} bytes: {error}");
     }
 }

@@ -1,45 +1,48 @@
-//! `chancery svid exec`, for a program that reads files and knows nothing else.
+//! Tests `chancery svid exec`, which serves programs that can only read credentials from files.
 
 use std::io::{BufRead as _, BufReader, Lines, Read};
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::dev::Dev;
-use crate::openssl::Ended;
+use crate::dev::DevCluster;
+use crate::openssl::KillOnDrop;
 
-/// An identity that is taken away leaves the program what it has, and one that is given back reaches it.
-pub fn keeps_trying(dev: &Dev) {
-    register(dev);
-    // The agent hears of it a moment later, which is waited for.
+/// Checks that the program keeps its files when its entry is deleted, and gets new ones when the entry is recreated.
+pub fn check_renewal_retries(dev: &DevCluster) {
+    create_entry(dev);
+    // The entry reaches the agent with a short delay, and the command waits for it.
     let mut command = dev.command(&["svid", "exec", "--hint", "exec", "--", "sh", "-c"]);
     command.arg("cat $SVID_CERT_FILE | wc -l; echo $SVID_CERT_FILE; exec sleep 60");
-    let mut child = Ended(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("runs"));
-    let (mut out, mut notes) = (lines(child.0.stdout.take()), lines(child.0.stderr.take()));
-    let mut said = || out.next().expect("goes on").expect("text");
-    assert!(said().parse::<u32>().expect("a number") > 5, "the certificate is there before the program");
-    let file = said();
-    let first = std::fs::read(&file).expect("is there");
+    let mut child = KillOnDrop(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("runs"));
+    let (mut out, mut warnings) = (lines(child.0.stdout.take()), lines(child.0.stderr.take()));
+    let mut next_line = || out.next().expect("program should print another line").expect("text");
+    assert!(
+        next_line().parse::<u32>().expect("line count should be a number") > 5,
+        "certificate should exist before the program starts"
+    );
+    let file = next_line();
+    let first = std::fs::read(&file).expect("certificate file should exist");
 
     dev.admin(&["entry", "delete", "exec"]);
-    let note = notes.next().expect("a warning").expect("text");
-    assert!(note.contains("cannot be renewed") && note.contains("no such identity"), "{note}");
-    assert!(std::fs::read(&file).expect("is there") == first);
-    register(dev);
-    assert!(notes.any(|note| note.expect("text").contains("renewed again")));
-    assert!(std::fs::read(&file).expect("is there") != first);
+    let warning = warnings.next().expect("command should print a warning").expect("text");
+    assert!(warning.contains("cannot be renewed") && warning.contains("no such identity"), "{warning}");
+    assert!(std::fs::read(&file).expect("certificate file should exist") == first);
+    create_entry(dev);
+    assert!(warnings.any(|warning| warning.expect("text").contains("renewed again")));
+    assert!(std::fs::read(&file).expect("certificate file should exist") != first);
 
-    // It is the program that is ended, and what it ends with is told.
+    // The signal is forwarded to the program, and the program's exit status is propagated.
     kill_process(Pid::from_child(&child.0), Signal::TERM).expect("runs");
     assert_eq!(child.0.wait().expect("ends").code(), Some(128 + 15));
-    assert!(!std::path::Path::new(&file).exists(), "nothing is left behind");
+    assert!(!std::path::Path::new(&file).exists(), "files should be removed on exit");
 }
 
-fn register(dev: &Dev) {
+fn create_entry(dev: &DevCluster) {
     let uid = format!("unix:uid:{}", rustix::process::geteuid().as_raw());
     dev.admin(&["entry", "create", "/ns/default/exec", "--hint", "exec", "--parent", "agents/dev", "--selector", &uid]);
 }
 
-fn lines<T: Read>(of: Option<T>) -> Lines<BufReader<T>> {
-    BufReader::new(of.expect("piped")).lines()
+fn lines<T: Read>(pipe: Option<T>) -> Lines<BufReader<T>> {
+    BufReader::new(pipe.expect("piped")).lines()
 }

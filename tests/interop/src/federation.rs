@@ -1,48 +1,52 @@
-//! A cluster of another trust domain, made known as docs/operate/identities.md says. OpenSSL judges who comes from there, by
-//! the bundles that the Workload API gives here.
+//! Federates with a cluster in another trust domain, as described in docs/operate/identities.md. OpenSSL verifies a
+//! foreign SVID against the bundles from the local Workload API.
 
 use std::future::ready;
 use std::path::Path;
 
 use spiffe::WorkloadApiClient;
 
-use crate::dev::Dev;
+use crate::dev::DevCluster;
 use crate::in_process::eventually;
-use crate::{blocks_of, openssl};
+use crate::{openssl, shell_blocks};
 
-/// As the page calls it.
-const THERE: &str = "there.example";
+/// The foreign trust domain used in the documentation.
+const FOREIGN_DOMAIN: &str = "there.example";
 
-/// A workload of there is believed from what is typed here until `federation delete`, and its bundle is fetched by itself.
-pub async fn lasts_until_it_is_deleted(dev: &Dev) {
-    let (there, folder) = (dev.beside(THERE).await, tempfile::tempdir().expect("a folder"));
-    let files = folder.path();
+/// Checks that a foreign workload is trusted from the documented setup commands until `federation delete`, and that the
+/// foreign bundle is fetched automatically.
+pub async fn check_trust_until_deleted(dev: &DevCluster) {
+    let (foreign, dir) =
+        (dev.start_second_cluster(FOREIGN_DOMAIN).await, tempfile::tempdir().expect("failed to create temp dir"));
+    let files = dir.path();
     let uid = format!("unix:uid:{}", rustix::process::geteuid().as_raw());
-    there.admin(&["entry", "create", "api", "--parent", "agents/-", "--selector", &uid]);
+    foreign.admin(&["entry", "create", "api", "--parent", "agents/-", "--selector", &uid]);
     dev.admin(&["entry", "create", "web", "--parent", "agents/-", "--selector", &uid]);
-    let mut fetch = there.command(&["svid", "fetch", "--write", files.to_str().expect("text")]);
-    let mut fetches = || fetch.output().expect("runs").status.success();
-    eventually("a workload there has an identity", || ready(fetches().then_some(()))).await;
-    // Asked before it can say who it is, an endpoint is not asked again for minutes.
-    let is_known = || openssl::recognises(&there.web_address(), files);
-    eventually("its endpoint says who it is", || ready(is_known().then_some(()))).await;
+    let mut fetch = foreign.command(&["svid", "fetch", "--write", files.to_str().expect("text")]);
+    let mut try_fetch = || fetch.output().expect("runs").status.success();
+    eventually("the foreign workload to get an SVID", || ready(try_fetch().then_some(()))).await;
+    // Wait for the bundle endpoint's certificate, because a failed fetch is not retried for minutes.
+    let endpoint_is_ready = || openssl::is_server_trusted(&foreign.web_address(), files);
+    eventually("the bundle endpoint to present a valid certificate", || ready(endpoint_is_ready().then_some(()))).await;
 
-    let typed = blocks_of("identities.md", "Other trust domains").concat();
-    let (at_there, here) = typed.split_once("# here\n").expect("the page tells what is typed where");
-    there.shell(at_there, files);
-    assert!(!believes(dev, files).await, "nobody has said yet that it is to be believed");
-    dev.shell(&here.replace("kms.there.example:7446", &there.web_address()), files);
-    eventually("it is believed", || async { believes(dev, files).await.then_some(()) }).await;
-    let resource = format!("trust-domains/{THERE}");
-    let fetched = || dev.admin(&["audit", "search", "--resource", &resource, "--outcome", "allow"]);
-    eventually("its bundle is fetched", || ready(fetched().contains("LearnBundle").then_some(()))).await;
+    let script = shell_blocks("identities.md", "Other trust domains").concat();
+    let (foreign_script, local_script) =
+        script.split_once("# here\n").expect("documentation should mark the local commands with `# here`");
+    foreign.shell(foreign_script, files);
+    assert!(!is_trusted(dev, files).await, "foreign SVID should not be trusted before federation");
+    dev.shell(&local_script.replace("kms.there.example:7446", &foreign.web_address()), files);
+    eventually("the foreign SVID to be trusted", || async { is_trusted(dev, files).await.then_some(()) }).await;
+    let resource = format!("trust-domains/{FOREIGN_DOMAIN}");
+    let audit_records = || dev.admin(&["audit", "search", "--resource", &resource, "--outcome", "allow"]);
+    eventually("the foreign bundle to be fetched", || ready(audit_records().contains("LearnBundle").then_some(())))
+        .await;
 
-    dev.admin(&["federation", "delete", THERE]);
-    eventually("it is refused", || async { (!believes(dev, files).await).then_some(()) }).await;
+    dev.admin(&["federation", "delete", FOREIGN_DOMAIN]);
+    eventually("the foreign SVID to be rejected", || async { (!is_trusted(dev, files).await).then_some(()) }).await;
 }
 
-/// Whether the certificate in `svid.pem` is good by all that a workload here is told now.
-async fn believes(dev: &Dev, files: &Path) -> bool {
+/// Returns whether `svid.pem` verifies against the bundles that a local workload currently receives.
+async fn is_trusted(dev: &DevCluster, files: &Path) -> bool {
     let agent = WorkloadApiClient::connect_to(dev.endpoint()).await.expect("connects");
-    openssl::believes(&agent.fetch_x509_bundles().await.expect("bundles"), files)
+    openssl::verifies_with_bundles(&agent.fetch_x509_bundles().await.expect("bundles"), files)
 }

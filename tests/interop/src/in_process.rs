@@ -1,5 +1,7 @@
-//! A cluster in the same process: a real authority, real certificates, entries that tests change. What it does not have
-//! is a network: `agent::serve` runs over it exactly as it runs over the gRPC link. The agent's own tests use it.
+//! An in-process fake cluster with a real CA, real certificates, and entries that tests can change.
+//!
+//! There is no network: `agent::serve` uses it in place of the gRPC upstream. The agent's own tests also include this
+//! file.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -8,20 +10,21 @@
     clippy::expect_used,
     clippy::panic,
     clippy::indexing_slicing,
-    reason = "shared by test files, each of which uses its own part"
+    reason = "shared by several test files, each of which uses only a part"
 )]
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use agent::Offer;
+use agent::ServeConfig;
 use agent::upstream::{
-    Beliefs, Issued, Registration, Snapshot, Snapshots, Taken, Token, Trust, Upstream, UpstreamError, Workload,
+    BundleProgress, IssuedCertificate, IssuedJwt, Registration, Snapshot, SnapshotStream, Trust, TrustPolicy, Upstream,
+    UpstreamError, Workload,
 };
 use ca::{
-    Authority, Bundle, Distrust, DnsName, Entry, EntrySpec, Grant, Identity, Issuer, Parent, Pattern, RequestedKey,
-    Selector, Serial, Step, SvidOrder, Template,
+    Authority, Bundle, DnsName, Entry, EntrySpec, Identity, Issuer, NamespaceGrant, Parent, Pattern, RequestedKey,
+    Revocation, Selector, Serial, Step, SvidSigningRequest, Template,
 };
 use crypto::sign::P256Signer;
 use futures::StreamExt;
@@ -29,33 +32,34 @@ use tokio::sync::{oneshot, watch};
 use types::{Millis, NamespaceName, NodeId, Revision, SpiffeId, Time, TrustDomain};
 
 pub fn now() -> Time {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("a clock after 1970");
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("system clock should be after 1970");
     Time(since.as_millis() as u64)
 }
 
-/// What the cluster holds.
-struct Held {
+/// Mutable state of the fake cluster.
+struct ClusterState {
     entries: Vec<(Arc<str>, Entry)>,
-    /// With their keys for certificates and for tokens.
+    /// Each authority with its X.509 signing key and its JWT signing key.
     authorities: Vec<(Authority, P256Signer, P256Signer)>,
     sequence: u64,
     acknowledged: Vec<u64>,
-    /// Those of which it was said that something is still to be replaced.
+    /// Bundle sequence numbers that the agent acknowledged while it still had SVIDs to replace.
     replacing: Vec<u64>,
     issued: Vec<String>,
-    refusing: Option<UpstreamError>,
-    /// Answers with certificates over a key that nobody asked for.
-    swapping_keys: bool,
-    beliefs: Arc<Beliefs>,
+    forced_error: Option<UpstreamError>,
+    /// If true, certificates are issued for a different key than the one in the CSR.
+    use_wrong_key: bool,
+    trust_policy: Arc<TrustPolicy>,
 }
 
-/// The cluster. Clones are the same one.
+/// The fake cluster. Clones share the same state.
 #[derive(Clone)]
 pub struct Cluster {
     trust_domain: TrustDomain,
-    held: Arc<Mutex<Held>>,
+    state: Arc<Mutex<ClusterState>>,
     changed: Arc<watch::Sender<u64>>,
-    /// Life of the certificates it signs: shorter than any real one may be, so that renewal can be seen.
+    /// Overrides the reported SVID lifetime. It can be shorter than the real minimum, so that tests can observe
+    /// renewal.
     ttl: Option<Millis>,
 }
 
@@ -66,17 +70,17 @@ impl Cluster {
 
     pub fn with_ttl(ttl: Option<Millis>) -> Self {
         let cluster = Self {
-            trust_domain: TrustDomain::parse("test.chancery").expect("a name"),
-            held: Arc::new(Mutex::new(Held {
+            trust_domain: TrustDomain::parse("test.chancery").expect("invalid trust domain"),
+            state: Arc::new(Mutex::new(ClusterState {
                 entries: Vec::new(),
                 authorities: Vec::new(),
                 sequence: 0,
                 acknowledged: Vec::new(),
                 replacing: Vec::new(),
                 issued: Vec::new(),
-                refusing: None,
-                swapping_keys: false,
-                beliefs: Arc::default(),
+                forced_error: None,
+                use_wrong_key: false,
+                trust_policy: Arc::default(),
             })),
             changed: Arc::new(watch::channel(0).0),
             ttl,
@@ -85,137 +89,143 @@ impl Cluster {
         cluster
     }
 
-    pub fn change<T>(&self, change: impl FnOnce(&mut HeldMut<'_>) -> T) -> T {
-        let mut held = self.held.lock().expect("not poisoned");
-        let result = change(&mut HeldMut { held: &mut held });
-        drop(held);
+    pub fn change<T>(&self, change: impl FnOnce(&mut ClusterStateMut<'_>) -> T) -> T {
+        let mut state = self.state.lock().expect("lock poisoned");
+        let result = change(&mut ClusterStateMut { state: &mut state });
+        drop(state);
         self.changed.send_modify(|version| *version += 1);
         result
     }
 
-    /// A new authority that signs from now on; the old ones stay in the bundle.
+    /// Adds a new authority that signs from now on. The old authorities stay in the bundle.
     pub fn new_authority(&self) {
         let (signer, jwt_signer) = (P256Signer::generate(), P256Signer::generate());
         let serial = Serial::from_random(crypto::entropy::array());
-        let linted =
-            ca::generate_authority(NodeId(1), &self.trust_domain, &signer, serial, now()).expect("an authority");
+        let linted = ca::generate_authority(NodeId(1), &self.trust_domain, &signer, serial, now())
+            .expect("failed to generate authority");
         let mut authority =
             Authority::generated(NodeId(1), linted.into_der(), jwt_signer.public_point(), &self.trust_domain, now())
                 .expect("lints");
         self.change(|cluster| {
-            cluster.held.sequence += 1;
-            authority.advance(Step::Publish, now(), cluster.held.sequence).expect("published");
-            authority.advance(Step::Activate, now(), cluster.held.sequence).expect("active");
-            cluster.held.authorities.push((authority, signer, jwt_signer));
+            cluster.state.sequence += 1;
+            authority.advance(Step::Publish, now(), cluster.state.sequence).expect("published");
+            authority.advance(Step::Activate, now(), cluster.state.sequence).expect("active");
+            cluster.state.authorities.push((authority, signer, jwt_signer));
         });
     }
 
-    /// Somebody else may know the key of the oldest authority.
+    /// Marks the oldest authority as tainted, as if its key were compromised.
     pub fn taint_oldest(&self) {
         self.change(|cluster| {
-            cluster.held.sequence += 1;
-            let sequence = cluster.held.sequence;
-            let (oldest, _, _) = cluster.held.authorities.first_mut().expect("an authority");
+            cluster.state.sequence += 1;
+            let sequence = cluster.state.sequence;
+            let (oldest, _, _) = cluster.state.authorities.first_mut().expect("cluster should have an authority");
             oldest.advance(Step::Taint, now(), sequence).expect("tainted");
         });
     }
 
-    /// Takes every authority but the newest out of the bundle.
+    /// Removes all authorities except the newest from the bundle.
     pub fn drop_old_authorities(&self) {
         self.change(|cluster| {
-            cluster.held.sequence += 1;
-            let newest = cluster.held.authorities.len() - 1;
-            cluster.held.authorities.drain(..newest);
+            cluster.state.sequence += 1;
+            let newest = cluster.state.authorities.len() - 1;
+            cluster.state.authorities.drain(..newest);
         });
     }
 
-    /// Registers or replaces an entry: `name` becomes its path, `created` its place in the order.
+    /// Creates or replaces an entry. `name` determines its SPIFFE ID path, and `created` its position in creation
+    /// order.
     pub fn register(&self, name: &str, selectors: &[Selector], created: u64, hint: &str) {
         self.register_with(name, selectors, created, hint, &[]);
     }
 
-    /// Registers one entry for the programs of all services: `/srv/{service}/run`, say, and `/ns/default/{service}`.
+    /// Creates a templated entry, for example with selector path `/srv/{service}/run` and SPIFFE ID path
+    /// `/ns/default/{service}`.
     pub fn register_template(&self, name: &str, path: &str, selector: &str) {
-        let spec = EntrySpec::parse(&self.trust_domain, path, Parent::Every, &[selector.to_owned()], &[]);
-        self.put(name, spec.expect("a template"), 1);
+        let spec = EntrySpec::parse(&self.trust_domain, path, Parent::AnyAgent, &[selector.to_owned()], &[]);
+        self.put(name, spec.expect("invalid entry template"), 1);
     }
 
     pub fn register_with(&self, name: &str, selectors: &[Selector], created: u64, hint: &str, dns_names: &[&str]) {
         let selectors = selectors.iter().cloned().map(Pattern::from);
-        let spec = EntrySpec::new(&self.id(name), Parent::Every, selectors);
-        let dns_names = dns_names.iter().map(|name| Template::parse(name).expect("a name")).collect();
+        let spec = EntrySpec::new(&self.id(name), Parent::AnyAgent, selectors);
+        let dns_names = dns_names.iter().map(|name| Template::parse(name).expect("invalid DNS name")).collect();
         let spec = EntrySpec { dns_names, hint: hint.to_owned(), ..spec };
         self.put(name, spec, created);
     }
 
-    /// Registers an entry whose workloads may know those of another trust domain.
+    /// Creates an entry that federates with the trust domain `other`.
     pub fn register_federated(&self, name: &str, selector: Selector, other: &TrustDomain) {
-        let spec = EntrySpec::new(&self.id(name), Parent::Every, [Pattern::from(selector)]);
+        let spec = EntrySpec::new(&self.id(name), Parent::AnyAgent, [Pattern::from(selector)]);
         self.put(name, EntrySpec { federates_with: [other.clone()].into(), ..spec }, 1);
     }
 
     fn put(&self, name: &str, spec: EntrySpec, created: u64) {
-        let namespace = NamespaceName::parse("default").expect("a name");
+        let namespace = NamespaceName::parse("default").expect("invalid namespace name");
         let suffixes = suffixes();
-        let grant = Grant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &suffixes };
-        let entry = Entry::new(spec, grant, Time(created), Revision(1)).expect("an entry");
+        let grant = NamespaceGrant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &suffixes };
+        let entry = Entry::new(spec, grant, Time(created), Revision(1)).expect("invalid entry");
         let name = entry_name(name);
         self.change(|cluster| {
-            cluster.held.entries.retain(|(held, _)| *held != name);
-            cluster.held.entries.push((name, entry));
+            cluster.state.entries.retain(|(existing, _)| *existing != name);
+            cluster.state.entries.push((name, entry));
         });
     }
 
     pub fn delete(&self, name: &str) {
-        self.change(|cluster| cluster.held.entries.retain(|(held, _)| *held != entry_name(name)));
+        self.change(|cluster| cluster.state.entries.retain(|(existing, _)| *existing != entry_name(name)));
     }
 
     pub fn refuse(&self, error: Option<UpstreamError>) {
-        self.change(|cluster| cluster.held.refusing = error);
+        self.change(|cluster| cluster.state.forced_error = error);
     }
 
-    /// What is not believed, and whom else workloads may know.
-    pub fn believe(&self, distrusted: impl IntoIterator<Item = Distrust>, foreign: impl IntoIterator<Item = Bundle>) {
+    /// Replaces the revocations and the federated bundles.
+    pub fn set_trust_policy(
+        &self,
+        revocations: impl IntoIterator<Item = Revocation>,
+        foreign: impl IntoIterator<Item = Bundle>,
+    ) {
         let foreign = foreign.into_iter().map(|bundle| (bundle.trust_domain.clone(), bundle)).collect();
-        let beliefs = Beliefs { distrusted: distrusted.into_iter().collect(), foreign };
-        self.change(|cluster| cluster.held.beliefs = Arc::new(beliefs));
+        let trust_policy = TrustPolicy { revocations: revocations.into_iter().collect(), federated: foreign };
+        self.change(|cluster| cluster.state.trust_policy = Arc::new(trust_policy));
     }
 
     pub fn swap_keys(&self) {
-        self.change(|cluster| cluster.held.swapping_keys = true);
+        self.change(|cluster| cluster.state.use_wrong_key = true);
     }
 
-    /// Sends the same state again.
+    /// Sends the unchanged state to watchers again.
     pub fn repeat(&self) {
         self.change(|_| ());
     }
 
     pub fn id(&self, name: &str) -> SpiffeId {
-        self.trust_domain.workload(&format!("/ns/default/{name}")).expect("an id")
+        self.trust_domain.workload(&format!("/ns/default/{name}")).expect("invalid SPIFFE ID")
     }
 
     pub fn sequence(&self) -> u64 {
-        self.held.lock().expect("not poisoned").sequence
+        self.state.lock().expect("lock poisoned").sequence
     }
 
     pub fn acknowledged(&self) -> Vec<u64> {
-        self.held.lock().expect("not poisoned").acknowledged.clone()
+        self.state.lock().expect("lock poisoned").acknowledged.clone()
     }
 
     pub fn replacing(&self) -> Vec<u64> {
-        self.held.lock().expect("not poisoned").replacing.clone()
+        self.state.lock().expect("lock poisoned").replacing.clone()
     }
 
     pub fn issued(&self) -> Vec<String> {
-        self.held.lock().expect("not poisoned").issued.clone()
+        self.state.lock().expect("lock poisoned").issued.clone()
     }
 
     pub fn bundle(&self) -> Bundle {
-        let held = self.held.lock().expect("not poisoned");
-        Bundle::of_authorities(self.trust_domain.clone(), held.sequence, held.authorities.iter().map(|(a, _, _)| a))
+        let state = self.state.lock().expect("lock poisoned");
+        Bundle::from_authorities(self.trust_domain.clone(), state.sequence, state.authorities.iter().map(|(a, _, _)| a))
     }
 
-    /// For the node that puts the same state on the wire.
+    /// Subscribes to state changes. The agent tests' fake node uses this to serve the same state over gRPC.
     pub fn changes(&self) -> watch::Receiver<u64> {
         let mut changes = self.changed.subscribe();
         changes.mark_changed();
@@ -223,7 +233,7 @@ impl Cluster {
     }
 
     pub fn entries(&self) -> Vec<(Arc<str>, Entry)> {
-        self.held.lock().expect("not poisoned").entries.clone()
+        self.state.lock().expect("lock poisoned").entries.clone()
     }
 
     pub fn trust_domain(&self) -> TrustDomain {
@@ -232,67 +242,69 @@ impl Cluster {
 
     fn snapshot(&self) -> Snapshot {
         let bundle = self.bundle();
-        let held = self.held.lock().expect("not poisoned");
-        let authorities = held.authorities.iter().map(|(authority, _, _)| authority);
+        let state = self.state.lock().expect("lock poisoned");
+        let authorities = state.authorities.iter().map(|(authority, _, _)| authority);
         let tainted = authorities.filter(|authority| authority.state == ca::AuthorityState::Tainted);
-        let tainted = Bundle::of_authorities(self.trust_domain.clone(), held.sequence, tainted);
-        let registrations = held.entries.iter().map(|(name, entry)| Arc::new(registration(name, entry))).collect();
-        Snapshot::new(registrations, Arc::new(Trust::new(bundle, tainted))).believing(Arc::clone(&held.beliefs))
+        let tainted = Bundle::from_authorities(self.trust_domain.clone(), state.sequence, tainted);
+        let registrations = state.entries.iter().map(|(name, entry)| Arc::new(registration(name, entry))).collect();
+        Snapshot::new(registrations, Arc::new(Trust::new(bundle, tainted)))
+            .with_trust_policy(Arc::clone(&state.trust_policy))
     }
 
-    fn sign(&self, workload: &Workload, csr: &[u8]) -> Result<Issued, UpstreamError> {
-        let mut held = self.held.lock().expect("not poisoned");
-        held.issued.push(workload.entry.to_string());
-        if let Some(error) = &held.refusing {
+    fn sign(&self, workload: &Workload, csr: &[u8]) -> Result<IssuedCertificate, UpstreamError> {
+        let mut state = self.state.lock().expect("lock poisoned");
+        state.issued.push(workload.entry.to_string());
+        if let Some(error) = &state.forced_error {
             return Err(error.clone());
         }
-        let refused = |error: &dyn std::fmt::Display| UpstreamError::Refused(error.to_string());
-        let identity = held.identity(workload)?;
-        let mut key = RequestedKey::from_csr(csr).map_err(|error| refused(&error))?;
-        if held.swapping_keys {
-            let other = ca::certificate_request(&P256Signer::generate()).expect("a request");
-            key = RequestedKey::from_csr(&other).expect("a key");
+        let to_error = |error: &dyn std::fmt::Display| UpstreamError::Refused(error.to_string());
+        let identity = state.identity(workload)?;
+        let mut key = RequestedKey::from_csr(csr).map_err(|error| to_error(&error))?;
+        if state.use_wrong_key {
+            let other = ca::certificate_request(&P256Signer::generate()).expect("failed to create CSR");
+            key = RequestedKey::from_csr(&other).expect("invalid CSR");
         }
-        let (authority, signer, _) = held.authorities.last().expect("an authority");
-        let issuer = Issuer::new(authority, signer, now()).map_err(|error| refused(&error))?;
-        let namespace = NamespaceName::parse("default").expect("a name");
+        let (authority, signer, _) = state.authorities.last().expect("cluster should have an authority");
+        let issuer = Issuer::new(authority, signer, now()).map_err(|error| to_error(&error))?;
+        let namespace = NamespaceName::parse("default").expect("invalid namespace name");
         let suffixes = suffixes();
-        let grant = Grant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &suffixes };
+        let grant = NamespaceGrant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &suffixes };
         let serial = Serial::from_random(crypto::entropy::array());
-        let order = SvidOrder { identity: &identity, grant, key: &key, serial, now: now() };
-        let issued = issuer.svid(&order).map_err(|error| refused(&error))?;
-        // A short life is told, not signed: the shortest that the CA signs is a minute.
+        let signing_request = SvidSigningRequest { identity: &identity, grant, key: &key, serial, now: now() };
+        let issued = issuer.issue_svid(&signing_request).map_err(|error| to_error(&error))?;
+        // Only the reported expiry is shortened, because the CA does not sign lifetimes under a minute.
         let expires = self.ttl.map_or(issued.not_after, |ttl| now().after(ttl));
-        Ok(Issued { chain: vec![issued.certificate.into_der()], expires })
+        Ok(IssuedCertificate { chain: vec![issued.certificate.into_der()], expires })
     }
 }
 
 impl Cluster {
-    fn sign_token(&self, workload: &Workload, audience: &[String]) -> Result<Token, UpstreamError> {
-        let mut held = self.held.lock().expect("not poisoned");
-        held.issued.push(format!("{} for {}", workload.entry, audience.join(" ")));
-        if let Some(error) = &held.refusing {
+    fn sign_token(&self, workload: &Workload, audience: &[String]) -> Result<IssuedJwt, UpstreamError> {
+        let mut state = self.state.lock().expect("lock poisoned");
+        state.issued.push(format!("{} for {}", workload.entry, audience.join(" ")));
+        if let Some(error) = &state.forced_error {
             return Err(error.clone());
         }
-        let refused = |error: &dyn std::fmt::Display| UpstreamError::Refused(error.to_string());
-        let identity = held.identity(workload)?;
-        let (authority, _, signer) = held.authorities.last().expect("an authority");
-        let namespace = NamespaceName::parse("default").expect("a name");
-        let grant = Grant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &[] };
+        let to_error = |error: &dyn std::fmt::Display| UpstreamError::Refused(error.to_string());
+        let identity = state.identity(workload)?;
+        let (authority, _, signer) = state.authorities.last().expect("cluster should have an authority");
+        let namespace = NamespaceName::parse("default").expect("invalid namespace name");
+        let grant = NamespaceGrant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &[] };
         let serial = Serial::from_random(crypto::entropy::array());
-        let order = ca::JwtOrder { identity: &identity, grant, audience, issuer: None, serial, now: now() };
-        let issued = ca::jwt::issue(authority, signer, &order).map_err(|error| refused(&error))?;
+        let signing_request =
+            ca::JwtSigningRequest { identity: &identity, grant, audience, issuer: None, serial, now: now() };
+        let issued = ca::jwt::issue(authority, signer, &signing_request).map_err(|error| to_error(&error))?;
         let expires = self.ttl.map_or(issued.expires, |ttl| now().after(ttl));
-        Ok(Token { token: issued.token, expires })
+        Ok(IssuedJwt { token: issued.token, expires })
     }
 }
 
-pub struct HeldMut<'a> {
-    held: &'a mut Held,
+pub struct ClusterStateMut<'a> {
+    state: &'a mut ClusterState,
 }
 
 fn suffixes() -> Vec<DnsName> {
-    vec![DnsName::parse("test.example").expect("a name")]
+    vec![DnsName::parse("test.example").expect("invalid DNS name")]
 }
 
 fn entry_name(name: &str) -> Arc<str> {
@@ -303,17 +315,17 @@ fn registration(name: &Arc<str>, entry: &Entry) -> Registration {
     Registration { name: Arc::clone(name), created: entry.created(), spec: entry.spec().clone() }
 }
 
-impl Held {
+impl ClusterState {
     fn identity(&self, workload: &Workload) -> Result<Identity, UpstreamError> {
-        let refused = |why: String| UpstreamError::Refused(why);
-        let found = self.entries.iter().find(|(held, _)| *held == workload.entry);
-        let (_, entry) = found.ok_or_else(|| refused(format!("entry `{}` was not found", workload.entry)))?;
-        entry.identity(&workload.values).map_err(|refusal| refused(refusal.message))
+        let to_error = |reason: String| UpstreamError::Refused(reason);
+        let matching = self.entries.iter().find(|(name, _)| *name == workload.entry);
+        let (_, entry) = matching.ok_or_else(|| to_error(format!("entry `{}` was not found", workload.entry)))?;
+        entry.identity(&workload.values).map_err(|refusal| to_error(refusal.message))
     }
 }
 
 impl Upstream for Cluster {
-    async fn watch(&self) -> Result<Snapshots, UpstreamError> {
+    async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
         let (cluster, changes) = (self.clone(), self.changes());
         Ok(futures::stream::unfold((cluster, changes), |(cluster, mut changes)| async move {
             changes.changed().await.ok()?;
@@ -322,71 +334,71 @@ impl Upstream for Cluster {
         .boxed())
     }
 
-    async fn issue(&self, workload: &Workload, csr: Vec<u8>) -> Result<Issued, UpstreamError> {
+    async fn issue_x509(&self, workload: &Workload, csr: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
         self.sign(workload, &csr)
     }
 
-    async fn issue_token(&self, workload: &Workload, audience: &[String]) -> Result<Token, UpstreamError> {
+    async fn issue_jwt(&self, workload: &Workload, audience: &[String]) -> Result<IssuedJwt, UpstreamError> {
         self.sign_token(workload, audience)
     }
 
-    async fn acknowledge(&self, taken: Taken) -> Result<(), UpstreamError> {
-        let mut held = self.held.lock().expect("not poisoned");
-        if taken.replaced {
-            held.acknowledged.push(taken.sequence)
+    async fn acknowledge(&self, ack: BundleProgress) -> Result<(), UpstreamError> {
+        let mut state = self.state.lock().expect("lock poisoned");
+        if ack.replaced {
+            state.acknowledged.push(ack.sequence)
         } else {
-            held.replacing.push(taken.sequence)
+            state.replacing.push(ack.sequence)
         }
         Ok(())
     }
 }
 
-/// A cluster that never answers.
-pub struct Nobody;
+/// An upstream that always fails as unavailable.
+pub struct UnreachableUpstream;
 
-impl Upstream for Nobody {
-    async fn watch(&self) -> Result<Snapshots, UpstreamError> {
-        Err(UpstreamError::Unavailable("nobody is there".to_owned()))
+impl Upstream for UnreachableUpstream {
+    async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
+        Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
     }
 
-    async fn issue(&self, _workload: &Workload, _csr: Vec<u8>) -> Result<Issued, UpstreamError> {
-        Err(UpstreamError::Unavailable("nobody is there".to_owned()))
+    async fn issue_x509(&self, _workload: &Workload, _csr: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
+        Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
     }
 
-    async fn issue_token(&self, _workload: &Workload, _audience: &[String]) -> Result<Token, UpstreamError> {
-        Err(UpstreamError::Unavailable("nobody".to_owned()))
+    async fn issue_jwt(&self, _workload: &Workload, _audience: &[String]) -> Result<IssuedJwt, UpstreamError> {
+        Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
     }
 
-    async fn acknowledge(&self, _taken: Taken) -> Result<(), UpstreamError> {
-        Err(UpstreamError::Unavailable("nobody is there".to_owned()))
+    async fn acknowledge(&self, _taken: BundleProgress) -> Result<(), UpstreamError> {
+        Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
     }
 }
 
-/// An agent over such a cluster, on a socket in a folder of its own.
+/// An agent that runs against a fake upstream, with its socket in a temporary directory.
 pub struct RunningAgent {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     stop: Option<oneshot::Sender<()>>,
     task: tokio::task::JoinHandle<Result<(), agent::AgentError>>,
 }
 
 impl RunningAgent {
     pub async fn start(upstream: impl Upstream) -> Self {
-        Self::start_with(upstream, |offer| offer).await
+        Self::start_with(upstream, |config| config).await
     }
 
-    pub async fn start_with(upstream: impl Upstream, shape: impl FnOnce(Offer) -> Offer) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("agent.sock");
+    pub async fn start_with(upstream: impl Upstream, configure: impl FnOnce(ServeConfig) -> ServeConfig) -> Self {
+        let dir = tempfile::tempdir().expect("failed to create temp dir");
+        let path = dir.path().join("agent.sock");
         let (stop, stopped) = oneshot::channel::<()>();
-        let offer = shape(Offer::on(path.clone()));
+        let config = configure(ServeConfig::new(path.clone()));
         let task = tokio::spawn(async move {
-            agent::serve(upstream, offer, async {
+            agent::serve(upstream, config, async {
                 stopped.await.ok();
             })
             .await
         });
-        let agent = Self { folder, stop: Some(stop), task };
-        eventually("the socket answers", || {
+        let agent = Self { dir, stop: Some(stop), task };
+        eventually("the agent socket to accept connections", || {
             let path = path.clone();
             async move { tokio::net::UnixStream::connect(&path).await.ok() }
         })
@@ -395,7 +407,7 @@ impl RunningAgent {
     }
 
     pub fn socket(&self) -> PathBuf {
-        self.folder.path().join("agent.sock")
+        self.dir.path().join("agent.sock")
     }
 
     pub fn endpoint(&self) -> String {
@@ -404,39 +416,45 @@ impl RunningAgent {
 
     pub async fn stop(mut self) {
         self.stop.take().expect("runs").send(()).ok();
-        self.task.await.expect("ends").expect("ends well");
-        assert!(!self.folder.path().join("agent.sock").exists(), "the socket file is removed");
+        self.task.await.expect("ends").expect("agent should exit without an error");
+        assert!(!self.dir.path().join("agent.sock").exists(), "socket file should be removed");
     }
 }
 
-/// Asks again until there is an answer; a test that waits for ever fails after 20 seconds.
-pub async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
-    let answer = async {
+/// Polls until `poll` returns a value. Panics after 20 seconds.
+pub async fn eventually<T, F: Future<Output = Option<T>>>(description: &str, mut poll: impl FnMut() -> F) -> T {
+    let result = async {
         loop {
-            if let Some(answer) = ask().await {
-                return answer;
+            if let Some(result) = poll().await {
+                return result;
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), answer).await.unwrap_or_else(|_| panic!("never: {what}"))
+    tokio::time::timeout(Duration::from_secs(20), result)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for: {description}"))
 }
 
-/// Fails a test that would wait for ever.
-pub async fn soon<F: Future>(what: &str, future: F) -> F::Output {
-    tokio::time::timeout(Duration::from_secs(20), future).await.unwrap_or_else(|_| panic!("never: {what}"))
+/// Awaits `future`. Panics after 20 seconds.
+pub async fn soon<F: Future>(description: &str, future: F) -> F::Output {
+    tokio::time::timeout(Duration::from_secs(20), future)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for: {description}"))
 }
 
-/// Selectors that this very process has.
+/// Returns a UID selector that matches the current process.
 pub fn own_uid() -> Selector {
     Selector::UnixUid(rustix::process::geteuid().as_raw())
 }
 
 pub fn own_path() -> Selector {
-    Selector::UnixPath(std::env::current_exe().expect("a path").to_str().expect("text").to_owned())
+    Selector::UnixPath(
+        std::env::current_exe().expect("failed to get executable path").to_str().expect("text").to_owned(),
+    )
 }
 
 pub fn own_hash() -> Selector {
-    let bytes = std::fs::read(std::env::current_exe().expect("a path")).expect("reads");
+    let bytes = std::fs::read(std::env::current_exe().expect("failed to get executable path")).expect("reads");
     Selector::UnixSha256(crypto::hash::sha256(&bytes))
 }

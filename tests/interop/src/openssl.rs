@@ -1,4 +1,4 @@
-//! The OpenSSL command line over the three files that a workload has: `svid.pem`, `key.pem`, `bundle.pem`.
+//! Checks that use the OpenSSL CLI on a workload's three files: `svid.pem`, `key.pem` and `bundle.pem`.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -6,28 +6,29 @@ use std::process::{Command, Stdio};
 
 use spiffe::{TrustDomain, X509Bundle, X509BundleSet, X509Source};
 
-use crate::dev::Dev;
+use crate::dev::DevCluster;
 use crate::workload::leaf;
 
-/// Whether there is an OpenSSL to ask; says so when not.
+/// Returns whether `openssl` is installed, and reports a skip if it is not.
 #[must_use]
-pub fn is_there() -> bool {
-    let there = Command::new("openssl").arg("version").output().is_ok_and(|output| output.status.success());
-    if !there {
-        crate::skipped("openssl", "the `openssl` command is not installed");
+pub fn is_installed() -> bool {
+    let installed = Command::new("openssl").arg("version").output().is_ok_and(|output| output.status.success());
+    if !installed {
+        crate::report_skipped("openssl", "the `openssl` command is not installed");
     }
-    there
+    installed
 }
 
-/// Writes what the Workload API sent as PEM. OpenSSL itself converts it, so it reads our DER chain, key and bundle.
-pub fn write_files(source: &X509Source, folder: &Path) {
-    let svid = source.svid().expect("an svid");
-    let domain = TrustDomain::new(svid.spiffe_id().trust_domain_name()).expect("a name");
-    let bundle = source.try_bundle_for_trust_domain(&domain).expect("a bundle");
-    std::fs::write(folder.join("svid.pem"), openssl(&["x509", "-inform", "DER"], leaf(&svid))).expect("writes");
+/// Writes the SVID, key and bundle from the Workload API as PEM files. OpenSSL does the conversion, which verifies that
+/// it can parse our DER.
+pub fn write_files(source: &X509Source, dir: &Path) {
+    let svid = source.svid().expect("source should have an SVID");
+    let domain = TrustDomain::new(svid.spiffe_id().trust_domain_name()).expect("invalid trust domain");
+    let bundle = source.try_bundle_for_trust_domain(&domain).expect("source should have a bundle");
+    std::fs::write(dir.join("svid.pem"), openssl(&["x509", "-inform", "DER"], leaf(&svid))).expect("writes");
     let key = openssl(&["pkey", "-inform", "DER"], svid.private_key().as_bytes());
-    std::fs::write(folder.join("key.pem"), key).expect("writes");
-    std::fs::write(folder.join("bundle.pem"), pem(&bundle)).expect("writes");
+    std::fs::write(dir.join("key.pem"), key).expect("writes");
+    std::fs::write(dir.join("bundle.pem"), pem(&bundle)).expect("writes");
 }
 
 fn pem(bundle: &X509Bundle) -> Vec<u8> {
@@ -35,82 +36,83 @@ fn pem(bundle: &X509Bundle) -> Vec<u8> {
     roots.collect::<Vec<_>>().concat()
 }
 
-/// `openssl verify` accepts the chain for both TLS roles, and refuses it under another bundle.
-pub fn verify(folder: &Path) {
+/// Checks that `openssl verify` accepts the SVID for both TLS roles, and rejects it without the bundle.
+pub fn verify(dir: &Path) {
     for purpose in ["sslclient", "sslserver"] {
         let output = Command::new("openssl")
             .args(["verify", "-x509_strict", "-purpose", purpose, "-CAfile", "bundle.pem", "svid.pem"])
-            .current_dir(folder)
+            .current_dir(dir)
             .output()
-            .expect("openssl runs");
+            .expect("failed to run openssl");
         assert!(output.status.success(), "{purpose}: {}", String::from_utf8_lossy(&output.stderr));
     }
-    let alone = Command::new("openssl")
+    let without_bundle = Command::new("openssl")
         .args(["verify", "-no-CAfile", "-no-CApath", "-no-CAstore", "svid.pem"])
-        .current_dir(folder)
+        .current_dir(dir)
         .output()
-        .expect("openssl runs");
-    assert!(!alone.status.success(), "nothing verifies without a bundle");
+        .expect("failed to run openssl");
+    assert!(!without_bundle.status.success(), "verification should fail without a bundle");
 }
 
-/// Whether `openssl verify` accepts `svid.pem` by all of these bundles, as they came from the Workload API.
+/// Returns whether `openssl verify` accepts `svid.pem` with all of `bundles` as trust anchors.
 #[must_use]
-pub fn believes(bundles: &X509BundleSet, folder: &Path) -> bool {
+pub fn verifies_with_bundles(bundles: &X509BundleSet, dir: &Path) -> bool {
     let roots: Vec<_> = bundles.iter().map(|(_, bundle)| pem(bundle)).collect();
-    std::fs::write(folder.join("believed.pem"), roots.concat()).expect("writes");
+    std::fs::write(dir.join("trusted.pem"), roots.concat()).expect("writes");
     let mut verify = Command::new("openssl");
-    verify.args(["verify", "-x509_strict", "-purpose", "sslclient", "-CAfile", "believed.pem", "svid.pem"]);
-    verify.current_dir(folder).output().expect("openssl runs").status.success()
+    verify.args(["verify", "-x509_strict", "-purpose", "sslclient", "-CAfile", "trusted.pem", "svid.pem"]);
+    verify.current_dir(dir).output().expect("failed to run openssl").status.success()
 }
 
-/// Whether the server at that address has a certificate that `bundle.pem` vouches for.
+/// Returns whether the server at `address` presents a certificate that chains to `bundle.pem`.
 #[must_use]
-pub fn recognises(address: &str, folder: &Path) -> bool {
+pub fn is_server_trusted(address: &str, dir: &Path) -> bool {
     let mut client = Command::new("openssl");
     client.args(["s_client", "-connect", address, "-verify_return_error", "-verify", "2", "-CAfile", "bundle.pem"]);
-    client.current_dir(folder).output().expect("openssl runs").status.success()
+    client.current_dir(dir).output().expect("failed to run openssl").status.success()
 }
 
-/// `s_server` and `s_client` shake hands, each demanding and checking the other's certificate.
-pub fn mutual_tls(folder: &Path) {
+/// Checks that `s_server` and `s_client` complete a handshake in which each requires and verifies the other's
+/// certificate.
+pub fn mutual_tls(dir: &Path) {
     let server = Command::new("openssl")
         .args(["s_server", "-accept", "127.0.0.1:0", "-naccept", "1", "-tls1_3", "-Verify", "2"])
         .args(["-verify_return_error", "-cert", "svid.pem", "-key", "key.pem", "-CAfile", "bundle.pem", "-rev"])
-        .current_dir(folder)
+        .current_dir(dir)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .stdin(Stdio::piped())
         .spawn()
-        .expect("openssl runs");
-    let mut server = Ended(server);
+        .expect("failed to run openssl");
+    let mut server = KillOnDrop(server);
     let mut lines = BufReader::new(server.0.stdout.take().expect("piped")).lines();
     let address = lines
         .find_map(|line| line.expect("text").strip_prefix("ACCEPT ").map(str::to_owned))
-        .expect("the server says where it listens");
+        .expect("s_server should print its listen address");
     let mut client = Command::new("openssl")
         .args(["s_client", "-connect", &address, "-tls1_3", "-verify_return_error", "-verify", "2", "-quiet"])
         .args(["-cert", "svid.pem", "-key", "key.pem", "-CAfile", "bundle.pem"])
-        .current_dir(folder)
+        .current_dir(dir)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .map(Ended)
-        .expect("openssl runs");
-    // `-rev` sends each line back reversed: data went both ways under the handshake that both sides checked.
+        .map(KillOnDrop)
+        .expect("failed to run openssl");
+    // `-rev` echoes each line reversed, which proves that data flowed both ways after the handshake.
     let mut stdin = client.0.stdin.take().expect("piped");
     stdin.write_all(b"yrecnahc\n").expect("writes");
-    let mut answer = String::new();
-    BufReader::new(client.0.stdout.take().expect("piped")).read_line(&mut answer).expect("reads");
-    assert_eq!(answer.trim(), "chancery", "both sides checked the other and exchanged a line");
+    let mut response = String::new();
+    BufReader::new(client.0.stdout.take().expect("piped")).read_line(&mut response).expect("reads");
+    assert_eq!(response.trim(), "chancery", "server should echo the line over mutual TLS");
 }
 
-/// What docs/operate/keys.md tells a user to type: keys of ours sign and OpenSSL verifies with their public halves; OpenSSL encrypts
-/// to one and ours decrypts.
-pub fn keys(dev: &Dev, folder: &Path) {
-    let path = |name: &str| folder.join(name).display().to_string();
+/// Tests the key operations from docs/operate/keys.md: OpenSSL verifies our signatures with the public keys, and we
+/// decrypt what OpenSSL encrypts to a public key.
+pub fn check_key_operations(dev: &DevCluster, dir: &Path) {
+    let path = |name: &str| dir.join(name).display().to_string();
     let (message, other, signature, pem) = (path("message"), path("other"), path("signature"), path("public.pem"));
-    // Longer than one call carries: its digest is signed.
+    // The message is too large for one request, so the CLI signs its digest.
     std::fs::write(&message, vec![7; 100_000]).expect("writes");
     std::fs::write(&other, vec![8; 100_000]).expect("writes");
     let pss = ["-sigopt", "rsa_padding_mode:pss", "-sigopt", "rsa_pss_saltlen:digest"];
@@ -124,16 +126,16 @@ pub fn keys(dev: &Dev, folder: &Path) {
         dev.admin(&["key", "create", algorithm, "--algorithm", algorithm]);
         dev.admin(&["sign", algorithm, "--in", &message, "--out", &signature]);
         dev.admin(&["key", "public-key", algorithm, "--out", &pem]);
-        let checks = |file: &str| {
+        let openssl_accepts = |file: &str| {
             let arguments = [&["dgst", hash][..], options, &["-verify", &pem, "-signature", &signature, file]].concat();
-            Command::new("openssl").args(arguments).output().expect("openssl runs").status.success()
+            Command::new("openssl").args(arguments).output().expect("failed to run openssl").status.success()
         };
-        assert!(checks(&message) && !checks(&other), "{algorithm}");
+        assert!(openssl_accepts(&message) && !openssl_accepts(&other), "{algorithm}");
         let verify = |file: &str| {
             ["verify", algorithm, "--version", "1", "--signature", &signature, "--in", file].map(String::from)
         };
         dev.admin(&verify(&message).each_ref().map(String::as_str));
-        assert_eq!(dev.refused(&verify(&other).each_ref().map(String::as_str)), 7, "{algorithm}");
+        assert_eq!(dev.admin_fails(&verify(&other).each_ref().map(String::as_str)), 7, "{algorithm}");
     }
     let short = path("short");
     std::fs::write(&short, b"a message").expect("writes");
@@ -154,22 +156,26 @@ pub fn keys(dev: &Dev, folder: &Path) {
     let mac = dev.admin(&["mac", "generate", "cookies", "--in", &short]);
     dev.admin(&["mac", "verify", "cookies", "--version", "1", "--in", &short, "--mac-base64", mac.trim()]);
     assert_eq!(
-        dev.refused(&["mac", "verify", "cookies", "--version", "1", "--in", &other, "--mac-base64", mac.trim()]),
+        dev.admin_fails(&["mac", "verify", "cookies", "--version", "1", "--in", &other, "--mac-base64", mac.trim()]),
         6
     );
     assert_eq!(
-        dev.refused(&["mac", "verify", "cookies", "--version", "1", "--in", &pem, "--mac-base64", mac.trim()]),
+        dev.admin_fails(&["mac", "verify", "cookies", "--version", "1", "--in", &pem, "--mac-base64", mac.trim()]),
         7
     );
-    assert_eq!(dev.refused(&["sign", "cookies", "--in", &short]), 5, "it is for MACs");
-    assert_eq!(dev.refused(&["sign", "cookies", "--in", &message]), 5, "however long it is");
-    assert_eq!(dev.refused(&["sign", "ed25519", "--digest", ""]), 6, "nothing is no digest");
+    assert_eq!(dev.admin_fails(&["sign", "cookies", "--in", &short]), 5, "a MAC key cannot sign");
+    assert_eq!(
+        dev.admin_fails(&["sign", "cookies", "--in", &message]),
+        5,
+        "a MAC key cannot sign a large message either"
+    );
+    assert_eq!(dev.admin_fails(&["sign", "ed25519", "--digest", ""]), 6, "an empty digest is invalid");
 }
 
-/// A child that does not outlive its test.
-pub(crate) struct Ended(pub(crate) std::process::Child);
+/// A child process that is killed on drop.
+pub(crate) struct KillOnDrop(pub(crate) std::process::Child);
 
-impl Drop for Ended {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         self.0.kill().ok();
         self.0.wait().ok();
@@ -183,7 +189,7 @@ fn openssl(arguments: &[&str], input: &[u8]) -> Vec<u8> {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("openssl runs");
+        .expect("failed to run openssl");
     child.stdin.take().expect("piped").write_all(input).expect("writes");
     let output = child.wait_with_output().expect("ends");
     assert!(output.status.success(), "openssl {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));

@@ -1,4 +1,5 @@
-//! Envoy, nginx and HAProxy with the configurations that `deploy/` ships, in front of an application that says hello.
+//! Helpers for running Envoy, nginx and HAProxy with the configurations in `deploy/`, in front of a minimal HTTP
+//! backend.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -14,30 +15,30 @@ use types::SpiffeId;
 use crate::in_process::eventually;
 
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: application\r\n\r\n";
-const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello";
+const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello";
 
-/// A proxy that runs until it is dropped, and what it says.
+/// A proxy process that is stopped on drop. Its log is printed if the test fails.
 pub struct Proxy {
     child: Child,
     log: PathBuf,
 }
 
 impl Proxy {
-    /// Starts it with its words in a file of that folder.
+    /// Starts the proxy with its output redirected to a log file in `dir`.
     #[must_use]
-    pub fn start(command: &mut Command, folder: &Path) -> Self {
-        let log = folder.join("proxy.log");
-        let output = std::fs::File::create(&log).expect("a file");
-        let again = output.try_clone().expect("the same");
-        let child = command.stdin(Stdio::null()).stdout(output).stderr(again).spawn().expect("starts");
+    pub fn start(command: &mut Command, dir: &Path) -> Self {
+        let log = dir.join("proxy.log");
+        let output = std::fs::File::create(&log).expect("failed to create log file");
+        let stderr = output.try_clone().expect("failed to clone log file handle");
+        let child = command.stdin(Stdio::null()).stdout(output).stderr(stderr).spawn().expect("starts");
         Self { child, log }
     }
 }
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // Its workers go with it, which they do not when it is killed.
-        let _ended = kill_process(Pid::from_child(&self.child), Signal::TERM);
+        // SIGTERM also stops the proxy's workers, which SIGKILL would leave running.
+        let _result = kill_process(Pid::from_child(&self.child), Signal::TERM);
         self.child.wait().ok();
         if std::thread::panicking() {
             eprintln!("{}", std::fs::read_to_string(&self.log).unwrap_or_default());
@@ -45,25 +46,25 @@ impl Drop for Proxy {
     }
 }
 
-/// A port that is free now: these programs do not tell which one they took.
+/// Returns a currently free port. The proxies cannot bind port 0, because they do not report the port they got.
 pub async fn free_port() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
     listener.local_addr().expect("bound").port()
 }
 
-/// An application that says hello to every request; its port.
-pub async fn application() -> u16 {
+/// Starts a backend that responds to every request with "hello", and returns its port.
+pub async fn start_backend() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
     let port = listener.local_addr().expect("bound").port();
     tokio::spawn(async move {
         while let Ok((mut connection, _)) = listener.accept().await {
             tokio::spawn(async move {
-                let (mut request, mut part) = (Vec::new(), [0; 4_096]);
-                while let Ok(bytes @ 1..) = connection.read(&mut part).await {
-                    request.extend_from_slice(&part[..bytes]);
+                let (mut request, mut chunk) = (Vec::new(), [0; 4_096]);
+                while let Ok(bytes @ 1..) = connection.read(&mut chunk).await {
+                    request.extend_from_slice(&chunk[..bytes]);
                     if request.ends_with(b"\r\n\r\n") {
                         request.clear();
-                        connection.write_all(ANSWER).await.ok();
+                        connection.write_all(RESPONSE).await.ok();
                     }
                 }
             });
@@ -72,61 +73,63 @@ pub async fn application() -> u16 {
     port
 }
 
-/// Writes a file that `deploy/` ships, with other words in the place of some.
-pub fn shipped(name: &str, folder: &Path, replaced: &[(&str, &str)]) -> PathBuf {
-    let mut text = std::fs::read_to_string(crate::workspace().join("deploy").join(name)).expect("is shipped");
-    for (old, new) in replaced {
-        assert!(text.contains(old), "`{old}` is not in {name}");
+/// Copies a file from `deploy/` to `dir` with the given text replacements, and returns the path of the copy.
+pub fn render_config(name: &str, dir: &Path, replacements: &[(&str, &str)]) -> PathBuf {
+    let mut text = std::fs::read_to_string(crate::workspace_root().join("deploy").join(name))
+        .expect("file should exist in deploy/");
+    for (old, new) in replacements {
+        assert!(text.contains(old), "`{old}` not found in {name}");
         text = text.replace(old, new);
     }
-    let path = folder.join(Path::new(name).file_name().expect("a name"));
+    let path = dir.join(Path::new(name).file_name().expect("path should have a file name"));
     std::fs::write(&path, text).expect("writes");
     path
 }
 
-/// The identity with that id, from the agent.
+/// Waits until the agent provides an SVID for `id`, and returns it.
 pub async fn svid(socket: &Path, id: &SpiffeId) -> X509Svid {
-    eventually("an identity", || async {
+    eventually("an SVID", || async {
         let state = watch_x509(socket).await.ok()?.next().await.ok()??;
         state.into_iter().find(|svid| svid.spiffe_id == id.to_string())
     })
     .await
 }
 
-/// A connection through a proxy that was said hello over.
+/// A mutual TLS connection to a proxy on which a request has succeeded.
 pub struct Connection(TlsStream<TcpStream>);
 
 impl Connection {
-    /// Calls as one workload, and only whom it means; none when either side refuses.
+    /// Connects with `svid`, requires the server to be `peer`, and sends one request. Returns `None` if either side
+    /// rejects the connection.
     pub async fn open(svid: &X509Svid, peer: &SpiffeId, port: u16) -> Option<Self> {
         let tcp = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
         let mut connection = Self(mtls::connect(svid, peer, tcp).await.ok()?.stream);
-        connection.says_hello().await.then_some(connection)
+        connection.request_succeeds().await.then_some(connection)
     }
 
-    /// Whether a request is answered.
-    pub async fn says_hello(&mut self) -> bool {
-        says_hello(&mut self.0).await
+    /// Sends a request and returns whether it succeeded.
+    pub async fn request_succeeds(&mut self) -> bool {
+        request_succeeds(&mut self.0).await
     }
 
-    /// The certificate of the proxy, DER.
+    /// Returns the proxy's certificate as DER.
     #[must_use]
     pub fn certificate(&self) -> Vec<u8> {
-        self.0.get_ref().1.peer_certificates().expect("it has one")[0].to_vec()
+        self.0.get_ref().1.peer_certificates().expect("proxy should present a certificate")[0].to_vec()
     }
 }
 
-/// Whether a request over that is answered.
-pub async fn says_hello(stream: &mut (impl AsyncReadExt + AsyncWriteExt + Unpin)) -> bool {
+/// Sends a request on `stream` and returns whether the backend's response arrived.
+pub async fn request_succeeds(stream: &mut (impl AsyncReadExt + AsyncWriteExt + Unpin)) -> bool {
     if stream.write_all(REQUEST).await.is_err() {
         return false;
     }
-    let (mut answer, mut part) = (Vec::new(), [0; 4_096]);
-    while !answer.ends_with(b"hello") {
-        match stream.read(&mut part).await {
-            Ok(bytes @ 1..) => answer.extend_from_slice(&part[..bytes]),
+    let (mut response, mut chunk) = (Vec::new(), [0; 4_096]);
+    while !response.ends_with(b"hello") {
+        match stream.read(&mut chunk).await {
+            Ok(bytes @ 1..) => response.extend_from_slice(&chunk[..bytes]),
             _ => return false,
         }
     }
-    answer.starts_with(b"HTTP/1.1 200")
+    response.starts_with(b"HTTP/1.1 200")
 }

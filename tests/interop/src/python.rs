@@ -1,33 +1,34 @@
-//! A Python with the third-party packages of `requirements.txt`, in a virtual environment under `target/`.
+//! Manages a Python virtual environment under `target/` with the packages in `requirements.txt`.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The interpreter; makes the environment on first use. `None`, loudly, where Python or its package index is missing.
+/// Returns the path of the interpreter, creating the environment on first use. Reports `check` as skipped and returns
+/// `None` if Python or its package index is unavailable.
 #[must_use]
 pub fn interpreter(check: &str) -> Option<PathBuf> {
-    let folder = crate::workspace().join("target/interop-venv");
-    std::fs::create_dir_all(&folder).expect("target may be written");
-    // Tests of several processes share the environment; one of them makes it.
-    let lock = File::create(folder.join("lock")).expect("a lock file");
+    let venv_dir = crate::workspace_root().join("target/interop-venv");
+    std::fs::create_dir_all(&venv_dir).expect("target directory should be writable");
+    // Several test processes share the environment. The lock ensures that only one of them creates it.
+    let lock = File::create(venv_dir.join("lock")).expect("failed to create lock file");
     lock.lock().expect("locks");
     let requirements = Path::new(env!("CARGO_MANIFEST_DIR")).join("requirements.txt");
-    let wanted = std::fs::read(&requirements).expect("requirements");
-    let (python, installed) = (folder.join("bin/python"), folder.join("installed.txt"));
-    if std::fs::read(&installed).is_ok_and(|found| found == wanted) {
+    let required = std::fs::read(&requirements).expect("requirements");
+    let (python, installed) = (venv_dir.join("bin/python"), venv_dir.join("installed.txt"));
+    if std::fs::read(&installed).is_ok_and(|current| current == required) {
         return Some(python);
     }
-    let made = run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(folder.join("."))).and_then(|()| {
+    let result = run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(venv_dir.join("."))).and_then(|()| {
         run(Command::new(&python).args(["-m", "pip", "install", "--quiet", "--requirement"]).arg(&requirements))
     });
-    match made {
+    match result {
         Ok(()) => {
-            std::fs::write(&installed, &wanted).expect("target may be written");
+            std::fs::write(&installed, &required).expect("target directory should be writable");
             Some(python)
         }
-        Err(why) => {
-            crate::skipped(check, &why);
+        Err(reason) => {
+            crate::report_skipped(check, &reason);
             None
         }
     }

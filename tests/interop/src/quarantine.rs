@@ -1,41 +1,45 @@
-//! An identity that is not to be trusted, as an administrator takes it from a workload that runs, and gives it back.
+//! Tests quarantining, releasing and revoking the identity of a running workload.
 
 use std::future::ready;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use crate::dev::Dev;
+use crate::dev::DevCluster;
 use crate::in_process::eventually;
-use crate::openssl::Ended;
+use crate::openssl::KillOnDrop;
 
 const ID: &str = "spiffe://dev.chancery/ns/default/suspect";
 
-/// The workload's stream loses it with the quarantine, the release gives it back, a revocation replaces its certificate.
-pub async fn takes_an_identity_away(dev: &Dev) {
+/// Checks that quarantine removes the identity from the workload's stream, release restores it, and revocation replaces
+/// its certificate.
+pub async fn check_quarantine_and_revocation(dev: &DevCluster) {
     let uid = format!("unix:uid:{}", rustix::process::geteuid().as_raw());
     dev.admin(&["entry", "create", "suspect", "--hint", "suspect", "--parent", "agents/dev", "--selector", &uid]);
     let mut watch = dev.command(&["svid", "watch", "--hint", "suspect"]);
-    let mut workload = Ended(watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("runs"));
-    let mut told = BufReader::new(workload.0.stdout.take().expect("piped")).lines();
-    assert!(told.next().expect("it has one").expect("text").contains(ID));
+    let mut workload = KillOnDrop(watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("runs"));
+    let mut updates = BufReader::new(workload.0.stdout.take().expect("piped")).lines();
+    assert!(updates.next().expect("workload should receive an SVID").expect("text").contains(ID));
 
-    let said = dev.admin(&["identity", "quarantine", "suspect", "--reason", "odd calls at night"]);
-    assert_eq!(said.trim(), format!("quarantined {ID}"));
-    let ended = eventually("the workload loses it", || ready(workload.0.try_wait().expect("is asked"))).await;
-    assert_eq!(ended.code(), Some(3), "it has no such identity any more");
-    assert_eq!(dev.refused(&["svid", "token", "--audience", "db", "--id", ID]), 4);
+    let output = dev.admin(&["identity", "quarantine", "suspect", "--reason", "odd calls at night"]);
+    assert_eq!(output.trim(), format!("quarantined {ID}"));
+    let exit_status = eventually("the workload to lose its identity", || {
+        ready(workload.0.try_wait().expect("failed to poll child process"))
+    })
+    .await;
+    assert_eq!(exit_status.code(), Some(3), "exit code should indicate a missing identity");
+    assert_eq!(dev.admin_fails(&["svid", "token", "--audience", "db", "--id", ID]), 4);
     let listed = dev.admin(&["identity", "list"]);
-    let row = listed.lines().find(|line| line.contains(ID)).expect("is listed");
-    assert!(["quarantined", "operators/root", "odd calls at night"].iter().all(|fact| row.contains(*fact)), "{row}");
+    let row = listed.lines().find(|line| line.contains(ID)).expect("identity should be listed");
+    assert!(["quarantined", "operators/root", "odd calls at night"].iter().all(|field| row.contains(*field)), "{row}");
 
     dev.admin(&["identity", "release", "suspect"]);
-    let files = tempfile::tempdir().expect("a folder");
+    let files = tempfile::tempdir().expect("failed to create temp dir");
     let certificate = || {
-        let folder = files.path().to_str().expect("text");
-        let fetched = dev.command(&["svid", "fetch", "--hint", "suspect", "--write", folder]).output().expect("runs");
-        fetched.status.success().then(|| std::fs::read(files.path().join("svid.pem")).expect("was written"))
+        let dir = files.path().to_str().expect("text");
+        let fetched = dev.command(&["svid", "fetch", "--hint", "suspect", "--write", dir]).output().expect("runs");
+        fetched.status.success().then(|| std::fs::read(files.path().join("svid.pem")).expect("svid.pem should exist"))
     };
-    let first = eventually("it is given back", || ready(certificate())).await;
+    let first = eventually("the identity to be restored", || ready(certificate())).await;
     dev.admin(&["identity", "revoke", "--entry", "suspect"]);
-    eventually("another certificate", || ready(certificate().filter(|next| *next != first))).await;
+    eventually("a new certificate", || ready(certificate().filter(|next| *next != first))).await;
 }

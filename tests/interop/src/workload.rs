@@ -1,4 +1,5 @@
-//! Workloads written with other people's libraries: each fetches its SVID at a socket and sees a rotation pushed.
+//! Workloads that use third-party SPIFFE libraries. Each fetches its SVID from the agent's socket and observes a pushed
+//! rotation.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -9,49 +10,51 @@ use tokio::process::{ChildStdout, Command};
 
 use crate::in_process::eventually;
 
-/// A pushed rotation must come within this time; SVIDs of the shortest life renew after half a minute.
-const ROTATION: Duration = Duration::from_secs(60);
+/// Time allowed for a rotation to be pushed. SVIDs with the minimum TTL are renewed after 30 seconds.
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// rust-spiffe: `X509Source` holds the identity and follows it.
+/// Checks that rust-spiffe's `X509Source` fetches the SVID and follows its rotation.
 pub async fn rust_spiffe(endpoint: &str, id: &str, rotate: impl AsyncFnOnce()) {
     let source = source(endpoint).await;
-    let first = source.svid().expect("an svid");
+    let first = source.svid().expect("source should have an SVID");
     assert_eq!(first.spiffe_id().to_string(), id);
     let mut updates = source.updated();
     rotate().await;
     let rotated = async {
         loop {
-            let svid = source.svid().expect("an svid");
+            let svid = source.svid().expect("source should have an SVID");
             if leaf(&svid) != leaf(&first) {
                 return svid;
             }
-            updates.changed().await.expect("updates go on");
+            updates.changed().await.expect("update stream ended");
         }
     };
-    let second = tokio::time::timeout(ROTATION, rotated).await.expect("a rotation is pushed");
+    let second = tokio::time::timeout(ROTATION_TIMEOUT, rotated).await.expect("timed out waiting for a rotation");
     assert_eq!(second.spiffe_id(), first.spiffe_id());
-    let domain = TrustDomain::new(first.spiffe_id().trust_domain_name()).expect("a name");
-    let bundle = source.try_bundle_for_trust_domain(&domain).expect("the bundle of its own trust domain");
+    let domain = TrustDomain::new(first.spiffe_id().trust_domain_name()).expect("invalid trust domain");
+    let bundle =
+        source.try_bundle_for_trust_domain(&domain).expect("source should have the bundle of its own trust domain");
     assert!(!bundle.authorities().is_empty());
     source.shutdown().await;
 }
 
-/// Connects rust-spiffe; the entry may still be on its way to the agent.
+/// Connects a rust-spiffe `X509Source`, retrying until the entry has reached the agent.
 pub async fn source(endpoint: &str) -> X509Source {
-    eventually("rust-spiffe has an identity", || async {
+    eventually("rust-spiffe to get an SVID", || async {
         let builder = X509Source::builder().endpoint(endpoint);
         tokio::time::timeout(Duration::from_secs(2), builder.build()).await.ok()?.ok()
     })
     .await
 }
 
-/// The leaf certificate, DER.
+/// Returns the leaf certificate as DER.
 #[must_use]
 pub fn leaf(svid: &X509Svid) -> &[u8] {
-    svid.cert_chain().first().expect("a chain has a leaf").as_bytes()
+    svid.cert_chain().first().expect("chain should not be empty").as_bytes()
 }
 
-/// py-spiffe: `WorkloadApiClient.stream_x509_contexts` in a Python of its own.
+/// Checks that py-spiffe's `WorkloadApiClient.stream_x509_contexts`, run in a subprocess, fetches the SVID and follows
+/// its rotation.
 pub async fn py_spiffe(endpoint: &str, id: &str, rotate: impl AsyncFnOnce()) {
     let Some(python) = crate::python::interpreter("py-spiffe") else { return };
     let mut child = Command::new(python)
@@ -61,7 +64,7 @@ pub async fn py_spiffe(endpoint: &str, id: &str, rotate: impl AsyncFnOnce()) {
         .stdout(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .expect("python starts");
+        .expect("failed to start python");
     let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
     let first = line(&mut lines).await;
     assert!(first.contains(&format!("\"spiffe_id\": \"{id}\"")), "{first}");
@@ -76,18 +79,23 @@ pub async fn py_spiffe(endpoint: &str, id: &str, rotate: impl AsyncFnOnce()) {
     assert!(child.wait().await.expect("ends").success());
 }
 
-/// rust-spiffe: a token, checked by the bundle alone and over the Workload API.
+/// Checks that rust-spiffe fetches a JWT-SVID and validates it against the JWT bundle.
 pub async fn rust_spiffe_token(endpoint: &str, id: &str) {
     let client = WorkloadApiClient::connect_to(endpoint).await.expect("connects");
-    let svid = eventually("rust-spiffe has a token", || async { client.fetch_jwt_svid(["db"], None).await.ok() }).await;
+    let svid =
+        eventually("rust-spiffe to get a JWT-SVID", || async { client.fetch_jwt_svid(["db"], None).await.ok() }).await;
     assert_eq!(svid.spiffe_id().to_string(), id);
     let bundles = client.fetch_jwt_bundles().await.expect("bundles");
-    let read = JwtSvid::parse_and_validate(svid.token(), &bundles, &["db"]).expect("verifies by the bundle");
-    assert_eq!(read.spiffe_id(), svid.spiffe_id());
-    assert!(JwtSvid::parse_and_validate(svid.token(), &bundles, &["web"]).is_err(), "for another audience");
+    let validated = JwtSvid::parse_and_validate(svid.token(), &bundles, &["db"])
+        .expect("JWT-SVID should validate against the bundle");
+    assert_eq!(validated.spiffe_id(), svid.spiffe_id());
+    assert!(
+        JwtSvid::parse_and_validate(svid.token(), &bundles, &["web"]).is_err(),
+        "wrong audience should be rejected"
+    );
 }
 
-/// py-spiffe: the same.
+/// Checks that py-spiffe fetches and validates a JWT-SVID.
 pub async fn py_spiffe_token(endpoint: &str, id: &str) {
     let Some(python) = crate::python::interpreter("py-spiffe") else { return };
     let output = Command::new(python)
@@ -95,19 +103,23 @@ pub async fn py_spiffe_token(endpoint: &str, id: &str) {
         .env("SPIFFE_ENDPOINT_SOCKET", endpoint)
         .output()
         .await
-        .expect("python starts");
-    let (said, wrong) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{wrong}");
-    assert_eq!(said.trim(), id);
+        .expect("failed to start python");
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{stderr}");
+    assert_eq!(stdout.trim(), id);
 }
 
 async fn line(lines: &mut Lines<BufReader<ChildStdout>>) -> String {
-    let next = tokio::time::timeout(ROTATION, lines.next_line()).await.expect("python has news");
-    let line = next.expect("reads").expect("python goes on");
+    let next =
+        tokio::time::timeout(ROTATION_TIMEOUT, lines.next_line()).await.expect("timed out waiting for python output");
+    let line = next.expect("reads").expect("python exited early");
     assert!(line.contains("\"key_matches\": true"), "{line}");
     line
 }
 
 fn serial(line: &str) -> &str {
-    line.split("\"serial\": \"").nth(1).and_then(|rest| rest.split('"').next()).expect("a serial")
+    line.split("\"serial\": \"")
+        .nth(1)
+        .and_then(|rest| rest.split('"').next())
+        .expect("line should contain a serial number")
 }

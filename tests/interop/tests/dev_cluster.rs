@@ -1,64 +1,64 @@
-//! Third-party clients against `chancery dev`: three server processes and an agent, as a user has them.
-#![allow(clippy::expect_used, clippy::print_stderr, reason = "a test fails by panicking and says what it did")]
+//! Tests third-party clients against `chancery dev`, which runs three server processes and an agent.
+#![allow(clippy::expect_used, clippy::print_stderr, reason = "tests fail by panicking and print their progress")]
 
 use std::process::Command;
 
-use interop::dev::Dev;
+use interop::dev::DevCluster;
 use interop::{
-    aliases, brought, examples, exec, federation, life, openssl, python, quarantine, verifiers, workload, workspace,
+    aliases, byok, examples, exec, federation, key_lifecycle, openssl, python, quarantine, verifiers, workload,
+    workspace_root,
 };
 
-/// One cluster for all: starting one takes longer than asking it.
+/// All checks share one cluster, because starting it takes longer than running them.
 #[tokio::test]
-async fn third_party_clients_work_with_a_real_cluster() {
-    let Some(dev) = Dev::start("third-party clients against `chancery dev`").await else { return };
+async fn third_party_clients_work_with_real_cluster() {
+    let Some(dev) = DevCluster::start("third-party clients against `chancery dev`").await else { return };
     let id = dev.register_own_uid("/ns/default/interop");
     workload::rust_spiffe(&dev.endpoint(), &id, async || ()).await;
     workload::py_spiffe(&dev.endpoint(), &id, async || ()).await;
-    let files = tempfile::tempdir().expect("a folder");
+    let files = tempfile::tempdir().expect("failed to create temp dir");
     dev.fetch_files(files.path());
-    verifiers::relying_party(&dev, files.path(), &id);
-    verifiers::lint(&dev, files.path());
-    exec::keeps_trying(&dev);
-    quarantine::takes_an_identity_away(&dev).await;
-    aliases::typed(&dev, files.path());
-    life::of_a_key(&dev);
-    examples::all(&dev, files.path(), &id).await;
-    if openssl::is_there() {
+    verifiers::check_jwt_relying_party(&dev, files.path(), &id);
+    verifiers::lint_certificates(&dev, files.path());
+    exec::check_renewal_retries(&dev);
+    quarantine::check_quarantine_and_revocation(&dev).await;
+    aliases::check_alias_commands(&dev, files.path());
+    key_lifecycle::check_key_lifecycle(&dev);
+    examples::run_all(&dev, files.path(), &id).await;
+    if openssl::is_installed() {
         openssl::verify(files.path());
         openssl::mutual_tls(files.path());
-        openssl::keys(&dev, files.path());
-        brought::rfc_5649();
-        brought::keys(&dev, files.path());
+        openssl::check_key_operations(&dev, files.path());
+        byok::check_rfc_5649_vectors();
+        byok::check_import_and_export(&dev, files.path());
         grpcio_encrypts_and_decrypts(&dev, files.path());
-        federation::lasts_until_it_is_deleted(&dev).await;
+        federation::check_trust_until_deleted(&dev).await;
     }
 }
 
-/// grpcio needs the node's certificate to chain to the API root and to name the address: our own clients look at
-/// neither.
-fn grpcio_encrypts_and_decrypts(dev: &Dev, files: &std::path::Path) {
+/// Unlike our own clients, grpcio requires the node's certificate to chain to the API root and to match the address.
+fn grpcio_encrypts_and_decrypts(dev: &DevCluster, files: &std::path::Path) {
     let Some(python) = python::interpreter("grpcio") else { return };
-    // Whoever holds the enrolled key is the operator; the certificate around it is the caller's own affair.
+    // Operators are identified by their enrolled key, so any self-signed certificate for that key works.
     let certificate = Command::new("openssl")
         .args(["req", "-x509", "-new", "-subj", "/CN=root", "-days", "1", "-out", "operator.pem", "-key"])
         .arg(dev.admin_key())
         .current_dir(files)
         .output()
-        .expect("openssl runs");
+        .expect("failed to run openssl");
     assert!(certificate.status.success(), "{}", String::from_utf8_lossy(&certificate.stderr));
     dev.admin(&["key", "create", "interop"]);
     std::fs::write(files.join("api-root.pem"), dev.admin(&["ca", "root"])).expect("writes");
     let output = Command::new(python)
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/encrypt_file.py"))
-        .arg(workspace().join("proto"))
+        .arg(workspace_root().join("proto"))
         .args([dev.address(), "api-root.pem", "operator.pem"])
         .arg(dev.admin_key())
         .arg("namespaces/default/keys/interop")
-        .arg(workspace().join("README.md"))
+        .arg(workspace_root().join("README.md"))
         .current_dir(files)
         .output()
-        .expect("python runs");
+        .expect("failed to run python");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     eprintln!("grpcio: {}", String::from_utf8_lossy(&output.stdout));
 }

@@ -1,58 +1,58 @@
-//! Third-party clients against our agent, over a real unix socket and a real authority in this process.
-#![allow(clippy::expect_used, reason = "a test fails by panicking")]
+//! Tests third-party clients against our agent, over a real Unix socket and with an in-process CA.
+#![allow(clippy::expect_used, reason = "tests fail by panicking")]
 
 use interop::in_process::{Cluster, RunningAgent, own_uid};
 use interop::{openssl, workload};
 
-/// The identity that every process of this user gets, and what makes its certificate a new one.
-const NAME: &str = "api";
+/// Name of the entry that matches every process of the current user.
+const ENTRY_NAME: &str = "api";
 
-fn registered() -> Cluster {
+fn cluster_with_entry() -> Cluster {
     let cluster = Cluster::new();
-    cluster.register(NAME, &[own_uid()], 1, "");
+    cluster.register(ENTRY_NAME, &[own_uid()], 1, "");
     cluster
 }
 
 fn rotate(cluster: &Cluster) {
     cluster.new_authority();
-    cluster.register_with(NAME, &[own_uid()], 1, "", &["api.test.example"]);
+    cluster.register_with(ENTRY_NAME, &[own_uid()], 1, "", &["api.test.example"]);
 }
 
 #[tokio::test]
-async fn rust_spiffe_fetches_and_sees_a_pushed_rotation() {
-    let cluster = registered();
+async fn rust_spiffe_receives_svid_and_rotation() {
+    let cluster = cluster_with_entry();
     let agent = RunningAgent::start(cluster.clone()).await;
-    let id = cluster.id(NAME).to_string();
+    let id = cluster.id(ENTRY_NAME).to_string();
     workload::rust_spiffe(&agent.endpoint(), &id, async || rotate(&cluster)).await;
 }
 
 #[tokio::test]
-async fn py_spiffe_fetches_and_sees_a_pushed_rotation() {
-    let cluster = registered();
+async fn py_spiffe_receives_svid_and_rotation() {
+    let cluster = cluster_with_entry();
     let agent = RunningAgent::start(cluster.clone()).await;
-    let id = cluster.id(NAME).to_string();
+    let id = cluster.id(ENTRY_NAME).to_string();
     workload::py_spiffe(&agent.endpoint(), &id, async || rotate(&cluster)).await;
 }
 
 #[tokio::test]
-async fn third_party_clients_take_our_tokens() {
-    let cluster = registered();
+async fn third_party_clients_accept_jwt_svids() {
+    let cluster = cluster_with_entry();
     let agent = RunningAgent::start(cluster.clone()).await;
-    let id = cluster.id(NAME).to_string();
+    let id = cluster.id(ENTRY_NAME).to_string();
     workload::rust_spiffe_token(&agent.endpoint(), &id).await;
     workload::py_spiffe_token(&agent.endpoint(), &id).await;
 }
 
 #[tokio::test]
-async fn openssl_verifies_the_chain_and_does_mutual_tls() {
-    if !openssl::is_there() {
+async fn openssl_verifies_chain_and_completes_mutual_tls() {
+    if !openssl::is_installed() {
         return;
     }
-    let agent = RunningAgent::start(registered()).await;
+    let agent = RunningAgent::start(cluster_with_entry()).await;
     let source = workload::source(&agent.endpoint()).await;
-    let folder = tempfile::tempdir().expect("a folder");
-    openssl::write_files(&source, folder.path());
-    let path = folder.path().to_owned();
+    let dir = tempfile::tempdir().expect("failed to create temp dir");
+    openssl::write_files(&source, dir.path());
+    let path = dir.path().to_owned();
     tokio::task::spawn_blocking(move || {
         openssl::verify(&path);
         openssl::mutual_tls(&path);

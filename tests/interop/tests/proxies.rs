@@ -1,18 +1,19 @@
-//! Proxies that speak mutual TLS with identities of ours: Envoy over SDS, nginx and HAProxy with files, each as `deploy/` configures it.
-#![allow(clippy::expect_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
+//! Tests mutual TLS through proxies configured as in `deploy/`: Envoy with SDS, and nginx and HAProxy with files.
+#![allow(clippy::expect_used, clippy::indexing_slicing, reason = "tests fail by panicking")]
 
 use std::path::Path;
 use std::process::Command;
 
-use agent::{Delivery, Offer};
+use agent::{FileDelivery, ServeConfig};
 use interop::debian;
 use interop::in_process::{Cluster, RunningAgent, eventually, own_uid};
-use interop::proxies::{Connection, Proxy, application, free_port, says_hello, shipped, svid};
+use interop::proxies::{Connection, Proxy, free_port, render_config, request_succeeds, start_backend, svid};
 use interop::python;
 use tokio::net::TcpStream;
 
-/// One user runs everything here, so each process is both; the oldest entry is the default identity.
-fn registered() -> Cluster {
+/// Creates a cluster with the entries `peer` and `caller`. Every process here runs as the same user and matches both;
+/// the older entry is the default identity.
+fn cluster_with_entries() -> Cluster {
     let cluster = Cluster::new();
     cluster.register("peer", &[own_uid()], 1, "");
     cluster.register("caller", &[own_uid()], 2, "");
@@ -25,81 +26,83 @@ fn rotate(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn envoy_enforces_mutual_tls_and_drops_no_connection_when_its_certificate_is_renewed() {
+async fn envoy_enforces_mtls_and_keeps_connections_on_renewal() {
     let Some(python) = python::interpreter("Envoy") else { return };
-    let (folder, cluster) = (tempfile::tempdir().expect("a folder"), registered());
+    let (dir, cluster) = (tempfile::tempdir().expect("failed to create temp dir"), cluster_with_entries());
     let agent = RunningAgent::start(cluster.clone()).await;
-    let (inbound, outbound, behind) = (free_port().await, free_port().await, application().await);
-    let at = |port: u16| format!("port_value: {port}");
-    let replaced = [
+    let (inbound, outbound, backend_port) = (free_port().await, free_port().await, start_backend().await);
+    let port_value = |port: u16| format!("port_value: {port}");
+    let replacements = [
         ("0.0.0.0", "127.0.0.1".to_owned()),
         ("peer.example.org", "127.0.0.1".to_owned()),
-        ("port_value: 8443", at(inbound)),
-        ("port_value: 9000", at(outbound)),
-        ("port_value: 8080", at(behind)),
+        ("port_value: 8443", port_value(inbound)),
+        ("port_value: 9000", port_value(outbound)),
+        ("port_value: 8080", port_value(backend_port)),
         ("/run/chancery/agent.sock", agent.socket().display().to_string()),
         ("spiffe://example.org/ns/default/caller", cluster.id("caller").to_string()),
         ("spiffe://example.org/ns/default/peer", cluster.id("peer").to_string()),
     ];
-    let replaced: Vec<_> = replaced.iter().map(|(old, new)| (*old, new.as_str())).collect();
-    let config = shipped("envoy/envoy.yaml", folder.path(), &replaced);
+    let replacements: Vec<_> = replacements.iter().map(|(old, new)| (*old, new.as_str())).collect();
+    let config = render_config("envoy/envoy.yaml", dir.path(), &replacements);
     let mut envoy = Command::new(python.with_file_name("envoy"));
     envoy.args(["--disable-hot-restart", "--concurrency", "1", "--log-level", "warning", "-c"]).arg(config);
-    let _envoy = Proxy::start(&mut envoy, folder.path());
+    let _envoy = Proxy::start(&mut envoy, dir.path());
 
     let (caller, peer) = (cluster.id("caller"), cluster.id("peer"));
     let socket = agent.socket();
     let connect = async || Connection::open(&svid(&socket, &caller).await, &peer, inbound).await;
-    let mut first = eventually("Envoy answers the caller", connect).await;
-    let stranger = Connection::open(&svid(&socket, &peer).await, &peer, inbound).await;
-    assert!(stranger.is_none(), "only the caller that its configuration names");
-    eventually("Envoy calls its peer", || async {
+    let mut first = eventually("Envoy to accept the caller", connect).await;
+    let unauthorized = Connection::open(&svid(&socket, &peer).await, &peer, inbound).await;
+    assert!(unauthorized.is_none(), "Envoy should accept only the configured caller");
+    eventually("Envoy to reach its peer", || async {
         let mut plain = TcpStream::connect(("127.0.0.1", outbound)).await.ok()?;
-        says_hello(&mut plain).await.then_some(())
+        request_succeeds(&mut plain).await.then_some(())
     })
     .await;
 
     rotate(&cluster);
-    eventually("Envoy presents the next certificate", || async {
+    eventually("Envoy to present the renewed certificate", || async {
         let next = connect().await?;
         (next.certificate() != first.certificate()).then_some(())
     })
     .await;
-    assert!(first.says_hello().await, "the connection of before goes on");
+    assert!(first.request_succeeds().await, "existing connection should stay open");
     agent.stop().await;
 }
 
-/// Files for this user, and whom to tell.
-fn delivery(folder: &Path, signal: &str) -> Delivery {
-    Delivery {
-        folder: folder.join("files"),
+/// Returns a file delivery for the current user that sends `signal` to the proxy after each update.
+fn delivery(dir: &Path, signal: &str) -> FileDelivery {
+    FileDelivery {
+        directory: dir.join("files"),
         user: format!("{}:{}", rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw()),
         spiffe_id: None,
         hint: None,
         pkcs12_password_file: None,
         signal: Some(signal.to_owned()),
-        pid_file: Some(folder.join("pid")),
+        pid_file: Some(dir.join("pid")),
         command: Vec::new(),
     }
 }
 
-/// A proxy that reads files: it serves, lets nobody in without a certificate, and takes up the next certificate by itself.
-async fn reads_files(signal: &str, start: impl AsyncFnOnce(&Path, u16, u16) -> Proxy) {
-    let (folder, cluster) = (tempfile::tempdir().expect("a folder"), registered());
-    let files = delivery(folder.path(), signal);
-    let agent = RunningAgent::start_with(cluster.clone(), |offer| Offer { deliveries: vec![files], ..offer }).await;
-    let written = || std::future::ready(folder.path().join("files/bundles.json").exists().then_some(()));
-    eventually("the files", written).await;
-    let (port, behind) = (free_port().await, application().await);
-    let _proxy = start(folder.path(), port, behind).await;
+/// Checks that a file-based proxy serves requests, rejects a client without a certificate, and reloads a renewed
+/// certificate automatically.
+async fn check_file_based_proxy(signal: &str, start: impl AsyncFnOnce(&Path, u16, u16) -> Proxy) {
+    let (dir, cluster) = (tempfile::tempdir().expect("failed to create temp dir"), cluster_with_entries());
+    let files = delivery(dir.path(), signal);
+    let agent =
+        RunningAgent::start_with(cluster.clone(), |config| ServeConfig { deliveries: vec![files], ..config }).await;
+    let written = || std::future::ready(dir.path().join("files/bundles.json").exists().then_some(()));
+    eventually("the SVID files to be written", written).await;
+    let (port, backend_port) = (free_port().await, start_backend().await);
+    let _proxy = start(dir.path(), port, backend_port).await;
 
     let (socket, caller, peer) = (agent.socket(), cluster.id("caller"), cluster.id("peer"));
     let connect = async || Connection::open(&svid(&socket, &caller).await, &peer, port).await;
-    let first = eventually("it answers", connect).await;
+    let first = eventually("the proxy to serve a request", connect).await;
     let mut plain = TcpStream::connect(("127.0.0.1", port)).await.expect("connects");
-    assert!(!says_hello(&mut plain).await, "nobody without a certificate");
+    assert!(!request_succeeds(&mut plain).await, "client without a certificate should be rejected");
     rotate(&cluster);
-    eventually("it presents the next certificate", || async {
+    eventually("the proxy to present the renewed certificate", || async {
         let next = connect().await?;
         (next.certificate() != first.certificate()).then_some(())
     })
@@ -108,36 +111,37 @@ async fn reads_files(signal: &str, start: impl AsyncFnOnce(&Path, u16, u16) -> P
 }
 
 #[tokio::test]
-async fn nginx_takes_up_renewed_files_when_it_is_told() {
+async fn nginx_reloads_renewed_files_on_signal() {
     let Some(mut nginx) = debian::program("nginx") else { return };
-    reads_files("HUP", async |folder, port, behind| {
-        let files = folder.join("files").display().to_string();
-        let (listen, pass) = (format!("listen 127.0.0.1:{port} ssl"), format!("127.0.0.1:{behind}"));
-        let replaced =
+    check_file_based_proxy("HUP", async |dir, port, backend_port| {
+        let files = dir.join("files").display().to_string();
+        let (listen, pass) = (format!("listen 127.0.0.1:{port} ssl"), format!("127.0.0.1:{backend_port}"));
+        let replacements =
             [("listen 8443 ssl", &*listen), ("127.0.0.1:8080", &*pass), ("/run/chancery/nginx", &*files)];
-        let server = shipped("nginx/mtls.conf", folder, &replaced);
-        let whole = format!(
+        let server = render_config("nginx/mtls.conf", dir, &replacements);
+        let main_config = format!(
             "daemon off; pid {0}/pid; error_log stderr; events {{}} http {{ access_log off; client_body_temp_path {0}/body; \
              proxy_temp_path {0}/proxy; fastcgi_temp_path {0}/fastcgi; uwsgi_temp_path {0}/uwsgi; scgi_temp_path {0}/scgi; include {1}; }}",
-            folder.display(),
+            dir.display(),
             server.display()
         );
-        let config = folder.join("nginx.conf");
-        std::fs::write(&config, whole).expect("writes");
-        Proxy::start(nginx.arg("-e").arg("stderr").arg("-c").arg(config), folder)
+        let config = dir.join("nginx.conf");
+        std::fs::write(&config, main_config).expect("writes");
+        Proxy::start(nginx.arg("-e").arg("stderr").arg("-c").arg(config), dir)
     })
     .await;
 }
 
 #[tokio::test]
-async fn haproxy_takes_up_renewed_files_when_it_is_told() {
+async fn haproxy_reloads_renewed_files_on_signal() {
     let Some(mut haproxy) = debian::program("haproxy") else { return };
-    reads_files("USR2", async |folder, port, behind| {
-        let files = folder.join("files").display().to_string();
-        let (bind, server) = (format!("bind 127.0.0.1:{port} ssl"), format!("127.0.0.1:{behind}"));
-        let replaced = [("bind :8443 ssl", &*bind), ("127.0.0.1:8080", &*server), ("/run/chancery/haproxy", &*files)];
-        let config = shipped("haproxy/haproxy.cfg", folder, &replaced);
-        Proxy::start(haproxy.arg("-W").arg("-p").arg(folder.join("pid")).arg("-f").arg(config), folder)
+    check_file_based_proxy("USR2", async |dir, port, backend_port| {
+        let files = dir.join("files").display().to_string();
+        let (bind, server) = (format!("bind 127.0.0.1:{port} ssl"), format!("127.0.0.1:{backend_port}"));
+        let replacements =
+            [("bind :8443 ssl", &*bind), ("127.0.0.1:8080", &*server), ("/run/chancery/haproxy", &*files)];
+        let config = render_config("haproxy/haproxy.cfg", dir, &replacements);
+        Proxy::start(haproxy.arg("-W").arg("-p").arg(dir.join("pid")).arg("-f").arg(config), dir)
     })
     .await;
 }

@@ -1,49 +1,50 @@
-//! Bugs that are planted to see that they are found. Each is a wrong adapter of the simulation; no production code has a
-//! switch for it.
+//! Bugs that can be injected to verify that the simulation detects them. Each one lives in a simulation adapter;
+//! production code has no switch for any of them.
 
 use std::str::FromStr;
 
 use raft::simulation::Bug;
 
-/// A planted bug.
+/// A deliberately injected bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Plant {
-    /// The leader answers its client as soon as the entry is in its own log.
+pub(crate) enum InjectedBug {
+    /// The leader responds to the client as soon as the entry is in its own log.
     CommitWithoutQuorum,
-    /// The log reports entries as synced when they are only written.
+    /// The log reports entries as synced when they have only been written.
     AcknowledgeOnAppend,
-    /// A vote is answered without a sync.
+    /// A vote is acknowledged without a sync.
     VoteNotSynced,
     /// The log is purged up to the newest snapshot instead of the older of two.
     PurgeTooEarly,
-    /// Retries are not recognised.
+    /// Retried requests are not deduplicated.
     DedupeOff,
-    /// Reads are answered from whatever a node has applied.
+    /// Reads are served from a node's applied state, without a read index.
     StaleReads,
-    /// A revocation is answered as soon as it is committed, while other nodes may serve the state before it.
+    /// A revocation is acknowledged as soon as it is committed, while other nodes may still serve the old state.
     FenceTooEarly,
-    /// The leader ignores what a node has applied until that node has had a lease, so one that joins after a fence gets none.
+    /// The leader ignores a node's applied index until that node has had a lease, so a node that joins after a fence
+    /// never gets one.
     NewNodeIgnored,
     /// One replica applies some entries differently.
     Diverge,
 }
 
-/// All of them by the name that the command line takes.
-pub(crate) const ALL: [(&str, Plant); 9] = [
-    ("commit-without-quorum", Plant::CommitWithoutQuorum),
-    ("acknowledge-on-append", Plant::AcknowledgeOnAppend),
-    ("vote-not-synced", Plant::VoteNotSynced),
-    ("purge-too-early", Plant::PurgeTooEarly),
-    ("dedupe-off", Plant::DedupeOff),
-    ("stale-reads", Plant::StaleReads),
-    ("fence-too-early", Plant::FenceTooEarly),
-    ("new-node-ignored", Plant::NewNodeIgnored),
-    ("diverge", Plant::Diverge),
+/// All bugs with their command-line names.
+pub(crate) const ALL: [(&str, InjectedBug); 9] = [
+    ("commit-without-quorum", InjectedBug::CommitWithoutQuorum),
+    ("acknowledge-on-append", InjectedBug::AcknowledgeOnAppend),
+    ("vote-not-synced", InjectedBug::VoteNotSynced),
+    ("purge-too-early", InjectedBug::PurgeTooEarly),
+    ("dedupe-off", InjectedBug::DedupeOff),
+    ("stale-reads", InjectedBug::StaleReads),
+    ("fence-too-early", InjectedBug::FenceTooEarly),
+    ("new-node-ignored", InjectedBug::NewNodeIgnored),
+    ("diverge", InjectedBug::Diverge),
 ];
 
-impl Plant {
-    /// Its part that lies in the simulated disks.
-    pub(crate) const fn in_disk(self) -> Option<Bug> {
+impl InjectedBug {
+    /// Returns the corresponding bug of the simulated disk, if the bug is implemented there.
+    pub(crate) const fn disk_bug(self) -> Option<Bug> {
         match self {
             Self::AcknowledgeOnAppend => Some(Bug::AcknowledgeOnAppend),
             Self::VoteNotSynced => Some(Bug::VoteNotSynced),
@@ -52,11 +53,11 @@ impl Plant {
     }
 }
 
-impl FromStr for Plant {
+impl FromStr for InjectedBug {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let found = ALL.iter().find(|(known, _)| *known == name).map(|(_, plant)| *plant);
-        found.ok_or_else(|| format!("there is no bug `{name}`, choose one of {:?}", ALL.map(|(name, _)| name)))
+        let matching = ALL.iter().find(|(known, _)| *known == name).map(|(_, bug)| *bug);
+        matching.ok_or_else(|| format!("unknown bug `{name}`, choose one of {:?}", ALL.map(|(name, _)| name)))
     }
 }

@@ -1,5 +1,7 @@
-//! What clients do: rotate keys, read them, enrol and revoke operators; retry with the same request id, sometimes by two
-//! nodes at once, sometimes never. One of them administers: it forms the cluster and changes its members.
+//! Simulated clients that rotate and read keys, and enroll and revoke operators.
+//!
+//! Clients retry with the same request ID, sometimes send a request to two nodes at once, and sometimes give up. One
+//! client is the admin, which bootstraps the cluster and changes its membership.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,117 +12,121 @@ use state::{Command, Reply};
 use types::{KeyName, NodeId, OperatorName, Principal, RequestId, TokenId};
 
 use crate::clocks::Clock;
-use crate::desk::{info, name, root};
-use crate::facts::Facts;
+use crate::handler::{info, parse_name, root_operator};
 use crate::history::History;
-use crate::node::Site;
-use crate::wire::{self, Answer, Ask, Change, MemberChange};
+use crate::node::SimNode;
+use crate::recorder::Recorder;
+use crate::wire::{self, Change, MemberChange, SimRequest, SimResponse};
 
-/// How long a client waits for one answer.
-const PATIENCE: Duration = Duration::from_millis(2_500);
-/// Keys that everybody works on, so that they meet.
+/// Timeout for a single request.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// The keys that all clients share, so that they contend.
 pub(crate) const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// What a client knows.
+/// A simulated client.
 #[derive(Clone)]
 pub(crate) struct Client {
     pub(crate) number: u64,
-    pub(crate) facts: Facts,
+    pub(crate) recorder: Recorder,
     pub(crate) history: History,
     pub(crate) clock: Clock,
-    /// Nodes that it may ask.
+    /// Nodes that the client may contact.
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) leader: Option<NodeId>,
-    pub(crate) served: u64,
+    pub(crate) next_operator: u64,
 }
 
 impl Client {
-    /// Works until it is told to stop.
-    pub(crate) async fn work(mut self) -> turmoil::Result {
+    /// Performs random operations until `stop` is set.
+    pub(crate) async fn run(mut self) -> turmoil::Result {
         while !self.stop.load(Ordering::Relaxed) {
             tokio::time::sleep(chance::within(Duration::from_millis(60))).await;
             let key = key(chance::below(KEYS.len() as u64));
             match chance::below(100) {
                 0..=49 => drop(self.rotate(&key).await),
                 50..=74 => drop(self.read(&key).await),
-                75..=91 => self.ask_standing().await,
-                92..=96 => self.enrol().await,
+                75..=91 => self.query_revocation_status().await,
+                92..=96 => self.enroll().await,
                 _ => self.revoke().await,
             }
         }
         Ok(())
     }
 
-    /// One rotation and one read of every key, each within `by`: the cluster is alive.
+    /// Checks liveness by rotating and reading every key once.
     pub(crate) async fn probe(&mut self) -> Result<(), String> {
         for number in 0..KEYS.len() as u64 {
             let key = key(number);
-            self.rotate(&key).await.ok_or_else(|| format!("no rotation of {key} is acknowledged"))?;
-            self.read(&key).await.ok_or_else(|| format!("no read of {key} is answered"))?;
+            self.rotate(&key).await.ok_or_else(|| format!("rotation of {key} was not acknowledged"))?;
+            self.read(&key).await.ok_or_else(|| format!("read of {key} got no response"))?;
         }
         Ok(())
     }
 
-    /// Waits until `node` answers a request that needs its lease.
+    /// Waits until `node` serves a request that requires a lease.
     pub(crate) async fn await_lease(&self, node: NodeId) {
-        let question = Ask::Serve { operator: root() };
-        while !matches!(wire::ask(node, &question, PATIENCE).await, Ok(Answer::Served { .. })) {
+        let message = SimRequest::LeaseRead { operator: root_operator() };
+        while !matches!(wire::call(node, &message, REQUEST_TIMEOUT).await, Ok(SimResponse::LeaseRead { .. })) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
     /// Enrolls an operator and revokes it, which leaves a fence in the leader's lease table.
     pub(crate) async fn revoke_new_operator(&mut self) {
-        let before = self.served;
-        while self.served == before {
-            self.enrol().await;
+        let before = self.next_operator;
+        while self.next_operator == before {
+            self.enroll().await;
         }
-        while self.served == before + 1 {
+        while self.next_operator == before + 1 {
             self.revoke().await;
         }
     }
 
     async fn rotate(&mut self, key: &KeyName) -> Option<u32> {
         let request = self.request_id();
-        let number = self.history.rotates(key, request, now());
-        let question = Ask::Change { request, change: Change::Rotate { key: key.clone() } };
+        let number = self.history.start_rotation(key, request, now());
+        let message = SimRequest::Change { request, change: Change::Rotate { key: key.clone() } };
         if chance::per_mille(60) {
-            // The same request by another way at the same time, as an impatient proxy would send it.
-            let (other, question, history) = (self.any_node(), question.clone(), self.history.clone());
+            // Send the same request to a random node concurrently, as a hedging proxy would.
+            let (other, message, history) = (self.any_node(), message.clone(), self.history.clone());
             tokio::spawn(async move {
-                if let Ok(Answer::Applied(Ok(Reply::Version(version)))) = wire::ask(other, &question, PATIENCE).await {
-                    history.rotated(number, now(), version);
+                if let Ok(SimResponse::Applied(Ok(Reply::Version(version)))) =
+                    wire::call(other, &message, REQUEST_TIMEOUT).await
+                {
+                    history.ack_rotation(number, now(), version);
                 }
             });
         }
-        let version = match self.insist(&question).await {
-            Some(Answer::Applied(Ok(Reply::Version(version)))) => version,
+        let version = match self.send_with_retries(&message).await {
+            Some(SimResponse::Applied(Ok(Reply::Version(version)))) => version,
             _ => return None,
         };
-        self.history.rotated(number, now(), version);
-        self.facts.count("rotations");
+        self.history.ack_rotation(number, now(), version);
+        self.recorder.count("rotations");
         if chance::per_mille(50) {
-            // Told, and asked again all the same: the answer was lost on its way.
-            if let Some(Answer::Applied(Ok(Reply::Version(again)))) = self.insist(&question).await {
-                self.history.rotated(number, now(), again);
-                self.facts.count("retries of what was told");
+            // Retry although the request succeeded, as if the response had been lost.
+            if let Some(SimResponse::Applied(Ok(Reply::Version(retried_version)))) =
+                self.send_with_retries(&message).await
+            {
+                self.history.ack_rotation(number, now(), retried_version);
+                self.recorder.count("retries after success");
             }
         }
         Some(version)
     }
 
     async fn read(&mut self, key: &KeyName) -> Option<u32> {
-        let operator = operator(self.number, chance::below(self.served + 1));
-        let question = Ask::Read { key: key.clone(), operator: operator.clone() };
+        let operator = operator(self.number, chance::below(self.next_operator + 1));
+        let message = SimRequest::Read { key: key.clone(), operator: operator.clone() };
         for _ in 0..6 {
-            let asked = now();
-            // Any node answers reads.
+            let sent_at = now();
+            // Any node can serve reads.
             let node = self.any_node();
-            if let Ok(Answer::Seen(seen)) = wire::ask(node, &question, PATIENCE).await {
-                let version = seen.version;
-                self.history.read(key, &operator, asked, now(), seen);
-                self.facts.count("reads");
+            if let Ok(SimResponse::Read(result)) = wire::call(node, &message, REQUEST_TIMEOUT).await {
+                let version = result.version;
+                self.history.record_read(key, &operator, sent_at, now(), result);
+                self.recorder.count("reads");
                 return Some(version);
             }
             tokio::time::sleep(chance::within(Duration::from_millis(200))).await;
@@ -128,52 +134,56 @@ impl Client {
         None
     }
 
-    /// Asks every node whether the operator that was revoked last stands.
-    async fn ask_standing(&mut self) {
-        let Some(last) = self.served.checked_sub(1) else { return };
+    /// Asks every node whether this client's most recent operator is revoked.
+    async fn query_revocation_status(&mut self) {
+        let Some(last) = self.next_operator.checked_sub(1) else { return };
         let operator = operator(self.number, last);
         for node in self.nodes.clone() {
-            let asked = now();
-            let question = Ask::Serve { operator: operator.clone() };
-            if let Ok(Answer::Served { revoked }) = wire::ask(node, &question, Duration::from_millis(500)).await {
-                self.history.served(&operator, node, asked, revoked);
-                self.facts.count("answers under a lease");
+            let sent_at = now();
+            let message = SimRequest::LeaseRead { operator: operator.clone() };
+            if let Ok(SimResponse::LeaseRead { revoked }) = wire::call(node, &message, Duration::from_millis(500)).await
+            {
+                self.history.record_lease_read(&operator, node, sent_at, revoked);
+                self.recorder.count("responses under a lease");
             }
         }
     }
 
-    async fn enrol(&mut self) {
-        let change = Change::Enrol { operator: operator(self.number, self.served) };
+    async fn enroll(&mut self) {
+        let change = Change::Enroll { operator: operator(self.number, self.next_operator) };
         let request = self.request_id();
-        if let Some(Answer::Applied(Ok(_))) = self.insist(&Ask::Change { request, change }).await {
-            self.served += 1;
+        if let Some(SimResponse::Applied(Ok(_))) = self.send_with_retries(&SimRequest::Change { request, change }).await
+        {
+            self.next_operator += 1;
         }
     }
 
     async fn revoke(&mut self) {
-        let Some(last) = self.served.checked_sub(1) else { return };
+        let Some(last) = self.next_operator.checked_sub(1) else { return };
         let operator = operator(self.number, last);
         let request = self.request_id();
         let change = Change::Revoke { operator: operator.clone() };
-        if let Some(Answer::Applied(Ok(_))) = self.insist(&Ask::Change { request, change }).await {
-            self.history.revoked(&operator, now());
-            self.facts.count("revocations");
-            self.ask_standing().await;
-            // The next one is somebody else: who is revoked may come back under another key only.
-            self.served += 1;
+        if let Some(SimResponse::Applied(Ok(_))) = self.send_with_retries(&SimRequest::Change { request, change }).await
+        {
+            self.history.record_revocation(&operator, now());
+            self.recorder.count("revocations");
+            self.query_revocation_status().await;
+            // Move on to a new operator, because a revoked one can only be enrolled again with a different key.
+            self.next_operator += 1;
         }
     }
 
-    /// Asks until somebody knows, by the leader if one is known; gives up now and then.
-    pub(crate) async fn insist(&mut self, question: &Ask) -> Option<Answer> {
+    /// Retries a request until it gets a definite response, preferring the known leader. Gives up at random, or after
+    /// 12 attempts.
+    pub(crate) async fn send_with_retries(&mut self, message: &SimRequest) -> Option<SimResponse> {
         for attempt in 0..12 {
             let node = self.leader.take().unwrap_or_else(|| self.any_node());
-            match wire::ask(node, question, PATIENCE).await {
-                Ok(Answer::NotLeader(leader)) => self.leader = leader.filter(|leader| *leader != node),
-                Ok(Answer::Unknown) | Err(_) => self.facts.count("unknown outcomes"),
-                Ok(answer) => {
+            match wire::call(node, message, REQUEST_TIMEOUT).await {
+                Ok(SimResponse::NotLeader(leader)) => self.leader = leader.filter(|leader| *leader != node),
+                Ok(SimResponse::Unknown) | Err(_) => self.recorder.count("unknown outcomes"),
+                Ok(response) => {
                     self.leader = Some(node);
-                    return Some(answer);
+                    return Some(response);
                 }
             }
             if attempt > 1 && chance::per_mille(60) {
@@ -185,8 +195,8 @@ impl Client {
     }
 
     fn any_node(&self) -> NodeId {
-        let place = usize::try_from(chance::below(self.nodes.len() as u64)).unwrap_or(0);
-        self.nodes.get(place).copied().unwrap_or(NodeId(1))
+        let index = usize::try_from(chance::below(self.nodes.len() as u64)).unwrap_or(0);
+        self.nodes.get(index).copied().unwrap_or(NodeId(1))
     }
 
     fn request_id(&self) -> RequestId {
@@ -199,74 +209,94 @@ impl Client {
         RequestId(id)
     }
 
-    // What the administrator does.
+    // Admin operations.
 
-    /// Forms a cluster of the first `voters` nodes.
-    pub(crate) async fn form(&mut self, sites: &[Site], voters: usize) -> Result<(), String> {
-        let formed =
-            self.until(|_| Some((NodeId(1), Ask::Form)), |answer| matches!(answer, Answer::Applied(Ok(_)))).await;
-        formed.ok_or("the cluster was not formed")?;
+    /// Bootstraps a cluster from the first `voters` nodes and creates the shared keys.
+    pub(crate) async fn bootstrap(&mut self, nodes: &[SimNode], voters: usize) -> Result<(), String> {
+        let response = self
+            .retry_until(
+                |_| Some((NodeId(1), SimRequest::Bootstrap)),
+                |reply| matches!(reply, SimResponse::Applied(Ok(_))),
+            )
+            .await;
+        response.ok_or("cluster bootstrap failed")?;
         self.leader = Some(NodeId(1));
-        for site in sites.iter().take(voters).skip(1) {
-            self.admit(site).await?;
-            if !self.promote(site.node).await {
-                return Err(format!("{} was not promoted", site.node));
+        for sim_node in nodes.iter().take(voters).skip(1) {
+            self.add_learner_node(sim_node).await?;
+            if !self.promote(sim_node.node).await {
+                return Err(format!("failed to promote {}", sim_node.node));
             }
         }
         for number in 0..KEYS.len() as u64 {
             let key = key(number);
             let request = self.request_id();
-            let number = self.history.rotates(&key, request, now());
-            let made = self.insist(&Ask::Change { request, change: Change::CreateKey { key } }).await;
-            if !matches!(made, Some(Answer::Applied(Ok(_)))) {
-                return Err(format!("a key was not made: {made:?}"));
+            let number = self.history.start_rotation(&key, request, now());
+            let created =
+                self.send_with_retries(&SimRequest::Change { request, change: Change::CreateKey { key } }).await;
+            if !matches!(created, Some(SimResponse::Applied(Ok(_)))) {
+                return Err(format!("failed to create key: {created:?}"));
             }
-            self.history.rotated(number, now(), 1);
+            self.history.ack_rotation(number, now(), 1);
         }
         Ok(())
     }
 
-    /// Invites a node, redeems its invitation and adds it as a learner.
-    pub(crate) async fn admit(&mut self, site: &Site) -> Result<(), String> {
+    /// Creates a join token for a node, redeems it, and adds the node as a learner.
+    pub(crate) async fn add_learner_node(&mut self, sim_node: &SimNode) -> Result<(), String> {
         let mut token = [0; 16];
         token[..8].copy_from_slice(&chance::bits().to_be_bytes());
         let token = TokenId(token);
         let request = self.request_id();
-        let invited = self.insist(&Ask::Change { request, change: Change::Invite { token } }).await;
-        if !matches!(invited, Some(Answer::Applied(Ok(_)))) {
-            return Err(format!("no invitation: {invited:?}"));
+        let token_response =
+            self.send_with_retries(&SimRequest::Change { request, change: Change::CreateJoinToken { token } }).await;
+        if !matches!(token_response, Some(SimResponse::Applied(Ok(_)))) {
+            return Err(format!("failed to create join token: {token_response:?}"));
         }
-        let command = Command::RedeemNodeToken { token, secret_hash: [7; 32], info: info(site.node), learner: false };
-        let question = Ask::Own { actor: Principal::JoinToken, command: Box::new(command) };
-        let redeemed = self.insist(&question).await;
-        if !matches!(redeemed, Some(Answer::Applied(Ok(Reply::Node(node)))) if node == site.node) {
-            return Err(format!("{} was not admitted: {redeemed:?}", site.node));
+        let command =
+            Command::RedeemNodeToken { token, secret_hash: [7; 32], info: info(sim_node.node), learner: false };
+        let message = SimRequest::Propose { actor: Principal::JoinToken, command: Box::new(command) };
+        let redeemed = self.send_with_retries(&message).await;
+        if !matches!(redeemed, Some(SimResponse::Applied(Ok(Reply::Node(node)))) if node == sim_node.node) {
+            return Err(format!("failed to redeem join token for {}: {redeemed:?}", sim_node.node));
         }
-        let learnt = self.insist(&Ask::Members(MemberChange::Learn(site.node, site.member()))).await;
-        matches!(learnt, Some(Answer::Done)).then_some(()).ok_or_else(|| format!("{} is no learner", site.node))
+        let learner_response = self
+            .send_with_retries(&SimRequest::Members(MemberChange::AddLearner(sim_node.node, sim_node.member())))
+            .await;
+        matches!(learner_response, Some(SimResponse::Done))
+            .then_some(())
+            .ok_or_else(|| format!("failed to add {} as a learner", sim_node.node))
     }
 
     pub(crate) async fn promote(&mut self, node: NodeId) -> bool {
-        matches!(self.insist(&Ask::Members(MemberChange::Promote(node))).await, Some(Answer::Done))
+        matches!(
+            self.send_with_retries(&SimRequest::Members(MemberChange::Promote(node))).await,
+            Some(SimResponse::Done)
+        )
     }
 
     pub(crate) async fn remove(&mut self, node: NodeId) -> bool {
-        matches!(self.insist(&Ask::Members(MemberChange::Remove(node))).await, Some(Answer::Done))
+        matches!(
+            self.send_with_retries(&SimRequest::Members(MemberChange::Remove(node))).await,
+            Some(SimResponse::Done)
+        )
     }
 
     pub(crate) async fn transfer(&mut self, node: NodeId) -> bool {
-        matches!(self.insist(&Ask::Members(MemberChange::Transfer(node))).await, Some(Answer::Done))
+        matches!(
+            self.send_with_retries(&SimRequest::Members(MemberChange::Transfer(node))).await,
+            Some(SimResponse::Done)
+        )
     }
 
-    async fn until(
+    async fn retry_until(
         &mut self,
-        next: impl Fn(u64) -> Option<(NodeId, Ask)>,
-        done: impl Fn(&Answer) -> bool,
-    ) -> Option<Answer> {
+        next: impl Fn(u64) -> Option<(NodeId, SimRequest)>,
+        done: impl Fn(&SimResponse) -> bool,
+    ) -> Option<SimResponse> {
         for attempt in 0..20 {
-            let (node, question) = next(attempt)?;
-            match wire::ask(node, &question, PATIENCE).await {
-                Ok(answer) if done(&answer) => return Some(answer),
+            let (node, message) = next(attempt)?;
+            match wire::call(node, &message, REQUEST_TIMEOUT).await {
+                Ok(response) if done(&response) => return Some(response),
                 _ => tokio::time::sleep(Duration::from_millis(100)).await,
             }
         }
@@ -276,15 +306,15 @@ impl Client {
 
 pub(crate) fn key(number: u64) -> KeyName {
     let text = usize::try_from(number).ok().and_then(|number| KEYS.get(number)).copied().unwrap_or("a");
-    name(text, KeyName::parse)
+    parse_name(text, KeyName::parse)
 }
 
-/// An operator of a client, by number.
+/// Returns the name of a client's operator with the given number.
 fn operator(client: u64, number: u64) -> OperatorName {
-    name(&format!("op-{client}-{number}"), OperatorName::parse)
+    parse_name(&format!("op-{client}-{number}"), OperatorName::parse)
 }
 
-/// True time.
+/// Returns the true simulation time.
 fn now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Wall clocks, one a node, each wrong in its own way. True time is the simulation's.
+//! Per-node clocks with configurable skew and drift relative to the true simulation time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -7,37 +7,37 @@ use std::time::Duration;
 use sim::certificates::BEGINNING;
 use types::{Millis, Time};
 
-/// A clock; clones share it.
+/// A node's wall clock and boot clock. Clones share the same settings.
 #[derive(Clone, Default)]
 pub(crate) struct Clock {
-    /// How far the wall clock is ahead, in milliseconds.
-    ahead: Arc<AtomicI64>,
-    /// How much faster the boot clock runs, in parts per million.
-    faster: Arc<AtomicI64>,
+    /// Offset of the wall clock from true time, in milliseconds.
+    offset_ms: Arc<AtomicI64>,
+    /// Drift of the boot clock, in parts per million.
+    drift_ppm: Arc<AtomicI64>,
 }
 
 impl Clock {
-    /// Sets how far it is ahead of true time, in milliseconds.
-    pub(crate) fn skew(&self, ahead_ms: i64) {
-        self.ahead.store(ahead_ms, Ordering::Relaxed);
+    /// Sets the offset of the wall clock from true time, in milliseconds.
+    pub(crate) fn set_skew(&self, offset_ms: i64) {
+        self.offset_ms.store(offset_ms, Ordering::Relaxed);
     }
 
-    /// Sets how much faster than true time it runs; the slowest and the fastest may differ by less than one in a hundred.
-    pub(crate) fn drift(&self, faster_ppm: i64) {
-        self.faster.store(faster_ppm, Ordering::Relaxed);
+    /// Sets the drift of the boot clock. The slowest and the fastest clock must differ by less than 1%.
+    pub(crate) fn set_drift(&self, drift_ppm: i64) {
+        self.drift_ppm.store(drift_ppm, Ordering::Relaxed);
     }
 
-    /// What the boot clock shows: nobody can set it.
-    pub(crate) fn boot(&self) -> Duration {
+    /// Returns the time on the boot clock, which is monotonic and cannot be set.
+    pub(crate) fn boot_time(&self) -> Duration {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
-        let faster = i32::try_from(self.faster.load(Ordering::Relaxed)).unwrap_or(0);
-        elapsed.mul_f64(1.0 + f64::from(faster) / 1_000_000.0)
+        let drift_ppm = i32::try_from(self.drift_ppm.load(Ordering::Relaxed)).unwrap_or(0);
+        elapsed.mul_f64(1.0 + f64::from(drift_ppm) / 1_000_000.0)
     }
 
-    /// What it shows.
+    /// Returns the time on the wall clock.
     pub(crate) fn now(&self) -> Time {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
         let elapsed = Millis(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
-        Time(BEGINNING.after(elapsed).0.saturating_add_signed(self.ahead.load(Ordering::Relaxed)))
+        Time(BEGINNING.after(elapsed).0.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed)))
     }
 }

@@ -1,5 +1,8 @@
-//! Leases and fences as docs/spec/lease.md has them, around the lease table that the server uses: which nodes may serve,
-//! and when nobody can serve the state before a change any more. Clock and network are the simulation's.
+//! Implements leases and fences (docs/spec/lease.md) on the simulated clock and network, using the server's own lease
+//! table.
+//!
+//! A lease lets a node serve from its applied state. A fence waits until no node can serve the state from before a
+//! change.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,112 +12,120 @@ use raft::RaftHandle;
 use serde::{Deserialize, Serialize};
 use types::NodeId;
 
-use crate::bugs::Plant;
+use crate::bugs::InjectedBug;
 use crate::clocks::Clock;
 use crate::machine::SimMachine;
-use crate::table::{GrantName, LeaseTable};
-use crate::wire::{self, Answer, Ask};
+use crate::table::{GrantId, LeaseTable};
+use crate::wire::{self, SimRequest, SimResponse};
 
-/// Shorter than in production, so that a run of seconds sees leases end.
-const LEASE: Duration = Duration::from_secs(3);
-/// How long a call waits for a fence before it says that it is pending.
-const PATIENCE: Duration = Duration::from_millis(1_500);
-/// How long a node is given to say that it has applied.
-const ASKED: Duration = Duration::from_millis(500);
+/// Lease duration. It is shorter than in production, so that leases expire within a short run.
+const LEASE_DURATION: Duration = Duration::from_secs(3);
+/// Maximum time that a request waits for a fence.
+const FENCE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Timeout for asking a node for its applied index.
+const APPLIED_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A node's word when it asks for a lease.
+/// A node's request for a lease.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Renewal {
+pub(crate) struct RenewalRequest {
     node: NodeId,
-    held: (u64, u64),
-    left: Duration,
+    current_grant: (u64, u64),
+    remaining: Duration,
     applied: u64,
 }
 
-/// What one process knows of leases: its own, and everybody's while it leads. Clones share it.
+/// Manages a node's own lease and, while it is leader, the lease table. Clones share the same state.
 #[derive(Clone)]
-pub(crate) struct Fences {
+pub(crate) struct LeaseManager {
     pub(crate) node: NodeId,
     pub(crate) raft: RaftHandle<SimMachine>,
     pub(crate) clock: Clock,
-    pub(crate) plant: Option<Plant>,
-    known: Arc<Mutex<Known>>,
+    pub(crate) bug: Option<InjectedBug>,
+    leases: Arc<Mutex<LeaseState>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct LeaseState {
     table: Option<LeaseTable>,
-    lease: Option<(Duration, Duration, GrantName)>,
+    lease: Option<(Duration, Duration, GrantId)>,
 }
 
-impl Fences {
-    pub(crate) fn new(node: NodeId, raft: RaftHandle<SimMachine>, clock: Clock, plant: Option<Plant>) -> Self {
-        Self { node, raft, clock, plant, known: Arc::default() }
+impl LeaseManager {
+    pub(crate) fn new(node: NodeId, raft: RaftHandle<SimMachine>, clock: Clock, bug: Option<InjectedBug>) -> Self {
+        Self { node, raft, clock, bug, leases: Arc::default() }
     }
 
-    /// Whether this node may serve from what it has applied.
+    /// Returns whether this node may serve from its applied state.
     pub(crate) fn may_serve(&self) -> bool {
-        self.left() > Duration::ZERO
+        self.remaining() > Duration::ZERO
     }
 
-    /// Asks the leader for a lease, and takes it once this node has caught up.
+    /// Requests a lease from the leader, and starts using it once this node has caught up.
     pub(crate) async fn renew(&self) {
-        let asked = self.clock.boot();
+        let requested_at = self.clock.boot_time();
         let Some(leader) = self.raft.leader() else { return };
-        let name = self.lock().lease.map_or_else(GrantName::default, |(_, _, name)| name);
-        let renewal = Renewal {
+        let name = self.lock().lease.map_or_else(GrantId::default, |(_, _, name)| name);
+        let renewal = RenewalRequest {
             node: self.node,
-            held: (name.term, name.number),
-            left: self.left(),
+            current_grant: (name.term, name.number),
+            remaining: self.remaining(),
             applied: self.raft.state().applied,
         };
-        let Ok(Answer::Granted(length, (term, number))) = wire::ask(leader, &Ask::Renew(renewal), ASKED * 3).await
+        let Ok(SimResponse::Granted(length, (term, number))) =
+            wire::call(leader, &SimRequest::Renew(renewal), APPLIED_QUERY_TIMEOUT * 3).await
         else {
             return;
         };
-        // After the answer, so that nothing was acknowledged in between that this node lacks.
+        // Catch up after the grant, so that this node has every write acknowledged in the meantime.
         if self.raft.read_index(Duration::from_secs(1)).await.is_ok() {
-            self.lock().lease = Some((asked, length, GrantName { term, number }));
+            self.lock().lease = Some((requested_at, length, GrantId { term, number }));
         }
     }
 
-    /// A member asks for a lease.
-    pub(crate) async fn grant(&self, asked: &Renewal) -> Answer {
-        let received = self.clock.boot();
-        let Ok(term) = self.raft.confirm_leadership(Duration::from_secs(1)).await else { return Answer::Unknown };
-        if !self.knows_leases(term).await {
-            return Answer::Unknown;
+    /// Handles a node's lease request on the leader.
+    pub(crate) async fn grant(&self, request: &RenewalRequest) -> SimResponse {
+        let received = self.clock.boot_time();
+        let Ok(term) = self.raft.confirm_leadership(Duration::from_secs(1)).await else { return SimResponse::Unknown };
+        if !self.ensure_lease_table(term).await {
+            return SimResponse::Unknown;
         }
-        let mut known = self.lock();
-        let Some(table) = known.table.as_mut().filter(|table| table.term() == term) else { return Answer::Unknown };
-        table.holds(asked.node, received, GrantName { term: asked.held.0, number: asked.held.1 }, asked.left);
-        // Only a node without a row has a lease that is over at time zero.
-        let ignored = self.plant == Some(Plant::NewNodeIgnored) && table.is_over(asked.node, Duration::ZERO);
+        let mut leases = self.lock();
+        let Some(table) = leases.table.as_mut().filter(|table| table.term() == term) else {
+            return SimResponse::Unknown;
+        };
+        table.holds(
+            request.node,
+            received,
+            GrantId { term: request.current_grant.0, number: request.current_grant.1 },
+            request.remaining,
+        );
+        // Only a node that is not in the table has an expired lease at time zero.
+        let ignored = self.bug == Some(InjectedBug::NewNodeIgnored) && table.is_expired(request.node, Duration::ZERO);
         if !ignored {
-            table.has_applied(asked.node, asked.applied);
+            table.has_applied(request.node, request.applied);
         }
         // The table alone decides, as in the server. A more lenient condition here would hide the table's bugs.
-        if !table.has(asked.node, table.fenced()) {
-            return Answer::Unknown;
+        if !table.has(request.node, table.fenced()) {
+            return SimResponse::Unknown;
         }
-        let name = table.grants(asked.node, received, LEASE);
-        Answer::Granted(LEASE, (name.term, name.number))
+        let name = table.grants(request.node, received, LEASE_DURATION);
+        SimResponse::Granted(LEASE_DURATION, (name.term, name.number))
     }
 
-    /// Waits until no node can serve a state from before `index`; `false` when that takes too long. `since` is the term
-    /// in which the entry was proposed, if that is known.
+    /// Waits until no node can serve a state from before `index`, and returns `false` on timeout. `since` is the term
+    /// in which the entry was proposed, if known.
     pub(crate) async fn fence(&self, index: u64, since: Option<u64>) -> bool {
-        if self.plant == Some(Plant::FenceTooEarly) {
+        if self.bug == Some(InjectedBug::FenceTooEarly) {
             return true;
         }
         let term = match since {
             Some(term) => term,
-            None => match self.raft.confirm_leadership(PATIENCE).await {
+            None => match self.raft.confirm_leadership(FENCE_TIMEOUT).await {
                 Ok(term) => term,
                 Err(_) => return false,
             },
         };
-        if !self.knows_leases(term).await {
+        if !self.ensure_lease_table(term).await {
             return false;
         }
         if let Some(table) = &mut self.lock().table {
@@ -122,11 +133,14 @@ impl Fences {
         }
         let settled = async {
             loop {
-                let open = self.open(index);
-                let Some((node, left)) = open.first_key_value().map(|(node, left)| (*node, *left)) else { return };
-                let question = Ask::Applied(index);
-                let asked = wire::ask(node, &question, ASKED);
-                if let Ok(Ok(Answer::HasApplied(applied))) = tokio::time::timeout(left, asked).await
+                let pending = self.pending_nodes(index);
+                let Some((node, remaining)) = pending.first_key_value().map(|(node, remaining)| (*node, *remaining))
+                else {
+                    return;
+                };
+                let message = SimRequest::AwaitApplied(index);
+                let query = wire::call(node, &message, APPLIED_QUERY_TIMEOUT);
+                if let Ok(Ok(SimResponse::AppliedIndex(applied))) = tokio::time::timeout(remaining, query).await
                     && let Some(table) = &mut self.lock().table
                 {
                     table.has_applied(node, applied);
@@ -134,40 +148,41 @@ impl Fences {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, settled).await.is_ok()
+        tokio::time::timeout(FENCE_TIMEOUT, settled).await.is_ok()
     }
 
-    async fn knows_leases(&self, least: u64) -> bool {
-        if self.lock().table.as_ref().is_some_and(|table| table.term() >= least) {
+    async fn ensure_lease_table(&self, min_term: u64) -> bool {
+        if self.lock().table.as_ref().is_some_and(|table| table.term() >= min_term) {
             return true;
         }
         let Ok(term) = self.raft.confirm_leadership(Duration::from_secs(1)).await else { return false };
-        let elected = self.clock.boot();
+        let elected = self.clock.boot_time();
         let view = self.raft.state();
         let members = self.raft.membership();
         let nodes = view.state.nodes().map(|(node, _)| node).chain(members.all.keys().copied());
         let others = nodes.filter(|node| *node != self.node);
-        let table = LeaseTable::assume(term, elected, others, LEASE);
-        let mut known = self.lock();
-        if known.table.as_ref().is_none_or(|table| table.term() < term) {
-            known.table = Some(table);
+        let table = LeaseTable::after_election(term, elected, others, LEASE_DURATION);
+        let mut leases = self.lock();
+        if leases.table.as_ref().is_none_or(|table| table.term() < term) {
+            leases.table = Some(table);
         }
         true
     }
 
-    /// The nodes that a fence waits for. Who knows nothing waits for itself.
-    fn open(&self, index: u64) -> BTreeMap<NodeId, Duration> {
-        let now = self.clock.boot();
-        let open = self.lock().table.as_ref().map(|table| table.waits_for(index, now));
-        open.unwrap_or_else(|| BTreeMap::from([(self.node, PATIENCE)]))
+    /// Returns the nodes that a fence at `index` still waits for. Without a lease table it returns this node, so that
+    /// the fence keeps waiting.
+    fn pending_nodes(&self, index: u64) -> BTreeMap<NodeId, Duration> {
+        let now = self.clock.boot_time();
+        let pending = self.lock().table.as_ref().map(|table| table.waits_for(index, now));
+        pending.unwrap_or_else(|| BTreeMap::from([(self.node, FENCE_TIMEOUT)]))
     }
 
-    fn left(&self) -> Duration {
-        let now = self.clock.boot();
+    fn remaining(&self) -> Duration {
+        let now = self.clock.boot_time();
         self.lock().lease.map_or(Duration::ZERO, |(from, length, _)| length.saturating_sub(now.saturating_sub(from)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, LeaseState> {
+        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,8 +1,9 @@
-//! What clients asked and what they were told, and whether any single order of the requests explains it.
+//! Records client requests and responses, and checks that they are linearizable.
 //!
-//! A key's versions are a counter: each rotation takes the next number and reads see the last one. So the order is given
-//! by the numbers, and a history is linearizable exactly if the numbers never contradict real time: no answer is lower
-//! than what an earlier one had shown, none shows what had not been asked for yet, and each request has one number.
+//! A key's version is a counter: each rotation takes the next number, and reads see the latest one. The numbers
+//! therefore define the order, and a history is linearizable exactly if they never contradict real time: no response is
+//! lower than an earlier one, no response shows a version that had not been requested yet, and each request has one
+//! number.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,112 +12,120 @@ use std::time::Duration;
 use state::State;
 use types::{KeyName, NamespaceName, NodeId, OperatorName, RequestId};
 
-use crate::desk::maker;
-use crate::wire::Seen;
+use crate::handler::creating_request;
+use crate::wire::ReadResult;
 
-/// All that clients did; clones share it.
+/// The operations of all clients. Clones share the same data.
 #[derive(Clone, Default)]
-pub(crate) struct History(Arc<Mutex<Book>>);
+pub(crate) struct History(Arc<Mutex<HistoryLog>>);
 
 #[derive(Default)]
-struct Book {
+struct HistoryLog {
     rotations: Vec<Rotation>,
     reads: Vec<Read>,
     revocations: Vec<(OperatorName, Duration)>,
-    served: Vec<(OperatorName, NodeId, Duration, bool)>,
+    lease_reads: Vec<(OperatorName, NodeId, Duration, bool)>,
 }
 
 struct Rotation {
     key: KeyName,
     request: RequestId,
-    asked: Duration,
-    /// When and with which version it was acknowledged; more than once when it was sent again.
-    told: Vec<(Duration, u32)>,
+    sent_at: Duration,
+    /// Time and version of each acknowledgment. A retried request can have several.
+    acks: Vec<(Duration, u32)>,
 }
 
 struct Read {
     key: KeyName,
     operator: OperatorName,
-    asked: Duration,
-    told: Duration,
-    seen: Seen,
+    sent_at: Duration,
+    received_at: Duration,
+    result: ReadResult,
 }
 
-type Checked = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 impl History {
-    /// A rotation is asked for; the number finds it again.
-    pub(crate) fn rotates(&self, key: &KeyName, request: RequestId, asked: Duration) -> usize {
-        let mut book = self.lock();
-        book.rotations.push(Rotation { key: key.clone(), request, asked, told: Vec::new() });
-        book.rotations.len() - 1
+    /// Records the start of a rotation and returns its index for [`Self::ack_rotation`].
+    pub(crate) fn start_rotation(&self, key: &KeyName, request: RequestId, sent_at: Duration) -> usize {
+        let mut log = self.lock();
+        log.rotations.push(Rotation { key: key.clone(), request, sent_at, acks: Vec::new() });
+        log.rotations.len() - 1
     }
 
-    /// It was acknowledged.
-    pub(crate) fn rotated(&self, number: usize, at: Duration, version: u32) {
+    /// Records that a rotation was acknowledged with `version`.
+    pub(crate) fn ack_rotation(&self, number: usize, at: Duration, version: u32) {
         if let Some(rotation) = self.lock().rotations.get_mut(number) {
-            rotation.told.push((at, version));
+            rotation.acks.push((at, version));
         }
     }
 
-    pub(crate) fn read(&self, key: &KeyName, operator: &OperatorName, asked: Duration, told: Duration, seen: Seen) {
-        self.lock().reads.push(Read { key: key.clone(), operator: operator.clone(), asked, told, seen });
+    pub(crate) fn record_read(
+        &self,
+        key: &KeyName,
+        operator: &OperatorName,
+        sent_at: Duration,
+        received_at: Duration,
+        result: ReadResult,
+    ) {
+        self.lock().reads.push(Read { key: key.clone(), operator: operator.clone(), sent_at, received_at, result });
     }
 
-    /// An operator's revocation was acknowledged.
-    pub(crate) fn revoked(&self, operator: &OperatorName, at: Duration) {
+    /// Records that an operator's revocation was acknowledged.
+    pub(crate) fn record_revocation(&self, operator: &OperatorName, at: Duration) {
         self.lock().revocations.push((operator.clone(), at));
     }
 
-    /// A node said under its lease whether an operator is revoked.
-    pub(crate) fn served(&self, operator: &OperatorName, node: NodeId, asked: Duration, revoked: bool) {
-        self.lock().served.push((operator.clone(), node, asked, revoked));
+    /// Records whether a node, serving under its lease, reported an operator as revoked.
+    pub(crate) fn record_lease_read(&self, operator: &OperatorName, node: NodeId, sent_at: Duration, revoked: bool) {
+        self.lock().lease_reads.push((operator.clone(), node, sent_at, revoked));
     }
 
-    /// Judges everything, with the state that is left in the end.
-    pub(crate) fn check(&self, end: &State) -> Checked {
-        let book = self.lock();
+    /// Checks the whole history against the final state.
+    pub(crate) fn check(&self, final_state: &State) -> CheckResult {
+        let log = self.lock();
         let mut keys: BTreeMap<&KeyName, ()> = BTreeMap::new();
-        keys.extend(book.rotations.iter().map(|rotation| (&rotation.key, ())));
+        keys.extend(log.rotations.iter().map(|rotation| (&rotation.key, ())));
         for key in keys.into_keys() {
-            book.check_numbers(key, end)?;
-            book.check_order(key)?;
+            log.check_versions(key, final_state)?;
+            log.check_order(key)?;
         }
-        book.check_revocations(end)
+        log.check_revocations(final_state)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Book> {
+    fn lock(&self) -> MutexGuard<'_, HistoryLog> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Book {
-    /// Each request made at most one version, each acknowledged one is there under its number, and no version is without
-    /// a request.
-    fn check_numbers(&self, key: &KeyName, end: &State) -> Checked {
+impl HistoryLog {
+    /// Checks that versions are consecutive, that each request created at most one, and that each acknowledged version
+    /// exists and belongs to its request.
+    fn check_versions(&self, key: &KeyName, final_state: &State) -> CheckResult {
         let namespace = NamespaceName::default_namespace();
-        let found = end.key(&namespace, key).ok_or_else(|| format!("key {key} is lost"))?;
-        let mut made: BTreeMap<RequestId, u32> = BTreeMap::new();
-        let mut versions = end.key_versions(&found.id, None, usize::MAX).items;
+        let key_row =
+            final_state.key(&namespace, key).ok_or_else(|| format!("key {key} is missing from the final state"))?;
+        let mut version_by_request: BTreeMap<RequestId, u32> = BTreeMap::new();
+        let mut versions = final_state.key_versions(&key_row.id, None, usize::MAX).items;
         versions.sort_unstable_by_key(|(number, _)| *number);
         let mut expected = 1;
         for (number, row) in versions {
             if number != expected {
-                return Err(format!("key {key} goes from version {} to {number}", expected - 1));
+                return Err(format!("key {key} skips from version {} to {number}", expected - 1));
             }
             expected += 1;
-            let maker = maker(&row.wrapped).ok_or("a version without a maker")?;
-            if let Some(other) = made.insert(maker, number) {
-                return Err(format!("request {maker} made versions {other} and {number} of key {key}"));
+            let creator = creating_request(&row.wrapped).ok_or("key version has no request ID")?;
+            if let Some(other) = version_by_request.insert(creator, number) {
+                return Err(format!("request {creator} created versions {other} and {number} of key {key}"));
             }
         }
         for rotation in self.rotations.iter().filter(|rotation| rotation.key == *key) {
-            for (_, version) in &rotation.told {
-                if made.get(&rotation.request) != Some(version) {
+            for (_, version) in &rotation.acks {
+                if version_by_request.get(&rotation.request) != Some(version) {
                     return Err(format!(
-                        "request {} was told version {version} of key {key}, but made {:?}: an acknowledged write is lost",
+                        "acknowledged write lost: request {} returned version {version} of key {key}, but created {:?}",
                         rotation.request,
-                        made.get(&rotation.request)
+                        version_by_request.get(&rotation.request)
                     ));
                 }
             }
@@ -124,71 +133,78 @@ impl Book {
         Ok(())
     }
 
-    /// Numbers and real time agree.
-    fn check_order(&self, key: &KeyName) -> Checked {
+    /// Checks that version numbers are consistent with real time.
+    fn check_order(&self, key: &KeyName) -> CheckResult {
         let rotations = || self.rotations.iter().filter(|rotation| rotation.key == *key);
         let reads = || self.reads.iter().filter(|read| read.key == *key);
-        // Everything that was known at some moment: (when, version). A later question must not be answered with less.
-        let mut known: Vec<(Duration, u32)> = rotations().flat_map(|rotation| rotation.told.iter().copied()).collect();
-        known.extend(reads().map(|read| (read.told, read.seen.version)));
-        known.sort_unstable();
+        // Collect the (time, version) of every response. A later request must not see a lower version.
+        let mut observed: Vec<(Duration, u32)> =
+            rotations().flat_map(|rotation| rotation.acks.iter().copied()).collect();
+        observed.extend(reads().map(|read| (read.received_at, read.result.version)));
+        observed.sort_unstable();
         let mut highest = 0;
-        for (_, version) in &mut known {
+        for (_, version) in &mut observed {
             highest = highest.max(*version);
             *version = highest;
         }
-        let known_before = |moment: Duration| {
-            let earlier = known.partition_point(|(when, _)| *when < moment);
-            earlier.checked_sub(1).and_then(|last| known.get(last)).map_or(0, |(_, version)| *version)
+        let visible_before = |moment: Duration| {
+            let earlier = observed.partition_point(|(when, _)| *when < moment);
+            earlier.checked_sub(1).and_then(|last| observed.get(last)).map_or(0, |(_, version)| *version)
         };
-        let asked: BTreeMap<RequestId, Duration> =
-            rotations().map(|rotation| (rotation.request, rotation.asked)).collect();
+        let sent_at: BTreeMap<RequestId, Duration> =
+            rotations().map(|rotation| (rotation.request, rotation.sent_at)).collect();
         for read in reads() {
-            let before = known_before(read.asked);
-            if read.seen.version < before {
+            let before = visible_before(read.sent_at);
+            if read.result.version < before {
                 return Err(format!(
-                    "a read of {key} asked at {:?} saw version {}, but {before} was known before",
-                    read.asked, read.seen.version
+                    "read of {key} sent at {:?} saw version {}, but version {before} was already visible",
+                    read.sent_at, read.result.version
                 ));
             }
-            let early =
-                read.seen.made_by.and_then(|request| asked.get(&request)).is_some_and(|asked| *asked > read.told);
+            let early = read
+                .result
+                .created_by
+                .and_then(|request| sent_at.get(&request))
+                .is_some_and(|sent_at| *sent_at > read.received_at);
             if early {
-                return Err(format!("a read of {key} saw version {} before it was asked for", read.seen.version));
+                return Err(format!("read of {key} saw version {} before it was requested", read.result.version));
             }
         }
         for rotation in rotations() {
-            let before = known_before(rotation.asked);
-            if let Some((_, version)) = rotation.told.iter().find(|(_, version)| *version <= before) {
+            let before = visible_before(rotation.sent_at);
+            if let Some((_, version)) = rotation.acks.iter().find(|(_, version)| *version <= before) {
                 return Err(format!(
-                    "a rotation of {key} asked at {:?} made version {version}, but {before} was known before",
-                    rotation.asked
+                    "rotation of {key} sent at {:?} created version {version}, but version {before} was already visible",
+                    rotation.sent_at
                 ));
             }
         }
         Ok(())
     }
 
-    /// Revoked stays revoked, for every read after it was acknowledged and in the end.
-    fn check_revocations(&self, end: &State) -> Checked {
+    /// Checks that an acknowledged revocation is visible to every later request and in the final state.
+    fn check_revocations(&self, final_state: &State) -> CheckResult {
         for (operator, at) in &self.revocations {
             let late = self.reads.iter().find(|read| {
-                read.operator == *operator && read.asked > *at && read.seen.version > 0 && !read.seen.revoked
+                read.operator == *operator && read.sent_at > *at && read.result.version > 0 && !read.result.revoked
             });
             if let Some(read) = late {
                 return Err(format!(
-                    "{operator} was revoked at {at:?} and stood again in a read asked at {:?}",
-                    read.asked
+                    "{operator} was revoked at {at:?}, but was not revoked in a read sent at {:?}",
+                    read.sent_at
                 ));
             }
-            let stale = self.served.iter().find(|(of, _, asked, revoked)| of == operator && asked > at && !revoked);
-            if let Some((_, node, asked, _)) = stale {
+            let stale = self
+                .lease_reads
+                .iter()
+                .find(|(subject, _, sent_at, revoked)| subject == operator && sent_at > at && !revoked);
+            if let Some((_, node, sent_at, _)) = stale {
                 return Err(format!(
-                    "{operator} was revoked at {at:?}, and {node} served the state before at {asked:?}"
+                    "{operator} was revoked at {at:?}, but {node} still served the old state at {sent_at:?}"
                 ));
             }
-            if end.operator(operator).is_none_or(|row| row.revoked.is_none()) {
-                return Err(format!("{operator} was revoked at {at:?} and stands in the end"));
+            if final_state.operator(operator).is_none_or(|row| row.revoked.is_none()) {
+                return Err(format!("{operator} was revoked at {at:?}, but is not revoked in the final state"));
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The replicated state machine behind Raft's door, as the server puts it there, and every entry noted.
+//! Connects the replicated state machine to Raft as the server does, and records every applied entry.
 
 use std::io::{self, Read};
 
@@ -6,19 +6,19 @@ use raft::{Machine, Members};
 use state::{Entry, Proposal, Reply, State};
 use types::{NodeId, Reason, Refusal};
 
-use crate::bugs::Plant;
-use crate::facts::Facts;
+use crate::bugs::InjectedBug;
+use crate::recorder::Recorder;
 
 pub(crate) struct SimMachine {
     node: NodeId,
     state: State,
-    facts: Facts,
-    plant: Option<Plant>,
+    recorder: Recorder,
+    bug: Option<InjectedBug>,
 }
 
 impl SimMachine {
-    pub(crate) fn new(node: NodeId, facts: Facts, plant: Option<Plant>) -> Self {
-        Self { node, state: State::new(), facts, plant }
+    pub(crate) fn new(node: NodeId, recorder: Recorder, bug: Option<InjectedBug>) -> Self {
+        Self { node, state: State::new(), recorder, bug }
     }
 }
 
@@ -27,25 +27,25 @@ impl Machine for SimMachine {
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Vec<u8> {
         let Ok(proposal) = postcard::from_bytes::<Proposal>(payload) else {
-            self.facts.broken(format!("entry {index} does not decode"));
+            self.recorder.record_violation(format!("cannot decode entry {index}"));
             return Vec::new();
         };
         let entry = Entry { index, proposal };
         let before = self.state.clone();
-        let outcome = match self.plant {
-            Some(Plant::DedupeOff) => {
-                let mut forgetful = entry.clone();
-                forgetful.proposal.request = None;
-                self.state.apply(&forgetful)
+        let outcome = match self.bug {
+            Some(InjectedBug::DedupeOff) => {
+                let mut without_request = entry.clone();
+                without_request.proposal.request = None;
+                self.state.apply(&without_request)
             }
-            Some(Plant::Diverge) if self.node == NodeId(2) && index % 97 == 0 => {
+            Some(InjectedBug::Diverge) if self.node == NodeId(2) && index % 97 == 0 => {
                 let mut other = entry.clone();
                 other.index += 1;
                 self.state.apply(&other)
             }
             _ => self.state.apply(&entry),
         };
-        self.facts.applied(self.node, payload, (&before, &self.state), &entry, &outcome);
+        self.recorder.record_apply(self.node, payload, (&before, &self.state), &entry, &outcome);
         postcard::to_stdvec(&outcome.reply).unwrap_or_default()
     }
 
@@ -61,13 +61,13 @@ impl Machine for SimMachine {
 
     fn read_snapshot(&mut self, input: &mut dyn Read) -> io::Result<()> {
         self.state = state::read_snapshot(input).map_err(io::Error::other)?;
-        self.facts.loaded(self.node, &self.state);
+        self.recorder.check_snapshot(self.node, &self.state);
         Ok(())
     }
 }
 
-/// What the proposer of an entry is told.
+/// Decodes the reply that the proposer of an entry receives.
 pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, Refusal> {
     postcard::from_bytes::<Result<Reply, Refusal>>(bytes)
-        .unwrap_or_else(|_| Err(Refusal::new(Reason::Internal, "the reply does not decode")))
+        .unwrap_or_else(|_| Err(Refusal::new(Reason::Internal, "cannot decode reply")))
 }

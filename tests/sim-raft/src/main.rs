@@ -1,8 +1,9 @@
-//! Tier B: openraft and our adapters (log store, witness, snapshots, applier, peer port with TLS) and the state machine
-//! over turmoil's network and disks that forget, one seed a process (docs/RELIABILITY.md).
+//! Tier B simulation: runs openraft, our adapters (log store, durable watermark, snapshots, applier, TLS peer port) and
+//! the state machine on turmoil's network and on disks that lose unsynced data. Each process runs one seed
+//! (docs/RELIABILITY.md).
 //!
-//! `make sim SEEDS=30 [SEED=base]`. It needs `--cfg chancery_sim --cfg tokio_unstable`; without them there is nothing here
-//! but a word about that, so that an ordinary build of the workspace knows nothing of it.
+//! Run it with `make sim SEEDS=30 [SEED=base]`. It requires `--cfg chancery_sim --cfg tokio_unstable`. Without those
+//! flags the binary only prints an error, so that an ordinary workspace build contains no simulation code.
 
 #[cfg(chancery_sim)]
 mod bugs;
@@ -13,28 +14,28 @@ mod clients;
 #[cfg(chancery_sim)]
 mod clocks;
 #[cfg(chancery_sim)]
-mod desk;
-#[cfg(chancery_sim)]
-mod facts;
-#[cfg(chancery_sim)]
 mod faults;
 #[cfg(chancery_sim)]
 mod fences;
+#[cfg(chancery_sim)]
+mod handler;
 #[cfg(chancery_sim)]
 mod history;
 #[cfg(chancery_sim)]
 mod machine;
 #[cfg(chancery_sim)]
 mod node;
-mod report;
+mod output;
+#[cfg(chancery_sim)]
+mod recorder;
 #[cfg(chancery_sim)]
 mod runner;
 #[cfg(chancery_sim)]
 mod scripts;
-// The lease table of the server itself.
+// The server's own lease table.
 #[cfg(chancery_sim)]
-#[path = "../../../server/src/fence/table.rs"]
-#[allow(dead_code, reason = "the server has sealed nodes, the simulation has not")]
+#[path = "../../../server/src/node/fence/table/mod.rs"]
+#[allow(dead_code, reason = "the simulation has no sealed nodes, unlike the server")]
 mod table;
 // The same rustls configurations as in raft's own tests.
 #[cfg(chancery_sim)]
@@ -55,6 +56,6 @@ fn main() -> ExitCode {
 
 #[cfg(not(chancery_sim))]
 fn main() -> ExitCode {
-    report::complain("built without the simulated system: run `make sim`");
+    output::print_error("built without simulation support: run `make sim`");
     ExitCode::FAILURE
 }

@@ -1,168 +1,178 @@
-//! Directed runs: weather that is written down instead of drawn, one for each bug of openraft's past that our adapters
-//! could bring back. The seed still decides delays, clients and chance.
+//! Scripted fault schedules: one for each past openraft bug that our adapters could reintroduce. The seed still
+//! determines delays, client behavior and other random choices.
 
 use std::time::Duration;
 
-use crate::facts::Facts;
+use crate::recorder::Recorder;
 
-/// Something that happens at its time.
+/// A scripted fault or recovery action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Act {
+pub(crate) enum ScriptAction {
     CrashFollower,
     CrashAll,
     StartAll,
-    /// The leader and everybody else cannot reach each other.
+    /// Blocks all traffic between the leader and the other nodes.
     IsolateLeader,
-    /// Nobody hears the leader; it hears everybody.
-    MuteLeader,
+    /// Blocks the leader's outgoing messages only.
+    BlockLeaderOutbound,
     Heal,
-    /// The log disks of all nodes are slow, in milliseconds.
+    /// Slows every node's log disk, with the given maximum sync latency in milliseconds.
     SlowDisks(u64),
-    /// The log of a node that is down is lost, its witness is not.
+    /// Erases the log of each node that is down, but keeps its durable watermark.
     LoseLog,
 }
 
-/// A run that is written down.
+/// A scripted run.
 pub(crate) struct Script {
     pub(crate) name: &'static str,
-    /// How long the weather lasts, in seconds.
-    pub(crate) lasts: u64,
-    /// Milliseconds after the cluster was formed.
-    pub(crate) acts: &'static [(u64, Act)],
-    /// The administrator hands leadership on all the time.
-    pub(crate) restless: bool,
-    /// The administrator revokes an operator and then adds a learner, under one leader.
+    /// Duration of the fault phase, in seconds.
+    pub(crate) duration_secs: u64,
+    /// Actions with their times, in milliseconds after cluster bootstrap.
+    pub(crate) actions: &'static [(u64, ScriptAction)],
+    /// Whether the admin transfers leadership continuously.
+    pub(crate) constant_transfers: bool,
+    /// Whether the admin revokes an operator and then adds a learner, under the same leader.
     pub(crate) late_join: bool,
-    /// What must have happened, else the script has tested nothing.
-    pub(crate) wants: &'static [&'static str],
-    /// The violation that must be noticed; none when all must be well.
-    pub(crate) refusal: Option<&'static str>,
+    /// Event counters that must be nonzero. Otherwise the script did not exercise its case.
+    pub(crate) required_events: &'static [&'static str],
+    /// Substring of the error that the run must fail with, or `None` if it must pass.
+    pub(crate) expected_error: Option<&'static str>,
 }
 
-/// openraft#1828: a follower that comes back when all that it needs has been purged gets a snapshot.
-/// openraft#1892: a snapshot replaces a log whose end conflicts with it.
-/// openraft#1802: a leader without a quorum commits nothing, whatever it has appended.
-/// openraft#1747: while leadership moves, no read is answered from before a write that was acknowledged.
-/// openraft#1960: appends and truncations that wait for a slow disk report in their order.
-/// openraft#1500: a follower that lost what was not synced catches up by heartbeat without going back.
-/// openraft#1535: a voter whose log is gone does not come back under its number.
-/// The last is for a bug of our own: a node that joins after a fence gets a lease without a change of leader.
+/// All scripts. In order, they cover:
+///
+/// - openraft#1828: a follower that returns after the entries it needs were purged gets a snapshot.
+/// - openraft#1892: a snapshot replaces a log whose tail conflicts with it.
+/// - openraft#1802: a leader without a quorum commits nothing, whatever it has appended.
+/// - openraft#1747: during leadership transfers, no read misses an acknowledged write.
+/// - openraft#1960: appends and truncations that wait for a slow disk complete in order.
+/// - openraft#1500: a follower that lost unsynced entries catches up through heartbeats without regressing.
+/// - openraft#1535: a voter that lost its log does not rejoin under the same ID.
+/// - A past Chancery bug: a node that joins after a fence gets a lease without a leader change.
 pub(crate) const ALL: [Script; 8] = [
     Script {
         name: "a-follower-behind-a-purged-log",
-        lasts: 40,
-        acts: &[(0, Act::CrashFollower), (36_000, Act::StartAll)],
-        restless: false,
+        duration_secs: 40,
+        actions: &[(0, ScriptAction::CrashFollower), (36_000, ScriptAction::StartAll)],
+        constant_transfers: false,
         late_join: false,
-        wants: &["snapshots installed"],
-        refusal: None,
+        required_events: &["snapshots installed"],
+        expected_error: None,
     },
     Script {
         name: "a-snapshot-over-a-conflicting-log",
-        lasts: 40,
-        acts: &[(0, Act::IsolateLeader), (36_000, Act::Heal)],
-        restless: false,
+        duration_secs: 40,
+        actions: &[(0, ScriptAction::IsolateLeader), (36_000, ScriptAction::Heal)],
+        constant_transfers: false,
         late_join: false,
-        wants: &["snapshots installed", "elections"],
-        refusal: None,
+        required_events: &["snapshots installed", "elections"],
+        expected_error: None,
     },
     Script {
         name: "no-commit-without-a-quorum",
-        lasts: 20,
-        acts: &[
-            (0, Act::MuteLeader),
-            (2_500, Act::Heal),
-            (4_500, Act::IsolateLeader),
-            (7_500, Act::Heal),
-            (9_500, Act::IsolateLeader),
-            (10_000, Act::CrashFollower),
-            (13_000, Act::StartAll),
-            (13_500, Act::Heal),
+        duration_secs: 20,
+        actions: &[
+            (0, ScriptAction::BlockLeaderOutbound),
+            (2_500, ScriptAction::Heal),
+            (4_500, ScriptAction::IsolateLeader),
+            (7_500, ScriptAction::Heal),
+            (9_500, ScriptAction::IsolateLeader),
+            (10_000, ScriptAction::CrashFollower),
+            (13_000, ScriptAction::StartAll),
+            (13_500, ScriptAction::Heal),
         ],
-        restless: false,
+        constant_transfers: false,
         late_join: false,
-        wants: &["elections", "truncations"],
-        refusal: None,
+        required_events: &["elections", "truncations"],
+        expected_error: None,
     },
     Script {
         name: "reads-while-leadership-moves",
-        lasts: 20,
-        acts: &[(5_000, Act::SlowDisks(40)), (10_000, Act::MuteLeader), (12_000, Act::Heal)],
-        restless: true,
+        duration_secs: 20,
+        actions: &[
+            (5_000, ScriptAction::SlowDisks(40)),
+            (10_000, ScriptAction::BlockLeaderOutbound),
+            (12_000, ScriptAction::Heal),
+        ],
+        constant_transfers: true,
         late_join: false,
-        wants: &["transfers", "reads"],
-        refusal: None,
+        required_events: &["transfers", "reads"],
+        expected_error: None,
     },
     Script {
         name: "slow-disks-under-changing-leaders",
-        lasts: 20,
-        acts: &[
-            (0, Act::SlowDisks(250)),
-            (1_000, Act::IsolateLeader),
-            (4_000, Act::Heal),
-            (6_000, Act::MuteLeader),
-            (9_000, Act::Heal),
-            (11_000, Act::IsolateLeader),
-            (14_000, Act::Heal),
+        duration_secs: 20,
+        actions: &[
+            (0, ScriptAction::SlowDisks(250)),
+            (1_000, ScriptAction::IsolateLeader),
+            (4_000, ScriptAction::Heal),
+            (6_000, ScriptAction::BlockLeaderOutbound),
+            (9_000, ScriptAction::Heal),
+            (11_000, ScriptAction::IsolateLeader),
+            (14_000, ScriptAction::Heal),
         ],
-        restless: false,
+        constant_transfers: false,
         late_join: false,
-        wants: &["elections", "truncations"],
-        refusal: None,
+        required_events: &["elections", "truncations"],
+        expected_error: None,
     },
     Script {
         name: "all-lose-what-was-not-synced",
-        lasts: 20,
-        acts: &[
-            (500, Act::SlowDisks(120)),
-            (2_000, Act::CrashAll),
-            (4_500, Act::StartAll),
-            (9_000, Act::CrashAll),
-            (11_500, Act::StartAll),
+        duration_secs: 20,
+        actions: &[
+            (500, ScriptAction::SlowDisks(120)),
+            (2_000, ScriptAction::CrashAll),
+            (4_500, ScriptAction::StartAll),
+            (9_000, ScriptAction::CrashAll),
+            (11_500, ScriptAction::StartAll),
         ],
-        restless: false,
+        constant_transfers: false,
         late_join: false,
-        wants: &["elections", "rotations"],
-        refusal: None,
+        required_events: &["elections", "rotations"],
+        expected_error: None,
     },
     Script {
         name: "a-lost-log-is-refused",
-        lasts: 20,
-        acts: &[(2_000, Act::CrashFollower), (2_500, Act::LoseLog), (5_000, Act::StartAll)],
-        restless: false,
+        duration_secs: 20,
+        actions: &[
+            (2_000, ScriptAction::CrashFollower),
+            (2_500, ScriptAction::LoseLog),
+            (5_000, ScriptAction::StartAll),
+        ],
+        constant_transfers: false,
         late_join: false,
-        wants: &[],
-        refusal: Some("is damaged"),
+        required_events: &[],
+        expected_error: Some("is damaged"),
     },
     Script {
         name: "a-node-joins-after-a-fence",
-        lasts: 10,
-        acts: &[],
-        restless: false,
+        duration_secs: 10,
+        actions: &[],
+        constant_transfers: false,
         late_join: true,
-        wants: &["revocations", "learners"],
-        refusal: None,
+        required_events: &["revocations", "learners"],
+        expected_error: None,
     },
 ];
 
 impl Script {
     pub(crate) fn find(name: &str) -> Result<&'static Self, String> {
         static SCRIPTS: [Script; 8] = ALL;
-        let found = SCRIPTS.iter().find(|script| script.name == name);
-        found.ok_or_else(|| format!("there is no script `{name}`, choose one of {:?}", ALL.map(|script| script.name)))
+        let matching = SCRIPTS.iter().find(|script| script.name == name);
+        matching.ok_or_else(|| format!("unknown script `{name}`, choose one of {:?}", ALL.map(|script| script.name)))
     }
 
-    /// Whether the run was what the script is for.
-    pub(crate) fn judge(&self, facts: &Facts) -> Result<(), String> {
-        let counts = facts.counts();
-        match self.wants.iter().find(|wanted| counts.get(*wanted).is_none_or(|count| *count == 0)) {
+    /// Checks that the run produced all of the script's required events.
+    pub(crate) fn check_coverage(&self, recorder: &Recorder) -> Result<(), String> {
+        let counts = recorder.counts();
+        match self.required_events.iter().find(|event| counts.get(*event).is_none_or(|count| *count == 0)) {
             None => Ok(()),
-            Some(missing) => Err(format!("{}: there were no {missing}, so it has tested nothing", self.name)),
+            Some(missing) => Err(format!("{}: no {missing} occurred, so the script tested nothing", self.name)),
         }
     }
 
-    /// When an act is due, counted from the start of the weather.
-    pub(crate) fn due(&self) -> impl Iterator<Item = (Duration, Act)> {
-        self.acts.iter().map(|(at, act)| (Duration::from_millis(*at), *act))
+    /// Returns each action with its time from the start of the fault phase.
+    pub(crate) fn timed_actions(&self) -> impl Iterator<Item = (Duration, ScriptAction)> {
+        self.actions.iter().map(|(at, action)| (Duration::from_millis(*at), *action))
     }
 }

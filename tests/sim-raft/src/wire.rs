@@ -1,4 +1,4 @@
-//! What clients and nodes say to each other beside Raft: one question and one answer a connection.
+//! The protocol that clients and nodes use outside of Raft. Each connection carries one request and one response.
 
 use std::io;
 use std::time::Duration;
@@ -11,94 +11,95 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::TcpStream;
 use types::{KeyName, NodeId, OperatorName, Principal, Refusal, RequestId, TokenId};
 
-use crate::fences::Renewal;
+use crate::fences::RenewalRequest;
 
-/// The port of the front desk.
-pub(crate) const DESK_PORT: u16 = 7_443;
+/// Port of the request handler.
+pub(crate) const API_PORT: u16 = 7_443;
 const FRAME_BYTES_MAX: usize = 1 << 20;
 
-/// A question to a node.
+/// A request to a node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Ask {
-    /// Forms the cluster on this node.
-    Form,
-    /// A change on behalf of a client.
+pub(crate) enum SimRequest {
+    /// Bootstraps the cluster on this node.
+    Bootstrap,
+    /// Applies a change on behalf of a client.
     Change { request: RequestId, change: Change },
-    /// What a node says for itself; the leader proposes it.
-    Own { actor: Principal, command: Box<Command> },
-    /// A linearizable read of a key and of an operator's standing.
+    /// Asks the leader to propose a prebuilt command, such as a node report.
+    Propose { actor: Principal, command: Box<Command> },
+    /// Reads a key and an operator's revocation status linearizably.
     Read { key: KeyName, operator: OperatorName },
-    /// A change of the members.
+    /// Changes the membership or transfers leadership.
     Members(MemberChange),
-    /// Whether an operator stands, as that node knows it: answered under its lease, without asking anybody.
-    Serve { operator: OperatorName },
-    /// A member asks the leader for a lease.
-    Renew(Renewal),
-    /// The leader asks how far a node has applied; it waits for that entry for a while.
-    Applied(u64),
+    /// Reads an operator's revocation status from the node's applied state, under its lease and without contacting
+    /// other nodes.
+    LeaseRead { operator: OperatorName },
+    /// Asks the leader for a lease.
+    Renew(RenewalRequest),
+    /// Sent by the leader to get a node's applied index. The node first waits briefly to apply the given index.
+    AwaitApplied(u64),
 }
 
-/// A change that a client asks for; the desk makes a command of it, from the state at that moment.
+/// A change that a client requests. The handler turns it into a command using the current state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Change {
     CreateKey { key: KeyName },
     Rotate { key: KeyName },
-    Enrol { operator: OperatorName },
+    Enroll { operator: OperatorName },
     Revoke { operator: OperatorName },
-    Invite { token: TokenId },
+    CreateJoinToken { token: TokenId },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum MemberChange {
-    Learn(NodeId, Member),
+    AddLearner(NodeId, Member),
     Promote(NodeId),
     Remove(NodeId),
     Transfer(NodeId),
 }
 
-/// A node's answer.
+/// A node's response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Answer {
-    /// What `apply` said of the change.
+pub(crate) enum SimResponse {
+    /// The result of applying the change.
     Applied(Result<Reply, Refusal>),
-    /// What was read.
-    Seen(Seen),
-    /// Ask that node, if one is known. Nothing was proposed.
+    /// The result of a linearizable read.
+    Read(ReadResult),
+    /// This node is not the leader and proposed nothing. Contains the leader, if known.
     NotLeader(Option<NodeId>),
-    /// It may or may not have happened.
+    /// The request may or may not have taken effect.
     Unknown,
-    /// Done, where there is nothing more to say.
+    /// The request succeeded and has no result.
     Done,
     /// Whether the operator is revoked.
-    Served { revoked: bool },
-    /// A lease of that length, by that name: term and number.
+    LeaseRead { revoked: bool },
+    /// A lease was granted, with its duration and its ID (term and number).
     Granted(Duration, (u64, u64)),
-    /// The last entry that the node has applied.
-    HasApplied(u64),
+    /// The node's applied index.
+    AppliedIndex(u64),
 }
 
-/// A key and an operator as a read saw them.
+/// The state of a key and an operator that a read returned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Seen {
-    /// The newest version; zero when there is no such key.
+pub(crate) struct ReadResult {
+    /// The newest version, or zero if the key does not exist.
     pub(crate) version: u32,
-    /// The request that made it.
-    pub(crate) made_by: Option<RequestId>,
+    /// The request that created that version.
+    pub(crate) created_by: Option<RequestId>,
     /// Whether the operator was revoked.
     pub(crate) revoked: bool,
 }
 
-/// Asks a node and waits for its answer.
+/// Sends a request to a node and waits for the response.
 ///
 /// # Errors
-/// No connection, or none that lasted, in time.
-pub(crate) async fn ask(node: NodeId, question: &Ask, patience: Duration) -> io::Result<Answer> {
-    let asked = async {
-        let mut stream = TcpStream::connect((name(node), DESK_PORT)).await?;
-        send(&mut stream, question).await?;
+/// Returns an error if the connection fails or the timeout expires.
+pub(crate) async fn call(node: NodeId, request: &SimRequest, timeout: Duration) -> io::Result<SimResponse> {
+    let exchange = async {
+        let mut stream = TcpStream::connect((host_name(node), API_PORT)).await?;
+        send(&mut stream, request).await?;
         receive(&mut stream).await
     };
-    tokio::time::timeout(patience, asked).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+    tokio::time::timeout(timeout, exchange).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
 }
 
 pub(crate) async fn send(stream: &mut TcpStream, message: &impl Serialize) -> io::Result<()> {
@@ -110,14 +111,14 @@ pub(crate) async fn send(stream: &mut TcpStream, message: &impl Serialize) -> io
 pub(crate) async fn receive<T: DeserializeOwned>(stream: &mut TcpStream) -> io::Result<T> {
     let length = usize::try_from(stream.read_u32().await?).map_err(io::Error::other)?;
     if length > FRAME_BYTES_MAX {
-        return Err(io::Error::other("a frame is too long"));
+        return Err(io::Error::other("frame exceeds the size limit"));
     }
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await?;
     postcard::from_bytes(&bytes).map_err(io::Error::other)
 }
 
-/// A node's host name.
-pub(crate) fn name(node: NodeId) -> String {
+/// Returns a node's host name.
+pub(crate) fn host_name(node: NodeId) -> String {
     format!("node-{}", node.0)
 }

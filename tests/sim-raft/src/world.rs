@@ -1,5 +1,5 @@
-//! One run of one seed: a cluster forms, lives through bad weather while clients work and members come and go, and must
-//! be whole and alive when the sky has cleared.
+//! Runs one seed: bootstraps a cluster, injects faults while clients work and the membership changes, and then checks
+//! that the cluster recovers and is consistent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -12,111 +12,111 @@ use raft::{Role, Status};
 use turmoil::Sim;
 use types::NodeId;
 
-use crate::bugs::Plant;
-use crate::checks::Checks;
+use crate::bugs::InjectedBug;
+use crate::checks::SafetyChecker;
 use crate::clients::Client;
 use crate::clocks::Clock;
-use crate::facts::Facts;
-use crate::faults::Faults;
+use crate::faults::FaultInjector;
 use crate::history::History;
-use crate::node::{Site, Windows};
+use crate::node::{NodeWatches, SimNode};
+use crate::recorder::Recorder;
 use crate::scripts::Script;
 use crate::tls::Identity;
-use crate::wire::name;
+use crate::wire::host_name;
 
-const FORMING: Duration = Duration::from_secs(20);
-const WEATHER: Duration = Duration::from_secs(20);
-/// After all faults have ended, the cluster must serve everybody within this time.
-const RECOVERY: Duration = Duration::from_secs(30);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
+const FAULT_PHASE_DURATION: Duration = Duration::from_secs(20);
+/// Time within which the cluster must serve all requests again after the faults end.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const CLIENTS: u64 = 3;
-const SPARES: u64 = 2;
+const SPARE_NODES: u64 = 2;
 
-/// How a run ended well.
-pub(crate) struct Ended {
+/// Summary of a passing run.
+pub(crate) struct RunSummary {
     pub(crate) trace: u64,
     pub(crate) counts: BTreeMap<&'static str, u64>,
 }
 
-/// What the administrator and the harness tell each other.
+/// Progress of the run, shared between the admin client and the harness.
 #[derive(Clone, Default)]
-struct Stage {
-    /// 0 forming, 1 weather, 2 calm, 3 served.
-    now: Arc<AtomicU8>,
-    trouble: Arc<Mutex<Option<String>>>,
-    /// The member whose lease the administrator is waiting for.
-    without_lease: Arc<Mutex<Option<NodeId>>>,
+struct RunProgress {
+    /// Current phase: 0 is bootstrap, 1 is fault injection, 2 is recovery, and 3 is recovered.
+    phase: Arc<AtomicU8>,
+    error: Arc<Mutex<Option<String>>>,
+    /// The node whose lease the admin is waiting for.
+    awaited_node: Arc<Mutex<Option<NodeId>>>,
 }
 
-impl Stage {
-    fn is(&self, stage: u8) -> bool {
-        self.now.load(Ordering::Relaxed) == stage
+impl RunProgress {
+    fn is_phase(&self, phase: u8) -> bool {
+        self.phase.load(Ordering::Relaxed) == phase
     }
 
-    fn set(&self, stage: u8) {
-        self.now.store(stage, Ordering::Relaxed);
+    fn set_phase(&self, phase: u8) {
+        self.phase.store(phase, Ordering::Relaxed);
     }
 
-    fn fails(&self, what: String) {
-        *self.trouble.lock().unwrap_or_else(PoisonError::into_inner) = Some(what);
+    fn set_error(&self, message: String) {
+        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = Some(message);
     }
 
-    fn awaits_lease_of(&self, node: Option<NodeId>) {
-        *self.without_lease.lock().unwrap_or_else(PoisonError::into_inner) = node;
+    fn set_awaited_node(&self, node: Option<NodeId>) {
+        *self.awaited_node.lock().unwrap_or_else(PoisonError::into_inner) = node;
     }
 
-    fn without_lease(&self) -> Option<NodeId> {
-        *self.without_lease.lock().unwrap_or_else(PoisonError::into_inner)
+    fn awaited_node(&self) -> Option<NodeId> {
+        *self.awaited_node.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn trouble(&self) -> Option<String> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn error(&self) -> Option<String> {
+        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 struct World<'a> {
     sim: Sim<'a>,
-    sites: Vec<Site>,
-    facts: Facts,
+    sim_nodes: Vec<SimNode>,
+    recorder: Recorder,
     history: History,
-    windows: Windows,
-    checks: Checks,
-    faults: Faults,
-    stage: Stage,
+    watches: NodeWatches,
+    checker: SafetyChecker,
+    faults: FaultInjector,
+    progress: RunProgress,
     stop: Arc<AtomicBool>,
     script: Option<&'static Script>,
 }
 
-/// Runs a seed.
+/// Runs one seed.
 ///
 /// # Errors
-/// What was broken.
-pub(crate) fn run(seed: u64, planted: Option<Plant>, script: Option<&'static Script>) -> Result<Ended, String> {
+/// Returns a description of the first violation.
+pub(crate) fn run(seed: u64, bug: Option<InjectedBug>, script: Option<&'static Script>) -> Result<RunSummary, String> {
     crypto::tls::install_provider();
     chance::seed(seed);
-    plant(planted.and_then(Plant::in_disk));
+    plant(bug.and_then(InjectedBug::disk_bug));
     let voters = match chance::below(10) {
         _ if script.is_some() => 3,
         0 => 1,
         1..=6 => 3,
         _ => 5,
     };
-    let mut world = World::new(seed, voters, planted, script);
-    let lived = world.form().and_then(|()| world.weather()).and_then(|()| world.recover());
-    if let Some((script, refusal)) = script.and_then(|script| Some((script, script.refusal?))) {
-        return match lived {
-            Err(what) if what.contains(refusal) => {
-                Ok(Ended { trace: world.facts.trace_hash(), counts: world.facts.counts() })
+    let mut world = World::new(seed, voters, bug, script);
+    let result = world.bootstrap().and_then(|()| world.run_fault_phase()).and_then(|()| world.wait_for_convergence());
+    if let Some((script, expected_error)) = script.and_then(|script| Some((script, script.expected_error?))) {
+        return match result {
+            Err(message) if message.contains(expected_error) => {
+                Ok(RunSummary { trace: world.recorder.trace_hash(), counts: world.recorder.counts() })
             }
-            other => Err(format!("{}: it was not noticed: {other:?}", script.name)),
+            other => Err(format!("{}: expected error did not occur: {other:?}", script.name)),
         };
     }
-    lived?;
-    script.map_or(Ok(()), |script| script.judge(&world.facts))?;
-    world.judge()
+    result?;
+    script.map_or(Ok(()), |script| script.check_coverage(&world.recorder))?;
+    world.check_final_state()
 }
 
 impl World<'_> {
-    fn new(seed: u64, voters: u64, planted: Option<Plant>, script: Option<&'static Script>) -> Self {
+    fn new(seed: u64, voters: u64, bug: Option<InjectedBug>, script: Option<&'static Script>) -> Self {
         let mut builder = turmoil::Builder::new();
         builder
             .rng_seed(seed)
@@ -127,152 +127,162 @@ impl World<'_> {
             .repair_rate(0.5)
             .tcp_capacity(1_024);
         let mut sim = builder.build();
-        let (facts, history, windows) = (Facts::default(), History::default(), Windows::default());
-        let spares = script.map_or(SPARES, |script| u64::from(script.late_join));
-        let sites = sites(voters + spares, &facts, &windows, planted);
-        for site in &sites {
-            let site = site.clone();
-            Disk::of(site.node).slow(Duration::from_millis(2));
-            site.clock.drift(i64::try_from(chance::below(8_000)).unwrap_or(0) - 4_000);
-            site.clock.skew(i64::try_from(chance::below(4_000)).unwrap_or(0) - 2_000);
-            sim.host(name(site.node), move || site.clone().run());
+        let (recorder, history, watches) = (Recorder::default(), History::default(), NodeWatches::default());
+        let spares = script.map_or(SPARE_NODES, |script| u64::from(script.late_join));
+        let sim_nodes = create_nodes(voters + spares, &recorder, &watches, bug);
+        for sim_node in &sim_nodes {
+            let sim_node = sim_node.clone();
+            Disk::of(sim_node.node).slow(Duration::from_millis(2));
+            sim_node.clock.set_drift(i64::try_from(chance::below(8_000)).unwrap_or(0) - 4_000);
+            sim_node.clock.set_skew(i64::try_from(chance::below(4_000)).unwrap_or(0) - 2_000);
+            sim.host(host_name(sim_node.node), move || sim_node.clone().run());
         }
-        let checks = Checks::new(facts.clone(), windows.clone(), sites.iter().map(|site| site.node));
-        let (stage, stop) = (Stage::default(), Arc::new(AtomicBool::new(false)));
+        let checker =
+            SafetyChecker::new(recorder.clone(), watches.clone(), sim_nodes.iter().map(|sim_node| sim_node.node));
+        let (progress, stop) = (RunProgress::default(), Arc::new(AtomicBool::new(false)));
         let voters = usize::try_from(voters).unwrap_or(1);
         let client = |number| Client {
             number,
-            facts: facts.clone(),
+            recorder: recorder.clone(),
             history: history.clone(),
             clock: Clock::default(),
-            nodes: sites.iter().take(voters).map(|site| site.node).collect(),
+            nodes: sim_nodes.iter().take(voters).map(|sim_node| sim_node.node).collect(),
             stop: Arc::clone(&stop),
             leader: None,
-            served: 0,
+            next_operator: 0,
         };
-        sim.client("admin", administer(client(0), sites.clone(), voters, stage.clone(), script));
+        sim.client("admin", run_admin(client(0), sim_nodes.clone(), voters, progress.clone(), script));
         for number in 1..=CLIENTS {
-            let (client, stage) = (client(number), stage.clone());
+            let (client, progress) = (client(number), progress.clone());
             sim.client(format!("client-{number}"), async move {
-                while stage.is(0) {
+                while progress.is_phase(0) {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
-                client.work().await
+                client.run().await
             });
         }
-        let faults = Faults::new(Vec::new(), None, Duration::ZERO);
-        World { sim, sites, facts, history, windows, checks, faults, stage, stop, script }
+        let faults = FaultInjector::new(Vec::new(), None, Duration::ZERO);
+        World { sim, sim_nodes, recorder, history, watches, checker, faults, progress, stop, script }
     }
 
     fn step(&mut self) -> Result<(), String> {
-        self.sim.step().map_err(|error| format!("a host ended badly: {error}"))?;
-        self.checks.step()?;
-        self.stage.trouble().map_or(Ok(()), Err)
+        self.sim.step().map_err(|error| format!("simulated host failed: {error}"))?;
+        self.checker.step()?;
+        self.progress.error().map_or(Ok(()), Err)
     }
 
-    /// A step in good weather: who stopped because of an earlier fault is started again.
-    fn tend(&mut self) -> Result<(), String> {
+    /// Runs one step after the fault phase, restarting any node that stopped because of an earlier fault.
+    fn recovery_step(&mut self) -> Result<(), String> {
         let now = self.sim.elapsed();
-        self.faults.tend(&mut self.sim, &mut self.checks, now);
+        self.faults.restart_failed_nodes(&mut self.sim, &mut self.checker, now);
         self.step()
     }
 
-    fn form(&mut self) -> Result<(), String> {
-        while self.stage.is(0) {
+    fn bootstrap(&mut self) -> Result<(), String> {
+        while self.progress.is_phase(0) {
             self.step()?;
-            if self.sim.elapsed() > FORMING {
-                return Err("the cluster was not formed in time".to_owned());
+            if self.sim.elapsed() > BOOTSTRAP_TIMEOUT {
+                return Err("cluster bootstrap timed out".to_owned());
             }
         }
         Ok(())
     }
 
-    fn weather(&mut self) -> Result<(), String> {
-        self.faults = Faults::new(self.sites.clone(), self.script, self.sim.elapsed());
-        let end = self.sim.elapsed() + self.script.map_or(WEATHER, |script| Duration::from_secs(script.lasts));
+    fn run_fault_phase(&mut self) -> Result<(), String> {
+        self.faults = FaultInjector::new(self.sim_nodes.clone(), self.script, self.sim.elapsed());
+        let end = self.sim.elapsed()
+            + self.script.map_or(FAULT_PHASE_DURATION, |script| Duration::from_secs(script.duration_secs));
         while self.sim.elapsed() < end {
             let now = self.sim.elapsed();
-            self.faults.step(&mut self.sim, &mut self.checks, now);
+            self.faults.step(&mut self.sim, &mut self.checker, now);
             self.step()?;
         }
-        self.faults.end(&mut self.sim);
-        self.facts.trace("calm");
-        self.stage.set(2);
-        let end = self.sim.elapsed() + RECOVERY;
-        while !self.stage.is(3) {
-            self.tend()?;
+        self.faults.clear_all(&mut self.sim);
+        self.recorder.trace("calm");
+        self.progress.set_phase(2);
+        let end = self.sim.elapsed() + RECOVERY_TIMEOUT;
+        while !self.progress.is_phase(3) {
+            self.recovery_step()?;
             if self.sim.elapsed() > end {
-                let what =
-                    self.stage.without_lease().map_or("not served".to_owned(), |node| format!("{node} got no lease"));
-                return Err(format!("{what} within {RECOVERY:?} after all faults had ended: {}", self.describe()));
+                let message = self
+                    .progress
+                    .awaited_node()
+                    .map_or("requests were not served".to_owned(), |node| format!("{node} got no lease"));
+                return Err(format!(
+                    "{message} within {RECOVERY_TIMEOUT:?} after all faults ended: {}",
+                    self.describe()
+                ));
             }
         }
         Ok(())
     }
 
-    /// Clients stop; every member must reach one state.
-    fn recover(&mut self) -> Result<(), String> {
+    /// Stops the clients and waits until all nodes converge.
+    fn wait_for_convergence(&mut self) -> Result<(), String> {
         self.stop.store(true, Ordering::Relaxed);
-        let end = self.sim.elapsed() + RECOVERY;
+        let end = self.sim.elapsed() + RECOVERY_TIMEOUT;
         loop {
-            self.tend()?;
-            if self.whole() {
+            self.recovery_step()?;
+            if self.has_converged() {
                 return Ok(());
             }
             if self.sim.elapsed() > end {
-                return Err(format!("the members did not reach one state within {RECOVERY:?}: {}", self.describe()));
+                return Err(format!("nodes did not converge within {RECOVERY_TIMEOUT:?}: {}", self.describe()));
             }
         }
     }
 
-    /// Whether every member has applied all that was committed, and the clients are done.
-    fn whole(&mut self) -> bool {
+    /// Returns whether every node has applied all committed entries and all clients have finished.
+    fn has_converged(&mut self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let last = self.checks.last_committed();
+        let last = self.checker.last_committed();
         let reached = leader
             .members
             .all
             .keys()
-            .all(|node| self.windows.open(*node).is_some_and(|window| window.states.borrow().applied >= last));
+            .all(|node| self.watches.get(*node).is_some_and(|watch| watch.states.borrow().applied >= last));
         let clients_done = (1..=CLIENTS).all(|number| !self.sim.is_host_running(format!("client-{number}")));
         reached && clients_done
     }
 
     fn leader(&self) -> Option<Arc<Status>> {
-        let windows = self.sites.iter().filter_map(|site| self.windows.open(site.node));
-        let statuses = windows.map(|window| Arc::clone(&window.status.borrow()));
+        let watches = self.sim_nodes.iter().filter_map(|sim_node| self.watches.get(sim_node.node));
+        let statuses = watches.map(|watch| Arc::clone(&watch.status.borrow()));
         statuses.filter(|status| status.role == Role::Leader).max_by_key(|status| status.term)
     }
 
-    fn judge(self) -> Result<Ended, String> {
-        let leader = self.leader().ok_or("there is no leader in the end")?;
+    fn check_final_state(self) -> Result<RunSummary, String> {
+        let leader = self.leader().ok_or("no leader at the end of the run")?;
         let states: Vec<_> = leader
             .members
             .all
             .keys()
-            .filter_map(|node| self.windows.open(*node))
-            .map(|window| Arc::clone(&window.states.borrow()))
+            .filter_map(|node| self.watches.get(*node))
+            .map(|watch| Arc::clone(&watch.states.borrow()))
             .collect();
-        let Some(first) = states.first() else { return Err("there is no member in the end".to_owned()) };
+        let Some(first) = states.first() else { return Err("no running node at the end of the run".to_owned()) };
         for other in &states {
             if other.applied == first.applied && other.state.hash() != first.state.hash() {
-                return Err("the members ended in different states".to_owned());
+                return Err("nodes have different states at the same applied index".to_owned());
             }
         }
-        self.facts.check_whole(&first.state)?;
+        self.recorder.check_whole(&first.state)?;
         self.history.check(&first.state)?;
-        let snapshots: BTreeSet<u64> =
-            self.sites.iter().filter_map(|site| self.windows.open(site.node)?.status.borrow().purged).collect();
-        self.facts.trace(&format!("ended at {} {:?} {snapshots:?}", first.applied, first.state));
-        Ok(Ended { trace: self.facts.trace_hash(), counts: self.facts.counts() })
+        let snapshots: BTreeSet<u64> = self
+            .sim_nodes
+            .iter()
+            .filter_map(|sim_node| self.watches.get(sim_node.node)?.status.borrow().purged)
+            .collect();
+        self.recorder.trace(&format!("ended at {} {:?} {snapshots:?}", first.applied, first.state));
+        Ok(RunSummary { trace: self.recorder.trace_hash(), counts: self.recorder.counts() })
     }
 
     fn describe(&self) -> String {
-        let windows = self.sites.iter().map(|site| (site.node, self.windows.open(site.node)));
-        let lines = windows.map(|(node, window)| match window {
+        let watches = self.sim_nodes.iter().map(|sim_node| (sim_node.node, self.watches.get(sim_node.node)));
+        let lines = watches.map(|(node, watch)| match watch {
             None => format!("{node} is down"),
-            Some(window) => {
-                let status = window.status.borrow();
+            Some(watch) => {
+                let status = watch.status.borrow();
                 format!(
                     "{node} {:?} term {} leader {:?} log {:?} committed {:?} applied {:?} purged {:?} voters {:?} {}",
                     status.role,
@@ -291,87 +301,89 @@ impl World<'_> {
     }
 }
 
-fn sites(count: u64, facts: &Facts, windows: &Windows, planted: Option<Plant>) -> Vec<Site> {
+fn create_nodes(count: u64, recorder: &Recorder, watches: &NodeWatches, bug: Option<InjectedBug>) -> Vec<SimNode> {
     let identities: Vec<(NodeId, Identity)> =
         (1..=count).map(|number| (NodeId(number), Identity::new(&P256Signer::generate()))).collect();
     let keys = Arc::new(identities.iter().map(|(node, identity)| (*node, identity.spki)).collect::<BTreeMap<_, _>>());
-    let site = |(node, identity)| Site {
+    let sim_node = |(node, identity)| SimNode {
         node,
-        facts: facts.clone(),
+        recorder: recorder.clone(),
         clock: Clock::default(),
-        plant: planted,
+        bug,
         identity,
         keys: Arc::clone(&keys),
-        windows: windows.clone(),
-        damage: Arc::default(),
+        watches: watches.clone(),
+        corrupt_snapshot: Arc::default(),
     };
-    identities.into_iter().map(site).collect()
+    identities.into_iter().map(sim_node).collect()
 }
 
-/// Forms the cluster, changes its members while the weather is bad, and sees whether it serves when it is good.
-async fn administer(
+/// Runs the admin client: bootstraps the cluster, changes its membership during the fault phase, and verifies afterward
+/// that it serves requests.
+async fn run_admin(
     mut admin: Client,
-    sites: Vec<Site>,
+    sim_nodes: Vec<SimNode>,
     voters: usize,
-    stage: Stage,
+    progress: RunProgress,
     script: Option<&'static Script>,
 ) -> turmoil::Result {
-    if let Err(what) = admin.form(&sites, voters).await {
-        stage.fails(what);
+    if let Err(message) = admin.bootstrap(&sim_nodes, voters).await {
+        progress.set_error(message);
         return Ok(());
     }
-    stage.set(1);
-    let mut spares = sites.iter().skip(voters);
-    let mut members: Vec<NodeId> = sites.iter().take(voters).map(|site| site.node).collect();
+    progress.set_phase(1);
+    let mut spares = sim_nodes.iter().skip(voters);
+    let mut members: Vec<NodeId> = sim_nodes.iter().take(voters).map(|sim_node| sim_node.node).collect();
     if script.is_some_and(|script| script.late_join)
-        && let Some(site) = spares.next()
+        && let Some(sim_node) = spares.next()
     {
         admin.revoke_new_operator().await;
-        if admin.admit(site).await.is_ok() {
-            admin.facts.count("learners");
-            members.push(site.node);
+        if admin.add_learner_node(sim_node).await.is_ok() {
+            admin.recorder.count("learners");
+            members.push(sim_node.node);
         }
     }
-    while stage.is(1) {
-        let restless = script.is_some_and(|script| script.restless);
-        tokio::time::sleep(chance::within(Duration::from_millis(if restless { 600 } else { 3_000 }))).await;
-        let place = usize::try_from(chance::below(members.len() as u64)).unwrap_or(0);
-        let Some(node) = members.get(place).copied() else { continue };
+    while progress.is_phase(1) {
+        let constant_transfers = script.is_some_and(|script| script.constant_transfers);
+        tokio::time::sleep(chance::within(Duration::from_millis(if constant_transfers { 600 } else { 3_000 }))).await;
+        let index = usize::try_from(chance::below(members.len() as u64)).unwrap_or(0);
+        let Some(node) = members.get(index).copied() else { continue };
         match chance::below(6) {
-            _ if script.is_some() && !restless => {}
-            _ if restless || chance::per_mille(400) => {
+            _ if script.is_some() && !constant_transfers => {}
+            _ if constant_transfers || chance::per_mille(400) => {
                 if admin.transfer(node).await {
-                    admin.facts.count("transfers");
+                    admin.recorder.count("transfers");
                 }
             }
             0..=3 => {
-                let Some(site) = spares.next() else { continue };
-                if admin.admit(site).await.is_ok() {
-                    admin.facts.count("learners");
-                    if admin.promote(site.node).await {
-                        admin.facts.count("promotions");
-                        members.push(site.node);
+                let Some(sim_node) = spares.next() else { continue };
+                if admin.add_learner_node(sim_node).await.is_ok() {
+                    admin.recorder.count("learners");
+                    if admin.promote(sim_node.node).await {
+                        admin.recorder.count("promotions");
+                        members.push(sim_node.node);
                     }
                 }
             }
             4..=5 if members.len() > 3 => {
-                members.remove(place);
+                members.remove(index);
                 if admin.remove(node).await {
-                    admin.facts.count("removals");
+                    admin.recorder.count("removals");
                 }
             }
             _ => {}
         }
     }
-    // Calm: everything that is asked is answered, or the harness says that it took too long. Of those that were removed nobody asks.
+    // The faults have ended. Retry until all requests succeed; the harness enforces the timeout. Removed nodes are not
+    // contacted.
     admin.nodes = members;
     while admin.probe().await.is_err() {}
     // Changes and reads need no lease, so check separately that every member gets one.
     for node in &admin.nodes {
-        stage.awaits_lease_of(Some(*node));
+        progress.set_awaited_node(Some(*node));
         admin.await_lease(*node).await;
     }
-    stage.awaits_lease_of(None);
-    stage.set(3);
+    progress.set_awaited_node(None);
+    progress.set_phase(3);
     Ok(())
 }

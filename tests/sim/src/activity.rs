@@ -1,102 +1,113 @@
-//! What versions are still needed for: each use is counted once, whatever is repeated or comes late, and without force no version goes that was
-//! used in the last week.
+//! Reference model of key version activity. Each use is counted exactly once, even if reports are repeated or late. A
+//! version that was used in the last week is only destroyed or excluded by `min_version` with `force`.
 
 use std::collections::BTreeMap;
 
-use kms::{Used, VersionActivity, VersionState};
+use kms::{ActivityKind, VersionActivity, VersionState};
 use state::{Command, State};
 use types::limits::IDLE_PERIOD;
 use types::{KeyId, NodeId, Time};
 
 use crate::rng::Rng;
 
-/// Sums of what was counted, by version, and how far each node has come.
+/// Expected use counts per key version, and the number of audit records counted per node.
 #[derive(Debug, Default)]
 pub(crate) struct ActivityModel {
-    sums: BTreeMap<(KeyId, u32), u64>,
-    upto: BTreeMap<NodeId, u64>,
+    totals: BTreeMap<(KeyId, u32), u64>,
+    counted_records: BTreeMap<NodeId, u64>,
 }
 
 const fn total(activity: &VersionActivity) -> u64 {
-    let VersionActivity { made, opened, rewrapped, refused, .. } = activity;
+    let VersionActivity {
+        protect_count: made,
+        process_count: opened,
+        rewrap_count: rewrapped,
+        refusal_count: refused,
+        ..
+    } = activity;
     *made + *opened + *rewrapped + *refused
 }
 
 impl ActivityModel {
-    /// Judges an accepted entry.
-    pub(crate) fn follow(&mut self, command: &Command, before: &State, after: &State) -> Result<(), String> {
+    /// Checks an accepted command and updates the model.
+    pub(crate) fn apply(&mut self, command: &Command, before: &State, after: &State) -> Result<(), String> {
         match command {
-            Command::CountUses { node, from, upto, uses, .. } => {
-                let counted = self.upto.entry(*node).or_default();
-                ensure!(counted == from, "{node} was counted up to {counted}, and now from {from}");
-                let anchored = before.report(*node).map_or(0, |report| report.audit_size);
-                ensure!(*upto <= anchored, "{upto} records of {node} are counted, {anchored} are anchored");
+            Command::CountUses { node, start: from, end: upto, uses, .. } => {
+                let counted = self.counted_records.entry(*node).or_default();
+                ensure!(counted == from, "{node} was counted up to {counted}, but the next count starts at {from}");
+                let committed = before.report(*node).map_or(0, |report| report.audit_size);
+                ensure!(
+                    *upto <= committed,
+                    "{upto} audit records of {node} were counted, but only {committed} are committed"
+                );
                 *counted = *upto;
                 for (key, version, used) in uses {
                     if before.key_version(key, *version).is_some() {
-                        *self.sums.entry((*key, *version)).or_default() += total(used);
+                        *self.totals.entry((*key, *version)).or_default() += total(used);
                     }
                 }
                 self.check(after)
             }
             Command::DestroyKey { namespace, name, version, force: false, .. } => {
-                let key = before.key(namespace, name).ok_or("a key that is not there was destroyed")?;
-                let waits = version.map_or(key.scheduled, |number| {
-                    before.key_version(&key.id, number).and_then(kms::KeyVersion::scheduled)
+                let key = before.key(namespace, name).ok_or("destroyed a nonexistent key")?;
+                let scheduled = version.map_or(key.scheduled_destruction, |number| {
+                    before.key_version(&key.id, number).and_then(kms::KeyVersion::scheduled_destruction)
                 });
-                if waits.is_some() {
+                if scheduled.is_some() {
                     return Ok(());
                 }
-                check_idle(before, &key.id, |number| version.is_none_or(|only| only == number))
+                check_idle(before, &key.id, |number| version.is_none_or(|target| target == number))
             }
             Command::UpdateKey { namespace, name, change } if !change.force => {
-                let key = before.key(namespace, name).ok_or("a key that is not there was changed")?;
-                let raised = change.min_version.unwrap_or(0);
-                check_idle(before, &key.id, |number| (key.min_version..raised).contains(&number))
+                let key = before.key(namespace, name).ok_or("updated a nonexistent key")?;
+                let min_version = change.min_version.unwrap_or(0);
+                check_idle(before, &key.id, |number| (key.min_version..min_version).contains(&number))
             }
             Command::DestroyNamespace { name, force: false, .. } => {
                 let closed = before.check_not_closed(name).is_err();
-                let mut own = before.all_keys().filter(|((namespace, _), _)| !closed && namespace == name);
-                own.try_for_each(|(_, key)| check_idle(before, &key.id, |_| true))
+                let mut namespace_keys = before.all_keys().filter(|((namespace, _), _)| !closed && namespace == name);
+                namespace_keys.try_for_each(|(_, key)| check_idle(before, &key.id, |_| true))
             }
             _ => Ok(()),
         }
     }
 
-    /// What was counted is known for ever.
+    /// Checks that the state still has every use that was counted.
     pub(crate) fn check(&self, state: &State) -> Result<(), String> {
-        for ((key, version), sum) in &self.sums {
-            let kept = state.activity(key, *version).map_or(0, total);
-            ensure!(kept == *sum, "{sum} uses of version {version} were counted, {kept} are known");
+        for ((key, version), expected) in &self.totals {
+            let actual = state.activity(key, *version).map_or(0, total);
+            ensure!(actual == *expected, "version {version}: expected {expected} uses, state has {actual}");
         }
         Ok(())
     }
 }
 
-fn check_idle(state: &State, key: &KeyId, going: impl Fn(u32) -> bool) -> Result<(), String> {
-    let going = state.all_versions(key).filter(|(number, row)| going(*number) && row.state != VersionState::Destroyed);
-    for (number, _) in going {
-        let used = state.activity(key, number).and_then(VersionActivity::last).unwrap_or(Time::EPOCH);
-        let idle = state.time().since(used);
-        ensure!(idle >= IDLE_PERIOD, "version {number} was used {idle} ago and goes");
+fn check_idle(state: &State, key: &KeyId, affected: impl Fn(u32) -> bool) -> Result<(), String> {
+    let affected =
+        state.all_versions(key).filter(|(number, row)| affected(*number) && row.state != VersionState::Destroyed);
+    for (number, _) in affected {
+        let last_used = state.activity(key, number).and_then(VersionActivity::last_use_time).unwrap_or(Time::EPOCH);
+        let idle = state.time().since(last_used);
+        ensure!(idle >= IDLE_PERIOD, "version {number} was retired although it was used {idle} ago");
     }
     Ok(())
 }
 
-/// A node has counted what it did; now and then a second time, or what is not anchored.
-pub(crate) fn count(rng: &mut Rng, view: &State) -> Option<Command> {
-    let members: Vec<NodeId> = view.reports().map(|(node, _)| node).collect();
-    let node = *members.get(rng.place(members.len()))?;
-    let (from, anchored) = (view.uses_counted(node), view.report(node)?.audit_size);
+/// Generates a `CountUses` command. Occasionally it overlaps an earlier count or covers uncommitted audit records.
+pub(crate) fn count_uses_command(rng: &mut Rng, view: &State) -> Option<Command> {
+    let nodes: Vec<NodeId> = view.reports().map(|(node, _)| node).collect();
+    let node = *nodes.get(rng.index(nodes.len()))?;
+    let (from, committed) = (view.next_uncounted_record(node), view.report(node)?.audit_size);
     let from = if rng.chance(90) { from } else { from.saturating_sub(1) };
-    let upto = if rng.chance(95) { anchored } else { anchored + 1 };
+    let upto = if rng.chance(95) { committed } else { committed + 1 };
     let through = Time(view.time().0.saturating_sub(5_000) + rng.below(10_000));
     let keys: Vec<_> = view.all_keys().map(|(_, key)| (key.id, key.last_version)).collect();
     let uses = (0..rng.below(4)).filter_map(|_| {
-        let (key, last) = *keys.get(rng.place(keys.len()))?;
-        let used = *rng.pick(&[Used::Made, Used::Opened, Used::Rewrapped, Used::Refused]);
+        let (key, last) = *keys.get(rng.index(keys.len()))?;
+        let used =
+            *rng.pick(&[ActivityKind::Protect, ActivityKind::Process, ActivityKind::Rewrap, ActivityKind::Refused]);
         let version = u32::try_from(1 + rng.below(u64::from(last))).unwrap_or(1);
-        Some((key, version, VersionActivity::of(used, 1 + rng.below(9), through)))
+        Some((key, version, VersionActivity::new(used, 1 + rng.below(9), through)))
     });
-    Some(Command::CountUses { node, from, upto, through, uses: uses.collect() })
+    Some(Command::CountUses { node, start: from, end: upto, through, uses: uses.collect() })
 }

@@ -1,56 +1,57 @@
-//! Which key each alias stands for, followed apart from the state's own rows.
+//! Reference model of key aliases, tracked independently of the state's tables.
 
 use std::collections::BTreeMap;
 
 use state::{Command, State};
 use types::{AliasName, KeyName, NamespaceName};
 
-type Judged = Result<(), String>;
+type CheckResult = Result<(), String>;
 
-/// The aliases that there are to be.
+/// Expected target key of each alias.
 #[derive(Debug, Default)]
 pub(crate) struct AliasModel {
-    keys: BTreeMap<(NamespaceName, AliasName), KeyName>,
+    targets: BTreeMap<(NamespaceName, AliasName), KeyName>,
 }
 
 impl AliasModel {
-    /// Follows an accepted command: another namespace's alias of that name is another.
-    pub(crate) fn follow(&mut self, command: &Command, after: &State) -> Judged {
+    /// Checks an accepted command and updates the model. Alias names are scoped to their namespace.
+    pub(crate) fn apply(&mut self, command: &Command, after: &State) -> CheckResult {
         match command {
             Command::CreateAlias { namespace, name, key } => {
-                let old = self.keys.insert((namespace.clone(), name.clone()), key.clone());
-                ensure!(old.is_none(), "alias {namespace}/{name} was made over another");
+                let old = self.targets.insert((namespace.clone(), name.clone()), key.clone());
+                ensure!(old.is_none(), "alias {namespace}/{name} overwrote an existing alias");
                 check_target(namespace, key, after)
             }
             Command::UpdateAlias { namespace, name, key } => {
-                let held = self.keys.get_mut(&(namespace.clone(), name.clone())).ok_or("an alias that nobody made")?;
-                *held = key.clone();
+                let target =
+                    self.targets.get_mut(&(namespace.clone(), name.clone())).ok_or("updated a nonexistent alias")?;
+                *target = key.clone();
                 check_target(namespace, key, after)
             }
             Command::DeleteAlias { namespace, name } => {
-                let held = self.keys.remove(&(namespace.clone(), name.clone()));
-                ensure!(held.is_some(), "alias {namespace}/{name} was taken away twice");
+                let target = self.targets.remove(&(namespace.clone(), name.clone()));
+                ensure!(target.is_some(), "deleted nonexistent alias {namespace}/{name}");
                 Ok(())
             }
             _ => Ok(()),
         }
     }
 
-    /// Each stands for the key that it was last given to, and there is no other.
-    pub(crate) fn check(&self, state: &State) -> Judged {
-        for ((namespace, name), key) in &self.keys {
-            let row = state.alias(namespace, name).ok_or_else(|| format!("alias {namespace}/{name} is lost"))?;
-            ensure!(row.key == *key, "alias {namespace}/{name} stands for {}, not for {key}", row.key);
-            ensure!(state.key(namespace, key).is_some(), "alias {namespace}/{name} stands for no key");
+    /// Checks that each alias points to its most recent target and that the state has no other aliases.
+    pub(crate) fn check(&self, state: &State) -> CheckResult {
+        for ((namespace, name), key) in &self.targets {
+            let row = state.alias(namespace, name).ok_or_else(|| format!("alias {namespace}/{name} is missing"))?;
+            ensure!(row.key == *key, "alias {namespace}/{name} points to {}, expected {key}", row.key);
+            ensure!(state.key(namespace, key).is_some(), "alias {namespace}/{name} points to a nonexistent key");
         }
         let listed: usize = state.namespaces().map(|(ns, _)| state.aliases(ns, None, usize::MAX).items.len()).sum();
-        ensure!(listed == self.keys.len(), "{listed} aliases are listed, {} were made", self.keys.len());
+        ensure!(listed == self.targets.len(), "{listed} aliases are listed, expected {}", self.targets.len());
         Ok(())
     }
 }
 
-fn check_target(namespace: &NamespaceName, key: &KeyName, after: &State) -> Judged {
-    let row = after.key(namespace, key).ok_or("an alias for a key that there is not")?;
-    ensure!(row.destroyed.is_none(), "an alias for a key that was destroyed");
+fn check_target(namespace: &NamespaceName, key: &KeyName, after: &State) -> CheckResult {
+    let row = after.key(namespace, key).ok_or("alias points to a nonexistent key")?;
+    ensure!(row.destroyed.is_none(), "alias points to a destroyed key");
     Ok(())
 }

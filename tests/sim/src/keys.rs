@@ -1,4 +1,4 @@
-//! What must be true of keys, kept apart from the state's own rows: plain maps that follow the accepted commands.
+//! Reference model of keys and their versions, tracked in plain maps independently of the state's tables.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,321 +6,370 @@ use kms::RotationCause;
 use state::{Command, Outcome, Reply, State};
 use types::{KeyId, KeyName, Millis, NamespaceName, Time};
 
-/// A judgement: what is wrong, in words.
-type Judged = Result<(), String>;
+/// Result of a check. The error describes the violation.
+type CheckResult = Result<(), String>;
 
 #[derive(Debug)]
 struct KeyModel {
     id: KeyId,
-    last: u32,
+    last_version: u32,
     primary: u32,
-    /// When the newest version came into use: the period counts from here.
-    newest: Time,
+    /// Time at which the primary version became active. The rotation period starts here.
+    primary_since: Time,
     period: Option<Millis>,
-    /// A rotation may come this much sooner.
+    /// Maximum time by which a scheduled rotation may be early.
     jitter: Millis,
-    waiting: Millis,
-    /// Empty for those that were destroyed.
+    waiting_period: Millis,
+    /// Wrapped key material per version. Empty for destroyed versions.
     wrapped: BTreeMap<u32, Vec<u8>>,
-    destroyed: BTreeSet<u32>,
-    /// As a whole.
-    gone: bool,
+    destroyed_versions: BTreeSet<u32>,
+    /// True if the whole key was destroyed.
+    key_destroyed: bool,
     pre_active: BTreeSet<u32>,
-    /// What waits for its end, and until when; none: the key as a whole.
-    waits: BTreeMap<Option<u32>, Time>,
+    /// Due times of scheduled destructions, by version. `None` means the whole key.
+    scheduled: BTreeMap<Option<u32>, Time>,
 }
 
-/// What is known beside the command when one is judged.
+/// Context needed to check an accepted command.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment<'a> {
+pub(crate) struct CheckContext<'a> {
     pub(crate) outcome: &'a Outcome,
     pub(crate) now: Time,
-    /// The leader's clock, where that is later.
-    pub(crate) reading: Time,
+    /// The later of cluster time and the leader's clock.
+    pub(crate) leader_time: Time,
     pub(crate) after: &'a State,
-    /// State time after the last step that was too large, while there was somebody to ask.
-    pub(crate) stepped: Option<Time>,
-    /// Nobody has confirmed it.
-    pub(crate) unconfirmed: bool,
+    /// Cluster time after the last clock jump in a cluster with more than one node.
+    pub(crate) last_jump: Option<Time>,
+    /// True if no admin has confirmed that clock jump.
+    pub(crate) jump_unconfirmed: bool,
 }
 
-/// Every key that was ever made.
+/// Model of every key that was ever created.
 #[derive(Debug, Default)]
 pub(crate) struct KeysModel {
     keys: BTreeMap<(NamespaceName, KeyName), KeyModel>,
-    floors: BTreeMap<NamespaceName, Millis>,
-    /// Namespaces that were closed, and until when they wait; none: they are gone.
+    min_waiting_periods: BTreeMap<NamespaceName, Millis>,
+    /// Closed namespaces and the due time of their destruction. `None` means already destroyed.
     closed: BTreeMap<NamespaceName, Option<Time>>,
 }
 
 impl KeysModel {
-    /// Versions strictly increase and are never reused (invariant 4); a schedule is served once when it is due; what waits for its end
-    /// ends when it is due and not before, and can be taken back until then (invariant 9).
-    pub(crate) fn follow(&mut self, command: &Command, moment: Moment<'_>) -> Judged {
+    /// Checks an accepted command and updates the model.
+    ///
+    /// Versions strictly increase and are never reused (invariant 4). A scheduled rotation runs once, when it is due. A
+    /// scheduled destruction never runs early and can be canceled until it runs (invariant 9).
+    pub(crate) fn apply(&mut self, command: &Command, context: CheckContext<'_>) -> CheckResult {
         match command {
             Command::CreateNamespace { name, settings, .. } | Command::UpdateNamespace { name, settings } => {
-                self.floors.insert(name.clone(), settings.waiting_period_floor);
-                ensure!(!matches!(self.closed.get(name), Some(None)), "a destroyed namespace was changed");
+                self.min_waiting_periods.insert(name.clone(), settings.min_waiting_period);
+                ensure!(!matches!(self.closed.get(name), Some(None)), "a destroyed namespace was modified");
             }
             Command::DestroyNamespace { .. }
             | Command::RestoreNamespace { .. }
-            | Command::CarryOutNamespaceDestruction { .. } => return self.follow_namespace(command, moment),
-            Command::CreateKey { .. } => return self.create(command, moment),
+            | Command::ExecuteNamespaceDestruction { .. } => return self.apply_namespace_destruction(command, context),
+            Command::CreateKey { .. } => return self.apply_create(command, context),
             Command::UpdateKey { namespace, name, change } => {
-                let model = self.model(namespace, name)?;
+                let model = self.key_mut(namespace, name)?;
                 model.period = change.rotation_period.unwrap_or(model.period);
                 model.jitter = change.rotation_jitter.unwrap_or(model.jitter);
                 if model.period.is_none() {
                     model.jitter = Millis::ZERO;
                 }
-                model.waiting = change.waiting_period.unwrap_or(model.waiting);
+                model.waiting_period = change.waiting_period.unwrap_or(model.waiting_period);
             }
-            Command::AddKeyVersion { namespace, name, cause, material, expect_last } => {
-                self.open(namespace)?;
-                let model = self.model(namespace, name)?;
+            Command::AddKeyVersion { namespace, name, cause, material, expected_last_version: expect_last } => {
+                self.check_not_closed(namespace)?;
+                let model = self.key_mut(namespace, name)?;
                 if *cause == RotationCause::Schedule {
-                    check_schedule(model, moment)?;
+                    check_schedule(model, context)?;
                 }
-                model.make(*expect_last, material, moment, (namespace, name))?;
-                (model.primary, model.newest) = (model.last, moment.now);
-                check_primary(model, moment, (namespace, name))?;
+                model.add_version(*expect_last, material, context, (namespace, name))?;
+                (model.primary, model.primary_since) = (model.last_version, context.now);
+                check_primary(model, context, (namespace, name))?;
             }
-            Command::AddPreActiveVersion { namespace, name, material, expect_last } => {
-                self.open(namespace)?;
-                let model = self.model(namespace, name)?;
-                model.make(*expect_last, material, moment, (namespace, name))?;
-                model.pre_active.insert(model.last);
-                let row = moment.after.key_version(&model.id, model.last).ok_or("a new version is not there")?;
-                ensure!(row.usable().is_err(), "a pre-active version is used");
+            Command::AddPreActiveVersion { namespace, name, material, expected_last_version: expect_last } => {
+                self.check_not_closed(namespace)?;
+                let model = self.key_mut(namespace, name)?;
+                model.add_version(*expect_last, material, context, (namespace, name))?;
+                model.pre_active.insert(model.last_version);
+                let row = context.after.key_version(&model.id, model.last_version).ok_or("new version is missing")?;
+                ensure!(row.check_usable().is_err(), "pre-active version is usable");
             }
             Command::ActivateVersion { namespace, name, version } => {
-                self.open(namespace)?;
-                let model = self.model(namespace, name)?;
-                ensure!(model.pre_active.remove(version), "a version was activated that was not pre-active");
-                ensure!(*version > model.primary, "the primary version went back");
-                (model.primary, model.newest) = (*version, moment.now);
-                check_primary(model, moment, (namespace, name))?;
+                self.check_not_closed(namespace)?;
+                let model = self.key_mut(namespace, name)?;
+                ensure!(model.pre_active.remove(version), "activated a version that was not pre-active");
+                ensure!(*version > model.primary, "primary version did not increase");
+                (model.primary, model.primary_since) = (*version, context.now);
+                check_primary(model, context, (namespace, name))?;
             }
             Command::SetKeyEnabled { namespace, name, version, enabled } => {
-                let model = self.model(namespace, name)?;
-                ensure!(!enabled || !model.waits.contains_key(version), "what waits for its end was enabled");
-                // Suspended before it was ever active, it is pre-active again.
+                let model = self.key_mut(namespace, name)?;
+                ensure!(
+                    !enabled || !model.scheduled.contains_key(version),
+                    "enabled a key or version that is scheduled for destruction"
+                );
+                // A version that was disabled while pre-active is pre-active again when it is enabled.
                 let number = version.unwrap_or_default();
-                let used = moment.after.key_version(&model.id, number).is_some_and(|row| row.usable().is_ok());
-                ensure!(!used || !model.pre_active.contains(&number), "a version is used that was never activated");
+                let usable = context.after.key_version(&model.id, number).is_some_and(|row| row.check_usable().is_ok());
+                ensure!(!usable || !model.pre_active.contains(&number), "version is usable but was never activated");
             }
-            Command::DestroyKey { .. } | Command::RestoreKey { .. } | Command::CarryOutDestruction { .. } => {
-                return self.follow_end(command, moment);
+            Command::DestroyKey { .. } | Command::RestoreKey { .. } | Command::ExecuteDestruction { .. } => {
+                return self.apply_destruction(command, context);
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn create(&mut self, command: &Command, moment: Moment<'_>) -> Judged {
+    fn apply_create(&mut self, command: &Command, context: CheckContext<'_>) -> CheckResult {
         let Command::CreateKey { namespace, name, id, settings, material, .. } = command else { return Ok(()) };
-        self.open(namespace)?;
-        ensure!(!self.keys.values().any(|key| key.id == *id), "a key id was used twice");
-        let row = moment.after.key_version(id, 1).ok_or("a new key without a version")?;
-        ensure!(row.public == material.public, "a public half was lost");
-        let waiting = moment.after.key(namespace, name).ok_or("a new key is not there")?.waiting_period;
+        self.check_not_closed(namespace)?;
+        ensure!(!self.keys.values().any(|key| key.id == *id), "key ID was reused");
+        let row = context.after.key_version(id, 1).ok_or("new key has no version")?;
+        ensure!(row.public == material.public, "stored public key differs from the proposed one");
+        let waiting_period = context.after.key(namespace, name).ok_or("new key is missing")?.waiting_period;
         ensure!(
-            settings.waiting_period.is_none_or(|asked| asked == waiting),
-            "another waiting period than was asked for"
+            settings.waiting_period.is_none_or(|requested| requested == waiting_period),
+            "waiting period differs from the requested one"
         );
         let model = KeyModel {
             id: *id,
-            last: 1,
+            last_version: 1,
             primary: 1,
-            newest: moment.now,
+            primary_since: context.now,
             period: settings.rotation_period,
             jitter: settings.rotation_jitter,
-            waiting,
+            waiting_period,
             wrapped: BTreeMap::from([(1, material.wrapped.clone())]),
-            destroyed: BTreeSet::new(),
-            gone: false,
+            destroyed_versions: BTreeSet::new(),
+            key_destroyed: false,
             pre_active: BTreeSet::new(),
-            waits: BTreeMap::new(),
+            scheduled: BTreeMap::new(),
         };
         let old = self.keys.insert((namespace.clone(), name.clone()), model);
-        ensure!(old.is_none(), "a key was made over another");
+        ensure!(old.is_none(), "key overwrote an existing key");
         Ok(())
     }
 
-    fn follow_end(&mut self, command: &Command, moment: Moment<'_>) -> Judged {
-        let floors = self.floors.clone();
+    fn apply_destruction(&mut self, command: &Command, context: CheckContext<'_>) -> CheckResult {
+        let min_waiting_periods = self.min_waiting_periods.clone();
         match command {
             Command::DestroyKey { namespace, name, version, .. } => {
-                let floor = floors.get(namespace).copied().unwrap_or(types::limits::WAITING_PERIOD_FLOOR_DEFAULT);
-                let model = self.model(namespace, name)?;
-                let due = moment.reading.after(model.waiting.max(floor));
-                if model.waits.contains_key(version) || (version.is_none() && model.gone) {
+                let min_waiting_period =
+                    min_waiting_periods.get(namespace).copied().unwrap_or(types::limits::MIN_WAITING_PERIOD_DEFAULT);
+                let model = self.key_mut(namespace, name)?;
+                let due = context.leader_time.after(model.waiting_period.max(min_waiting_period));
+                if model.scheduled.contains_key(version) || (version.is_none() && model.key_destroyed) {
                     return Ok(());
                 }
-                if due == moment.reading {
-                    model.end(*version);
+                if due == context.leader_time {
+                    model.destroy(*version);
                 } else {
-                    model.waits.insert(*version, due);
+                    model.scheduled.insert(*version, due);
                 }
             }
             Command::RestoreKey { namespace, name, version } => {
-                let model = self.model(namespace, name)?;
-                ensure!(model.waits.remove(version).is_some(), "something was restored that did not wait");
-                let kept = version.is_none_or(|number| model.wrapped.get(&number).is_some_and(|row| !row.is_empty()));
-                ensure!(kept, "a version was restored that was destroyed");
+                let model = self.key_mut(namespace, name)?;
+                ensure!(
+                    model.scheduled.remove(version).is_some(),
+                    "restored a key or version that was not scheduled for destruction"
+                );
+                let has_material =
+                    version.is_none_or(|number| model.wrapped.get(&number).is_some_and(|row| !row.is_empty()));
+                ensure!(has_material, "restored a destroyed version");
             }
-            Command::CarryOutDestruction { namespace, name, version } => {
-                check_sure(moment)?;
-                let model = self.model(namespace, name)?;
-                let due = model.waits.remove(version);
-                ensure!(due.is_some_and(|due| due <= moment.now), "destroyed at {:?}, due {due:?}", moment.now);
-                let key = moment.after.key(namespace, name).ok_or("a key is lost")?;
-                ensure!(!key.deletion_protection, "destroyed although it is protected");
-                model.end(*version);
+            Command::ExecuteDestruction { namespace, name, version } => {
+                check_no_clock_jump(context)?;
+                let model = self.key_mut(namespace, name)?;
+                let due = model.scheduled.remove(version);
+                ensure!(
+                    due.is_some_and(|due| due <= context.now),
+                    "destroyed at {:?}, but due at {due:?}",
+                    context.now
+                );
+                let key = context.after.key(namespace, name).ok_or("key is missing")?;
+                ensure!(!key.deletion_protection, "destroyed a key with deletion protection");
+                model.destroy(*version);
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn follow_namespace(&mut self, command: &Command, moment: Moment<'_>) -> Judged {
+    fn apply_namespace_destruction(&mut self, command: &Command, context: CheckContext<'_>) -> CheckResult {
         match command {
             Command::DestroyNamespace { name, .. } => {
-                let row = moment.after.namespace(name).ok_or("a namespace is lost")?;
-                let due = match row.life {
-                    state::rows::NamespaceLife::DestroyScheduled(scheduled) => Some(scheduled.due),
+                let row = context.after.namespace(name).ok_or("namespace is missing")?;
+                let due = match row.lifecycle {
+                    state::rows::NamespaceLifecycle::DestroyScheduled(scheduled) => Some(scheduled.due),
                     _ => None,
                 };
-                let floor = row.settings.waiting_period_floor;
-                let before = self.closed.get(name).copied().flatten();
-                let kept = before.is_some_and(|before| due == Some(before));
+                let min_waiting_period = row.settings.min_waiting_period;
+                let previous_due = self.closed.get(name).copied().flatten();
+                let unchanged = previous_due.is_some_and(|previous_due| due == Some(previous_due));
                 ensure!(
-                    kept || due.map_or(floor == Millis::ZERO, |due| due >= moment.reading.after(floor)),
-                    "a namespace goes sooner than its floor"
+                    unchanged
+                        || due.map_or(min_waiting_period == Millis::ZERO, |due| due
+                            >= context.leader_time.after(min_waiting_period)),
+                    "namespace destruction is due before the minimum waiting period"
                 );
                 self.closed.insert(name.clone(), due);
             }
             Command::RestoreNamespace { name } => {
-                let was = self.closed.remove(name);
-                ensure!(matches!(was, Some(Some(_))), "a namespace was restored that did not wait: {was:?}");
+                let previous = self.closed.remove(name);
+                ensure!(
+                    matches!(previous, Some(Some(_))),
+                    "restored a namespace that was not scheduled for destruction: {previous:?}"
+                );
             }
-            Command::CarryOutNamespaceDestruction { name } => {
-                check_sure(moment)?;
+            Command::ExecuteNamespaceDestruction { name } => {
+                check_no_clock_jump(context)?;
                 let due = self.closed.insert(name.clone(), None).flatten();
-                ensure!(due.is_some_and(|due| due <= moment.now), "destroyed at {:?}, due {due:?}", moment.now);
+                ensure!(
+                    due.is_some_and(|due| due <= context.now),
+                    "destroyed at {:?}, but due at {due:?}",
+                    context.now
+                );
             }
             _ => {}
         }
         Ok(())
     }
 
-    /// Nothing that was ever made is lost or changed, and what was destroyed stays destroyed.
-    pub(crate) fn check_whole(&self, state: &State) -> Judged {
+    /// Checks that no key or version was lost or modified, and that destroyed ones stay destroyed.
+    pub(crate) fn check(&self, state: &State) -> CheckResult {
         for ((namespace, name), model) in &self.keys {
-            let key = state.key(namespace, name).ok_or_else(|| format!("key {namespace}/{name} is lost"))?;
-            ensure!(key.id == model.id && key.last_version == model.last, "key {name} is not what was made");
-            ensure!(key.primary == model.primary, "v{} of {name} is not the primary one", model.primary);
+            let key = state.key(namespace, name).ok_or_else(|| format!("key {namespace}/{name} is missing"))?;
+            ensure!(
+                key.id == model.id && key.last_version == model.last_version,
+                "key {name} has the wrong ID or last version"
+            );
+            ensure!(key.primary == model.primary, "v{} of {name} should be the primary version", model.primary);
             for (number, wrapped) in &model.wrapped {
                 let version = state.key_version(&key.id, *number);
                 ensure!(
                     version.is_some_and(|row| row.wrapped == *wrapped),
-                    "version {number} of {name} is lost or changed"
+                    "version {number} of {name} is missing or modified"
                 );
             }
             let listed = state.key_versions(&key.id, None, usize::MAX).items;
-            ensure!(listed.len() == model.wrapped.len(), "key {name} has versions that nobody made");
-            // Destroyed stays destroyed (invariant 9).
-            for number in &model.destroyed {
-                let row = state.key_version(&key.id, *number).ok_or("a tombstone is lost")?;
-                ensure!(row.usable().is_err() && row.wrapped.is_empty(), "version {number} of {name} came back");
-                ensure!(state.receipt(row.revision).is_some(), "a destruction without a receipt");
+            ensure!(listed.len() == model.wrapped.len(), "key {name} has unexpected versions");
+            // Destruction is permanent (invariant 9).
+            for number in &model.destroyed_versions {
+                let row = state.key_version(&key.id, *number).ok_or("tombstone is missing")?;
+                ensure!(
+                    row.check_usable().is_err() && row.wrapped.is_empty(),
+                    "destroyed version {number} of {name} is usable or still has key material"
+                );
+                ensure!(state.receipt(row.revision).is_some(), "destruction has no receipt");
             }
-            for waits in model.waits.keys() {
-                let used = match waits {
-                    None => key.usable().is_ok(),
-                    Some(number) => state.key_version(&key.id, *number).is_some_and(|row| row.usable().is_ok()),
+            for target in model.scheduled.keys() {
+                let usable = match target {
+                    None => key.check_usable().is_ok(),
+                    Some(number) => state.key_version(&key.id, *number).is_some_and(|row| row.check_usable().is_ok()),
                 };
-                ensure!(!used, "{waits:?} of {name} waits for its end and is used");
+                ensure!(!usable, "{target:?} of {name} is scheduled for destruction but usable");
             }
         }
-        for (name, until) in &self.closed {
-            ensure!(state.check_open(name).is_err(), "{name} is closed and used");
-            let kept = state.namespace(name).is_some_and(|row| !row.kek_wrapped.is_empty());
-            ensure!(kept == until.is_some(), "{name}: its key is there: {kept}, it waits until {until:?}");
-            ensure!(kept != state.receipt_of_namespace(name).is_some(), "{name}: a destruction without a receipt");
+        for (name, due) in &self.closed {
+            ensure!(state.check_usable(name).is_err(), "namespace {name} is closed but usable");
+            let has_kek = state.namespace(name).is_some_and(|row| !row.kek_wrapped.is_empty());
+            ensure!(
+                has_kek == due.is_some(),
+                "namespace {name}: KEK present: {has_kek}, but destruction is due at {due:?}"
+            );
+            ensure!(
+                has_kek != state.receipt_of_namespace(name).is_some(),
+                "namespace {name} must have either a KEK or a destruction receipt"
+            );
         }
         let listed: usize = state.namespaces().map(|(ns, _)| state.keys(ns, None, usize::MAX).items.len()).sum();
-        ensure!(listed == self.keys.len(), "{listed} keys are listed, {} were made", self.keys.len());
+        ensure!(listed == self.keys.len(), "{listed} keys are listed, expected {}", self.keys.len());
         Ok(())
     }
 
-    fn model(&mut self, namespace: &NamespaceName, name: &KeyName) -> Result<&mut KeyModel, String> {
+    fn key_mut(&mut self, namespace: &NamespaceName, name: &KeyName) -> Result<&mut KeyModel, String> {
         let destroyed = matches!(self.closed.get(namespace), Some(None));
-        ensure!(!destroyed, "a key of a destroyed namespace was changed");
+        ensure!(!destroyed, "modified a key in a destroyed namespace");
         let model = self.keys.get_mut(&(namespace.clone(), name.clone()));
-        model.ok_or_else(|| "a key that nobody made".to_owned())
+        model.ok_or_else(|| "key does not exist in the model".to_owned())
     }
 
-    fn open(&self, namespace: &NamespaceName) -> Judged {
-        ensure!(!self.closed.contains_key(namespace), "something was made in a closed namespace");
+    fn check_not_closed(&self, namespace: &NamespaceName) -> CheckResult {
+        ensure!(!self.closed.contains_key(namespace), "added or activated key material in a closed namespace");
         Ok(())
     }
 }
 
 impl KeyModel {
-    fn make(
+    fn add_version(
         &mut self,
         expect_last: u32,
         material: &kms::WrappedMaterial,
-        moment: Moment<'_>,
+        context: CheckContext<'_>,
         (namespace, name): (&NamespaceName, &KeyName),
-    ) -> Judged {
-        ensure!(expect_last == self.last, "a version was made on a wrong expectation");
-        self.last += 1;
-        ensure!(moment.outcome.reply == Ok(Reply::Version(self.last)), "version {} was to be made", self.last);
-        let old = self.wrapped.insert(self.last, material.wrapped.clone());
-        ensure!(old.is_none(), "a version was made twice");
-        let key = moment.after.key(namespace, name).ok_or("a rotated key is not there")?;
-        let row = moment.after.key_version(&key.id, self.last).ok_or("a new version is not there")?;
-        ensure!(row.public == material.public, "a public half was lost");
-        ensure!(row.public.is_empty() != key.algorithm.key_type().is_some(), "a public half too many or few");
-        ensure!(key.last_version == self.last, "the new version is not the last");
+    ) -> CheckResult {
+        ensure!(expect_last == self.last_version, "version was added with the wrong `expect_last`");
+        self.last_version += 1;
+        ensure!(
+            context.outcome.reply == Ok(Reply::Version(self.last_version)),
+            "expected the reply to name version {}",
+            self.last_version
+        );
+        let old = self.wrapped.insert(self.last_version, material.wrapped.clone());
+        ensure!(old.is_none(), "version was created twice");
+        let key = context.after.key(namespace, name).ok_or("rotated key is missing")?;
+        let row = context.after.key_version(&key.id, self.last_version).ok_or("new version is missing")?;
+        ensure!(row.public == material.public, "stored public key differs from the proposed one");
+        ensure!(
+            row.public.is_empty() != key.algorithm.key_type().is_some(),
+            "presence of a public key does not match the algorithm"
+        );
+        ensure!(key.last_version == self.last_version, "new version is not the last version");
         Ok(())
     }
 
-    fn end(&mut self, version: Option<u32>) {
+    fn destroy(&mut self, version: Option<u32>) {
         for (number, wrapped) in
-            self.wrapped.iter_mut().filter(|(number, _)| version.is_none_or(|only| only == **number))
+            self.wrapped.iter_mut().filter(|(number, _)| version.is_none_or(|target| target == **number))
         {
             wrapped.clear();
-            self.destroyed.insert(*number);
-            self.waits.remove(&Some(*number));
+            self.destroyed_versions.insert(*number);
+            self.scheduled.remove(&Some(*number));
             self.pre_active.remove(number);
         }
-        self.gone |= version.is_none();
-        self.waits.remove(&version);
+        self.key_destroyed |= version.is_none();
+        self.scheduled.remove(&version);
     }
 }
 
-fn check_schedule(model: &KeyModel, moment: Moment<'_>) -> Judged {
-    let Moment { now, stepped, .. } = moment;
-    let confirmed = stepped.is_none_or(|stepped| now.since(stepped) >= Millis::from_secs(600));
-    ensure!(confirmed, "rotated by schedule at {now:?}, a moment after a step to {stepped:?}");
-    let due = model.period.map(|period| model.newest.after(Millis(period.0 - model.jitter.0)));
-    ensure!(due.is_some_and(|due| due <= now), "rotated by schedule at {now:?}, due {due:?}");
+fn check_schedule(model: &KeyModel, context: CheckContext<'_>) -> CheckResult {
+    let CheckContext { now, last_jump, .. } = context;
+    let confirmed = last_jump.is_none_or(|last_jump| now.since(last_jump) >= Millis::from_secs(600));
+    ensure!(confirmed, "scheduled rotation at {now:?} is too soon after the clock jump to {last_jump:?}");
+    let due = model.period.map(|period| model.primary_since.after(Millis(period.0 - model.jitter.0)));
+    ensure!(due.is_some_and(|due| due <= now), "scheduled rotation at {now:?}, due {due:?}");
     Ok(())
 }
 
-fn check_sure(moment: Moment<'_>) -> Judged {
-    let Moment { now, stepped, unconfirmed, .. } = moment;
-    let held = stepped.is_some_and(|stepped| now.since(stepped) < Millis::from_secs(600));
-    ensure!(!held && !unconfirmed, "destroyed at {now:?}, after a step to {stepped:?} that nobody has confirmed");
+fn check_no_clock_jump(context: CheckContext<'_>) -> CheckResult {
+    let CheckContext { now, last_jump, jump_unconfirmed, .. } = context;
+    let jump_pending = last_jump.is_some_and(|last_jump| now.since(last_jump) < Millis::from_secs(600));
+    ensure!(
+        !jump_pending && !jump_unconfirmed,
+        "destroyed at {now:?}, after a recent or unconfirmed clock jump to {last_jump:?}"
+    );
     Ok(())
 }
 
-fn check_primary(model: &KeyModel, moment: Moment<'_>, (namespace, name): (&NamespaceName, &KeyName)) -> Judged {
-    let key = moment.after.key(namespace, name).ok_or("a rotated key is not there")?;
-    ensure!(key.primary == model.primary, "the new version is not primary");
-    ensure!(!key.is_due(moment.now), "rotated and due again at once");
+fn check_primary(
+    model: &KeyModel,
+    context: CheckContext<'_>,
+    (namespace, name): (&NamespaceName, &KeyName),
+) -> CheckResult {
+    let key = context.after.key(namespace, name).ok_or("rotated key is missing")?;
+    ensure!(key.primary == model.primary, "new version is not primary");
+    ensure!(!key.is_rotation_due(context.now), "key is due again immediately after rotation");
     Ok(())
 }

@@ -1,11 +1,13 @@
-//! Tier A: the pure state machine under thousands of seeds. Several replicas apply one log at their own pace, crash, come
-//! back from a snapshot and the log, and must be equal at every index; clocks are skewed, proposals are repeated,
-//! re-proposed, sent again with another body, or decided on a state that has moved on. A model of its own, which knows
-//! nothing of the tables, judges every entry.
+//! Deterministic simulation of the state machine (test tier A), run with thousands of seeds.
 //!
-//! Nothing here is random: one seed gives one run, bit for bit.
+//! Several replicas apply one log at different speeds, crash, and recover from a snapshot and the log. They must be
+//! equal at every index. Clocks are skewed, and proposals are retried, authorized again, resent with a different body,
+//! or built from a stale state. An independent reference model, which does not share the state's tables, checks every
+//! entry.
+//!
+//! All randomness comes from the seed, so a seed always produces the same run.
 
-/// Says what is wrong, unless it holds.
+/// Returns the formatted message as an error if the condition is false.
 macro_rules! ensure {
     ($holds:expr, $($words:tt)*) => {
         if !$holds {
@@ -16,25 +18,25 @@ macro_rules! ensure {
 
 mod activity;
 mod aliases;
-mod beliefs;
 pub mod certificates;
 mod keys;
 pub mod model;
 pub mod propose;
+mod revocations;
 pub mod rng;
 mod root_keys;
-mod trusted;
+mod unseal;
 mod usage;
 pub mod world;
 
 pub use root_keys::wrapped_under;
 
-/// Runs one seed and says how to run it again when it fails.
+/// Runs the simulation for `steps` proposals with the given seed.
 ///
 /// # Errors
-/// What went wrong, with the line that replays it.
-pub fn run(seed: u64, steps: usize) -> Result<world::Tally, String> {
-    world::World::new(seed).run(steps).map_err(|what| {
-        format!("seed {seed}: {what}\nreplay: SEED={seed} SEEDS=1 STEPS={steps} cargo test -p sim --test seeds")
+/// Returns the failed check and the command that replays the run.
+pub fn run(seed: u64, steps: usize) -> Result<world::RunStats, String> {
+    world::World::new(seed).run(steps).map_err(|error| {
+        format!("seed {seed}: {error}\nreplay: SEED={seed} SEEDS=1 STEPS={steps} cargo test -p sim --test seeds")
     })
 }

@@ -1,81 +1,82 @@
-//! Root keys as the model sees them: one on its way at a time, active only when every member has the very key that was
-//! named, and nothing left wrapped under the one before.
+//! Reference model of root key rotation. At most one rotation is in progress, a key becomes active only after every
+//! node has confirmed that exact key, and nothing stays wrapped under the previous key.
 
 use std::collections::BTreeSet;
 
 use state::{Command, State};
 use types::{NodeId, RootId};
 
-/// What was accepted.
+/// Expected active root key epoch and rotation in progress.
 #[derive(Debug, Default)]
-pub(crate) struct RootModel {
-    active: u32,
-    staged: Option<Staged>,
+pub(crate) struct RootKeyModel {
+    active_epoch: u32,
+    staged: Option<StagedRootKey>,
 }
 
 #[derive(Debug, Default)]
-struct Staged {
+struct StagedRootKey {
     id: Option<RootId>,
-    /// Who has said so since the key was named.
+    /// Nodes that have confirmed the key since it was staged.
     confirmed: BTreeSet<NodeId>,
 }
 
-/// Wrapped bytes that say under which root key: the simulation's stand-in for a wrapped key.
+/// Returns a fake wrapped key whose prefix is the epoch of the wrapping root key.
 #[must_use]
 pub fn wrapped_under(epoch: u32, random: [u8; 44]) -> Vec<u8> {
     [epoch.to_be_bytes().as_slice(), &random].concat()
 }
 
-impl RootModel {
-    /// The cluster was formed.
-    pub(crate) fn form(&mut self) {
-        self.active = 1;
+impl RootKeyModel {
+    /// Records that the cluster was initialized.
+    pub(crate) fn initialize(&mut self) {
+        self.active_epoch = 1;
     }
 
-    /// Follows an accepted command.
+    /// Checks an accepted command and updates the model.
     ///
     /// # Errors
-    /// What is wrong with it.
-    pub(crate) fn follow(&mut self, command: &Command, before: &State) -> Result<(), String> {
-        let next = self.active.saturating_add(1);
+    /// Returns a description of why the command should have been refused.
+    pub(crate) fn apply(&mut self, command: &Command, before: &State) -> Result<(), String> {
+        let next = self.active_epoch.saturating_add(1);
         match (command, &mut self.staged) {
-            (Command::BeginRekey { .. }, staged @ None) => *staged = Some(Staged::default()),
-            (Command::CancelRekey, staged @ Some(_)) => *staged = None,
-            (Command::StageRoot { epoch, id }, Some(staged)) if *epoch == next => {
-                let has_it = before.nodes().find(|(node, _)| staged.confirmed.contains(node));
-                if let Some((node, _)) = has_it {
-                    return Err(format!("{node} has confirmed a root key, and another took its place"));
+            (Command::RotateRootKey { .. }, staged @ None) => *staged = Some(StagedRootKey::default()),
+            (Command::CancelRootKeyRotation, staged @ Some(_)) => *staged = None,
+            (Command::StageRootKey { epoch, id }, Some(staged)) if *epoch == next => {
+                let confirmed_node = before.nodes().find(|(node, _)| staged.confirmed.contains(node));
+                if let Some((node, _)) = confirmed_node {
+                    return Err(format!("staged root key was replaced after {node} confirmed it"));
                 }
-                *staged = Staged { id: Some(*id), confirmed: BTreeSet::new() };
+                *staged = StagedRootKey { id: Some(*id), confirmed: BTreeSet::new() };
             }
-            (Command::ConfirmRoot { node, epoch, id }, Some(staged)) if *epoch == next && staged.id == Some(*id) => {
+            (Command::ConfirmRootKey { node, epoch, id }, Some(staged)) if *epoch == next && staged.id == Some(*id) => {
                 staged.confirmed.insert(*node);
             }
-            (Command::ActivateRoot { epoch, id, .. }, Some(staged)) if *epoch == next && staged.id == Some(*id) => {
-                let without = before.nodes().find(|(node, _)| !staged.confirmed.contains(node));
-                if let Some((node, _)) = without {
-                    return Err(format!("root key {epoch} became the active one and {node} has not got it"));
+            (Command::ActivateRootKey { epoch, id, .. }, Some(staged)) if *epoch == next && staged.id == Some(*id) => {
+                let unconfirmed_node = before.nodes().find(|(node, _)| !staged.confirmed.contains(node));
+                if let Some((node, _)) = unconfirmed_node {
+                    return Err(format!("root key {epoch} was activated before {node} confirmed it"));
                 }
-                (self.active, self.staged) = (next, None);
+                (self.active_epoch, self.staged) = (next, None);
             }
-            (command, staged) => return Err(format!("{command:?} was accepted, on its way was {staged:?}")),
+            (command, staged) => return Err(format!("{command:?} was accepted with staged root key {staged:?}")),
         }
         Ok(())
     }
 
-    /// Everything that a root key wraps is wrapped under the active one.
+    /// Checks that every namespace KEK and the cluster key are wrapped under the active root key.
     ///
     /// # Errors
-    /// What is not: it would be lost when the members forget the one before.
+    /// Returns an error if the active epoch is wrong or a key is wrapped under another root key. Such a key would be
+    /// lost when the nodes erase the previous root key.
     pub(crate) fn check(&self, after: &State) -> Result<(), String> {
         let Some(cluster) = after.cluster() else { return Ok(()) };
-        if after.root_epoch() != self.active {
-            return Err(format!("root key {} is the active one and should be {}", after.root_epoch(), self.active));
+        if after.root_epoch() != self.active_epoch {
+            return Err(format!("active root key is {}, expected {}", after.root_epoch(), self.active_epoch));
         }
-        let namespaces = after.namespace_keys().map(|(name, row)| (name.to_string(), &row.kek_wrapped));
-        for (what, wrapped) in namespaces.chain([("the cluster key".to_owned(), &cluster.key_wrapped)]) {
-            if !wrapped.starts_with(&self.active.to_be_bytes()) {
-                return Err(format!("`{what}` is not wrapped under root key {}", self.active));
+        let namespaces = after.undestroyed_namespaces().map(|(name, row)| (name.to_string(), &row.kek_wrapped));
+        for (label, wrapped) in namespaces.chain([("the cluster key".to_owned(), &cluster.key_wrapped)]) {
+            if !wrapped.starts_with(&self.active_epoch.to_be_bytes()) {
+                return Err(format!("`{label}` is not wrapped under root key {}", self.active_epoch));
             }
         }
         Ok(())

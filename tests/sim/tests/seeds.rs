@@ -1,25 +1,28 @@
-//! Thousands of short seeds and some long ones. `SEEDS=` and `LONG_SEEDS=` how many, `SEED=` the first, `STEPS=` proposals in a short one.
-#![expect(clippy::print_stderr, clippy::panic, reason = "a test that says how much it did, and fails")]
+//! Runs thousands of short simulations and a few long ones. `SEEDS` and `LONG_SEEDS` set the number of runs, `SEED` the
+//! first seed, and `STEPS` the number of proposals in a short run.
+#![expect(clippy::print_stderr, clippy::panic, reason = "the test prints statistics and panics on failure")]
 
-use sim::world::Tally;
+use sim::world::RunStats;
 
 const SEEDS: u64 = 2_000;
 const STEPS: u64 = 32;
 const LONG_SEEDS: u64 = 50;
 const LONG_STEPS: usize = 400;
 
-fn setting(name: &str, default: u64) -> u64 {
+fn env_or(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// Runs seeds on every processor.
-fn tallies(first: u64, seeds: u64, steps: usize) -> Vec<Tally> {
+/// Runs the seeds in parallel on all CPUs.
+fn run_seeds(first: u64, seeds: u64, steps: usize) -> Vec<RunStats> {
     let workers = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     std::thread::scope(|scope| {
         let worker = |number| {
             scope.spawn(move || {
-                let mine = (first..first.saturating_add(seeds)).filter(|seed| seed % workers == number);
-                mine.map(|seed| sim::run(seed, steps).unwrap_or_else(|what| panic!("{what}"))).collect::<Vec<_>>()
+                let own_seeds = (first..first.saturating_add(seeds)).filter(|seed| seed % workers == number);
+                own_seeds
+                    .map(|seed| sim::run(seed, steps).unwrap_or_else(|error| panic!("{error}")))
+                    .collect::<Vec<_>>()
             })
         };
         let handles: Vec<_> = (0..workers).map(worker).collect();
@@ -31,44 +34,48 @@ fn tallies(first: u64, seeds: u64, steps: usize) -> Vec<Tally> {
 }
 
 #[test]
-fn every_seed_holds() {
-    let (first, seeds, steps) = (setting("SEED", 1), setting("SEEDS", SEEDS), setting("STEPS", STEPS));
-    let tallies = tallies(first, seeds, usize::try_from(steps).unwrap_or(usize::MAX));
-    let total = |part: fn(&Tally) -> u64| tallies.iter().map(part).sum::<u64>();
+fn invariants_hold_in_short_runs() {
+    let (first, seeds, steps) = (env_or("SEED", 1), env_or("SEEDS", SEEDS), env_or("STEPS", STEPS));
+    let stats = run_seeds(first, seeds, usize::try_from(steps).unwrap_or(usize::MAX));
+    let total = |field: fn(&RunStats) -> u64| stats.iter().map(field).sum::<u64>();
     let [entries, accepted, stale] = [total(|t| t.entries), total(|t| t.accepted), total(|t| t.stale)];
-    let [repeated, scheduled, crashes] = [total(|t| t.repeated), total(|t| t.scheduled), total(|t| t.crashes)];
-    let rekeyed = total(|t| t.rekeyed);
+    let [repeated, scheduled, crashes] =
+        [total(|t| t.repeated), total(|t| t.scheduled_rotations), total(|t| t.crashes)];
+    let root_rotations = total(|t| t.root_rotations);
     eprintln!(
         "{seeds} seeds: {entries} entries, {accepted} accepted, {stale} stale, {repeated} repeated, \
-         {scheduled} scheduled rotations, {rekeyed} root keys replaced, {crashes} crashes"
+         {scheduled} scheduled rotations, {root_rotations} root keys replaced, {crashes} crashes"
     );
-    // A simulation in which nothing happens proves nothing.
+    // Check that the simulation exercised each feature.
     if seeds >= 100 && steps >= 32 {
-        assert!(accepted > entries / 5, "hardly anything is accepted");
-        assert!(stale > 0 && repeated > 0 && scheduled > 0 && crashes > 0 && rekeyed > 0, "something never happens");
+        assert!(accepted > entries / 5, "too few entries were accepted");
+        assert!(
+            stale > 0 && repeated > 0 && scheduled > 0 && crashes > 0 && root_rotations > 0,
+            "an expected event never occurred"
+        );
     }
 }
 
-/// What takes many steps to come about: versions that are activated, destructions that wait and are carried out or taken back.
+/// Covers events that take many steps: version activation, and scheduled destructions that are executed or canceled.
 #[test]
-fn long_lives_hold() {
-    let (first, seeds) = (setting("SEED", 1), setting("LONG_SEEDS", LONG_SEEDS));
-    let tallies = tallies(first, seeds, LONG_STEPS);
-    let total = |part: fn(&Tally) -> u64| tallies.iter().map(part).sum::<u64>();
-    let [activated, ended, given_back] = [total(|t| t.activated), total(|t| t.ended), total(|t| t.given_back)];
-    let [counted, exhausted] = [total(|t| t.counted), total(|t| t.exhausted)];
+fn invariants_hold_in_long_runs() {
+    let (first, seeds) = (env_or("SEED", 1), env_or("LONG_SEEDS", LONG_SEEDS));
+    let stats = run_seeds(first, seeds, LONG_STEPS);
+    let total = |field: fn(&RunStats) -> u64| stats.iter().map(field).sum::<u64>();
+    let [activated, destroyed, restored] = [total(|t| t.activated), total(|t| t.destroyed), total(|t| t.restored)];
+    let [count_rotations, exhausted] = [total(|t| t.count_rotations), total(|t| t.exhausted)];
     eprintln!(
-        "{seeds} long seeds: {activated} versions activated, {ended} destroyed after a wait, {given_back} given back, \
-         {counted} rotated by count, {exhausted} times a ceiling was reached"
+        "{seeds} long seeds: {activated} versions activated, {destroyed} scheduled destructions, {restored} restores, \
+         {count_rotations} count-based rotations, {exhausted} usage limit refusals"
     );
     if seeds >= LONG_SEEDS {
-        assert!(activated > 0 && ended > 0 && given_back > 0, "something never happens to keys");
-        assert!(counted > 0 && exhausted > 0, "hardly anything is used");
+        assert!(activated > 0 && destroyed > 0 && restored > 0, "an expected key lifecycle event never occurred");
+        assert!(count_rotations > 0 && exhausted > 0, "no count-based rotation or usage limit refusal occurred");
     }
 }
 
 #[test]
-fn one_seed_gives_one_run() {
+fn same_seed_gives_same_run() {
     let run = |seed| sim::run(seed, 80).map(|tally| format!("{tally:?}"));
     assert_eq!(run(7), run(7));
     assert_ne!(run(7), run(8));

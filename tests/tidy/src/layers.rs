@@ -1,14 +1,14 @@
-//! Who may import whom, and who may use which third party. Direct dependencies only, as the manifests state them; `deny.toml` repeats the
-//! fences for tools that know no workspace.
+//! Checks which workspace crates may depend on each other, and on restricted third-party crates. Only direct
+//! dependencies in the manifests are checked. `deny.toml` repeats the third-party restrictions for other tools.
 
 use std::path::Path;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
-use crate::tree::Page;
+use crate::files::TextFile;
 
-/// The import table of ARCHITECTURE.md: a crate, and every crate of ours that it may import.
-const TABLE: &[(&str, &[&str])] = &[
+/// The import table from ARCHITECTURE.md: each crate and the workspace crates that it may depend on.
+const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("crypto", &["types"]),
     ("kms", &["crypto", "types"]),
@@ -28,11 +28,11 @@ const TABLE: &[(&str, &[&str])] = &[
     ("cli", &["server", "agent", "chancery-client", "policy", "audit", "crypto", "types"]),
 ];
 
-/// What a crate may import for its tests on top of the table.
-const DEV: &[(&str, &[&str])] = &[("raft", &["ca", "crypto"])];
+/// Additional dependencies allowed in tests.
+const ALLOWED_DEV_IMPORTS: &[(&str, &[&str])] = &[("raft", &["ca", "crypto"])];
 
-/// Third parties and the one crate that may use them directly.
-const FENCES: &[(&str, &str)] = &[
+/// Third-party crates, each with the only workspace crate that may depend on it directly.
+const RESTRICTED_CRATES: &[(&str, &str)] = &[
     ("ring", "crypto"),
     ("aws-lc-rs", "crypto"),
     ("argon2", "crypto"),
@@ -48,23 +48,23 @@ const FENCES: &[(&str, &str)] = &[
     ("cedar-policy", "policy"),
 ];
 
-/// A workspace member as the rules see it.
+/// A workspace member and its dependencies.
 #[derive(Debug)]
 pub struct Member {
     /// Package name.
     pub name: String,
-    /// Folder relative to the root, with `/`.
-    pub folder: String,
-    /// Direct dependencies: package name, and whether only tests see it.
-    pub imports: Vec<(String, bool)>,
-    /// The same by the names that Rust code uses for them.
-    pub names: Vec<String>,
+    /// Directory relative to the workspace root, with `/` separators.
+    pub dir: String,
+    /// Direct dependencies: the package name, and whether it is a dev-dependency.
+    pub dependencies: Vec<(String, bool)>,
+    /// The names of the same dependencies as they appear in Rust code.
+    pub import_names: Vec<String>,
 }
 
-/// The members of the workspace at `root`.
+/// Returns the members of the workspace at `root`.
 ///
 /// # Errors
-/// Manifests that cargo cannot read.
+/// Fails if cargo cannot read the manifests.
 pub fn members(root: &Path) -> Result<Vec<Member>, String> {
     let metadata = MetadataCommand::new()
         .manifest_path(root.join("Cargo.toml"))
@@ -75,129 +75,147 @@ pub fn members(root: &Path) -> Result<Vec<Member>, String> {
 }
 
 fn member(metadata: &Metadata, package: &Package) -> Member {
-    let folder = package.manifest_path.parent().map(|p| p.strip_prefix(&metadata.workspace_root).unwrap_or(p));
-    let imports = package.dependencies.iter().map(|d| (d.name.clone(), d.kind == DependencyKind::Development));
+    let dir = package.manifest_path.parent().map(|p| p.strip_prefix(&metadata.workspace_root).unwrap_or(p));
+    let dependencies = package.dependencies.iter().map(|d| (d.name.clone(), d.kind == DependencyKind::Development));
     Member {
         name: package.name.to_string(),
-        folder: folder.map(|f| f.as_str().replace('\\', "/")).unwrap_or_default(),
-        imports: imports.collect(),
-        names: package.dependencies.iter().map(|d| d.rename.as_ref().unwrap_or(&d.name).replace('-', "_")).collect(),
+        dir: dir.map(|f| f.as_str().replace('\\', "/")).unwrap_or_default(),
+        dependencies: dependencies.collect(),
+        import_names: package
+            .dependencies
+            .iter()
+            .map(|d| d.rename.as_ref().unwrap_or(&d.name).replace('-', "_"))
+            .collect(),
     }
 }
 
-/// Imports that the table does not allow, and crates that it does not know.
-pub fn imports(members: &[Member]) -> Vec<String> {
-    let mut broken = Vec::new();
-    for member in members.iter().filter(|m| !is_free(m)) {
-        let Some((_, allowed)) = TABLE.iter().find(|(name, _)| *name == member.name) else {
-            broken.push(format!(
-                "`{}` is not in the import table; try adding it to ARCHITECTURE.md and tests/tidy/src/layers.rs",
+/// Reports dependencies that the import table does not allow, and crates missing from the table.
+pub fn check_imports(members: &[Member]) -> Vec<String> {
+    let mut violations = Vec::new();
+    for member in members.iter().filter(|m| !is_exempt(m)) {
+        let Some((_, allowed)) = ALLOWED_IMPORTS.iter().find(|(name, _)| *name == member.name) else {
+            violations.push(format!(
+                "`{}` is not in the import table; add it to ARCHITECTURE.md and tests/tidy/src/layers.rs",
                 member.name
             ));
             continue;
         };
-        for (import, dev) in member.imports.iter().filter(|(i, _)| members.iter().any(|m| m.name == *i)) {
-            let dev_allowed =
-                *dev && DEV.iter().any(|(name, also)| *name == member.name && also.contains(&import.as_str()));
+        for (import, dev) in member.dependencies.iter().filter(|(i, _)| members.iter().any(|m| m.name == *i)) {
+            let dev_allowed = *dev
+                && ALLOWED_DEV_IMPORTS
+                    .iter()
+                    .any(|(name, extra)| *name == member.name && extra.contains(&import.as_str()));
             if !allowed.contains(&import.as_str()) && !dev_allowed && *import != member.name {
-                broken.push(format!("`{}` imports `{import}`; the table allows {allowed:?}", member.name));
+                violations.push(format!("`{}` imports `{import}`; the table allows {allowed:?}", member.name));
             }
         }
     }
-    broken
+    violations
 }
 
-/// Third parties used outside their fence.
-pub fn fences(members: &[Member]) -> Vec<String> {
-    let mut broken = Vec::new();
-    for member in members.iter().filter(|m| !is_free(m)) {
-        for (import, _) in &member.imports {
-            if let Some((_, owner)) = FENCES.iter().find(|(name, owner)| name == import && *owner != member.name) {
-                broken.push(format!("`{}` uses `{import}` directly; only `{owner}` may: call it instead", member.name));
+/// Reports restricted third-party crates that are used outside their owning crate.
+pub fn check_restricted_crates(members: &[Member]) -> Vec<String> {
+    let mut violations = Vec::new();
+    for member in members.iter().filter(|m| !is_exempt(m)) {
+        for (import, _) in &member.dependencies {
+            if let Some((_, owner)) =
+                RESTRICTED_CRATES.iter().find(|(name, owner)| name == import && *owner != member.name)
+            {
+                violations.push(format!(
+                    "`{}` depends on `{import}` directly; only `{owner}` may, so use that crate instead",
+                    member.name
+                ));
             }
         }
     }
-    broken
+    violations
 }
 
-/// Dependencies that no code of the crate names: each costs build time and trust. `code` is every Rust file, generated ones too.
-pub fn unused(member: &Member, code: &[Page]) -> Vec<String> {
-    let own: Vec<_> = code.iter().filter(|p| p.path.starts_with(&format!("{}/", member.folder))).collect();
-    let is_named =
-        |name: &str| own.iter().any(|p| p.text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|w| w == name));
-    let unused = member.names.iter().filter(|n| !is_named(n));
-    unused.map(|n| format!("{}/Cargo.toml: `{n}` is used by no code", member.folder)).collect()
+/// Reports dependencies that the crate's code never mentions. Each adds build time and supply chain risk. `code` is
+/// every Rust file, including generated ones.
+pub fn check_unused_dependencies(member: &Member, code: &[TextFile]) -> Vec<String> {
+    let crate_files: Vec<_> = code.iter().filter(|p| p.path.starts_with(&format!("{}/", member.dir))).collect();
+    let is_mentioned = |name: &str| {
+        crate_files.iter().any(|p| p.text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|w| w == name))
+    };
+    let unused_names = member.import_names.iter().filter(|n| !is_mentioned(n));
+    unused_names.map(|n| format!("{}/Cargo.toml: `{n}` is unused", member.dir)).collect()
 }
 
-/// Benches, tests and fuzz targets may import anything; nothing imports them.
-fn is_free(member: &Member) -> bool {
-    ["bench", "fuzz"].contains(&member.folder.as_str()) || member.folder.starts_with("tests/")
+/// Returns whether the crate is a benchmark, test or fuzz crate. These may depend on anything, and nothing depends on
+/// them.
+fn is_exempt(member: &Member) -> bool {
+    ["bench", "fuzz"].contains(&member.dir.as_str()) || member.dir.starts_with("tests/")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn member(name: &str, folder: &str, imports: &[(&str, bool)]) -> Member {
+    fn member(name: &str, dir: &str, dependencies: &[(&str, bool)]) -> Member {
         Member {
             name: name.into(),
-            folder: folder.into(),
-            imports: imports.iter().map(|(n, d)| ((*n).into(), *d)).collect(),
-            names: imports.iter().map(|(n, _)| n.replace('-', "_")).collect(),
+            dir: dir.into(),
+            dependencies: dependencies.iter().map(|(n, d)| ((*n).into(), *d)).collect(),
+            import_names: dependencies.iter().map(|(n, _)| n.replace('-', "_")).collect(),
         }
     }
 
-    fn house(extra: Member) -> Vec<Member> {
-        let mut house: Vec<_> =
-            TABLE.iter().filter(|(n, _)| *n != extra.name).map(|(n, _)| member(n, n, &[])).collect();
-        house.push(extra);
-        house
+    fn workspace_with(extra: Member) -> Vec<Member> {
+        let mut members: Vec<_> =
+            ALLOWED_IMPORTS.iter().filter(|(n, _)| *n != extra.name).map(|(n, _)| member(n, n, &[])).collect();
+        members.push(extra);
+        members
     }
 
     #[test]
-    fn a_forbidden_import_is_found() {
-        let house = house(member("state", "state", &[("types", false), ("policy", false), ("serde", false)]));
-        let broken = imports(&house);
-        assert_eq!(broken.len(), 1, "{broken:?}");
-        assert!(broken[0].starts_with("`state` imports `policy`"), "{broken:?}");
+    fn forbidden_import_is_reported() {
+        let members =
+            workspace_with(member("state", "state", &[("types", false), ("policy", false), ("serde", false)]));
+        let violations = check_imports(&members);
+        assert_eq!(violations.len(), 1, "{violations:?}");
+        assert!(violations[0].starts_with("`state` imports `policy`"), "{violations:?}");
     }
 
     #[test]
-    fn a_test_only_import_is_an_import() {
-        assert_eq!(imports(&house(member("kms", "kms", &[("ca", true)]))).len(), 1);
-        assert_eq!(imports(&house(member("raft", "raft", &[("ca", false)]))).len(), 1);
-        assert!(imports(&house(member("raft", "raft", &[("ca", true)]))).is_empty());
+    fn dev_dependencies_are_also_checked() {
+        assert_eq!(check_imports(&workspace_with(member("kms", "kms", &[("ca", true)]))).len(), 1);
+        assert_eq!(check_imports(&workspace_with(member("raft", "raft", &[("ca", false)]))).len(), 1);
+        assert!(check_imports(&workspace_with(member("raft", "raft", &[("ca", true)]))).is_empty());
     }
 
     #[test]
-    fn nobody_imports_a_test_crate_and_an_unknown_crate_is_named() {
-        let mut members = house(member("cli", "cli", &[("sim", true)]));
+    fn test_crate_imports_and_unknown_crates_are_reported() {
+        let mut members = workspace_with(member("cli", "cli", &[("sim", true)]));
         members.push(member("sim", "tests/sim", &[("state", false)]));
         members.push(member("detect", "detect", &[]));
-        let broken = imports(&members);
-        assert_eq!(broken.len(), 2, "{broken:?}");
-        assert!(broken[0].starts_with("`cli` imports `sim`") && broken[1].starts_with("`detect` is not"), "{broken:?}");
+        let violations = check_imports(&members);
+        assert_eq!(violations.len(), 2, "{violations:?}");
+        assert!(
+            violations[0].starts_with("`cli` imports `sim`") && violations[1].starts_with("`detect` is not"),
+            "{violations:?}"
+        );
     }
 
     #[test]
-    fn a_third_party_outside_its_fence_is_found() {
+    fn restricted_crate_outside_owner_is_reported() {
         let members = [
             member("kms", "kms", &[("ring", false)]),
             member("crypto", "crypto", &[("ring", false)]),
             member("sim", "tests/sim", &[("ring", false)]),
         ];
-        let broken = fences(&members);
-        assert_eq!(broken.len(), 1, "{broken:?}");
-        assert!(broken[0].contains("only `crypto` may"), "{broken:?}");
+        let violations = check_restricted_crates(&members);
+        assert_eq!(violations.len(), 1, "{violations:?}");
+        assert!(violations[0].contains("only `crypto` may"), "{violations:?}");
     }
 
     #[test]
-    fn a_dependency_that_nothing_names_is_found() {
+    fn unused_dependency_is_reported() {
         let kms = member("kms", "kms", &[("serde", false), ("raft-log", false), ("hex", true)]);
-        let page = |path: &str, text: &str| Page { path: path.into(), text: text.into() };
+        let file = |path: &str, text: &str| TextFile { path: path.into(), text: text.into() };
         let code =
-            [page("kms/src/lib.rs", "use raft_log::A;\nfn hexagon() {}"), page("ca/src/lib.rs", "use hex; use serde;")];
-        let found = unused(&kms, &code);
-        assert_eq!(found, ["kms/Cargo.toml: `serde` is used by no code", "kms/Cargo.toml: `hex` is used by no code"]);
+            [file("kms/src/lib.rs", "use raft_log::A;\nfn hexagon() {}"), file("ca/src/lib.rs", "use hex; use serde;")];
+        let violations = check_unused_dependencies(&kms, &code);
+        assert_eq!(violations, ["kms/Cargo.toml: `serde` is unused", "kms/Cargo.toml: `hex` is unused"]);
     }
 }

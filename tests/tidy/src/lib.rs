@@ -1,19 +1,21 @@
-//! The house rules, as functions from a tree of files to the places that break them; `tests/house.rs` runs them on this workspace.
+//! Repository checks, written as functions from files to a list of violations. The integration tests run them on this
+//! workspace.
 //!
-//! Each rule is tested against a planted violation beside its code, so that none can pass because it looks at nothing. What clippy and
-//! rustc already enforce is not repeated here, except where a macro hides it from them. It also generates the Rust of `proto/`.
+//! Each check has a unit test with a planted violation, so that it cannot pass vacuously. Rules that clippy and rustc
+//! enforce are not repeated, except where macros hide code from them. This crate also generates the Rust code for
+//! `proto/`.
 
 use std::path::{Path, PathBuf};
 
+pub mod files;
 pub mod layers;
 pub mod lints;
 pub mod pages;
 pub mod proto_gen;
 pub mod proto_redact;
-pub mod tree;
-pub mod words;
+pub mod source_rules;
 
-/// The root folder of the workspace.
+/// Returns the workspace root directory.
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }

@@ -1,52 +1,56 @@
-//! That every crate is bound by the workspace's lints, every pure crate by the bans on clock, randomness and unordered maps, and that the
-//! member list reads as a map.
+//! Checks that every crate uses the workspace lints, that pure crates ban clocks, randomness and unordered maps, and
+//! that every workspace member has a comment.
 
 use proc_macro2::{TokenStream, TokenTree};
 
-use crate::tree::Source;
+use crate::files::RustFile;
 
 /// Crates without sockets, files, clock or global state.
-pub const PURE: &[&str] = &["types", "crypto", "kms", "ca", "policy", "audit", "state"];
+pub const PURE_CRATES: &[&str] = &["types", "crypto", "kms", "ca", "policy", "audit", "state"];
 
-/// What each pure `lib.rs` denies.
-const BANS: &str = "deny(clippy::disallowed_methods, clippy::disallowed_types)";
+/// The attribute required in each pure crate's `lib.rs`.
+const BAN_ATTRIBUTE: &str = "deny(clippy::disallowed_methods, clippy::disallowed_types)";
 
-/// The one file of a pure crate that may draw random bytes.
-const ENTROPY: &str = "crypto/src/entropy.rs";
+/// The only file in a pure crate that may generate random bytes.
+const ENTROPY_FILE: &str = "crypto/src/entropy.rs";
 
-/// A manifest without `[lints] workspace = true`.
-pub fn opted_in(path: &str, manifest: &str) -> Vec<String> {
+/// Reports a manifest without `[lints] workspace = true`.
+pub fn check_workspace_lints(path: &str, manifest: &str) -> Vec<String> {
     let lints = manifest.parse::<toml::Table>().ok().and_then(|t| t.get("lints")?.get("workspace")?.as_bool());
     match lints {
         Some(true) => Vec::new(),
-        _ => vec![format!("{path}: no `[lints] workspace = true`")],
+        _ => vec![format!("{path}: missing `[lints] workspace = true`")],
     }
 }
 
-/// Members of the root manifest without a one-line comment.
-pub fn member_comments(manifest: &str) -> Vec<String> {
+/// Reports workspace members that have no descriptive comment in the root manifest.
+pub fn check_member_comments(manifest: &str) -> Vec<String> {
     let members =
         manifest.lines().skip_while(|l| !l.starts_with("members = [")).skip(1).take_while(|l| !l.starts_with(']'));
-    let bare = members.filter(|line| line.split_once('#').is_none_or(|(_, comment)| comment.trim().len() < 10));
-    bare.map(|line| format!("Cargo.toml: `{}` has no comment saying what it is for", line.trim())).collect()
+    let uncommented = members.filter(|line| line.split_once('#').is_none_or(|(_, comment)| comment.trim().len() < 10));
+    uncommented.map(|line| format!("Cargo.toml: `{}` needs a comment that describes the crate", line.trim())).collect()
 }
 
-/// A pure `lib.rs` without the bans, or a file of a pure crate that lifts them.
-pub fn bans(source: &Source) -> Vec<String> {
-    let Some(name) = PURE.iter().find(|name| source.path.starts_with(&format!("{name}/src/"))) else {
+/// Reports a pure crate's `lib.rs` that lacks the bans, or another of its files that overrides them.
+pub fn check_bans(source: &RustFile) -> Vec<String> {
+    let Some(name) = PURE_CRATES.iter().find(|name| source.path.starts_with(&format!("{name}/src/"))) else {
         return Vec::new();
     };
     if source.path == format!("{name}/src/lib.rs") {
-        let wanted = squeezed(BANS);
-        let denied = source.ast.attrs.iter().any(|a| squeezed(&attribute_text(a)) == wanted);
+        let expected = strip_whitespace(BAN_ATTRIBUTE);
+        let denied = source.ast.attrs.iter().any(|a| strip_whitespace(&attribute_text(a)) == expected);
         return if denied {
             Vec::new()
         } else {
-            vec![format!("{}: a pure crate opens with `#![{BANS}]`", source.path)]
+            vec![format!("{}: a pure crate must declare `#![{BAN_ATTRIBUTE}]`", source.path)]
         };
     }
-    let lifted = source.path != ENTROPY && mentions_a_ban(source.tokens.clone());
-    if lifted { vec![format!("{}: lifts a ban that only {ENTROPY} may lift", source.path)] } else { Vec::new() }
+    let overrides_ban = source.path != ENTROPY_FILE && mentions_banned_lint(source.tokens.clone());
+    if overrides_ban {
+        vec![format!("{}: overrides a lint ban; only {ENTROPY_FILE} may do that", source.path)]
+    } else {
+        Vec::new()
+    }
 }
 
 fn attribute_text(attribute: &syn::Attribute) -> String {
@@ -54,14 +58,14 @@ fn attribute_text(attribute: &syn::Attribute) -> String {
     attribute.meta.require_list().map(|l| format!("{path}({})", l.tokens)).unwrap_or_default()
 }
 
-fn squeezed(text: &str) -> String {
+fn strip_whitespace(text: &str) -> String {
     text.chars().filter(|c| !c.is_whitespace()).collect()
 }
 
-fn mentions_a_ban(tokens: TokenStream) -> bool {
+fn mentions_banned_lint(tokens: TokenStream) -> bool {
     tokens.into_iter().any(|t| match t {
         TokenTree::Ident(i) => i == "disallowed_methods" || i == "disallowed_types",
-        TokenTree::Group(g) => mentions_a_ban(g.stream()),
+        TokenTree::Group(g) => mentions_banned_lint(g.stream()),
         _ => false,
     })
 }
@@ -71,23 +75,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crate_that_does_not_opt_in_is_found() {
-        assert!(opted_in("a", "[package]\n[lints]\nworkspace = true\n").is_empty());
-        assert_eq!(opted_in("a", "[package]\n").len(), 1);
-        assert_eq!(opted_in("a", "[lints]\nworkspace = false\n").len(), 1);
+    fn missing_workspace_lints_are_reported() {
+        assert!(check_workspace_lints("a", "[package]\n[lints]\nworkspace = true\n").is_empty());
+        assert_eq!(check_workspace_lints("a", "[package]\n").len(), 1);
+        assert_eq!(check_workspace_lints("a", "[lints]\nworkspace = false\n").len(), 1);
     }
 
     #[test]
-    fn a_member_without_a_comment_is_found() {
+    fn uncommented_workspace_member_is_reported() {
         let manifest = "[workspace]\nmembers = [\n    \"types\",  # the nouns two crates share\n    \"crypto\",\n    \"kms\", # x\n]\n";
-        let found = member_comments(manifest);
-        assert_eq!(found.len(), 2, "{found:?}");
-        assert!(found[0].contains("crypto"), "{found:?}");
+        let violations = check_member_comments(manifest);
+        assert_eq!(violations.len(), 2, "{violations:?}");
+        assert!(violations[0].contains("crypto"), "{violations:?}");
     }
 
     #[test]
-    fn a_pure_crate_without_the_bans_is_found() {
-        let check = |path: &str, text: &str| bans(&Source::parse(path, text).unwrap()).len();
+    fn pure_crate_without_bans_is_reported() {
+        let check = |path: &str, text: &str| check_bans(&RustFile::parse(path, text).unwrap()).len();
         assert_eq!(check("kms/src/lib.rs", "//! Keys.\n"), 1);
         assert_eq!(check("kms/src/lib.rs", "//! Keys.\n#![deny(clippy::disallowed_methods)]"), 1);
         assert_eq!(check("kms/src/lib.rs", "#![deny(clippy::disallowed_methods, clippy::disallowed_types)]"), 0);
@@ -95,9 +99,9 @@ mod tests {
     }
 
     #[test]
-    fn lifting_a_ban_is_found() {
-        let lifting = "#[expect(clippy::disallowed_methods, reason = \"why\")]\nfn now() {}";
-        let check = |path: &str| bans(&Source::parse(path, lifting).unwrap()).len();
+    fn overriding_ban_is_reported() {
+        let source_text = "#[expect(clippy::disallowed_methods, reason = \"why\")]\nfn now() {}";
+        let check = |path: &str| check_bans(&RustFile::parse(path, source_text).unwrap()).len();
         assert_eq!(check("kms/src/life.rs"), 1);
         assert_eq!(check("crypto/src/entropy.rs"), 0);
         assert_eq!(check("server/src/clock.rs"), 0);

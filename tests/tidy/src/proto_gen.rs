@@ -1,23 +1,24 @@
-//! Generates the Rust of every `.proto` under `proto/`: messages, clients, servers and one descriptor set for reflection.
+//! Generates Rust code for every `.proto` file under `proto/`: messages, clients, servers and a descriptor set for
+//! reflection.
 //!
-//! Pure Rust (protox parses, prost writes), so neither a build script nor `protoc` stands between a clone and a build: the result is
-//! checked in under `proto/src/gen` and `tests/house.rs` proves it fresh. It does not decide the module tree: `proto/src/lib.rs` does.
+//! It uses protox and prost, and the output is checked in under `proto/src/gen`, so building needs neither a build
+//! script nor `protoc`. A test checks that the output is up to date. `proto/src/lib.rs` defines the module tree.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::proto_redact::{debug_impl, secret_messages};
 
-/// The name of the descriptor set inside the output folder, as gRPC reflection reads it.
-pub const DESCRIPTORS: &str = "descriptors.bin";
+/// File name of the descriptor set for gRPC reflection, in the output directory.
+pub const DESCRIPTOR_SET_FILE: &str = "descriptors.bin";
 
-/// prost's file for protos without a package, and what we call it: only the SPIFFE Workload API has none.
-const UNNAMED: (&str, &str) = ("_.rs", "workload.rs");
+/// prost's file name for protos without a package, and our name for it. Only the SPIFFE Workload API has no package.
+const NO_PACKAGE_RENAME: (&str, &str) = ("_.rs", "workload.rs");
 
-/// Writes the generated files for every proto under `protos` into `out`, which must exist.
+/// Generates code for every proto under `protos` into the existing directory `out`.
 ///
 /// # Errors
-/// A file that cannot be read or written, or a proto that does not compile (the message names file and line).
+/// Fails on an I/O error, or if a proto does not compile. The message then names the file and line.
 pub fn generate(protos: &Path, out: &Path) -> io::Result<()> {
     let mut compiler = compiler(protos)?;
     let descriptors = compiler.file_descriptor_set();
@@ -26,7 +27,7 @@ pub fn generate(protos: &Path, out: &Path) -> io::Result<()> {
     tonic_prost_build::configure()
         .out_dir(out)
         .emit_rerun_if_changed(false)
-        // One order on every node: a request is recognised by the hash of its bytes.
+        // Maps must encode in the same order on every node, because a request is identified by the hash of its bytes.
         .btree_map(".")
         .skip_debug(secrets.iter().map(|m| format!(".{}", m.full_name())))
         .compile_fds(descriptors)?;
@@ -37,19 +38,19 @@ pub fn generate(protos: &Path, out: &Path) -> io::Result<()> {
         let code = std::fs::read_to_string(&file)? + &debug_impl(message);
         std::fs::write(&file, code)?;
     }
-    if out.join(UNNAMED.0).exists() {
-        std::fs::rename(out.join(UNNAMED.0), out.join(UNNAMED.1))?;
+    if out.join(NO_PACKAGE_RENAME.0).exists() {
+        std::fs::rename(out.join(NO_PACKAGE_RENAME.0), out.join(NO_PACKAGE_RENAME.1))?;
     }
 
-    // Comments serve the reader of the Rust; reflection needs none.
+    // Reflection does not need comments.
     compiler.include_source_info(false);
-    std::fs::write(out.join(DESCRIPTORS), compiler.encode_file_descriptor_set())
+    std::fs::write(out.join(DESCRIPTOR_SET_FILE), compiler.encode_file_descriptor_set())
 }
 
-/// Every proto under `protos`, compiled: with imports, for reflection, and with comments, for the reader of the Rust.
+/// Compiles every proto under `protos`, including imports (for reflection) and comments (for the generated docs).
 ///
 /// # Errors
-/// As [`generate`].
+/// Fails in the same cases as [`generate`].
 pub fn compiler(protos: &Path) -> io::Result<protox::Compiler> {
     let files = proto_files(protos)?;
     let mut compiler = protox::Compiler::new([protos]).map_err(io::Error::other)?;
@@ -57,10 +58,10 @@ pub fn compiler(protos: &Path) -> io::Result<protox::Compiler> {
     Ok(compiler)
 }
 
-/// Generates into `target` as it should look, removing what is no longer generated. This is `make proto`.
+/// Empties `target` and generates the code into it. `make proto` calls this.
 ///
 /// # Errors
-/// As [`generate`].
+/// Fails in the same cases as [`generate`].
 pub fn regenerate(protos: &Path, target: &Path) -> io::Result<()> {
     std::fs::create_dir_all(target)?;
     for entry in std::fs::read_dir(target)? {
@@ -69,22 +70,22 @@ pub fn regenerate(protos: &Path, target: &Path) -> io::Result<()> {
     generate(protos, target)
 }
 
-/// Every `.proto` below `root`, sorted, so that the descriptor set has one order everywhere.
+/// Returns every `.proto` file under `root`, sorted so that the descriptor set is reproducible.
 fn proto_files(root: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    let mut folders = vec![root.to_path_buf()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder)? {
+    let mut files = Vec::new();
+    let mut dirs = vec![root.to_path_buf()];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(dir)? {
             let path = entry?.path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if path.extension().is_some_and(|e| e == "proto") {
-                found.push(path);
+                files.push(path);
             }
         }
     }
-    found.sort();
-    Ok(found)
+    files.sort();
+    Ok(files)
 }
 
 #[cfg(test)]
@@ -104,12 +105,12 @@ mod tests {
         for part in ["/// Says hello.", "pub struct Hello", "pub mod greeter_client", "pub mod greeter_server"] {
             assert!(code.contains(part), "`{part}` is missing in:\n{code}");
         }
-        let set = std::fs::read(out.path().join(DESCRIPTORS)).unwrap();
-        assert!(set.windows(7).any(|w| w == b"Greeter"), "reflection must know the service");
+        let set = std::fs::read(out.path().join(DESCRIPTOR_SET_FILE)).unwrap();
+        assert!(set.windows(7).any(|w| w == b"Greeter"), "the descriptor set must contain the service");
     }
 
     #[test]
-    fn a_broken_proto_is_named() {
+    fn compile_error_names_proto_file() {
         let (protos, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::fs::write(protos.path().join("broken.proto"), "syntax = \"proto3\"; message {").unwrap();
         let error = format!("{:?}", generate(protos.path(), out.path()).unwrap_err());
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn regenerate_drops_what_is_no_longer_generated() {
+    fn regenerate_removes_obsolete_files() {
         let (protos, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::fs::write(protos.path().join("greeter.proto"), GREETER).unwrap();
         std::fs::write(out.path().join("chancery.old.v1.rs"), "").unwrap();

@@ -1,7 +1,7 @@
-//! `Debug` for messages with fields marked `[debug_redact = true]`, the option that protobuf itself defines for this.
+//! Generates `Debug` implementations that honor protobuf's `[debug_redact = true]` field option.
 //!
-//! prost knows nothing of the option and would print plaintext, keys and tokens to whoever formats a request. Such messages lose prost's
-//! `Debug` and get one that tells a secret's length only. Messages inside messages are not handled: none of ours carry secrets.
+//! prost ignores the option, so formatting a request would print plaintext, keys and tokens. The replacement shows at
+//! most a secret's length. Nested message types are not supported; none of ours contains a secret.
 
 use std::fmt::Write;
 use std::io;
@@ -9,30 +9,30 @@ use std::io;
 use heck::{ToSnakeCase, ToUpperCamelCase};
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, Value};
 
-/// The messages of `pool` with at least one secret field.
+/// Returns the messages in `pool` that have at least one secret field.
 ///
 /// # Errors
-/// A secret in a place that is not handled: inside a nested message or a `oneof`.
+/// Fails if a secret field is in a nested message or a `oneof`, which are not supported.
 pub fn secret_messages(pool: &DescriptorPool) -> io::Result<Vec<MessageDescriptor>> {
-    let mut found = Vec::new();
+    let mut messages = Vec::new();
     for message in pool.all_messages() {
         let secrets: Vec<_> = message.fields().filter(is_secret).collect();
-        if let Some(field) = secrets.iter().find(|f| is_one_of_several(f) || message.parent_message().is_some()) {
+        if let Some(field) = secrets.iter().find(|f| is_in_declared_oneof(f) || message.parent_message().is_some()) {
             return Err(io::Error::other(format!(
-                "`{}` is secret inside a oneof or nested message; try a field of its own in a message of its own",
+                "`{}` is secret inside a oneof or nested message, which is not supported; move it to a plain field of a top-level message",
                 field.full_name()
             )));
         }
         if !secrets.is_empty() {
-            found.push(message);
+            messages.push(message);
         }
     }
-    Ok(found)
+    Ok(messages)
 }
 
-/// Fields that are secret by their name yet not marked: `page_token` and the like are listed as harmless.
+/// Returns the fields that look secret but are not marked `debug_redact`. `page_token` is exempt.
 pub fn unmarked_secrets(pool: &DescriptorPool) -> Vec<String> {
-    let suspicious = |name: &str| {
+    let looks_secret = |name: &str| {
         let names = [
             "plaintext",
             "passphrase",
@@ -47,26 +47,26 @@ pub fn unmarked_secrets(pool: &DescriptorPool) -> Vec<String> {
         names.iter().any(|n| name == *n || name.ends_with(&format!("_{n}"))) && !name.ends_with("page_token")
     };
     let fields = pool.all_messages().flat_map(|m| m.fields().collect::<Vec<_>>());
-    let holds_bytes = |f: &FieldDescriptor| matches!(f.kind(), Kind::Bytes | Kind::String);
-    // Four bytes of a short secret are most of it.
-    let sums_secret = |f: &FieldDescriptor| {
-        let summed = f.name().strip_suffix("_crc32c").and_then(|name| f.parent_message().get_field_by_name(name));
-        summed.is_some_and(|summed| is_secret(&summed))
+    let is_bytes_or_string = |f: &FieldDescriptor| matches!(f.kind(), Kind::Bytes | Kind::String);
+    // The four-byte checksum of a short secret reveals most of it.
+    let is_secret_checksum = |f: &FieldDescriptor| {
+        let data_field = f.name().strip_suffix("_crc32c").and_then(|name| f.parent_message().get_field_by_name(name));
+        data_field.is_some_and(|data_field| is_secret(&data_field))
     };
     fields
-        .filter(|f| (holds_bytes(f) && suspicious(f.name()) || sums_secret(f)) && !is_secret(f))
+        .filter(|f| (is_bytes_or_string(f) && looks_secret(f.name()) || is_secret_checksum(f)) && !is_secret(f))
         .map(|f| f.full_name().to_owned())
         .collect()
 }
 
-/// The Rust of the `Debug` implementation of one message.
+/// Returns the Rust source of a message's `Debug` implementation.
 pub fn debug_impl(message: &MessageDescriptor) -> String {
     let name = message.name().to_upper_camel_case();
     let mut code = format!(
-        "/// Tells the length of what is marked `debug_redact`, never its content.\nimpl ::core::fmt::Debug for {name} {{\n    \
+        "/// Redacts fields marked `debug_redact`, showing at most their length.\nimpl ::core::fmt::Debug for {name} {{\n    \
          fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {{\n        f.debug_struct(\"{name}\")\n"
     );
-    for field in message.fields().filter(|f| !is_one_of_several(f)) {
+    for field in message.fields().filter(|f| !is_in_declared_oneof(f)) {
         let (label, ident) = (field.name(), ident(field.name()));
         let has_length = !field.is_list()
             && field.containing_oneof().is_none()
@@ -87,8 +87,8 @@ pub fn debug_impl(message: &MessageDescriptor) -> String {
     code + "            .finish()\n    }\n}\n"
 }
 
-/// Whether it stands in a `oneof` that somebody wrote: an `optional` field is alone in one that nobody sees.
-fn is_one_of_several(field: &FieldDescriptor) -> bool {
+/// Returns whether the field is in a declared `oneof`, as opposed to the synthetic one of an `optional` field.
+fn is_in_declared_oneof(field: &FieldDescriptor) -> bool {
     field.containing_oneof().is_some_and(|o| !o.is_synthetic())
 }
 
@@ -96,7 +96,7 @@ fn is_secret(field: &FieldDescriptor) -> bool {
     field.options().get_field_by_name("debug_redact").is_some_and(|v| *v == Value::Bool(true))
 }
 
-/// prost's name of a field: snake case, raw where it is a keyword.
+/// Returns prost's name for a field: snake case, and a raw identifier if it is a keyword.
 fn ident(name: &str) -> String {
     let snake = name.to_snake_case();
     if syn::parse_str::<syn::Ident>(&snake).is_ok() { snake } else { format!("r#{snake}") }
@@ -107,19 +107,19 @@ mod tests {
     use super::*;
 
     fn pool(fields: &str) -> DescriptorPool {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         std::fs::write(
-            folder.path().join("a.proto"),
+            dir.path().join("a.proto"),
             format!("syntax = \"proto3\"; package p; message Put {{ {fields} }}"),
         )
         .unwrap();
-        let mut compiler = protox::Compiler::new([folder.path()]).unwrap();
-        compiler.open_file(folder.path().join("a.proto")).unwrap();
+        let mut compiler = protox::Compiler::new([dir.path()]).unwrap();
+        compiler.open_file(dir.path().join("a.proto")).unwrap();
         compiler.descriptor_pool()
     }
 
     #[test]
-    fn a_secret_shows_its_length_and_the_rest_itself() {
+    fn debug_redacts_only_secret_fields() {
         let pool = pool(
             "string type = 1; bytes text = 2 [debug_redact = true]; repeated string words = 3 [debug_redact = true];",
         );
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checksum_is_as_secret_as_what_it_sums() {
+    fn checksum_of_secret_must_be_marked() {
         let pool = pool(
             "bytes text = 1 [debug_redact = true]; optional fixed32 text_crc32c = 2; bytes open = 3; optional fixed32 open_crc32c = 4;",
         );
@@ -147,12 +147,12 @@ mod tests {
     }
 
     #[test]
-    fn a_message_without_secrets_keeps_prosts() {
+    fn message_without_secrets_keeps_derived_debug() {
         assert!(secret_messages(&pool("bytes text = 2;")).unwrap().is_empty());
     }
 
     #[test]
-    fn a_secret_by_name_must_be_marked() {
+    fn field_with_secret_name_must_be_marked() {
         let pool = pool(
             "bytes plaintext = 1; string join_token = 2; string page_token = 3; bytes token = 4 [debug_redact = true];",
         );
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_where_it_would_be_missed_is_refused() {
+    fn secret_in_oneof_or_nested_message_fails() {
         for fields in [
             "oneof x { bytes k = 1 [debug_redact = true]; }",
             "message In { bytes k = 1 [debug_redact = true]; } In i = 1;",

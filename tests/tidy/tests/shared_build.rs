@@ -1,4 +1,4 @@
-//! Checks that README's two commands share the expensive part of their build.
+//! Checks that the README's two commands, the cargo alias and the tests, share their compiled dependencies.
 
 #![expect(clippy::unwrap_used, reason = "test helpers")]
 
@@ -9,7 +9,7 @@ use std::process::Command;
 const EXEMPT: [&str; 2] = ["regex-automata ", "regex-syntax "];
 
 #[test]
-fn the_cargo_alias_enables_the_same_features_as_the_tests() {
+fn cargo_alias_and_tests_enable_same_features() {
     let config = std::fs::read_to_string(tidy::root().join(".cargo/config.toml")).unwrap();
     let features = config.split(' ').skip_while(|word| *word != "--features").nth(1).unwrap();
     let alias = packages(&["--edges", "no-dev", "--package", "cli", "--features", features]);

@@ -1,129 +1,133 @@
-//! The ciphertext vectors: what they are made from, and the derivation written out a second time.
+//! Test vectors for the ciphertext format, their generator, and an independent implementation of the format.
 //!
-//! - [`Set`], [`Vector`], [`Bad`]: the files `vectors.json` and `data/*.bin`;
-//! - [`cases`]: the inputs, and `cases::generate()`, which makes the same files every time;
-//! - [`by_hand`]: `docs/spec/ciphertext.md` step by step from HMAC, SHA-512 and AES-GCM, sharing nothing with `kms`. It gives
-//!   the intermediate values, and the ciphertexts that `kms` refuses to make.
-#![expect(clippy::expect_used, reason = "a test that cannot go on fails; nothing but tests depends on this crate")]
+//! - [`VectorSet`], [`Vector`], [`InvalidVector`]: the contents of `vectors.json` and `data/*.bin`.
+//! - [`cases`]: the inputs, and `cases::generate()`, which produces the files deterministically.
+//! - [`reference`](mod@reference): implements `docs/spec/ciphertext.md` directly from HMAC, SHA-512 and AES-GCM,
+//!   sharing no code with `kms`. It provides the intermediate values and the invalid ciphertexts that `kms` refuses to
+//!   produce.
+#![expect(clippy::expect_used, reason = "only tests depend on this crate, and they fail by panicking")]
 
-pub mod by_hand;
 pub mod cases;
+pub mod reference;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// `vectors.json`.
+/// The contents of `vectors.json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Set {
-    /// Where the format is specified.
+pub struct VectorSet {
+    /// Path of the format specification.
     pub specification: String,
-    /// Ciphertexts that open.
+    /// Valid ciphertexts, which must decrypt.
     pub vectors: Vec<Vector>,
-    /// Ciphertexts that a reader refuses.
-    pub refused: Vec<Bad>,
+    /// Invalid ciphertexts, which must be rejected.
+    pub refused: Vec<InvalidVector>,
 }
 
-/// One ciphertext, what it was made from, and every value on the way. Byte strings are lowercase hexadecimal.
+/// A valid ciphertext with its inputs and all intermediate values. Byte strings are lowercase hexadecimal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Vector {
-    /// Its name.
+    /// Name of the vector.
     pub name: String,
-    /// The namespace's resource id.
+    /// Resource ID of the namespace.
     pub namespace: String,
-    /// The pairs, not necessarily in order.
+    /// Key-value pairs of the encryption context, not necessarily sorted.
     pub context: Vec<(String, String)>,
     /// Additional authenticated data.
     pub aad: String,
-    /// The material of the key version.
+    /// Key material of the key version.
     pub material: String,
-    /// The key.
+    /// ID of the key.
     pub key_id: String,
     /// The key version.
     pub version: u32,
     /// The salt.
     pub salt: String,
-    /// For an envelope file: what is wrapped under `material` and keys the segments.
+    /// For an envelope file, the data key. It is wrapped under `material`, and the segment key is derived from it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_key: Option<String>,
-    /// The plaintext, or …
+    /// The plaintext. Absent if `plaintext_counting` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plaintext: Option<String>,
-    /// … its length, if its byte i is i mod 251.
+    /// Length of a generated plaintext whose byte i is i mod 251. Absent if `plaintext` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plaintext_counting: Option<usize>,
-    /// SHA-512 of what the ciphertext is bound to.
+    /// SHA-512 digest of the data that the ciphertext is bound to.
     pub d: String,
-    /// HKDF-Extract.
+    /// Output of HKDF-Extract.
     pub prk: String,
-    /// What the key is expanded with.
+    /// HKDF-Expand `info` for the message key.
     pub info_enc: String,
-    /// What the commitment is expanded with.
+    /// HKDF-Expand `info` for the key commitment.
     pub info_commit: String,
-    /// The message's AES-256-GCM key.
+    /// AEAD key of the message.
     pub key: String,
-    /// The commitment.
+    /// The key commitment.
     pub commitment: String,
-    /// The ciphertext, or …
+    /// The ciphertext. Absent if `ciphertext_file` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ciphertext: Option<String>,
-    /// … the file that holds it.
+    /// Path of the file that holds the ciphertext. Absent if `ciphertext` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ciphertext_file: Option<String>,
 }
 
-/// A ciphertext that a reader refuses, although its commitment and tags are right unless `why` says otherwise.
+/// A ciphertext that must be rejected. Its commitment and tags are valid unless `why` says otherwise.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Bad {
-    /// Its name.
+pub struct InvalidVector {
+    /// Name of the vector.
     pub name: String,
-    /// The rule that it breaks.
+    /// The format rule that the ciphertext violates.
     pub why: String,
-    /// As in [`Vector`].
+    /// See [`Vector::namespace`].
     pub namespace: String,
-    /// As in [`Vector`].
+    /// See [`Vector::context`].
     pub context: Vec<(String, String)>,
-    /// As in [`Vector`].
+    /// See [`Vector::aad`].
     pub aad: String,
-    /// As in [`Vector`].
+    /// See [`Vector::material`].
     pub material: String,
-    /// As in [`Vector`].
+    /// See [`Vector::ciphertext`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ciphertext: Option<String>,
-    /// As in [`Vector`].
+    /// See [`Vector::ciphertext_file`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ciphertext_file: Option<String>,
 }
 
-/// Every file of the vectors by its name relative to [`folder`].
-pub type Files = BTreeMap<String, Vec<u8>>;
+/// Contents of the vector files, keyed by path relative to [`vectors_dir`].
+pub type VectorFiles = BTreeMap<String, Vec<u8>>;
 
-/// Where the vectors are kept.
+/// Returns the directory that holds the vector files.
 #[must_use]
-pub fn folder() -> PathBuf {
+pub fn vectors_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The plaintext of `plaintext_counting`.
+/// Generates the plaintext described by `plaintext_counting`.
 #[must_use]
-pub fn counting(len: usize) -> Vec<u8> {
+pub fn counting_plaintext(len: usize) -> Vec<u8> {
     (0..251_u8).cycle().take(len).collect()
 }
 
-/// The bytes of a hexadecimal field.
+/// Decodes a hexadecimal field.
 #[must_use]
-pub fn bytes(text: &str) -> Vec<u8> {
-    hex::decode(text).expect("lowercase hexadecimal")
+pub fn decode_hex(text: &str) -> Vec<u8> {
+    hex::decode(text).expect("field should be hexadecimal")
 }
 
-/// The ciphertext, from its field or its file.
+/// Loads a ciphertext from its inline field or from its file.
 #[must_use]
 pub fn ciphertext(inline: Option<&String>, file: Option<&String>) -> Vec<u8> {
     inline.map_or_else(
-        || std::fs::read(folder().join(file.expect("inline or in a file"))).expect("the file is there"),
-        |text| bytes(text),
+        || {
+            std::fs::read(vectors_dir().join(file.expect("vector should have `ciphertext` or `ciphertext_file`")))
+                .expect("ciphertext file should be readable")
+        },
+        |text| decode_hex(text),
     )
 }

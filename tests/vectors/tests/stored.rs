@@ -1,102 +1,111 @@
-//! The stored vectors are exactly what `kms` makes, and `kms` opens and refuses them as it should.
+//! Tests that the stored vectors match what `kms` generates, and that `kms` decrypts the valid ones and rejects the
+//! invalid ones.
 //!
-//! `REGENERATE_VECTORS=1 cargo test -p vectors` writes them anew. A changed vector is a changed format: it needs a new suite
-//! or magic and a line in the changelog.
-#![expect(clippy::expect_used, reason = "helpers of tests fail as tests do")]
+//! `REGENERATE_VECTORS=1 cargo test -p vectors` regenerates the files. A changed vector means a changed format, which
+//! needs a new suite or magic and a changelog entry.
+#![expect(clippy::expect_used, reason = "test helpers fail by panicking")]
 
 use kms::{
-    Algorithm, Binding, Ciphertext, EncryptionContext, EnvelopeHeader, KeyMaterial, Kind, StreamDecryptor, Suite,
-    decrypt,
+    Algorithm, Binding, Ciphertext, CiphertextKind, EncryptionContext, EnvelopeHeader, KeyMaterial, StreamDecryptor,
+    Suite, decrypt,
 };
 use types::{NamespaceName, Refusal};
-use vectors::{Bad, Set, by_hand, bytes, cases, ciphertext, counting, folder};
+use vectors::{InvalidVector, VectorSet, cases, ciphertext, counting_plaintext, decode_hex, reference, vectors_dir};
 
-fn stored() -> Set {
-    serde_json::from_slice(&std::fs::read(folder().join("vectors.json")).expect("reads")).expect("parses")
+fn load_vectors() -> VectorSet {
+    serde_json::from_slice(&std::fs::read(vectors_dir().join("vectors.json")).expect("reads")).expect("parses")
 }
 
 #[test]
-fn the_stored_files_are_what_kms_makes() {
+fn stored_files_match_generated_files() {
     let files = cases::generate();
     if std::env::var_os("REGENERATE_VECTORS").is_some() {
         for (name, content) in &files {
-            std::fs::write(folder().join(name), content).expect("writes");
+            std::fs::write(vectors_dir().join(name), content).expect("writes");
         }
     }
     for (name, content) in &files {
-        let stored = std::fs::read(folder().join(name)).expect(name);
-        assert!(stored == *content, "`{name}` differs from what is made now: the format has changed");
+        let on_disk = std::fs::read(vectors_dir().join(name)).expect(name);
+        assert!(on_disk == *content, "`{name}` differs from the generated file: the format has changed");
     }
-    let data = std::fs::read_dir(folder().join("data")).expect("reads").count();
-    assert_eq!(data + 1, files.len(), "a file in data/ belongs to no vector");
+    let data = std::fs::read_dir(vectors_dir().join("data")).expect("reads").count();
+    assert_eq!(data + 1, files.len(), "data/ contains a file that belongs to no vector");
 }
 
-/// `kms` and the derivation by hand agree on every byte of every ciphertext, not only on those that open.
+/// `kms` and the reference implementation must agree on every byte of every ciphertext.
 #[test]
-fn every_vector_follows_from_its_values_by_hand() {
-    for vector in stored().vectors {
-        let sealed = ciphertext(vector.ciphertext.as_ref(), vector.ciphertext_file.as_ref());
-        let key: [u8; 32] = bytes(&vector.key).try_into().expect("32 bytes");
-        let clear = vector.plaintext.as_deref().map_or_else(|| counting(vector.plaintext_counting.unwrap_or(0)), bytes);
+fn vectors_match_reference_implementation() {
+    for vector in load_vectors().vectors {
+        let encrypted = ciphertext(vector.ciphertext.as_ref(), vector.ciphertext_file.as_ref());
+        let key: [u8; 32] = decode_hex(&vector.key).try_into().expect("32 bytes");
+        let plaintext = vector
+            .plaintext
+            .as_deref()
+            .map_or_else(|| counting_plaintext(vector.plaintext_counting.unwrap_or(0)), decode_hex);
         let suite = if vector.name.ends_with("chacha20") { 2 } else { 1 };
-        let body = match sealed[5] {
-            0 => by_hand::seal_unary(suite, &key, &clear),
-            1 => by_hand::seal_segments(suite, &key, &by_hand::segments(&clear)),
-            _ => [&sealed[90..232], &by_hand::seal_segments(suite, &key, &by_hand::segments(&clear))].concat(),
+        let body = match encrypted[5] {
+            0 => reference::seal_unary(suite, &key, &plaintext),
+            1 => reference::seal_segments(suite, &key, &reference::segments(&plaintext)),
+            _ => {
+                [&encrypted[90..232], &reference::seal_segments(suite, &key, &reference::segments(&plaintext))].concat()
+            }
         };
-        let flags = [suite, sealed[5]];
-        let (id, version, salt) = (bytes(&vector.key_id), vector.version.to_be_bytes(), bytes(&vector.salt));
-        let expected = [b"CHCY", &flags[..], &id, &version, &salt, &bytes(&vector.commitment), &body].concat();
-        assert!(sealed == expected, "{}", vector.name);
+        let flags = [suite, encrypted[5]];
+        let (id, version, salt) = (decode_hex(&vector.key_id), vector.version.to_be_bytes(), decode_hex(&vector.salt));
+        let expected = [b"CHCY", &flags[..], &id, &version, &salt, &decode_hex(&vector.commitment), &body].concat();
+        assert!(encrypted == expected, "{}", vector.name);
     }
 }
 
 #[test]
-fn kms_opens_every_vector() {
-    let set = stored();
+fn kms_decrypts_all_valid_vectors() {
+    let set = load_vectors();
     for vector in &set.vectors {
-        let sealed = ciphertext(vector.ciphertext.as_ref(), vector.ciphertext_file.as_ref());
-        let opened = open(&vector.namespace, &vector.context, &vector.aad, &vector.material, &sealed);
-        let clear = vector.plaintext.as_deref().map_or_else(|| counting(vector.plaintext_counting.unwrap_or(0)), bytes);
-        assert!(opened.expect(&vector.name) == clear, "{}", vector.name);
+        let encrypted = ciphertext(vector.ciphertext.as_ref(), vector.ciphertext_file.as_ref());
+        let decrypted = decrypt_vector(&vector.namespace, &vector.context, &vector.aad, &vector.material, &encrypted);
+        let plaintext = vector
+            .plaintext
+            .as_deref()
+            .map_or_else(|| counting_plaintext(vector.plaintext_counting.unwrap_or(0)), decode_hex);
+        assert!(decrypted.expect(&vector.name) == plaintext, "{}", vector.name);
     }
     assert_eq!(set.vectors.len(), 14);
 }
 
 #[test]
-fn kms_refuses_every_bad_vector() {
-    let set = stored();
-    let opens = |bad: &&Bad| {
-        let sealed = ciphertext(bad.ciphertext.as_ref(), bad.ciphertext_file.as_ref());
-        open(&bad.namespace, &bad.context, &bad.aad, &bad.material, &sealed).is_ok()
+fn kms_rejects_all_invalid_vectors() {
+    let set = load_vectors();
+    let decrypts = |invalid: &&InvalidVector| {
+        let encrypted = ciphertext(invalid.ciphertext.as_ref(), invalid.ciphertext_file.as_ref());
+        decrypt_vector(&invalid.namespace, &invalid.context, &invalid.aad, &invalid.material, &encrypted).is_ok()
     };
-    let opened: Vec<_> = set.refused.iter().filter(opens).map(|bad| (&bad.name, &bad.why)).collect();
-    assert_eq!(opened, []);
+    let decrypted: Vec<_> = set.refused.iter().filter(decrypts).map(|invalid| (&invalid.name, &invalid.why)).collect();
+    assert_eq!(decrypted, []);
     assert_eq!(set.refused.len(), 21);
 }
 
-/// A client refuses these before it asks the service to decrypt anything.
+/// A client must reject these before it asks the service to decrypt the data key.
 #[test]
-fn a_bad_envelope_is_refused_by_its_header_alone() {
-    let set = stored();
-    let envelopes: Vec<_> = set.refused.iter().filter(|bad| bad.name.starts_with("envelope-")).collect();
+fn header_parsing_rejects_invalid_envelopes() {
+    let set = load_vectors();
+    let envelopes: Vec<_> = set.refused.iter().filter(|invalid| invalid.name.starts_with("envelope-")).collect();
     assert_eq!(envelopes.len(), 6);
-    for bad in envelopes {
-        let sealed = ciphertext(bad.ciphertext.as_ref(), bad.ciphertext_file.as_ref());
-        let head = &sealed[..sealed.len().min(kms::envelope::ENVELOPE_HEADER_BYTES)];
-        assert!(EnvelopeHeader::parse(head).is_err(), "{}: {}", bad.name, bad.why);
+    for invalid in envelopes {
+        let encrypted = ciphertext(invalid.ciphertext.as_ref(), invalid.ciphertext_file.as_ref());
+        let head = &encrypted[..encrypted.len().min(kms::envelope::ENVELOPE_HEADER_BYTES)];
+        assert!(EnvelopeHeader::parse(head).is_err(), "{}: {}", invalid.name, invalid.why);
     }
 }
 
 #[test]
-fn the_worked_example_of_the_specification_is_the_first_vector() {
-    let page = folder().join("../../docs/spec/ciphertext.md");
+fn spec_worked_example_matches_first_vector() {
+    let page = vectors_dir().join("../../docs/spec/ciphertext.md");
     let page: String = std::fs::read_to_string(page).expect("reads").split_whitespace().collect();
-    let set = stored();
-    let example = set.vectors.first().expect("a vector");
+    let set = load_vectors();
+    let example = set.vectors.first().expect("set should not be empty");
     assert_eq!(example.name, "unary");
-    let sealed = example.ciphertext.as_deref().expect("inline");
-    for (what, value) in [
+    let encrypted = example.ciphertext.as_deref().expect("inline");
+    for (label, value) in [
         ("material", example.material.as_str()),
         ("D", &example.d),
         ("prk", &example.prk),
@@ -104,46 +113,48 @@ fn the_worked_example_of_the_specification_is_the_first_vector() {
         ("infocommit", &example.info_commit),
         ("key", &example.key),
         ("commitment", &example.commitment),
-        ("body", &sealed[180..]),
-        ("ciphertext", sealed),
+        ("body", &encrypted[180..]),
+        ("ciphertext", encrypted),
     ] {
-        assert!(page.contains(&format!("{what}{value}")), "{what} is not on the page");
+        assert!(page.contains(&format!("{label}{value}")), "{label} is missing from the specification");
     }
 }
 
-/// Opens a ciphertext of any kind as a client with this material would.
-fn open(
+/// Decrypts a ciphertext of any kind with the given key material.
+fn decrypt_vector(
     namespace: &str,
     pairs: &[(String, String)],
     aad: &str,
     material: &str,
-    sealed: &[u8],
+    encrypted: &[u8],
 ) -> Result<Vec<u8>, Refusal> {
-    let namespace = NamespaceName::parse(namespace).expect("a name");
-    let (context, aad) = (EncryptionContext::new(pairs.iter().cloned())?, bytes(aad));
+    let namespace = NamespaceName::parse(namespace).expect("invalid namespace name");
+    let (context, aad) = (EncryptionContext::new(pairs.iter().cloned())?, decode_hex(aad));
     let binding = Binding::new(&namespace, &context, &aad)?;
-    let parsed = Ciphertext::parse(sealed)?;
+    let parsed = Ciphertext::parse(encrypted)?;
     let (id, version) = (parsed.header.key_id, parsed.header.version);
-    let material: [u8; 32] = bytes(material).try_into().expect("32 bytes");
+    let material: [u8; 32] = decode_hex(material).try_into().expect("32 bytes");
     let algorithm = match parsed.header.suite {
         Suite::Aes256Gcm => Algorithm::Aes256Gcm,
         Suite::ChaCha20Poly1305 => Algorithm::ChaCha20Poly1305,
     };
     let material = KeyMaterial::new(id, version, algorithm, &material).expect("locks");
     match parsed.header.kind {
-        Kind::Unary => decrypt(&material, &binding, &parsed).map(|clear| clear.expose().to_vec()),
-        Kind::Stream => drain(StreamDecryptor::new(&material, &binding, &parsed.header)?, parsed.body),
-        Kind::EnvelopeFile => {
-            let (head, segments) = sealed.split_at(sealed.len().min(kms::envelope::ENVELOPE_HEADER_BYTES));
+        CiphertextKind::Unary => decrypt(&material, &binding, &parsed).map(|plaintext| plaintext.expose().to_vec()),
+        CiphertextKind::Stream => {
+            decrypt_segments(StreamDecryptor::new(&material, &binding, &parsed.header)?, parsed.body)
+        }
+        CiphertextKind::EnvelopeFile => {
+            let (head, segments) = encrypted.split_at(encrypted.len().min(kms::envelope::ENVELOPE_HEADER_BYTES));
             let envelope = EnvelopeHeader::parse(head)?;
             let data_key = decrypt(&material, &binding, &Ciphertext::parse(envelope.wrapped_data_key())?)?;
             let data_key = crypto::Secret::from_slice(data_key.expose()).expect("32 bytes");
-            drain(envelope.decryptor(&data_key, &binding)?, segments)
+            decrypt_segments(envelope.decryptor(&data_key, &binding)?, segments)
         }
     }
 }
 
-fn drain(mut decryptor: StreamDecryptor, body: &[u8]) -> Result<Vec<u8>, Refusal> {
+fn decrypt_segments(mut decryptor: StreamDecryptor, body: &[u8]) -> Result<Vec<u8>, Refusal> {
     let mut out = Vec::new();
     decryptor.update(body, &mut out)?;
     decryptor.finish(&mut out)?;

@@ -1,4 +1,4 @@
-//! `chancery audit prove`: that a record is in its log, for whoever has to be shown.
+//! `chancery audit prove`: fetches and verifies an inclusion proof for an audit record.
 
 use std::time::Instant;
 
@@ -9,27 +9,28 @@ use chancery_client::proto::audit::v1::{GetHeadsRequest, GetHeadsResponse, GetIn
 use serde::Serialize;
 use types::Reason;
 
-use super::{CATCH_UP_PAUSE, RecordView, head};
+use super::{CATCH_UP_POLL_INTERVAL, RecordView, parse_head};
 use crate::context::Context;
+use crate::context::all_nodes::{MISSING_HINT, Nodes};
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::nodes::{MISSING_HINT, Nodes};
 use crate::output::Show;
 
-/// A record, as `tail` and `search` print it: `#431` of the cluster's log, `#node-1/431` of a node's.
+/// A record's log and index, as printed by `tail` and `search`: `#431` for the cluster log, `#node-1/431` for a node's
+/// log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Place {
+pub(crate) struct RecordId {
     log: LogName,
     index: u64,
 }
 
-impl Place {
+impl RecordId {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let plain = text.strip_prefix('#').unwrap_or(text);
-        let (log, index) = plain.split_once('/').unwrap_or(("cluster", plain));
+        let without_prefix = text.strip_prefix('#').unwrap_or(text);
+        let (log, index) = without_prefix.split_once('/').unwrap_or(("cluster", without_prefix));
         match (LogName::parse(log), index.parse()) {
             (Some(log), Ok(index)) => Ok(Self { log, index }),
-            _ => Err("not a record: use 431, or node-1/431, as `audit search` prints them".to_owned()),
+            _ => Err("invalid record number: expected 431 or node-1/431, as printed by `audit search`".to_owned()),
         }
     }
 }
@@ -37,86 +38,95 @@ impl Place {
 #[derive(Serialize)]
 struct ProofView {
     record: RecordView,
-    /// What was hashed, one line of JSON.
+    /// The hashed form of the record: one line of JSON.
     leaf: String,
-    /// Three lines: log, size, root.
+    /// The checkpoint, as three lines: log, size and root hash.
     checkpoint: String,
-    /// From the sibling of the leaf up, base64.
+    /// The Merkle path in base64, from the leaf's sibling up to the root.
     hashes: Vec<String>,
     #[serde(skip)]
-    proven: String,
+    summary: String,
 }
 
 impl Show for ProofView {
     fn text(&self) -> String {
-        format!("{}\n{}", self.record.text(), self.proven)
+        format!("{}\n{}", self.record.text(), self.summary)
     }
 }
 
-/// Has the record proven for the newest head that Raft has anchored, by whoever holds its log, and checks that proof here.
-pub(super) async fn run(place: Place, client: &Client, context: &Context) -> Result<(), Failure> {
-    let members: Vec<_> = Nodes::connect(client, context).await.reached.into_iter().map(|node| node.client).collect();
+/// Requests an inclusion proof against the latest committed head from a node that stores the log, and verifies it
+/// locally.
+pub(super) async fn run(record_id: RecordId, client: &Client, context: &Context) -> Result<(), Failure> {
+    let nodes: Vec<_> = Nodes::connect(client, context).await.reached.into_iter().map(|node| node.client).collect();
     let started = Instant::now();
-    let (anchored, said) = loop {
-        let mut said = Vec::new();
-        for member in &members {
-            said.extend(member.audit().heads(GetHeadsRequest {}).await.ok().map(|heads| (member, heads)));
+    let (committed, responses) = loop {
+        let mut responses = Vec::new();
+        for node_client in &nodes {
+            responses
+                .extend(node_client.audit().get_heads(GetHeadsRequest {}).await.ok().map(|heads| (node_client, heads)));
         }
-        match newest(place, &said) {
-            Some(anchored) => break (anchored, said),
-            // A record is anchored within a second or so.
-            None if started.elapsed() < context.timeout() => tokio::time::sleep(CATCH_UP_PAUSE).await,
-            None => return Err(missing(place)),
+        match latest_committed_head(record_id, &responses) {
+            Some(committed) => break (committed, responses),
+            // A committed head normally covers a new record within about a second.
+            None if started.elapsed() < context.timeout() => tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await,
+            None => return Err(record_not_found(record_id)),
         }
     };
-    let request = GetInclusionProofRequest { log: place.log.to_string(), index: place.index, log_size: anchored.size };
-    for (member, heads) in &said {
-        if !heads.held.iter().filter_map(head).any(|held| held.log == place.log) {
+    let request =
+        GetInclusionProofRequest { log: record_id.log.to_string(), index: record_id.index, log_size: committed.size };
+    for (node_client, heads) in &responses {
+        if !heads.local.iter().filter_map(parse_head).any(|local| local.log == record_id.log) {
             continue;
         }
-        match member.audit().prove(request.clone()).await {
-            Ok(proof) => return context.print(&checked(place, anchored, proof, client)?),
-            // It is a moment behind.
+        match node_client.audit().get_inclusion_proof(request.clone()).await {
+            Ok(proof) => return context.print(&verify_proof(record_id, committed, proof, client)?),
+            // This node is lagging, so try the next one.
             Err(error) if error.reason() == Some(Reason::NotFound) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    let message = format!("no node that answers holds the log `{}`", place.log);
+    let message = format!("no reachable node has the log `{}`", record_id.log);
     Err(Failure::new(Exit::Unavailable, message).hint(MISSING_HINT))
 }
 
-/// The newest anchored head that holds the record.
-fn newest(place: Place, said: &[(&Client, GetHeadsResponse)]) -> Option<AuditHead> {
-    let anchored = said.iter().flat_map(|(_, heads)| &heads.anchored).filter_map(head);
-    anchored.filter(|head| head.log == place.log && head.size > place.index).max_by_key(|head| head.size)
+/// Returns the latest committed head that includes the record.
+fn latest_committed_head(record_id: RecordId, responses: &[(&Client, GetHeadsResponse)]) -> Option<AuditHead> {
+    let committed = responses.iter().flat_map(|(_, heads)| &heads.committed).filter_map(parse_head);
+    committed.filter(|head| head.log == record_id.log && head.size > record_id.index).max_by_key(|head| head.size)
 }
 
-fn missing(place: Place) -> Failure {
-    let message = format!("`{}` has no record {} that Raft has anchored", place.log, place.index);
+fn record_not_found(record_id: RecordId) -> Failure {
+    let message = format!("log `{}` has no committed record {}", record_id.log, record_id.index);
     Failure::new(Exit::NotFound, message).hint("chancery audit search")
 }
 
-fn checked(place: Place, anchored: AuditHead, proof: InclusionProof, client: &Client) -> Result<ProofView, Failure> {
+fn verify_proof(
+    record_id: RecordId,
+    committed: AuditHead,
+    proof: InclusionProof,
+    client: &Client,
+) -> Result<ProofView, Failure> {
     let hashes = proof.hashes.iter().map(|hash| <[u8; 32]>::try_from(hash.as_slice()).map(Hash));
     let hashes = hashes.collect::<Result<Vec<_>, _>>().unwrap_or_default();
     let record = proof.record.unwrap_or_default();
-    if !verify_inclusion(leaf_hash(&record.leaf), place.index, &anchored, &hashes) {
-        let message = format!("the node that holds `{}` cannot prove record {}", place.log, place.index);
+    if !verify_inclusion(leaf_hash(&record.leaf), record_id.index, &committed, &hashes) {
+        let message =
+            format!("the inclusion proof from log `{}` for record {} is invalid", record_id.log, record_id.index);
         return Err(Failure::new(Exit::Unverified, message).hint("chancery audit verify"));
     }
-    let proven = format!(
-        "is record {} of the first {} of `{}`, whose root Raft has anchored: {}",
-        place.index,
-        anchored.size,
-        place.log,
-        anchored.root.to_base64()
+    let summary = format!(
+        "verified as record {} of the first {} in log `{}`; committed root: {}",
+        record_id.index,
+        committed.size,
+        record_id.log,
+        committed.root.to_base64()
     );
     Ok(ProofView {
         leaf: String::from_utf8_lossy(&record.leaf).into_owned(),
-        checkpoint: anchored.checkpoint(client.trust().statement().cluster_id).to_string(),
+        checkpoint: committed.checkpoint(client.trust_document().statement().cluster_id).to_string(),
         hashes: hashes.iter().map(|hash| hash.to_base64()).collect(),
         record: RecordView::from(record),
-        proven,
+        summary,
     })
 }
 
@@ -125,13 +135,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_is_named_as_it_is_printed() {
-        let parse = |text| Place::parse(text).map(|place| (place.log.to_string(), place.index)).ok();
+    fn parses_record_ids_as_printed() {
+        let parse = |text| RecordId::parse(text).map(|record_id| (record_id.log.to_string(), record_id.index)).ok();
         assert_eq!(parse("#431"), Some(("cluster".to_owned(), 431)));
         assert_eq!(parse("#node-2/0"), Some(("node-2".to_owned(), 0)));
         assert_eq!(parse("node-2/7"), Some(("node-2".to_owned(), 7)));
-        for wrong in ["", "#", "node-2", "node-x/1", "node-2/-1", "a/b/1"] {
-            assert_eq!(parse(wrong), None, "{wrong}");
+        for invalid in ["", "#", "node-2", "node-x/1", "node-2/-1", "a/b/1"] {
+            assert_eq!(parse(invalid), None, "{invalid}");
         }
     }
 }

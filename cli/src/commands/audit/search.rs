@@ -1,4 +1,4 @@
-//! `chancery audit search`: the records of all members as one list, newest first.
+//! `chancery audit search`: merges matching records from all nodes into one list, newest first.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,67 +8,69 @@ use chancery_client::{Client, Error};
 use clap::{Args, ValueEnum};
 
 use super::RecordView;
-use crate::commands::context_pairs::pair;
-use crate::commands::pages::PAGE_SIZE;
 use crate::context::Context;
+use crate::context::all_nodes::{MISSING_HINT, Nodes, ReachedNode};
 use crate::exit::Exit;
-use crate::failure::{Failure, concerns_the_request, of_one_node};
-use crate::nodes::{MISSING_HINT, Nodes, ReachedNode};
+use crate::failure::{Failure, is_request_error, node_error_message};
+use crate::input::encryption_context::parse_key_value;
+use crate::input::pagination::PAGE_SIZE;
+use crate::input::values::{now, parse_past_time, to_wire_time};
 use crate::output::{self, note};
-use crate::values::{now, time_or_ago, to_wire_time};
 
 /// Arguments of `audit search`.
 #[derive(Args, Debug)]
 pub(crate) struct SearchArgs {
-    /// Exactly this principal, for example operators/root or the SPIFFE ID of a workload
+    /// Only records of this exact principal, for example operators/root or a workload's SPIFFE ID
     #[arg(long, value_name = "PRINCIPAL")]
     principal: Option<String>,
-    /// This resource and everything under it: keys/NAME, entries/NAME, namespaces/NAME, operators/NAME
+    /// Only records of this resource or its children: keys/NAME, entries/NAME, namespaces/NAME, operators/NAME
     #[arg(long, value_name = "RESOURCE")]
     resource: Option<String>,
-    /// Not before this time (RFC 3339), or this long ago (1h)
+    /// Only records at or after this time (RFC 3339), or newer than this age (1h)
     #[arg(long, value_name = "TIME")]
     since: Option<String>,
-    /// Before this time (RFC 3339), or this long ago (1h)
+    /// Only records before this time (RFC 3339), or older than this age (1h)
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Only what ended so
+    /// Only records with this outcome
     #[arg(long, value_name = "OUTCOME")]
     outcome: Option<OutcomeArg>,
-    /// Only uses of data with this context: give every pair that was given to encrypt, and no other
-    #[arg(long, value_name = "KEY=VALUE", value_parser = pair)]
+    /// Only operations with exactly this encryption context; repeat for every pair that was passed to encrypt
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     context: Vec<(String, String)>,
-    /// At most this many records
+    /// Maximum number of records to show
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
 }
 
-/// How an action ended.
+/// Outcome of an audited action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum OutcomeArg {
-    /// It was done
+    /// The request succeeded
     Allow,
-    /// It was refused
+    /// The request was denied
     Deny,
-    /// It failed
+    /// The request failed
     Fail,
 }
 
-/// What one member finds: changes, which each of them has a record of, and what it answered itself.
-struct Found {
+/// Paged search results from one node. They cover the cluster log, which every node has, and the node's own log.
+struct NodeCursor {
     address: String,
     client: Client,
     request: SearchRequest,
     records: VecDeque<Record>,
-    ended: bool,
+    exhausted: bool,
 }
 
-impl Found {
-    /// Has its next record at hand, if there is one. A page may be short or empty and still have a next one: a call looks at a bounded number.
+impl NodeCursor {
+    /// Fetches pages until a record is buffered or the results end.
+    ///
+    /// A short or empty page may still have a successor, because each call scans a limited number of records.
     async fn fill(&mut self) -> Result<(), Error> {
-        while self.records.is_empty() && !self.ended {
+        while self.records.is_empty() && !self.exhausted {
             let page = self.client.audit().search(self.request.clone()).await?;
-            self.ended = page.next_page_token.is_empty() || page.next_page_token == self.request.page_token;
+            self.exhausted = page.next_page_token.is_empty() || page.next_page_token == self.request.page_token;
             self.request.page_token = page.next_page_token;
             self.records.extend(page.records);
         }
@@ -77,80 +79,87 @@ impl Found {
 }
 
 pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) -> Result<(), Failure> {
-    let is_bare = args.resource.as_ref().is_some_and(|resource| !resource.contains('/'));
+    let lacks_kind = args.resource.as_ref().is_some_and(|resource| !resource.contains('/'));
     let limit = args.limit;
-    let mut left = limit;
+    let mut remaining = limit;
     let request = request(args, &context.parent())?;
-    let found = |ReachedNode { address, client, .. }| {
+    let to_cursor = |ReachedNode { address, client, .. }| {
         let (address, request) = (address.to_string(), request.clone());
-        Found { address, client, request, records: VecDeque::new(), ended: false }
+        NodeCursor { address, client, request, records: VecDeque::new(), exhausted: false }
     };
     let Nodes { reached, missing } = Nodes::connect(client, context).await;
-    let mut members: Vec<Found> = reached.into_iter().map(found).collect();
-    let mut unread: Vec<String> = missing.iter().map(ToString::to_string).collect();
-    let mut changes = BTreeSet::new();
-    while left > 0 {
-        let mut read = Vec::with_capacity(members.len());
-        for mut member in members {
-            match member.fill().await {
-                Ok(()) => read.push(member),
-                Err(error) if concerns_the_request(&error) => return Err(error.into()),
-                Err(error) => unread.push(format!("{}: {}", member.address, of_one_node(&error))),
+    let mut cursors: Vec<NodeCursor> = reached.into_iter().map(to_cursor).collect();
+    let mut node_errors: Vec<String> = missing.iter().map(ToString::to_string).collect();
+    let mut printed_cluster_indexes = BTreeSet::new();
+    while remaining > 0 {
+        let mut readable = Vec::with_capacity(cursors.len());
+        for mut cursor in cursors {
+            match cursor.fill().await {
+                Ok(()) => readable.push(cursor),
+                Err(error) if is_request_error(&error) => return Err(error.into()),
+                Err(error) => node_errors.push(format!("{}: {}", cursor.address, node_error_message(&error))),
             }
         }
-        members = read;
-        let Some(record) = newest(members.iter_mut().map(|member| &mut member.records)) else { break };
-        if record.log != "cluster" || changes.insert(record.index) {
-            left -= 1;
+        cursors = readable;
+        let Some(record) = pop_newest(cursors.iter_mut().map(|cursor| &mut cursor.records)) else { break };
+        if record.log != "cluster" || printed_cluster_indexes.insert(record.index) {
+            remaining -= 1;
             output::print_item(context.format(), &RecordView::from(record))?;
         }
     }
-    if changes.is_empty() && left == limit {
-        note(if is_bare {
-            "none found; a resource is named with its kind: --resource keys/NAME"
+    if printed_cluster_indexes.is_empty() && remaining == limit {
+        note(if lacks_kind {
+            "no records found; a resource name must include its kind: --resource keys/NAME"
         } else {
-            "none found"
+            "no records found"
         });
-    } else if left == 0 && is_more(&mut members, &changes).await {
-        note(&format!(
-            "there are more than these {limit}: ask for them with --limit, or for fewer with the other options"
-        ));
+    } else if remaining == 0 && has_more(&mut cursors, &printed_cluster_indexes).await {
+        note(&format!("showing only the newest {limit} records; raise --limit or narrow the search"));
     }
-    if unread.is_empty() {
+    if node_errors.is_empty() {
         return Ok(());
     }
-    let message = format!("the records of {} are missing above; {}", count(unread.len()), unread.join("; "));
+    let message = format!(
+        "the results are missing the records of {}: {}",
+        format_node_count(node_errors.len()),
+        node_errors.join("; ")
+    );
     Err(Failure::new(Exit::Unavailable, message).hint(MISSING_HINT))
 }
 
-/// Whether any member has a record that was not shown.
-async fn is_more(members: &mut [Found], changes: &BTreeSet<u64>) -> bool {
-    for member in members {
-        // One that cannot be read any more has shown what was asked for.
-        let read = member.fill().await.is_ok();
-        if read && member.records.iter().any(|record| record.log != "cluster" || !changes.contains(&record.index)) {
+/// Returns true if any node has a record that was not printed.
+async fn has_more(cursors: &mut [NodeCursor], printed_cluster_indexes: &BTreeSet<u64>) -> bool {
+    for cursor in cursors {
+        // Ignore errors here: the requested records have already been printed.
+        let is_readable = cursor.fill().await.is_ok();
+        if is_readable
+            && cursor
+                .records
+                .iter()
+                .any(|record| record.log != "cluster" || !printed_cluster_indexes.contains(&record.index))
+        {
             return true;
         }
     }
     false
 }
 
-fn count(nodes: usize) -> String {
+fn format_node_count(nodes: usize) -> String {
     if nodes == 1 { "one node".to_owned() } else { format!("{nodes} nodes") }
 }
 
-/// Takes the newest of what each has at hand.
-fn newest<'a>(all: impl Iterator<Item = &'a mut VecDeque<Record>>) -> Option<Record> {
+/// Removes and returns the newest record at the front of any buffer.
+fn pop_newest<'a>(buffers: impl Iterator<Item = &'a mut VecDeque<Record>>) -> Option<Record> {
     let time = |record: &Record| record.time.as_ref().map(|time| (time.seconds, time.nanos));
-    all.filter(|records| !records.is_empty()).max_by_key(|records| records.front().and_then(time))?.pop_front()
+    buffers.filter(|records| !records.is_empty()).max_by_key(|records| records.front().and_then(time))?.pop_front()
 }
 
 fn request(args: SearchArgs, namespace: &str) -> Result<SearchRequest, Failure> {
     let time = |text: Option<String>| match text {
-        Some(text) => time_or_ago(&text, now()).map(|time| Some(to_wire_time(time))),
+        Some(text) => parse_past_time(&text, now()).map(|time| Some(to_wire_time(time))),
         None => Ok(None),
     };
-    let invalid = |why| Failure::new(Exit::Invalid, why);
+    let invalid = |reason| Failure::new(Exit::Invalid, reason);
     let outcome = args.outcome.map_or("", |outcome| match outcome {
         OutcomeArg::Allow => "allow",
         OutcomeArg::Deny => "deny",
@@ -159,7 +168,7 @@ fn request(args: SearchArgs, namespace: &str) -> Result<SearchRequest, Failure> 
     let context = EncryptionContext::new(args.context).map_err(|refusal| invalid(refusal.to_string()))?;
     Ok(SearchRequest {
         principal: args.principal.unwrap_or_default(),
-        resource: args.resource.map(|resource| in_full(resource, namespace)).unwrap_or_default(),
+        resource: args.resource.map(|resource| qualify_resource(resource, namespace)).unwrap_or_default(),
         start_time: time(args.since).map_err(invalid)?,
         end_time: time(args.until).map_err(invalid)?,
         outcome: outcome.to_owned(),
@@ -169,8 +178,8 @@ fn request(args: SearchArgs, namespace: &str) -> Result<SearchRequest, Failure> 
     })
 }
 
-/// A resource as records name it: `audit tail` leaves the namespace out, so it is put back.
-fn in_full(resource: String, namespace: &str) -> String {
+/// Adds the namespace prefix, which `audit tail` omits, to a key or entry name so that it matches the stored records.
+fn qualify_resource(resource: String, namespace: &str) -> String {
     let is_short = ["keys", "entries"].iter().any(|collection| {
         resource.strip_prefix(collection).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     });
@@ -184,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_resource_is_searched_as_it_is_printed() {
+    fn short_resource_names_get_namespace_prefix() {
         let table = [
             ("keys/invoices", "namespaces/acme/keys/invoices"),
             ("entries", "namespaces/acme/entries"),
@@ -192,29 +201,30 @@ mod tests {
             ("operators/root", "operators/root"),
             ("namespaces/x/keys/a", "namespaces/x/keys/a"),
         ];
-        for (typed, full) in table {
-            assert_eq!(in_full(typed.to_owned(), "namespaces/acme"), full);
+        for (input, full) in table {
+            assert_eq!(qualify_resource(input.to_owned(), "namespaces/acme"), full);
         }
     }
 
     #[test]
-    fn the_whole_context_is_asked_for_and_a_key_given_twice_is_refused() {
-        let asked = |pairs: &[&str]| {
-            let context = pairs.iter().map(|text| pair(text).expect("a pair")).collect();
+    fn sends_full_context_and_rejects_duplicate_keys() {
+        let build = |pairs: &[&str]| {
+            let context = pairs.iter().map(|text| parse_key_value(text).expect("valid pair")).collect();
             let (principal, resource, since, until, outcome) = (None, None, None, None, None);
             request(SearchArgs { principal, resource, since, until, outcome, context, limit: 1 }, "namespaces/default")
         };
-        let both = asked(&["tenant=acme", "table=orders"]).expect("a request").context;
-        let pairs: Vec<_> = both.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
+        let context_pairs = build(&["tenant=acme", "table=orders"]).expect("valid request").context;
+        let pairs: Vec<_> = context_pairs.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
         assert_eq!(pairs, [("table", "orders"), ("tenant", "acme")]);
-        assert_eq!(asked(&["tenant=acme", "tenant=b"]).expect_err("twice").exit(), Exit::Invalid);
+        assert_eq!(build(&["tenant=acme", "tenant=b"]).expect_err("twice").exit(), Exit::Invalid);
     }
 
     #[test]
-    fn what_several_found_is_one_list() {
+    fn merges_node_results_newest_first() {
         let at = |millis| Record { time: Some(to_wire_time(Time(millis))), index: millis, ..Record::default() };
-        let mut found = [VecDeque::from([at(9), at(4)]), VecDeque::new(), VecDeque::from([at(1_007), at(5)])];
-        let order: Vec<u64> = std::iter::from_fn(|| newest(found.iter_mut())).map(|record| record.index).collect();
+        let mut buffers = [VecDeque::from([at(9), at(4)]), VecDeque::new(), VecDeque::from([at(1_007), at(5)])];
+        let order: Vec<u64> =
+            std::iter::from_fn(|| pop_newest(buffers.iter_mut())).map(|record| record.index).collect();
         assert_eq!(order, [1_007, 9, 5, 4]);
     }
 }

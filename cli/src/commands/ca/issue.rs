@@ -1,4 +1,4 @@
-//! `chancery ca issue`: a certificate for a program that knows nothing of SPIFFE.
+//! `chancery ca issue`: issues a TLS certificate for a program that does not use SPIFFE.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -12,41 +12,41 @@ use serde::Serialize;
 use types::{Millis, Reason};
 use zeroize::Zeroizing;
 
-use crate::commands::svid::certificates;
+use crate::commands::svid::certificates_to_pem;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::values::{from_wire_time, now, parse_duration, to_wire_duration};
 use crate::output::Show;
-use crate::values::{duration, from_wire_time, now, to_wire_duration};
-use crate::views::rfc3339;
+use crate::output::views::rfc3339;
 
-/// What it is for.
+/// Intended use of the certificate.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum Profile {
     /// A TLS server
     Server,
-    /// A TLS client; its first DNS name is the common name too
+    /// A TLS client; the first DNS name is also the common name
     Client,
 }
 
 /// Arguments of `ca issue`.
 #[derive(Args, Debug)]
 pub(crate) struct IssueArgs {
-    /// What it is for
+    /// Certificate profile
     profile: Profile,
-    /// A name under a DNS suffix of the namespace; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = crate::values::lowercase)]
+    /// DNS name under one of the namespace's DNS suffixes; may be repeated
+    #[arg(long, value_name = "NAME", value_parser = crate::input::values::parse_lowercase)]
     dns: Vec<String>,
-    /// An address, for admins of the whole cluster; may be repeated
+    /// IP address (cluster admins only); may be repeated
     #[arg(long, value_name = "ADDRESS")]
     ip: Vec<IpAddr>,
-    /// How long it lives, up to 28h [default: 1h]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// Lifetime of the certificate, up to 28h [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
-    /// Certify the key of this request (PKCS#10, PEM or DER) instead of a new one
+    /// Use the key in this certificate request (PKCS#10, PEM or DER) instead of generating one
     #[arg(long, value_name = "FILE")]
     csr: Option<PathBuf>,
-    /// Write cert.pem, bundle.pem and, without --csr, key.pem into this folder
+    /// Write cert.pem, bundle.pem and, without --csr, key.pem to this directory
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
@@ -58,16 +58,21 @@ struct IssuedView {
     expire_time: Option<String>,
     written_to: PathBuf,
     #[serde(skip)]
-    left: String,
+    remaining: String,
 }
 
 impl Show for IssuedView {
     fn text(&self) -> String {
-        format!("issued for {}, {} left → {}/cert.pem", self.names.join(", "), self.left, self.written_to.display())
+        format!(
+            "issued for {}, expires in {} → {}/cert.pem",
+            self.names.join(", "),
+            self.remaining,
+            self.written_to.display()
+        )
     }
 }
 
-/// Asks for it and writes it.
+/// Requests the certificate and writes it to the output directory.
 pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failure> {
     let csr = args.csr.as_deref().map(read_csr).transpose()?.unwrap_or_default();
     let client = context.client().await?;
@@ -85,31 +90,31 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
         csr,
     };
     let issued = client.svids().issue_certificate(request).await.map_err(|error| {
-        let grant =
+        let hint =
             format!("chancery namespace update {} --dns-suffix SUFFIX (needs the admin role)", context.namespace());
-        Failure::from(error).hint_for(Reason::OutsideNamespace, grant)
+        Failure::from(error).hint_for(Reason::OutsideNamespace, hint)
     })?;
     let bundle = client.bundles().get(GetBundleRequest {}).await?;
     std::fs::create_dir_all(&args.out)
-        .map_err(|error| Failure::new(Exit::Failed, format!("`{}` could not be made: {error}", args.out.display())))?;
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot create `{}`: {error}", args.out.display())))?;
     if !issued.private_key.is_empty() {
         let key = SecretBytes::from_vec(issued.private_key);
         let text = Zeroizing::new(pem::encode(&pem::Pem::new("PRIVATE KEY", key.expose())));
         private_file::write(&args.out.join("key.pem"), text.as_bytes())?;
     }
-    private_file::write(&args.out.join("cert.pem"), certificates(&issued.chain).as_bytes())?;
-    private_file::write(&args.out.join("bundle.pem"), certificates(&bundle.x509_authorities).as_bytes())?;
+    private_file::write(&args.out.join("cert.pem"), certificates_to_pem(&issued.chain).as_bytes())?;
+    private_file::write(&args.out.join("bundle.pem"), certificates_to_pem(&bundle.x509_authorities).as_bytes())?;
     let (certificate, key) = (args.out.join("cert.pem"), args.out.join("key.pem"));
     if args.csr.is_some() && key.exists() && pki_file::certified_key(&certificate, &key).is_err() {
         crate::output::note(&format!("warning: `{}` is not a usable key for the new certificate", key.display()));
     }
-    let left = issued.expire_time.as_ref().map(|end| from_wire_time(end).since(now()).to_string());
+    let remaining = issued.expire_time.as_ref().map(|end| from_wire_time(end).since(now()).to_string());
     context.print(&IssuedView {
         names,
         serial: issued.serial,
         expire_time: rfc3339(issued.expire_time.as_ref()),
         written_to: args.out,
-        left: left.unwrap_or_default(),
+        remaining: remaining.unwrap_or_default(),
     })
 }
 

@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{Format, Show, Table, line, note};
-use crate::views::rfc3339;
+use crate::output::views::rfc3339;
+use crate::output::{Format, Show, Table, note, print_line};
 
 /// The subcommands of `ca root`.
 #[derive(Subcommand, Debug)]
@@ -54,9 +54,9 @@ struct RootView {
 
 /// Runs a subcommand, or prints the CA file if there is none.
 pub(crate) async fn run(command: Option<RootCommand>, api: &Authorities, context: &Context) -> Result<(), Failure> {
-    let (validate_only, request_id) = (context.only_checks(), String::new());
+    let (validate_only, request_id) = (context.dry_run(), String::new());
     let view = ApiTlsView::from(match &command {
-        None | Some(RootCommand::Describe) => api.api_tls(GetApiTlsRequest {}).await?,
+        None | Some(RootCommand::Describe) => api.get_api_tls(GetApiTlsRequest {}).await?,
         Some(RootCommand::Prepare) => api.prepare_api_root(PrepareApiRootRequest { request_id, validate_only }).await?,
         Some(RootCommand::Activate { id }) => {
             api.activate_api_root(ActivateApiRootRequest { id: id.clone(), request_id, validate_only }).await?
@@ -66,7 +66,7 @@ pub(crate) async fn run(command: Option<RootCommand>, api: &Authorities, context
         }
     });
     if command.is_none() && context.format() == Format::Table {
-        return line(view.roots.iter().map(|root| root.certificate.as_str()).collect::<String>().trim_end());
+        return print_line(view.roots.iter().map(|root| root.certificate.as_str()).collect::<String>().trim_end());
     }
     context.print(&view)?;
     if let (Some(RootCommand::Prepare), Some(prepared), false) = (command, view.roots.get(1), validate_only) {

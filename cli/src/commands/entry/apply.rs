@@ -1,4 +1,4 @@
-//! `chancery entry apply`: registrations as a file declares them.
+//! `chancery entry apply`: creates, updates and deletes registration entries to match a manifest file.
 
 use std::path::PathBuf;
 
@@ -6,88 +6,94 @@ use chancery_client::api::Entries;
 use chancery_client::proto::ca::v1::BatchWriteEntriesRequest;
 use clap::Args;
 
-use super::all_entries;
-use crate::commands::applied::{Applied, Done, Room, check_room, read};
-use crate::commands::pages::Filtered;
+use super::fetch_entries;
+use crate::commands::apply::{AppliedStep, ApplyReport, QuotaKind, check_quota, read_manifest};
 use crate::context::Context;
-use crate::declared::entries::{Declared, Step, batches, plan};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::manifest::entries::{Manifest, Step, batches, plan};
+use crate::input::pagination::FilterArgs;
 use crate::output::note;
-use crate::progress::Waiting;
+use crate::output::progress::Spinner;
 
 /// Arguments of `entry apply`.
 #[derive(Args, Debug)]
 pub(crate) struct ApplyArgs {
-    /// YAML or JSON, or - for stdin; docs/operate/identities.md says what stands in it
+    /// Manifest in YAML or JSON, or - for stdin; see docs/operate/identities.md for the format
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// Show what would be done, and have the cluster check it
+    /// Show the changes and have the cluster validate them, without applying them
     #[arg(long)]
     dry_run: bool,
-    /// Delete the entries of the same owner that the file does not declare any more
+    /// Delete entries of the same owner that are no longer in the file
     #[arg(long)]
     prune: bool,
 }
 
 pub(super) async fn run(args: ApplyArgs, context: &Context) -> Result<(), Failure> {
-    let declared: Declared = read(&args.file)?;
+    let declared: Manifest = read_manifest(&args.file)?;
     if args.prune && declared.owner.is_none() {
-        let message = "the file names no `owner`, so nobody knows which other entries were its own";
-        return Err(Failure::new(Exit::Usage, message).hint("owner: NAME at its top"));
+        let message = "cannot prune: the file has no `owner`, which identifies the entries that it manages";
+        return Err(Failure::new(Exit::Usage, message).hint("add `owner: NAME` at the top of the file"));
     }
-    let held = all_entries(&Filtered::default(), context).await?;
-    let steps = plan(&declared, context.namespace(), held, args.prune)
-        .map_err(|wrong| Failure::new(Exit::Invalid, format!("nothing was changed: {}", wrong.join("\n  "))))?;
-    check_and_carry_out(&steps, args.dry_run, context).await?;
+    let existing = fetch_entries(&FilterArgs::default(), context).await?;
+    let steps = plan(&declared, context.namespace(), existing, args.prune)
+        .map_err(|problems| Failure::new(Exit::Invalid, format!("nothing was changed: {}", problems.join("\n  "))))?;
+    validate_and_apply(&steps, args.dry_run, context).await?;
     let changed = steps.iter().filter(|step| !matches!(step, Step::Delete(_))).count();
-    let as_declared = declared.entries.len().saturating_sub(changed);
-    context.print(&Applied { steps: steps.into_iter().map(Done::from).collect(), as_declared })
+    let unchanged = declared.entries.len().saturating_sub(changed);
+    context.print(&ApplyReport { steps: steps.into_iter().map(AppliedStep::from).collect(), unchanged })
 }
 
-/// Everything is checked before anything is changed: where there is a mistake nothing is done.
-pub(super) async fn check_and_carry_out(steps: &[Step], dry_run: bool, context: &Context) -> Result<(), Failure> {
+/// Validates all steps, then applies them unless this is a dry run. A validation error changes nothing.
+pub(super) async fn validate_and_apply(steps: &[Step], dry_run: bool, context: &Context) -> Result<(), Failure> {
     let batches = batches(context.namespace(), steps);
     let client = context.client().await?;
     if batches.len() > 1 {
-        // Each is checked by itself, and would find room.
-        let new = steps.iter().filter(|step| matches!(step, Step::Create(_))).count();
-        check_room(&client, new, Room::Entries, context).await?;
+        // The server validates each batch separately, so check the quota for all batches together.
+        let new_count = steps.iter().filter(|step| matches!(step, Step::Create(_))).count();
+        check_quota(&client, new_count, QuotaKind::Entries, context).await?;
         let (changes, batches) = (steps.len(), batches.len());
-        note(&format!("note: {changes} changes are {batches} batches, each of which is made as a whole or not at all"));
+        note(&format!("note: {changes} changes are split into {batches} batches; each batch is atomic"));
     }
     let entries = client.entries();
-    write_all(&entries, &batches, true).await.map_err(|(_, failure)| failure.add("nothing was changed"))?;
-    if !(dry_run || context.only_checks()) {
-        let so_far =
-            |done| format!("{done} of {} changes are made for certain; the same command makes the rest", steps.len());
-        write_all(&entries, &batches, false).await.map_err(|(done, failure)| failure.add(&so_far(done)))?;
+    write_batches(&entries, &batches, true).await.map_err(|(_, failure)| failure.append("nothing was changed"))?;
+    if !(dry_run || context.dry_run()) {
+        let progress = |completed| {
+            format!(
+                "at least {completed} of {} changes were applied; repeat the command to apply the rest",
+                steps.len()
+            )
+        };
+        write_batches(&entries, &batches, false)
+            .await
+            .map_err(|(completed, failure)| failure.append(&progress(completed)))?;
     }
     Ok(())
 }
 
-/// One batch after the other, until one fails: then says how many changes were made.
-async fn write_all(
+/// Sends the batches in order. On failure, also returns the number of changes in the batches that succeeded.
+async fn write_batches(
     entries: &Entries,
     batches: &[BatchWriteEntriesRequest],
     validate_only: bool,
 ) -> Result<(), (usize, Failure)> {
-    let (waiting, mut done) = (Waiting::new(), 0);
+    let (waiting, mut completed) = (Spinner::new(), 0);
     for batch in batches {
         let request = BatchWriteEntriesRequest { validate_only, ..batch.clone() };
-        entries.batch_write(request).await.map_err(|error| (done, Failure::from(error)))?;
-        done += batch.deletes.len() + batch.updates.len() + batch.creates.len();
-        waiting.say(format!("{} {done} changes", if validate_only { "checked" } else { "made" }));
+        entries.batch_write(request).await.map_err(|error| (completed, Failure::from(error)))?;
+        completed += batch.deletes.len() + batch.updates.len() + batch.creates.len();
+        waiting.set_message(format!("{} {completed} changes", if validate_only { "checked" } else { "made" }));
     }
     Ok(())
 }
 
-impl From<Step> for Done {
+impl From<Step> for AppliedStep {
     fn from(step: Step) -> Self {
         match step {
             Step::Create(request) => Self::new(format!("{}/entries/{}", request.parent, request.entry_id), "create"),
             Step::Update(request, changes) => {
-                Self { name: request.entry.map(|entry| entry.name).unwrap_or_default(), did: "update", changes }
+                Self { name: request.entry.map(|entry| entry.name).unwrap_or_default(), action: "update", changes }
             }
             Step::Delete(entry) => Self::new(entry.name, "delete"),
         }

@@ -1,46 +1,48 @@
-//! `chancery entry prune`: deletes registrations that nobody delivers.
+//! `chancery entry prune`: deletes registration entries that no agent serves.
 
 use chancery_client::proto::ca::v1::{Entry, EntryState};
 use clap::Args;
 use types::{Millis, Time};
 
-use super::all_entries;
-use super::apply::check_and_carry_out;
-use crate::commands::pages::Filtered;
+use super::apply::validate_and_apply;
+use super::fetch_entries;
 use crate::context::Context;
-use crate::declared::entries::Step;
 use crate::failure::Failure;
+use crate::input::manifest::entries::Step;
+use crate::input::pagination::FilterArgs;
+use crate::input::values::{from_wire_time, now, parse_duration};
 use crate::output::note;
-use crate::values::{duration, from_wire_time, now};
-use crate::views::{EntryView, List};
+use crate::output::views::{EntryView, List};
 
 /// Arguments of `entry prune`.
 #[derive(Args, Debug)]
 pub(crate) struct PruneArgs {
-    /// Only those that were made at least so long ago
-    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = duration)]
+    /// Only delete entries at least this old
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_duration)]
     older_than: Millis,
-    /// List what would be deleted, and have the cluster check it
+    /// List the entries and have the cluster validate the deletion, without deleting them
     #[arg(long)]
     dry_run: bool,
 }
 
-/// Deletes them as they were seen: whichever has changed since, perhaps to another agent, is refused by its etag. For an
-/// agent that joins meanwhile it is as if it had come a moment later.
+/// Deletes orphaned entries.
+///
+/// Each delete includes the entry's etag, so it fails if the entry was changed since, for example moved to another
+/// agent. An agent that joins concurrently is treated as if it had joined after the prune.
 pub(super) async fn run(args: PruneArgs, context: &Context) -> Result<(), Failure> {
-    let only_check = args.dry_run || context.only_checks();
-    let orphans = orphans(all_entries(&Filtered::default(), context).await?, now().before(args.older_than));
+    let is_dry_run = args.dry_run || context.dry_run();
+    let orphans = orphans(fetch_entries(&FilterArgs::default(), context).await?, now().before(args.older_than));
     let steps: Vec<Step> = orphans.iter().cloned().map(Step::delete).collect();
-    check_and_carry_out(&steps, args.dry_run, context).await?;
+    validate_and_apply(&steps, args.dry_run, context).await?;
     context.print(&List(orphans.into_iter().map(EntryView::from).collect()))?;
-    let did = if only_check { "entries that would be deleted" } else { "deleted entries" };
-    note(&format!("{did}: {}", steps.len()));
+    let label = if is_dry_run { "entries that would be deleted" } else { "deleted entries" };
+    note(&format!("{label}: {}", steps.len()));
     Ok(())
 }
 
-/// Those that no agent delivers and that were made by then.
-fn orphans(mut entries: Vec<Entry>, by: Time) -> Vec<Entry> {
-    let is_old = |entry: &Entry| entry.create_time.as_ref().is_some_and(|made| from_wire_time(made) <= by);
+/// Returns the orphaned entries that were created at or before `cutoff`.
+fn orphans(mut entries: Vec<Entry>, cutoff: Time) -> Vec<Entry> {
+    let is_old = |entry: &Entry| entry.create_time.as_ref().is_some_and(|created| from_wire_time(created) <= cutoff);
     entries.retain(|entry| entry.state() == EntryState::Orphaned && is_old(entry));
     entries
 }
@@ -48,24 +50,24 @@ fn orphans(mut entries: Vec<Entry>, by: Time) -> Vec<Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::values::to_wire_time;
+    use crate::input::values::to_wire_time;
 
     #[test]
-    fn only_what_nobody_delivers_and_is_old_enough_goes() {
-        let entry = |name: &str, state: EntryState, made: u64| Entry {
+    fn prunes_only_old_orphaned_entries() {
+        let entry = |name: &str, state: EntryState, created: u64| Entry {
             name: name.to_owned(),
             state: state.into(),
-            create_time: Some(to_wire_time(Time(made))),
+            create_time: Some(to_wire_time(Time(created))),
             ..Entry::default()
         };
-        let held = vec![
-            entry("delivered", EntryState::Delivered, 1_000),
+        let existing = vec![
+            entry("delivered", EntryState::Active, 1_000),
             entry("expired", EntryState::Expired, 1_000),
             entry("new", EntryState::Orphaned, 5_001),
             entry("old", EntryState::Orphaned, 5_000),
             Entry { create_time: None, ..entry("undated", EntryState::Orphaned, 0) },
         ];
-        let gone: Vec<_> = orphans(held, Time(5_000)).into_iter().map(|entry| entry.name).collect();
-        assert_eq!(gone, ["old"]);
+        let pruned: Vec<_> = orphans(existing, Time(5_000)).into_iter().map(|entry| entry.name).collect();
+        assert_eq!(pruned, ["old"]);
     }
 }

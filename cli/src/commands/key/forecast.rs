@@ -1,51 +1,51 @@
-//! `chancery key forecast`: when keys rotate by themselves.
+//! `chancery key forecast`: shows when keys will next rotate automatically.
 
 use chancery_client::proto::kms::v1::GetKeyRequest;
 use clap::Args;
 use types::{Millis, Time};
 
-use super::all_keys;
-use crate::commands::pages::FilteredKeys;
+use super::fetch_keys;
+use crate::commands::key::views::ForecastView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::key_views::ForecastView;
+use crate::input::pagination::KeyFilterArgs;
 
-use crate::values::{duration, now};
-use crate::views::List;
+use crate::input::values::{now, parse_duration};
+use crate::output::views::List;
 
 /// Arguments of `key forecast`.
 #[derive(Args, Debug)]
 pub(crate) struct ForecastArgs {
-    /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME; all of the namespace when absent
+    /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME [default: all keys in the namespace]
     key: Option<String>,
-    /// Only what is due within this time, for example 30d, and what may be because nobody knows yet how much it is used
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// Only keys due within this time, for example 30d, and keys whose usage rate is not known yet
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     within: Option<Millis>,
     #[command(flatten)]
-    filtered: FilteredKeys,
+    filtered: KeyFilterArgs,
 }
 
-/// Prints the forecasts, the next one first.
+/// Prints the rotation forecasts, soonest first.
 pub(super) async fn run(args: ForecastArgs, context: &Context) -> Result<(), Failure> {
     let keys = match &args.key {
         Some(key) => {
-            let request = GetKeyRequest { name: context.key_or_alias(key)? };
+            let request = GetKeyRequest { name: context.key_or_alias_name(key)? };
             vec![context.client().await?.keys().get(request).await?]
         }
-        None => all_keys(&(&args.filtered).into(), context).await?,
+        None => fetch_keys(&(&args.filtered).into(), context).await?,
     };
-    let latest = args.within.map_or(Time::NEVER, |within| now().after(within));
-    let mut rotating: Vec<_> = keys.iter().filter_map(ForecastView::of).collect();
+    let cutoff = args.within.map_or(Time::NEVER, |within| now().after(within));
+    let mut rotating: Vec<_> = keys.iter().filter_map(ForecastView::from_key).collect();
     if let ([], Some(key)) = (rotating.as_slice(), &args.key) {
-        let message = format!("`{key}` does not rotate by itself");
+        let message = format!("automatic rotation is off for `{key}`");
         return Err(
             Failure::new(Exit::Conflict, message).hint(format!("chancery key update {key} --rotation-period 90d"))
         );
     }
-    // One whose pace is not known may rotate at any time.
-    rotating.retain(|forecast| forecast.when() <= latest || forecast.when() == Time::NEVER);
-    // By name within a moment, as they came.
-    rotating.sort_by_key(ForecastView::when);
+    // A key whose usage rate is unknown may rotate at any time.
+    rotating.retain(|forecast| forecast.due_time() <= cutoff || forecast.due_time() == Time::NEVER);
+    // The sort is stable, so keys with the same time stay in name order.
+    rotating.sort_by_key(ForecastView::due_time);
     context.print(&List(rotating))
 }

@@ -1,4 +1,4 @@
-//! `chancery key identify`: by which key something was encrypted. Its header has the key's id, the cluster its name.
+//! `chancery key identify`: reads the key ID from a ciphertext header and looks up the key in the cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -13,90 +13,91 @@ use serde::Serialize;
 use tokio::io::AsyncReadExt as _;
 use types::Reason;
 
-use crate::algorithms::algorithm_name;
-use crate::commands::encrypt::{open, read_failure};
-use crate::commands::pages::{PAGE_SIZE, all};
+use crate::commands::crypto::encrypt::{open_file, read_failure};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::algorithms::algorithm_name;
+use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
 use crate::output::Show;
-use crate::views::fields;
+use crate::output::views::format_fields;
 
 /// Arguments of `key identify`.
 #[derive(Args, Debug)]
 pub(crate) struct IdentifyArgs {
-    /// Read this file instead of stdin; its first 90 bytes do
+    /// Read this file instead of stdin; only the first 90 bytes are needed
     #[arg(id = "in", long = "in", value_name = "FILE")]
     input: Option<PathBuf>,
 }
 
-/// What a ciphertext says of itself, and the cluster of its key.
+/// Output of `key identify`: the ciphertext's header fields and the state of its key.
 #[derive(Serialize)]
 struct IdentifiedView {
-    /// `namespaces/{ns}/keys/{key}`
+    /// The key name, `namespaces/{ns}/keys/{key}`.
     key: String,
     version: u32,
     suite: String,
     key_id: String,
     decrypts: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    why_not: Option<&'static str>,
+    blocked_reason: Option<&'static str>,
 }
 
 impl Show for IdentifiedView {
     fn text(&self) -> String {
-        fields(&[
+        format_fields(&[
             ("key", self.key.clone()),
             ("version", format!("v{}", self.version)),
             ("suite", self.suite.replace('_', "-")),
-            ("decrypts", self.why_not.map_or_else(|| "yes".to_owned(), |why| format!("no: {why}"))),
+            ("decrypts", self.blocked_reason.map_or_else(|| "yes".to_owned(), |reason| format!("no: {reason}"))),
             ("key id", self.key_id.clone()),
         ])
     }
 }
 
-/// Says which key and version it was, and whether they still decrypt.
+/// Prints the ciphertext's key and version, and whether they can still decrypt it.
 pub(super) async fn run(args: IdentifyArgs, context: &Context) -> Result<(), Failure> {
-    let header = header(&start(args.input.as_deref()).await?)?;
-    let (client, key_id) = (context.client().await?, header.key_id.to_hex());
-    let key = find(&client, context.parent(), &key_id).await?.ok_or_else(|| {
-        let message = format!("there is no key with the id {key_id}, which it names, or you may not see it");
-        Failure::new(Exit::NotFound, message).hint("--namespace NAME, if you may not list all namespaces")
+    let ciphertext_header = parse_header(&read_header_bytes(args.input.as_deref()).await?)?;
+    let (client, key_id) = (context.client().await?, ciphertext_header.key_id.to_hex());
+    let key = find_key(&client, context.parent(), &key_id).await?.ok_or_else(|| {
+        let message =
+            format!("the ciphertext's key (ID {key_id}) does not exist, or you do not have permission to see it");
+        Failure::new(Exit::NotFound, message).hint("pass --namespace NAME if you cannot list all namespaces")
     })?;
     let name = key.name.split("/keys/").next().unwrap_or_default().to_owned();
     let namespace = client.namespaces().get(GetNamespaceRequest { name }).await?;
-    let version = version(&client, &key.name, header.version).await?;
-    let why_not = obstacle(&namespace, &key, version.as_ref());
-    let suite = algorithm_name(match header.suite {
+    let version = version(&client, &key.name, ciphertext_header.version).await?;
+    let blocked_reason = decryption_blocker(&namespace, &key, version.as_ref());
+    let suite = algorithm_name(match ciphertext_header.suite {
         Suite::Aes256Gcm => Algorithm::Aes256Gcm,
         Suite::ChaCha20Poly1305 => Algorithm::Chacha20Poly1305,
     });
-    let (version, decrypts) = (header.version, why_not.is_none());
-    context.print(&IdentifiedView { key: key.name, version, suite, key_id, decrypts, why_not })
+    let (version, decrypts) = (ciphertext_header.version, blocked_reason.is_none());
+    context.print(&IdentifiedView { key: key.name, version, suite, key_id, decrypts, blocked_reason })
 }
 
-/// As much as a header has.
-async fn start(input: Option<&Path>) -> Result<Vec<u8>, Failure> {
-    let (mut start, limit) = (Vec::with_capacity(HEADER_BYTES), HEADER_BYTES as u64);
-    let read = match input {
-        Some(path) => open(path).await?.0.take(limit).read_to_end(&mut start).await,
-        None => tokio::io::stdin().take(limit).read_to_end(&mut start).await,
+/// Reads up to `HEADER_BYTES` from the start of the input.
+async fn read_header_bytes(input: Option<&Path>) -> Result<Vec<u8>, Failure> {
+    let (mut bytes, limit) = (Vec::with_capacity(HEADER_BYTES), HEADER_BYTES as u64);
+    let read_result = match input {
+        Some(path) => open_file(path).await?.0.take(limit).read_to_end(&mut bytes).await,
+        None => tokio::io::stdin().take(limit).read_to_end(&mut bytes).await,
     };
-    read.map_err(|error| read_failure(input, &error))?;
-    Ok(start)
+    read_result.map_err(|error| read_failure(input, &error))?;
+    Ok(bytes)
 }
 
-fn header(start: &[u8]) -> Result<Header, Failure> {
-    let header = start.first_chunk::<HEADER_BYTES>().and_then(|start| Header::parse(start).ok());
-    header.ok_or_else(|| {
-        let message = "this is no ciphertext that names its key; what was encrypted to an RSA key never does";
+fn parse_header(bytes: &[u8]) -> Result<Header, Failure> {
+    let parsed = bytes.first_chunk::<HEADER_BYTES>().and_then(|bytes| Header::parse(bytes).ok());
+    parsed.ok_or_else(|| {
+        let message = "the input has no valid ciphertext header; RSA ciphertexts have none and cannot be identified";
         Failure::new(Exit::Unverified, message)
     })
 }
 
-/// The key of that id. A ciphertext does not say of which namespace it is: first `own` is looked through, then all.
-async fn find(client: &Client, own: String, id: &str) -> Result<Option<Key>, Failure> {
-    if let Some(key) = find_in(client, &own, id).await? {
+/// Finds a key by ID. The header has no namespace, so this searches `current_namespace` first and then all others.
+async fn find_key(client: &Client, current_namespace: String, id: &str) -> Result<Option<Key>, Failure> {
+    if let Some(key) = find_key_in_namespace(client, &current_namespace, id).await? {
         return Ok(Some(key));
     }
     let namespaces = client.namespaces();
@@ -104,27 +105,27 @@ async fn find(client: &Client, own: String, id: &str) -> Result<Option<Key>, Fai
         let request = ListNamespacesRequest { page_size: PAGE_SIZE, page_token, ..ListNamespacesRequest::default() };
         namespaces.list(request).await.map(|page| (page.namespaces, page.next_page_token))
     };
-    let others = match all(fetch).await {
-        // Whoever may see one namespace alone says which.
+    let others = match fetch_all_pages(fetch).await {
+        // A caller that cannot list namespaces has to pass `--namespace`.
         Err(error) if matches!(error.reason(), Some(Reason::NotFound | Reason::PermissionDenied)) => return Ok(None),
-        listed => listed?,
+        result => result?,
     };
-    for other in others.iter().filter(|other| other.name != own) {
-        if let Some(key) = find_in(client, &other.name, id).await? {
+    for other in others.iter().filter(|other| other.name != current_namespace) {
+        if let Some(key) = find_key_in_namespace(client, &other.name, id).await? {
             return Ok(Some(key));
         }
     }
     Ok(None)
 }
 
-async fn find_in(client: &Client, parent: &str, id: &str) -> Result<Option<Key>, Failure> {
+async fn find_key_in_namespace(client: &Client, parent: &str, id: &str) -> Result<Option<Key>, Failure> {
     let keys = client.keys();
     let fetch = async |page_token| {
         let (parent, filter) = (parent.to_owned(), format!("key_id = {id}"));
         let request = ListKeysRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         keys.list(request).await.map(|page| (page.keys, page.next_page_token))
     };
-    Ok(all(fetch).await?.into_iter().next())
+    Ok(fetch_all_pages(fetch).await?.into_iter().next())
 }
 
 async fn version(client: &Client, key: &str, number: u32) -> Result<Option<KeyVersion>, Failure> {
@@ -132,21 +133,21 @@ async fn version(client: &Client, key: &str, number: u32) -> Result<Option<KeyVe
     let fetch = async |page_token| {
         let (parent, filter) = (key.to_owned(), format!("version = {number}"));
         let request = ListKeyVersionsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
-        keys.versions(request).await.map(|page| (page.versions, page.next_page_token))
+        keys.list_versions(request).await.map(|page| (page.versions, page.next_page_token))
     };
-    Ok(all(fetch).await?.into_iter().next())
+    Ok(fetch_all_pages(fetch).await?.into_iter().next())
 }
 
-/// Why nothing that this version has encrypted can be decrypted now.
-fn obstacle(namespace: &Namespace, key: &Key, version: Option<&KeyVersion>) -> Option<&'static str> {
+/// Returns the reason why this version cannot decrypt now, or `None` if it can.
+fn decryption_blocker(namespace: &Namespace, key: &Key, version: Option<&KeyVersion>) -> Option<&'static str> {
     if namespace.destroy_time.is_some() || namespace.scheduled_destroy_time.is_some() {
-        return Some("its namespace was destroyed, or is about to be");
+        return Some("the namespace is destroyed or scheduled for destruction");
     }
     if namespace.restore_quarantine.is_some() {
-        return Some("its namespace is in restore quarantine");
+        return Some("the namespace is in restore quarantine");
     }
     if key.destroy_time.is_some() || key.scheduled_destroy_time.is_some() {
-        return Some("the key was destroyed, or is about to be");
+        return Some("the key is destroyed or scheduled for destruction");
     }
     if !key.enabled {
         return Some("the key is disabled");
@@ -154,13 +155,13 @@ fn obstacle(namespace: &Namespace, key: &Key, version: Option<&KeyVersion>) -> O
     let Some(version) = version else { return Some("the key has no such version") };
     match version.state() {
         VersionState::Enabled if version.version < key.min_version => {
-            Some("the version is below the lowest that may be used")
+            Some("the version is below the key's minimum version")
         }
         VersionState::Enabled => None,
         VersionState::Disabled => Some("the version is disabled"),
-        VersionState::Destroyed => Some("the version was destroyed"),
-        VersionState::DestroyScheduled => Some("the version is about to be destroyed"),
-        VersionState::PreActive | VersionState::Unspecified => Some("the version is not in use yet"),
+        VersionState::Destroyed => Some("the version is destroyed"),
+        VersionState::DestroyScheduled => Some("the version is scheduled for destruction"),
+        VersionState::PreActive | VersionState::Unspecified => Some("the version is not active yet"),
     }
 }
 
@@ -171,40 +172,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_of_ciphertext_names_its_key_and_nothing_else_does() {
-        let start = |suite: u8, kind: u8| [&b"CHCY"[..], &[suite, kind], &[0xab; 16], &[0, 0, 0, 7], &[0; 64]].concat();
-        for (what, kind) in [("unary", 0), ("stream", 1), ("envelope file", 3)] {
-            let header = header(&start(2, kind)).expect(what);
-            assert_eq!((header.key_id.to_hex(), header.version), ("ab".repeat(16), 7), "{what}");
-            assert_eq!(header.suite, Suite::ChaCha20Poly1305, "{what}");
+    fn parses_all_ciphertext_kinds_and_rejects_others() {
+        let header_bytes =
+            |suite: u8, kind: u8| [&b"CHCY"[..], &[suite, kind], &[0xab; 16], &[0, 0, 0, 7], &[0; 64]].concat();
+        for (label, kind) in [("unary", 0), ("stream", 1), ("envelope file", 3)] {
+            let parsed = parse_header(&header_bytes(2, kind)).expect(label);
+            assert_eq!((parsed.key_id.to_hex(), parsed.version), ("ab".repeat(16), 7), "{label}");
+            assert_eq!(parsed.suite, Suite::ChaCha20Poly1305, "{label}");
         }
-        for other in [Vec::new(), vec![7; 384], start(1, 0)[..89].to_vec()] {
-            assert_eq!(header(&other).expect_err("names none").exit(), Exit::Unverified);
+        for other in [Vec::new(), vec![7; 384], header_bytes(1, 0)[..89].to_vec()] {
+            assert_eq!(parse_header(&other).expect_err("input has no valid header").exit(), Exit::Unverified);
         }
     }
 
     #[test]
-    fn whatever_keeps_a_version_from_decrypting_is_told() {
-        let (open, key) = (Namespace::default(), Key { enabled: true, min_version: 2, ..Key::default() });
+    fn reports_why_version_cannot_decrypt() {
+        let (active, key) = (Namespace::default(), Key { enabled: true, min_version: 2, ..Key::default() });
         let version = |version, state: VersionState| KeyVersion { version, state: state.into(), ..Default::default() };
-        let good = version(2, VersionState::Enabled);
-        assert_eq!(obstacle(&open, &key, Some(&good)), None);
+        let enabled = version(2, VersionState::Enabled);
+        assert_eq!(decryption_blocker(&active, &key, Some(&enabled)), None);
 
         let soon = Some(Timestamp::default());
         let closed = Namespace { scheduled_destroy_time: soon, ..Namespace::default() };
-        let ending = Key { scheduled_destroy_time: soon, ..key.clone() };
+        let scheduled = Key { scheduled_destroy_time: soon, ..key.clone() };
         let disabled = Key { enabled: false, ..key.clone() };
-        for (namespace, key, version, part) in [
-            (&closed, &key, Some(&good), "namespace"),
-            (&open, &ending, Some(&good), "the key was destroyed"),
-            (&open, &disabled, Some(&good), "the key is disabled"),
-            (&open, &key, None, "no such version"),
-            (&open, &key, Some(&version(1, VersionState::Enabled)), "below the lowest"),
-            (&open, &key, Some(&version(2, VersionState::Disabled)), "the version is disabled"),
-            (&open, &key, Some(&version(2, VersionState::DestroyScheduled)), "about to be destroyed"),
+        for (namespace, key, version, expected) in [
+            (&closed, &key, Some(&enabled), "namespace"),
+            (&active, &scheduled, Some(&enabled), "the key was destroyed"),
+            (&active, &disabled, Some(&enabled), "the key is disabled"),
+            (&active, &key, None, "no such version"),
+            (&active, &key, Some(&version(1, VersionState::Enabled)), "below the lowest"),
+            (&active, &key, Some(&version(2, VersionState::Disabled)), "the version is disabled"),
+            (&active, &key, Some(&version(2, VersionState::DestroyScheduled)), "about to be destroyed"),
         ] {
-            let why = obstacle(namespace, key, version);
-            assert!(why.is_some_and(|why| why.contains(part)), "{part}: {why:?}");
+            let reason = decryption_blocker(namespace, key, version);
+            assert!(reason.is_some_and(|reason| reason.contains(expected)), "{expected}: {reason:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `chancery key public-key`.
+//! `chancery key public-key`: prints or saves the public key of a key version.
 
 use std::path::{Path, PathBuf};
 
@@ -7,34 +7,34 @@ use chancery_client::proto::kms::v1::GetPublicKeyRequest;
 use clap::Args;
 use types::Reason;
 
-use crate::algorithms::PublicKeyView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::algorithms::PublicKeyView;
+use crate::input::values::{key_display_name, parse_version};
 use crate::output::{self, Format};
-use crate::values::{called, version};
 
 /// Arguments of `key public-key`.
 #[derive(Args, Debug)]
 pub(crate) struct PublicKeyArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
     key: String,
-    /// Of this version instead of the primary one; disabled and destroyed ones have theirs too
-    #[arg(id = "only", long = "version", value_name = "N", value_parser = version)]
+    /// Use this version instead of the primary; it may be disabled or destroyed
+    #[arg(id = "only", long = "version", value_name = "N", value_parser = parse_version)]
     version: Option<u32>,
-    /// How it is written
+    /// Output format
     #[arg(long, value_enum, default_value = "pem")]
     format: PublicKeyFormat,
-    /// Write it to this file instead of stdout
+    /// Write to this file instead of stdout
     #[arg(id = "out", long = "out", value_name = "FILE")]
     output: Option<PathBuf>,
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug)]
 enum PublicKeyFormat {
-    /// RFC 7468
+    /// PEM, RFC 7468
     Pem,
-    /// SubjectPublicKeyInfo, RFC 5280
+    /// DER SubjectPublicKeyInfo, RFC 5280
     Der,
     /// JSON Web Key, RFC 7517
     Jwk,
@@ -42,34 +42,37 @@ enum PublicKeyFormat {
 
 /// Prints or writes a public key.
 pub(super) async fn run(args: PublicKeyArgs, context: &Context) -> Result<(), Failure> {
-    let name = context.key_or_alias(&args.key)?;
+    let name = context.key_or_alias_name(&args.key)?;
     let request = GetPublicKeyRequest { name: name.clone(), version: args.version.unwrap_or_default() };
     if let Some(path) = &args.output {
         private_file::check_replaceable(path)?;
     }
-    let answer = context.client().await?.keys().public_key(request).await.map_err(|error| {
+    let response = context.client().await?.keys().get_public_key(request).await.map_err(|error| {
         let versions = format!("chancery key versions {}", args.key);
         Failure::from(error)
-            .hint_about(Reason::NotFound, "key version", versions)
+            .hint_if_mentions(Reason::NotFound, "key version", versions)
             .hint_for(Reason::WrongPurpose, format!("chancery key describe {}", args.key))
     })?;
     let bytes = match args.format {
-        PublicKeyFormat::Pem => answer.pem.clone().into_bytes(),
-        PublicKeyFormat::Der => answer.der.clone(),
-        PublicKeyFormat::Jwk => format!("{}\n", answer.jwk).into_bytes(),
+        PublicKeyFormat::Pem => response.pem.clone().into_bytes(),
+        PublicKeyFormat::Der => response.der.clone(),
+        PublicKeyFormat::Jwk => format!("{}\n", response.jwk).into_bytes(),
     };
     match (&args.output, context.format()) {
         (Some(path), _) => {
-            public_file(path, &bytes)?;
-            context.print(&PublicKeyView::new(&answer, format!("public key of {} v{}", called(&name), answer.version)))
+            write_public_file(path, &bytes)?;
+            context.print(&PublicKeyView::new(
+                &response,
+                format!("public key of {} v{}", key_display_name(&name), response.version),
+            ))
         }
-        (None, Format::Table) => output::bytes(&bytes),
-        (None, _) => context.print(&PublicKeyView::new(&answer, String::new())),
+        (None, Format::Table) => output::write_bytes(&bytes),
+        (None, _) => context.print(&PublicKeyView::new(&response, String::new())),
     }
 }
 
-/// Writes what everybody may read.
-fn public_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+/// Writes a file with default permissions, since a public key is not secret.
+fn write_public_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     std::fs::write(path, bytes)
-        .map_err(|error| Failure::new(Exit::Failed, format!("`{}` could not be written: {error}", path.display())))
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot write `{}`: {error}", path.display())))
 }

@@ -1,4 +1,5 @@
-//! `chancery svid exec`: runs a program with its identity in files, renews them while it runs, and ends as it does.
+//! `chancery svid exec`: runs a program with its SVID in files, renews the files while it runs, and exits with its
+//! status.
 
 use std::ffi::OsString;
 use std::fs::Permissions;
@@ -8,34 +9,34 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use chancery_client::workload::{X509Svid, X509Svids, socket_path};
+use chancery_client::workload::{X509Svid, X509SvidStream, socket_path};
 use clap::{Args, ValueEnum};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{DEFAULT_SOCKET, chosen_by, open, open_again, write};
+use super::{DEFAULT_SOCKET, filter_by_hint, open_stream, reopen_stream, write};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::note;
 
-/// In memory, where there is such a file system.
-const IN_MEMORY: &str = "/dev/shm";
-/// What a shell adds to the number of the signal that ended a program.
-const SIGNALLED: i32 = 128;
-/// A certificate that could not be renewed is asked for again after this time: what was taken away may be given back.
-const AGAIN: Duration = Duration::from_secs(10);
+/// In-memory file system for the SVID files, used if it exists and `XDG_RUNTIME_DIR` does not.
+const SHM_DIR: &str = "/dev/shm";
+/// A shell reports termination by a signal as this value plus the signal number.
+const SIGNAL_EXIT_BASE: i32 = 128;
+/// Delay before retrying a failed renewal. An identity that was removed may be granted again.
+const RENEW_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Arguments of `svid exec`.
 #[derive(Args, Debug)]
 pub(crate) struct ExecArgs {
-    /// The identity with this hint instead of the default one
+    /// Use the identity with this hint instead of the default
     #[arg(long, value_name = "TEXT")]
     hint: Option<String>,
-    /// Sent to the program when its files are new, for one that does not look by itself
+    /// Signal to send to the program after its files are renewed, if it does not watch them itself
     #[arg(long, value_name = "SIGNAL")]
-    signal: Option<Told>,
+    signal: Option<ReloadSignal>,
     /// Address of the agent's socket
     #[arg(long, value_name = "ADDRESS", env = "SPIFFE_ENDPOINT_SOCKET", default_value = DEFAULT_SOCKET)]
     socket: String,
@@ -44,20 +45,20 @@ pub(crate) struct ExecArgs {
     command: Vec<OsString>,
 }
 
-/// Signals by which programs are told to read their files again, or to end.
+/// Signals that can be sent to the program to make it reload its files or exit.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Told {
-    /// Hang up: what most servers take for it
+pub(crate) enum ReloadSignal {
+    /// SIGHUP, which makes most servers reload
     Hup,
-    /// For the program to say what it means
+    /// SIGUSR1, whose meaning the program defines
     Usr1,
-    /// Likewise
+    /// SIGUSR2, whose meaning the program defines
     Usr2,
-    /// End, for a supervisor to start it anew
+    /// SIGTERM, so that a supervisor restarts the program
     Term,
 }
 
-impl Told {
+impl ReloadSignal {
     const fn signal(self) -> Signal {
         match self {
             Self::Hup => Signal::HUP,
@@ -68,106 +69,109 @@ impl Told {
     }
 }
 
-/// Runs the program to its end.
+/// Runs the program until it exits.
 pub(super) async fn run(args: ExecArgs) -> Result<(), Failure> {
     let socket = socket_path(&args.socket)?;
-    let (mut states, state) = open(&socket, args.hint.as_deref()).await?;
-    let folder = private_folder()?;
-    bring(&state, args.hint.as_deref(), folder.path())?;
-    let mut signals = forwarded()?;
-    let mut child = start(&args, folder.path())?;
+    let (mut stream, svids) = open_stream(&socket, args.hint.as_deref()).await?;
+    let dir = create_private_dir()?;
+    write_selected_svid(&svids, args.hint.as_deref(), dir.path())?;
+    let mut signals = listen_for_signals()?;
+    let mut child = spawn_program(&args, dir.path())?;
     let mut failed = false;
     let status = loop {
         tokio::select! {
             status = child.wait() => break status,
-            next = next(&mut states, &socket, args.hint.as_deref(), failed) => {
-                let brought = next.and_then(|state| bring(&state, args.hint.as_deref(), folder.path()));
-                match &brought {
-                    // The program goes on with what it has, for as long as that holds.
+            update = next_update(&mut stream, &socket, args.hint.as_deref(), failed) => {
+                let result = update.and_then(|svids| write_selected_svid(&svids, args.hint.as_deref(), dir.path()));
+                match &result {
+                    // The program keeps using its current certificate until that expires.
                     Err(failure) if !failed => {
-                        note(&format!("warning: the certificate cannot be renewed, and is tried again: {failure}"));
+                        note(&format!("warning: cannot renew the certificate, will retry: {failure}"));
                     }
-                    Ok(()) if failed => note("note: the certificate is renewed again"),
+                    Ok(()) if failed => note("note: certificate renewal has recovered"),
                     _ => {}
                 }
-                failed = brought.is_err();
+                failed = result.is_err();
                 if !failed {
-                    tell(&child, args.signal.map(Told::signal));
+                    send_signal(&child, args.signal.map(ReloadSignal::signal));
                 }
             }
-            Some(signal) = signals.recv() => tell(&child, Some(signal)),
+            Some(signal) = signals.recv() => send_signal(&child, Some(signal)),
         }
     };
-    drop(folder);
-    let status = status.map_err(|error| Failure::new(Exit::Failed, format!("the program was lost: {error}")))?;
-    if status.success() { Ok(()) } else { Err(Failure::of_command(code(status))) }
+    drop(dir);
+    let status = status.map_err(|error| Failure::new(Exit::Failed, format!("cannot wait for the program: {error}")))?;
+    if status.success() { Ok(()) } else { Err(Failure::child_exit(exit_code(status))) }
 }
 
-/// As a shell reports it.
-fn code(status: ExitStatus) -> u8 {
-    let code = status.code().or_else(|| status.signal().map(|signal| SIGNALLED + signal));
-    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(Exit::Failed as u8)
+/// Converts an exit status to an exit code, as a shell does.
+fn exit_code(status: ExitStatus) -> u8 {
+    let raw_code = status.code().or_else(|| status.signal().map(|signal| SIGNAL_EXIT_BASE + signal));
+    raw_code.and_then(|raw_code| u8::try_from(raw_code).ok()).unwrap_or(Exit::Failed as u8)
 }
 
-fn private_folder() -> Result<TempDir, Failure> {
-    let own = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|folder| folder.is_dir());
-    let parent = own.or_else(|| Some(PathBuf::from(IN_MEMORY)).filter(|folder| folder.is_dir()));
-    let mut made = tempfile::Builder::new();
-    made.prefix("chancery-svid-").permissions(Permissions::from_mode(0o700));
-    let made = made.tempdir_in(parent.unwrap_or_else(std::env::temp_dir));
-    made.map_err(|error| Failure::new(Exit::Failed, format!("no folder for the certificate: {error}")))
+fn create_private_dir() -> Result<TempDir, Failure> {
+    let runtime_dir = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|dir| dir.is_dir());
+    let parent = runtime_dir.or_else(|| Some(PathBuf::from(SHM_DIR)).filter(|dir| dir.is_dir()));
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("chancery-svid-").permissions(Permissions::from_mode(0o700));
+    let builder = builder.tempdir_in(parent.unwrap_or_else(std::env::temp_dir));
+    builder
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot create a directory for the certificate: {error}")))
 }
 
-fn start(args: &ExecArgs, folder: &Path) -> Result<Child, Failure> {
+fn spawn_program(args: &ExecArgs, dir: &Path) -> Result<Child, Failure> {
     let [program, arguments @ ..] = args.command.as_slice() else {
-        return Err(Failure::new(Exit::Usage, "say what to run"));
+        return Err(Failure::new(Exit::Usage, "specify a command to run"));
     };
     let mut command = Command::new(program);
     command.args(arguments).env("SPIFFE_ENDPOINT_SOCKET", &args.socket).kill_on_drop(true);
     for (variable, file) in
         [("SVID_CERT_FILE", "svid.pem"), ("SVID_KEY_FILE", "key.pem"), ("SVID_BUNDLE_FILE", "bundle.pem")]
     {
-        command.env(variable, folder.join(file));
+        command.env(variable, dir.join(file));
     }
-    let failed = |error| Failure::new(Exit::NotFound, format!("`{}` cannot be run: {error}", program.display()));
+    let failed = |error| Failure::new(Exit::NotFound, format!("cannot run `{}`: {error}", program.display()));
     command.spawn().map_err(failed)
 }
 
-fn bring(state: &[X509Svid], hint: Option<&str>, folder: &Path) -> Result<(), Failure> {
-    let first = chosen_by(state, hint).next();
-    let none = || Failure::new(Exit::NotFound, "this process has no such identity").hint("chancery entry list");
-    write(first.ok_or_else(none)?, folder)
+fn write_selected_svid(svids: &[X509Svid], hint: Option<&str>, dir: &Path) -> Result<(), Failure> {
+    let first = filter_by_hint(svids, hint).next();
+    let not_found =
+        || Failure::new(Exit::NotFound, "this process has no matching identity").hint("chancery entry list");
+    write(first.ok_or_else(not_found)?, dir)
 }
 
-/// The next state; an agent that is away is waited for. After a failure, the one that there is a while later.
-async fn next(
-    states: &mut X509Svids,
+/// Returns the next SVID update, reconnecting to the agent if needed. After a failure, waits and then opens a new
+/// stream.
+async fn next_update(
+    stream: &mut X509SvidStream,
     socket: &Path,
     hint: Option<&str>,
     failed: bool,
 ) -> Result<Vec<X509Svid>, Failure> {
     if failed {
-        tokio::time::sleep(AGAIN).await;
-    } else if let Ok(Some(state)) = states.next().await {
-        return Ok(state);
+        tokio::time::sleep(RENEW_RETRY_DELAY).await;
+    } else if let Ok(Some(svids)) = stream.next().await {
+        return Ok(svids);
     }
-    let (again, state) = open_again(socket, hint).await?;
-    *states = again;
-    Ok(state)
+    let (new_stream, svids) = reopen_stream(socket, hint).await?;
+    *stream = new_stream;
+    Ok(svids)
 }
 
-fn tell(child: &Child, signal: Option<Signal>) {
+fn send_signal(child: &Child, signal: Option<Signal>) {
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
     if let (Some(pid), Some(signal)) = (pid, signal) {
-        // It is not reaped before `wait` has returned, so the number is still its own.
-        let _ended = kill_process(pid, signal);
+        // The child is not reaped until `wait` returns, so its PID cannot have been reused.
+        let _result = kill_process(pid, signal);
     }
 }
 
-/// Whoever signals this process means the program.
-fn forwarded() -> Result<tokio::sync::mpsc::Receiver<Signal>, Failure> {
-    let (out, signals) = tokio::sync::mpsc::channel(8);
-    for (kind, passed) in [
+/// Installs handlers for the signals that are forwarded to the program, and returns a channel that yields them.
+fn listen_for_signals() -> Result<tokio::sync::mpsc::Receiver<Signal>, Failure> {
+    let (sender, signals) = tokio::sync::mpsc::channel(8);
+    for (kind, forwarded_signal) in [
         (SignalKind::terminate(), Signal::TERM),
         (SignalKind::interrupt(), Signal::INT),
         (SignalKind::hangup(), Signal::HUP),
@@ -175,11 +179,13 @@ fn forwarded() -> Result<tokio::sync::mpsc::Receiver<Signal>, Failure> {
         (SignalKind::user_defined1(), Signal::USR1),
         (SignalKind::user_defined2(), Signal::USR2),
     ] {
-        let received = signal(kind);
-        let mut received =
-            received.map_err(|error| Failure::new(Exit::Failed, format!("signals cannot be received: {error}")))?;
-        let out = out.clone();
-        tokio::spawn(async move { while received.recv().await.is_some() && out.send(passed).await.is_ok() {} });
+        let listener = signal(kind);
+        let mut listener =
+            listener.map_err(|error| Failure::new(Exit::Failed, format!("cannot install signal handlers: {error}")))?;
+        let sender = sender.clone();
+        tokio::spawn(
+            async move { while listener.recv().await.is_some() && sender.send(forwarded_signal).await.is_ok() {} },
+        );
     }
     Ok(signals)
 }

@@ -1,5 +1,5 @@
-//! Step 13: every log is read leaf by leaf and verified here, against the heads that every node holds and that Raft has
-//! anchored.
+//! Step 13: reads every audit log and verifies it locally, against each node's tree heads and the heads committed to
+//! Raft.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,26 +9,27 @@ use ::audit::{Hash, Head, LogName, Report};
 use chancery_client::Client;
 use chancery_client::proto::audit::v1::{self as wire, GetHeadsRequest};
 
-use super::super::fault::Fault;
+use super::super::dev_cluster::DevCluster;
 use super::super::records;
-use super::super::report::Found;
-use super::super::stage::Stage;
-use super::super::wait::{Asked, until};
+use super::super::report::StepOutcome;
+use super::super::step_error::StepError;
+use super::super::wait::{PollResult, poll_until};
 use super::KEY;
-use super::failover::thousands;
+use super::failover::format_thousands;
 
-/// A head is anchored about a second after its records were written.
-const ANCHORED: Duration = Duration::from_secs(10);
+/// Maximum wait for heads to be committed to Raft, which happens about a second after their records are written.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
-    let heads = anchored(stage).await?;
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
+    let heads = collect_heads(cluster).await?;
     let (mut count, mut gaps, mut logs) = (0, 0, 0);
     let mut rotations = Rotations::default();
     let mut verified: Vec<LogName> = Vec::new();
-    for node in &stage.nodes {
-        let client = stage.client_of(node)?;
-        for log in held_by(&client).await?.into_iter().map(|head| head.log) {
-            // The cluster's log is everybody's; once is enough, for every node's head of it is compared.
+    for node in &cluster.nodes {
+        let client = cluster.node_client(node)?;
+        for log in local_heads(&client).await?.into_iter().map(|head| head.log) {
+            // Every node has the cluster log. Reading it once is enough, because all nodes' heads are checked against
+            // it.
             if verified.contains(&log) {
                 continue;
             }
@@ -37,77 +38,79 @@ pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
             (count, gaps, logs) = (count + report.head.size, gaps + report.gaps, logs + 1);
         }
     }
-    Fault::check(logs == stage.nodes.len() + 1, || format!("there are {logs} logs"))?;
+    StepError::ensure(logs == cluster.nodes.len() + 1, || {
+        format!("expected one log per node plus the cluster log, found {logs}")
+    })?;
     rotations.check()?;
-    Ok(Found::Held(format!("{} records, {logs} logs verified, {gaps} gaps", thousands(count))))
+    Ok(StepOutcome::Passed(format!("{} records, {logs} logs verified, {gaps} gaps", format_thousands(count))))
 }
 
-/// Every head that is known: what nodes hold and what is anchored. Waits until each node's log is anchored at all.
-async fn anchored(stage: &mut Stage) -> Result<Vec<Head>, Fault> {
-    until(ANCHORED, async || {
-        stage.check()?;
+/// Waits until each node's log has a committed head, then returns the local and committed heads of all nodes.
+async fn collect_heads(cluster: &mut DevCluster) -> Result<Vec<Head>, StepError> {
+    poll_until(COMMIT_TIMEOUT, async || {
+        cluster.check_running()?;
         let mut heads = Vec::new();
-        for node in &stage.nodes {
-            let answer = stage.client_of(node)?.audit().heads(GetHeadsRequest {}).await?;
-            let own = answer.held.iter().filter(|head| head.log != records::CLUSTER);
-            let anchors = |log: &str| answer.anchored.iter().any(|head| head.log == log && head.size > 0);
-            if let Some(head) = own.into_iter().find(|head| !anchors(&head.log)) {
-                return Ok(Asked::NotYet(format!("the log {} is not anchored", head.log)));
+        for node in &cluster.nodes {
+            let response = cluster.node_client(node)?.audit().get_heads(GetHeadsRequest {}).await?;
+            let node_heads = response.local.iter().filter(|head| head.log != records::CLUSTER_LOG);
+            let is_committed = |log: &str| response.committed.iter().any(|head| head.log == log && head.size > 0);
+            if let Some(head) = node_heads.into_iter().find(|head| !is_committed(&head.log)) {
+                return Ok(PollResult::Pending(format!("log {} has no committed head", head.log)));
             }
-            for head in answer.held.iter().chain(&answer.anchored) {
-                heads.push(parse(head)?);
+            for head in response.local.iter().chain(&response.committed) {
+                heads.push(parse_head(head)?);
             }
         }
-        Ok(Asked::Yes(heads))
+        Ok(PollResult::Ready(heads))
     })
     .await
 }
 
-async fn held_by(client: &Client) -> Result<Vec<Head>, Fault> {
-    client.audit().heads(GetHeadsRequest {}).await?.held.iter().map(parse).collect()
+async fn local_heads(client: &Client) -> Result<Vec<Head>, StepError> {
+    client.audit().get_heads(GetHeadsRequest {}).await?.local.iter().map(parse_head).collect()
 }
 
-fn parse(head: &wire::Head) -> Result<Head, Fault> {
-    let malformed = || Fault::new(format!("a head of log `{}` is malformed", head.log));
+fn parse_head(head: &wire::TreeHead) -> Result<Head, StepError> {
+    let malformed = || StepError::new(format!("a head of log `{}` is malformed", head.log));
     let root = <[u8; 32]>::try_from(head.root.as_slice()).map_err(|_| malformed())?;
     Ok(Head { log: LogName::parse(&head.log).ok_or_else(malformed)?, size: head.size, root: Hash(root) })
 }
 
-/// Hashes the leaves as they came; nothing that the node says about them is believed.
-async fn verify(client: &Client, log: LogName, heads: &[Head], rotations: &mut Rotations) -> Result<Report, Fault> {
+/// Verifies a log by hashing its raw leaves, without trusting any hash that the node reports for them.
+async fn verify(client: &Client, log: LogName, heads: &[Head], rotations: &mut Rotations) -> Result<Report, StepError> {
     let name = log.to_string();
     let mut verifier = Verifier::new(log, heads);
     records::read(client, &name, 0, |record| {
-        verifier.take(&record.leaf);
-        rotations.take(&record);
+        verifier.push(&record.leaf);
+        rotations.observe(&record);
         Ok(())
     })
     .await?;
     let report = verifier.finish();
     let first = report.findings.first().map(ToString::to_string).unwrap_or_default();
-    Fault::check(report.is_sound() && report.gaps == 0, || format!("log {name}: {first}"))?;
+    StepError::ensure(report.is_valid() && report.gaps == 0, || format!("log {name}: {first}"))?;
     Ok(report)
 }
 
-/// How often each version of the tour's key was added.
+/// Number of rotation records for each version of the tour's key.
 #[derive(Debug, Default)]
 struct Rotations(BTreeMap<u32, u32>);
 
 impl Rotations {
-    fn take(&mut self, record: &wire::Record) {
+    fn observe(&mut self, record: &wire::Record) {
         if let Some(version) = records::added_version(record, KEY) {
             *self.0.entry(version).or_default() += 1;
         }
     }
 
-    /// Each version has one entry and none is missing between two.
-    fn check(&self) -> Result<(), Fault> {
+    /// Checks that each version has exactly one record, and that the versions are consecutive.
+    fn check(&self) -> Result<(), StepError> {
         if let Some((version, times)) = self.0.iter().find(|(_, times)| **times != 1) {
-            return Err(Fault::new(format!("v{version} of the key was added {times} times")));
+            return Err(StepError::new(format!("v{version} of the key was added {times} times")));
         }
         let (first, last) = (self.0.keys().next(), self.0.keys().last());
         let span = first.zip(last).map_or(0, |(first, last)| (last - first + 1) as usize);
-        Fault::check(span == self.0.len(), || format!("{} of {span} versions have a record", self.0.len()))
+        StepError::ensure(span == self.0.len(), || format!("{} of {span} versions have a record", self.0.len()))
     }
 }
 
@@ -116,11 +119,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_added_twice_or_never_is_noticed() {
+    fn duplicate_or_missing_rotation_is_detected() {
         let rotations = |versions: &[u32]| {
             let mut rotations = Rotations::default();
             for version in versions {
-                rotations.take(&wire::Record {
+                rotations.observe(&wire::Record {
                     action: "KeyService.RotateKey".to_owned(),
                     outcome: "allow".to_owned(),
                     resource: KEY.to_owned(),
@@ -128,7 +131,7 @@ mod tests {
                     ..wire::Record::default()
                 });
             }
-            rotations.check().map_err(|fault| fault.to_string())
+            rotations.check().map_err(|error| error.to_string())
         };
         assert_eq!(rotations(&[]), Ok(()));
         assert_eq!(rotations(&[2, 3, 4]), Ok(()));
@@ -138,9 +141,9 @@ mod tests {
 
     #[test]
     fn heads_are_parsed_strictly() {
-        let head = wire::Head { log: "node-2".to_owned(), size: 1, root: vec![0; 32] };
-        assert_eq!(parse(&head).expect("a head").size, 1);
-        assert!(parse(&wire::Head { root: vec![0; 31], ..head.clone() }).is_err());
-        assert!(parse(&wire::Head { log: "node-02".to_owned(), ..head }).is_err());
+        let head = wire::TreeHead { log: "node-2".to_owned(), size: 1, root: vec![0; 32] };
+        assert_eq!(parse_head(&head).expect("valid head").size, 1);
+        assert!(parse_head(&wire::TreeHead { root: vec![0; 31], ..head.clone() }).is_err());
+        assert!(parse_head(&wire::TreeHead { log: "node-02".to_owned(), ..head }).is_err());
     }
 }

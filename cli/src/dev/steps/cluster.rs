@@ -1,89 +1,90 @@
-//! Step 1: processes that are a cluster. Formed by `Init` and join tokens the first time, found afterwards.
+//! Step 1: starts the nodes and the agent. The first run forms the cluster with `Init` and join tokens; later runs
+//! restart it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use chancery_client::identity::{Folder, Profile, Protection};
+use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use chancery_client::proto::ca::v1::ListAgentsRequest;
 use chancery_client::proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use chancery_client::proto::cluster::v1::{CreateJoinTokenRequest, InitRequest, JoinTokenKind};
 use chancery_client::{Address, Error, private_file, tls};
 use types::{ClusterId, SpkiHash};
 
-use super::super::fault::Fault;
-use super::super::report::Found;
-use super::super::stage::{Stage, Who};
+use super::super::dev_cluster::{DevCluster, DevPrincipal};
+use super::super::report::StepOutcome;
 use super::super::status;
-use super::super::wait::{Asked, until};
+use super::super::step_error::StepError;
+use super::super::wait::{PollResult, poll_until};
 
 const TRUST_DOMAIN: &str = "dev.chancery";
 const OPERATOR: &str = "root";
-/// The agent's id.
+/// ID of the development agent.
 pub(crate) const AGENT: &str = "dev";
-/// A process is up, a node is admitted, a cluster is whole: each within this time.
-const PATIENCE: Duration = Duration::from_secs(20);
-const PORTS_FREE: Duration = Duration::from_secs(4);
+/// Time limit for each startup phase: a process starting, a node joining, the cluster becoming ready.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
+const PORTS_FREE_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
-    free_ports(stage).await?;
-    let is_new = Folder::create(stage.layout.path(Who::Operator.folder()))?.profile()?.is_none();
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
+    wait_for_free_ports(cluster).await?;
+    let is_new = CredentialsDir::create(cluster.layout.path(DevPrincipal::Operator.dir_name()))?.profile()?.is_none();
     if is_new {
-        form(stage).await?;
+        bootstrap(cluster).await?;
     } else {
-        find(stage).await?;
+        restart(cluster).await?;
     }
-    let leader = whole(stage).await?;
-    enrol_agent(stage).await?;
-    let ports: Vec<_> = stage.nodes.iter().map(|node| node.ports.api.port().to_string()).collect();
-    let (count, ports) = (stage.nodes.len(), ports.join(" "));
+    let leader = wait_until_ready(cluster).await?;
+    enroll_agent(cluster).await?;
+    let ports: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.port().to_string()).collect();
+    let (count, ports) = (cluster.nodes.len(), ports.join(" "));
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
-    let found = if is_new { "" } else { " found again" };
-    Ok(Found::Held(format!("{nodes}{found}, node-{leader} leads, api 127.0.0.1:{ports}")))
+    let suffix = if is_new { "" } else { " restarted" };
+    Ok(StepOutcome::Passed(format!("{nodes}{suffix}, leader node-{leader}, api 127.0.0.1:{ports}")))
 }
 
-/// A port that was taken in the meantime is said now: a node would only say it in its log. The nodes of a run that was
-/// killed are given the time to let their last calls end.
-async fn free_ports(stage: &Stage) -> Result<(), Fault> {
-    until(PORTS_FREE, async || {
-        let taken = stage.nodes.iter().find_map(|node| Some((node.ports.taken()?, &node.name)));
-        Ok(taken.map_or(Asked::Yes(()), |(taken, name)| {
-            Asked::NotYet(format!(
-                "{taken} of {name} is in use, and members know one another by their ports: stop what listens there, \
-                 or use another --dir"
+/// Checks that the saved ports are free, because a node would report a conflict only in its log. Waits briefly, since
+/// the nodes of a killed run may still be finishing their last requests.
+async fn wait_for_free_ports(cluster: &DevCluster) -> Result<(), StepError> {
+    poll_until(PORTS_FREE_TIMEOUT, async || {
+        let in_use = cluster.nodes.iter().find_map(|node| Some((node.ports.first_in_use()?, &node.name)));
+        Ok(in_use.map_or(PollResult::Ready(()), |(in_use, name)| {
+            PollResult::Pending(format!(
+                "address {in_use} of {name} is in use, and a node's ports cannot change: stop the process that listens \
+                 there, or use another --dir"
             ))
         }))
     })
     .await
 }
 
-/// A new cluster: the first node forms it, each other one joins with a token.
-async fn form(stage: &mut Stage) -> Result<(), Fault> {
-    stage.start(0, None)?;
-    let socket = stage.layout.path("node-1").join("admin.sock");
-    let profile = init(stage, &socket).await?;
-    let admin = Folder::open(stage.layout.path(Who::Operator.folder()))?;
+/// Forms a new cluster: initializes the first node, then joins each other node with a join token.
+async fn bootstrap(cluster: &mut DevCluster) -> Result<(), StepError> {
+    cluster.start_node(0, None)?;
+    let socket = cluster.layout.path("node-1").join("admin.sock");
+    let profile = init(cluster, &socket).await?;
+    let admin = CredentialsDir::open(cluster.layout.path(DevPrincipal::Operator.dir_name()))?;
     admin.write_profile(&profile)?;
-    let first = stage.nodes.first().map(|node| node.api()).transpose()?;
-    stage.connect(first.into_iter().collect()).await?;
-    for index in 1..stage.nodes.len() {
-        join(stage, index).await?;
+    let first = cluster.nodes.first().map(|node| node.api_address()).transpose()?;
+    cluster.connect(first.into_iter().collect()).await?;
+    for index in 1..cluster.nodes.len() {
+        join(cluster, index).await?;
     }
-    stage.connect(stage.endpoints()?).await
+    cluster.connect(cluster.endpoints()?).await
 }
 
-/// The operator's key is made here; only its public half is sent.
-async fn init(stage: &mut Stage, socket: &Path) -> Result<Profile, Fault> {
-    let folder = Folder::open(stage.layout.path(Who::Operator.folder()))?;
-    let signer = if folder.has_key() {
-        folder.read_key(&|| Err("dev's keys are not encrypted".to_owned()))?
+/// Initializes the cluster. The operator's key is generated locally, and only its public key is sent.
+async fn init(cluster: &mut DevCluster, socket: &Path) -> Result<Profile, StepError> {
+    let dir = CredentialsDir::open(cluster.layout.path(DevPrincipal::Operator.dir_name()))?;
+    let signer = if dir.has_key() {
+        dir.read_key(&|| Err("`chancery dev` does not support encrypted keys".to_owned()))?
     } else {
-        folder.create_key(&Protection::DangerousUnencrypted)?
+        dir.create_key(&Protection::DangerousUnencrypted)?
     };
-    let channel = until(PATIENCE, async || {
-        stage.check()?;
+    let channel = poll_until(STARTUP_TIMEOUT, async || {
+        cluster.check_running()?;
         Ok(match tls::unix_channel(socket).await {
-            Ok(channel) => Asked::Yes(channel),
-            Err(error) => Asked::NotYet(format!("nobody listens on `{}`: {error}", socket.display())),
+            Ok(channel) => PollResult::Ready(channel),
+            Err(error) => PollResult::Pending(format!("cannot connect to `{}`: {error}", socket.display())),
         })
     })
     .await?;
@@ -93,133 +94,141 @@ async fn init(stage: &mut Stage, socket: &Path) -> Result<Profile, Fault> {
         operator_spki: signer.spki_der(),
         ..InitRequest::default()
     };
-    let answer = ClusterServiceClient::new(channel).init(request).await;
-    let answer = answer.map_err(|status| Error::from_status(&status))?.into_inner();
-    let malformed = || Fault::new("the answer to `Init` is malformed");
+    let response = ClusterServiceClient::new(channel).init(request).await;
+    let response = response.map_err(|status| Error::from_status(&status))?.into_inner();
+    let malformed = || StepError::new("the `Init` response is malformed");
     Ok(Profile {
-        name: answer.operator,
-        cluster_id: ClusterId::from_hex(&answer.cluster_id).ok_or_else(malformed)?,
-        cluster_key_hash: SpkiHash::from_hex(&answer.cluster_key_hash).ok_or_else(malformed)?,
-        endpoints: stage.endpoints()?,
+        name: response.operator,
+        cluster_id: ClusterId::from_hex(&response.cluster_id).ok_or_else(malformed)?,
+        cluster_key_hash: SpkiHash::from_hex(&response.cluster_key_hash).ok_or_else(malformed)?,
+        endpoints: cluster.endpoints()?,
     })
 }
 
-/// Starts a node with a token and waits until it is a member: one after the other, so that folder and number agree.
-async fn join(stage: &mut Stage, index: usize) -> Result<(), Fault> {
-    let file = token(stage, JoinTokenKind::Node, "").await?;
-    stage.start(index, Some(file.clone()))?;
-    until(PATIENCE, async || {
-        stage.check()?;
-        let status = match status::ask(stage.client()?).await {
-            Asked::Yes(status) => status,
-            Asked::NotYet(why) => return Ok(Asked::NotYet(why)),
+/// Starts a node with a join token and waits until it has joined. Nodes join one at a time, so that each node's ID
+/// matches its directory name.
+async fn join(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
+    let file = write_join_token(cluster, JoinTokenKind::Node, "").await?;
+    cluster.start_node(index, Some(file.clone()))?;
+    poll_until(STARTUP_TIMEOUT, async || {
+        cluster.check_running()?;
+        let status = match status::fetch(cluster.client()?).await {
+            PollResult::Ready(status) => status,
+            PollResult::Pending(reason) => return Ok(PollResult::Pending(reason)),
         };
-        let node = stage.nodes.get(index).and_then(|node| status::member(&status, node));
-        Ok(node.map_or_else(|| Asked::NotYet(format!("node-{} has not joined", index + 1)), |_| Asked::Yes(())))
+        let node = cluster.nodes.get(index).and_then(|node| status::find_node(&status, node));
+        Ok(node.map_or_else(
+            || PollResult::Pending(format!("node-{} has not joined", index + 1)),
+            |_| PollResult::Ready(()),
+        ))
     })
     .await?;
-    std::fs::remove_file(&file).map_err(Fault::io(&file))
+    std::fs::remove_file(&file).map_err(StepError::io(&file))
 }
 
-/// A cluster that an earlier run formed: no second `Init`. A node that had not joined when it ended joins now.
-async fn find(stage: &mut Stage) -> Result<(), Fault> {
-    let strangers: Vec<_> = (0..stage.nodes.len()).filter(|index| !has_joined(stage, *index)).collect();
-    for index in (0..stage.nodes.len()).filter(|index| !strangers.contains(index)) {
-        stage.start(index, None)?;
+/// Restarts the cluster of an earlier run, and joins any nodes that had not joined when that run stopped.
+async fn restart(cluster: &mut DevCluster) -> Result<(), StepError> {
+    let unjoined: Vec<_> = (0..cluster.nodes.len()).filter(|index| !has_joined(cluster, *index)).collect();
+    for index in (0..cluster.nodes.len()).filter(|index| !unjoined.contains(index)) {
+        cluster.start_node(index, None)?;
     }
-    let members = (0..stage.nodes.len()).filter(|index| !strangers.contains(index));
-    let endpoints = members.filter_map(|index| stage.nodes.get(index)).map(|node| node.api());
-    let endpoints = endpoints.collect::<Result<Vec<Address>, Fault>>()?;
-    reconnect(stage, &endpoints).await?;
-    for index in strangers {
-        led(stage).await?;
-        join(stage, index).await?;
+    let joined = (0..cluster.nodes.len()).filter(|index| !unjoined.contains(index));
+    let endpoints = joined.filter_map(|index| cluster.nodes.get(index)).map(|node| node.api_address());
+    let endpoints = endpoints.collect::<Result<Vec<Address>, StepError>>()?;
+    reconnect(cluster, &endpoints).await?;
+    for index in unjoined {
+        wait_for_leader(cluster).await?;
+        join(cluster, index).await?;
     }
-    stage.connect(stage.endpoints()?).await
+    cluster.connect(cluster.endpoints()?).await
 }
 
-/// Connects to nodes that are still opening their seals.
-async fn reconnect(stage: &mut Stage, endpoints: &[Address]) -> Result<(), Fault> {
-    until(PATIENCE, async || {
-        stage.check()?;
-        let connected = stage.connect(endpoints.to_vec()).await;
-        Ok(connected.map_or_else(|fault| Asked::NotYet(fault.to_string()), Asked::Yes))
+/// Connects to the nodes, retrying while they unseal.
+async fn reconnect(cluster: &mut DevCluster, endpoints: &[Address]) -> Result<(), StepError> {
+    poll_until(STARTUP_TIMEOUT, async || {
+        cluster.check_running()?;
+        let connected = cluster.connect(endpoints.to_vec()).await;
+        Ok(connected.map_or_else(|error| PollResult::Pending(error.to_string()), PollResult::Ready))
     })
     .await
 }
 
-/// Waits until somebody leads, who can then admit.
-async fn led(stage: &mut Stage) -> Result<(), Fault> {
-    until(PATIENCE, async || {
-        stage.check()?;
-        Ok(match status::ask(stage.client()?).await {
-            Asked::Yes(status) if status.leader != 0 => Asked::Yes(()),
-            Asked::Yes(_) => Asked::NotYet("nobody leads".to_owned()),
-            Asked::NotYet(why) => Asked::NotYet(why),
+/// Waits for a leader, which is needed to admit a node.
+async fn wait_for_leader(cluster: &mut DevCluster) -> Result<(), StepError> {
+    poll_until(STARTUP_TIMEOUT, async || {
+        cluster.check_running()?;
+        Ok(match status::fetch(cluster.client()?).await {
+            PollResult::Ready(status) if status.leader != 0 => PollResult::Ready(()),
+            PollResult::Ready(_) => PollResult::Pending("there is no leader".to_owned()),
+            PollResult::Pending(reason) => PollResult::Pending(reason),
         })
     })
     .await
 }
 
-fn has_joined(stage: &Stage, index: usize) -> bool {
-    stage.nodes.get(index).is_some_and(|node| stage.layout.path(&node.name).join("node.json").exists())
+fn has_joined(cluster: &DevCluster, index: usize) -> bool {
+    cluster.nodes.get(index).is_some_and(|node| cluster.layout.path(&node.name).join("node.json").exists())
 }
 
-/// Waits until every node is a voter; the leader's number.
-async fn whole(stage: &mut Stage) -> Result<u64, Fault> {
-    until(PATIENCE, async || {
-        stage.check()?;
-        let status = match status::ask(stage.client()?).await {
-            Asked::Yes(status) => status,
-            Asked::NotYet(why) => return Ok(Asked::NotYet(why)),
+/// Waits until every node is a healthy voter, and returns the leader's ID.
+async fn wait_until_ready(cluster: &mut DevCluster) -> Result<u64, StepError> {
+    poll_until(STARTUP_TIMEOUT, async || {
+        cluster.check_running()?;
+        let status = match status::fetch(cluster.client()?).await {
+            PollResult::Ready(status) => status,
+            PollResult::Pending(reason) => return Ok(PollResult::Pending(reason)),
         };
-        let why = status::missing(&status, stage.nodes.len());
-        Ok(why.map_or(Asked::Yes(status.leader), Asked::NotYet))
+        let reason = status::not_ready_reason(&status, cluster.nodes.len());
+        Ok(reason.map_or(PollResult::Ready(status.leader), PollResult::Pending))
     })
     .await
 }
 
-/// Waits until every node may sign certificates.
-async fn authorities(stage: &mut Stage) -> Result<(), Fault> {
-    until(PATIENCE, async || {
-        stage.check()?;
-        Ok(match status::ask(stage.client()?).await {
-            Asked::Yes(status) => status::without_authority(&status).map_or(Asked::Yes(()), Asked::NotYet),
-            Asked::NotYet(why) => Asked::NotYet(why),
+/// Waits until every node can sign certificates.
+async fn wait_for_authorities(cluster: &mut DevCluster) -> Result<(), StepError> {
+    poll_until(STARTUP_TIMEOUT, async || {
+        cluster.check_running()?;
+        Ok(match status::fetch(cluster.client()?).await {
+            PollResult::Ready(status) => {
+                status::inactive_authority(&status).map_or(PollResult::Ready(()), PollResult::Pending)
+            }
+            PollResult::Pending(reason) => PollResult::Pending(reason),
         })
     })
     .await
 }
 
-/// Starts the agent and waits until the cluster knows it. Until there is an agent nobody can hold an SVID, so every
-/// node's authority becomes active at once; one that comes later waits for its root to be known (ADR 0004).
-async fn enrol_agent(stage: &mut Stage) -> Result<(), Fault> {
-    let is_known = Folder::create(stage.layout.path(Who::Agent.folder()))?.profile()?.is_some();
-    let file = if is_known {
+/// Starts the agent and waits until it is enrolled.
+///
+/// The first run waits for the authorities first. While there is no agent, no SVID exists, so an authority becomes
+/// active immediately. Afterward, a new authority must wait for its root to propagate (ADR 0004).
+async fn enroll_agent(cluster: &mut DevCluster) -> Result<(), StepError> {
+    let is_enrolled = CredentialsDir::create(cluster.layout.path(DevPrincipal::Agent.dir_name()))?.profile()?.is_some();
+    let file = if is_enrolled {
         None
     } else {
-        authorities(stage).await?;
-        Some(token(stage, JoinTokenKind::Agent, AGENT).await?)
+        wait_for_authorities(cluster).await?;
+        Some(write_join_token(cluster, JoinTokenKind::Agent, AGENT).await?)
     };
-    stage.start_agent(file.clone())?;
+    cluster.start_agent(file.clone())?;
     let name = format!("agents/{AGENT}");
-    until(PATIENCE, async || {
-        stage.check()?;
-        let agents = stage.client()?.agents().list(ListAgentsRequest::default()).await?.agents;
+    poll_until(STARTUP_TIMEOUT, async || {
+        cluster.check_running()?;
+        let agents = cluster.client()?.agents().list(ListAgentsRequest::default()).await?.agents;
         let is_listed = agents.iter().any(|agent| agent.name == name && !agent.revoked);
-        let is_ready = is_listed && stage.agent_socket().exists();
-        Ok(if is_ready { Asked::Yes(()) } else { Asked::NotYet(format!("{name} has not enrolled")) })
+        let is_ready = is_listed && cluster.agent_socket().exists();
+        Ok(if is_ready { PollResult::Ready(()) } else { PollResult::Pending(format!("{name} has not enrolled")) })
     })
     .await?;
-    file.map_or(Ok(()), |file| std::fs::remove_file(&file).map_err(Fault::io(&file)))
+    file.map_or(Ok(()), |file| std::fs::remove_file(&file).map_err(StepError::io(&file)))
 }
 
-/// A one-time token in a file of mode 0600, never in an argument.
-async fn token(stage: &Stage, kind: JoinTokenKind, agent: &str) -> Result<PathBuf, Fault> {
+/// Creates a one-time join token and writes it to a file of mode 0600, so that it never appears in process arguments.
+async fn write_join_token(cluster: &DevCluster, kind: JoinTokenKind, agent: &str) -> Result<PathBuf, StepError> {
     let request =
         CreateJoinTokenRequest { kind: kind.into(), agent_id: agent.to_owned(), ..CreateJoinTokenRequest::default() };
-    let token = stage.client()?.cluster().create_join_token(request).await?.token;
-    let file = stage.layout.path("join.token");
-    private_file::write(&file, token.as_bytes())?;
+    let join_token = cluster.client()?.cluster().create_join_token(request).await?.token;
+    let file = cluster.layout.path("join.token");
+    private_file::write(&file, join_token.as_bytes())?;
     Ok(file)
 }

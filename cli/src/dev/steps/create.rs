@@ -1,4 +1,4 @@
-//! Step 3: a key that rotates by itself, made the first time and found afterwards with all it encrypted.
+//! Step 3: creates a key with automatic rotation. Later runs check that the key still exists and still decrypts.
 
 use std::path::PathBuf;
 
@@ -10,44 +10,44 @@ use chancery_client::proto::kms::v1::{
 use prost_types::Duration;
 use types::Reason;
 
-use super::super::fault::Fault;
-use super::super::report::Found;
-use super::super::stage::Stage;
-use super::{KEY, PARENT, PERIOD_S};
+use super::super::dev_cluster::DevCluster;
+use super::super::report::StepOutcome;
+use super::super::step_error::StepError;
+use super::{KEY, PARENT, ROTATION_PERIOD_SECS};
 
-/// Encrypted in the first run, opened in every later one.
-const KEEPSAKE: &[u8] = b"kept from the first run";
+/// Plaintext that the first run encrypts and every later run decrypts.
+const CANARY: &[u8] = b"kept from the first run";
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
-    lower_floor(stage).await?;
-    let is_first_run = stage.memory.key_id.is_none();
-    match stage.client()?.keys().get(GetKeyRequest { name: KEY.to_owned() }).await {
-        Ok(key) if is_first_run => keep(stage, key).await, // the first run was cut off here
-        Ok(key) => found(stage, key).await,
-        Err(error) if is_first_run && error.reason() == Some(Reason::NotFound) => make(stage).await,
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
+    lower_min_rotation_period(cluster).await?;
+    let is_first_run = cluster.saved_state.key_id.is_none();
+    match cluster.client()?.keys().get(GetKeyRequest { name: KEY.to_owned() }).await {
+        Ok(key) if is_first_run => save_key(cluster, key).await, // the first run was interrupted after creating the key
+        Ok(key) => verify_existing_key(cluster, key).await,
+        Err(error) if is_first_run && error.reason() == Some(Reason::NotFound) => create_key(cluster).await,
         Err(error) => Err(error.into()),
     }
 }
 
 fn period() -> Option<Duration> {
-    Some(Duration { seconds: PERIOD_S, nanos: 0 })
+    Some(Duration { seconds: ROTATION_PERIOD_SECS, nanos: 0 })
 }
 
-/// A namespace lets no key rotate more often than hourly unless it is told otherwise.
-async fn lower_floor(stage: &Stage) -> Result<(), Fault> {
-    let namespaces = stage.client()?.namespaces();
-    let floor = Some(Duration { seconds: 1, nanos: 0 });
+/// Lowers the namespace's minimum rotation period, which defaults to one hour.
+async fn lower_min_rotation_period(cluster: &DevCluster) -> Result<(), StepError> {
+    let namespaces = cluster.client()?.namespaces();
+    let min_period = Some(Duration { seconds: 1, nanos: 0 });
     let namespace = namespaces.get(GetNamespaceRequest { name: PARENT.to_owned() }).await?;
-    if namespace.rotation_floor == floor {
+    if namespace.min_rotation_period == min_period {
         return Ok(());
     }
-    let namespace = Some(Namespace { name: namespace.name, rotation_floor: floor, ..Namespace::default() });
-    let update_mask = Some(prost_types::FieldMask { paths: vec!["rotation_floor".to_owned()] });
+    let namespace = Some(Namespace { name: namespace.name, min_rotation_period: min_period, ..Namespace::default() });
+    let update_mask = Some(prost_types::FieldMask { paths: vec!["min_rotation_period".to_owned()] });
     namespaces.update(UpdateNamespaceRequest { namespace, update_mask, ..UpdateNamespaceRequest::default() }).await?;
     Ok(())
 }
 
-async fn make(stage: &mut Stage) -> Result<Found, Fault> {
+async fn create_key(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
     let request = CreateKeyRequest {
         parent: PARENT.to_owned(),
         key_id: "orders".to_owned(),
@@ -55,28 +55,30 @@ async fn make(stage: &mut Stage) -> Result<Found, Fault> {
         rotation_period: period(),
         ..CreateKeyRequest::default()
     };
-    let key = stage.client()?.keys().create(request).await?;
-    Fault::check(key.primary_version == 1, || format!("a new key begins with v{}", key.primary_version))?;
-    keep(stage, key).await
+    let key = cluster.client()?.keys().create(request).await?;
+    StepError::ensure(key.primary_version == 1, || {
+        format!("the new key starts at v{}, expected v1", key.primary_version)
+    })?;
+    save_key(cluster, key).await
 }
 
-/// Remembers the key, and encrypts something under it for later runs.
-async fn keep(stage: &mut Stage, key: Key) -> Result<Found, Fault> {
-    check(&key)?;
-    let request = EncryptRequest { name: KEY.to_owned(), plaintext: KEEPSAKE.to_vec(), ..EncryptRequest::default() };
-    let sealed = stage.client()?.crypto().encrypt(request).await?;
-    private_file::write(&keepsake(stage), &sealed.ciphertext)?;
-    stage.memory.key_id = Some(key.key_id);
-    stage.layout.remember(&stage.memory).map_err(|failure| Fault::new(failure.to_string()))?;
+/// Saves the key's ID, and encrypts the canary for later runs.
+async fn save_key(cluster: &mut DevCluster, key: Key) -> Result<StepOutcome, StepError> {
+    check_settings(&key)?;
+    let request = EncryptRequest { name: KEY.to_owned(), plaintext: CANARY.to_vec(), ..EncryptRequest::default() };
+    let encrypted = cluster.client()?.crypto().encrypt(request).await?;
+    private_file::write(&canary_path(cluster), &encrypted.ciphertext)?;
+    cluster.saved_state.key_id = Some(key.key_id);
+    cluster.layout.save_state(&cluster.saved_state).map_err(|failure| StepError::new(failure.to_string()))?;
     let primary = key.primary_version;
-    Ok(Found::Held(format!("keys/orders v{primary}, AES-256-GCM, rotates every {PERIOD_S} s")))
+    Ok(StepOutcome::Passed(format!("keys/orders v{primary}, AES-256-GCM, rotates every {ROTATION_PERIOD_SECS} s")))
 }
 
-/// It must be the very key: a new one of that name would not open what the old one encrypted.
-async fn found(stage: &Stage, key: Key) -> Result<Found, Fault> {
-    let remembered = stage.memory.key_id.as_deref();
-    Fault::check(remembered == Some(&key.key_id), || {
-        format!("keys/orders is key {}, not the {} of the last run", key.key_id, remembered.unwrap_or("none"))
+/// Checks that this is the key of the first run. A new key with the same name could not decrypt the old ciphertexts.
+async fn verify_existing_key(cluster: &DevCluster, key: Key) -> Result<StepOutcome, StepError> {
+    let saved_id = cluster.saved_state.key_id.as_deref();
+    StepError::ensure(saved_id == Some(&key.key_id), || {
+        format!("keys/orders has ID {}, but the previous run saved ID {}", key.key_id, saved_id.unwrap_or("none"))
     })?;
     let key = if key.rotation_period == period() {
         key
@@ -87,26 +89,28 @@ async fn found(stage: &Stage, key: Key) -> Result<Found, Fault> {
             update_mask: Some(prost_types::FieldMask { paths: vec!["rotation_period".to_owned()] }),
             ..UpdateKeyRequest::default()
         };
-        stage.client()?.keys().update(request).await?
+        cluster.client()?.keys().update(request).await?
     };
-    check(&key)?;
-    let ciphertext = private_file::read(&keepsake(stage))?;
+    check_settings(&key)?;
+    let ciphertext = private_file::read(&canary_path(cluster))?;
     let request = DecryptRequest { parent: PARENT.to_owned(), ciphertext, ..DecryptRequest::default() };
-    let opened = stage.client()?.crypto().decrypt(request).await?;
-    Fault::check(opened.plaintext == KEEPSAKE, || "what the first run encrypted opens to something else".to_owned())?;
+    let decrypted = cluster.client()?.crypto().decrypt(request).await?;
+    StepError::ensure(decrypted.plaintext == CANARY, || {
+        "the first run's ciphertext decrypted to the wrong plaintext".to_owned()
+    })?;
     let primary = key.primary_version;
-    Ok(Found::Held(format!(
-        "keys/orders found at v{primary}; the first run's ciphertext opens under v{}",
-        opened.version
+    Ok(StepOutcome::Passed(format!(
+        "keys/orders exists at v{primary}; first run's ciphertext decrypts with v{}",
+        decrypted.version
     )))
 }
 
-fn check(key: &Key) -> Result<(), Fault> {
-    Fault::check(key.enabled && key.rotation_period == period(), || {
-        format!("keys/orders is not enabled or does not rotate every {PERIOD_S} s")
+fn check_settings(key: &Key) -> Result<(), StepError> {
+    StepError::ensure(key.enabled && key.rotation_period == period(), || {
+        format!("keys/orders is not enabled or does not rotate every {ROTATION_PERIOD_SECS} s")
     })
 }
 
-fn keepsake(stage: &Stage) -> PathBuf {
-    stage.layout.path("work").join("keepsake.chy")
+fn canary_path(cluster: &DevCluster) -> PathBuf {
+    cluster.layout.path("work").join("keepsake.chy")
 }

@@ -1,25 +1,33 @@
-//! Step 6: the old version still decrypts, to exactly the original.
+//! Step 6: checks that the old key version still decrypts the file to its original content.
 
-use chancery_client::envelope::{ServiceKeys, open_to_file};
+use chancery_client::envelope::{KmsKeyProvider, decrypt_to_file};
 
-use super::super::fault::Fault;
-use super::super::report::Found;
-use super::super::sample::{bound, sha256_of};
-use super::super::stage::Stage;
+use super::super::dev_cluster::DevCluster;
+use super::super::report::StepOutcome;
+use super::super::sample::{file_sha256, sample_binding};
+use super::super::step_error::StepError;
 use super::KEY;
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
-    let sample = stage.sample()?;
-    let keys = ServiceKeys::to_decrypt(stage.client()?.clone());
-    let output = stage.layout.path("work").join("sample.opened");
-    let input = tokio::fs::File::open(&sample.sealed).await.map_err(Fault::io(&sample.sealed))?;
-    let opened = open_to_file(&keys, &bound()?, input, &output, |_| {}).await?;
-    Fault::check(opened.key == KEY && opened.version == sample.version && opened.bytes == sample.bytes, || {
-        format!("{} bytes opened under v{} of {}", opened.bytes, opened.version, opened.key)
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
+    let sample = cluster.sample()?;
+    let keys = KmsKeyProvider::decrypt_only(cluster.client()?.clone());
+    let output = cluster.layout.path("work").join("sample.opened");
+    let input = tokio::fs::File::open(&sample.ciphertext_path).await.map_err(StepError::io(&sample.ciphertext_path))?;
+    let decrypted = decrypt_to_file(&keys, &sample_binding()?, input, &output, |_| {}).await?;
+    StepError::ensure(
+        decrypted.key == KEY && decrypted.version == sample.version && decrypted.bytes == sample.bytes,
+        || {
+            format!(
+                "unexpected result: decrypted {} bytes with v{} of {}",
+                decrypted.bytes, decrypted.version, decrypted.key
+            )
+        },
+    )?;
+    StepError::ensure(file_sha256(&output)? == sample.sha256, || {
+        format!("the decrypted file differs from {}", sample.plaintext_path.display())
     })?;
-    Fault::check(sha256_of(&output)? == sample.sha256, || format!("what opened is not {}", sample.plain.display()))?;
-    std::fs::remove_file(&output).map_err(Fault::io(&output))?;
-    let primary = super::key(stage).await?.primary_version;
-    Fault::check(primary > sample.version, || format!("v{primary} is still the primary"))?;
-    Ok(Found::Held(format!("v{} ciphertext, sha256 equals the original", sample.version)))
+    std::fs::remove_file(&output).map_err(StepError::io(&output))?;
+    let primary = super::get_key(cluster).await?.primary_version;
+    StepError::ensure(primary > sample.version, || format!("v{primary} is still the primary"))?;
+    Ok(StepOutcome::Passed(format!("v{} ciphertext, sha256 equals the original", sample.version)))
 }

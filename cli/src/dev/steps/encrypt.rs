@@ -1,32 +1,34 @@
-//! Step 4: a file of any size becomes a ciphertext that names its key and version.
+//! Step 4: encrypts a file of any size. The ciphertext identifies its key and version.
 
 use std::path::Path;
 
-use chancery_client::envelope::{KeyUse as _, ServiceKeys, seal_to_file};
+use chancery_client::envelope::{KeyProvider as _, KmsKeyProvider, encrypt_to_file};
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
-use super::super::fault::Fault;
-use super::super::report::Found;
-use super::super::sample::{Plain, Sample, bound};
-use super::super::stage::Stage;
+use super::super::dev_cluster::DevCluster;
+use super::super::report::StepOutcome;
+use super::super::sample::{PlaintextFile, Sample, sample_binding};
+use super::super::step_error::StepError;
 use super::KEY;
-use crate::values;
+use crate::input::values;
 
-pub(crate) async fn run(stage: &mut Stage, file: Option<&Path>) -> Result<Found, Fault> {
-    let work = stage.layout.path("work");
-    let Plain { name, path, bytes, sha256, start } = Plain::find(file, &work)?;
-    let (keys, bound) = (ServiceKeys::of_key(stage.client()?.clone(), KEY.to_owned()), bound()?);
-    let sealed = work.join("sample.chy");
-    let input = tokio::fs::File::open(&path).await.map_err(Fault::io(&path))?;
-    let made = seal_to_file(&keys, &bound, input, &sealed, |_| {}).await?;
-    Fault::check(made.bytes == bytes, || format!("{} of {bytes} bytes were encrypted", made.bytes))?;
-    // A node re-encrypts what fits in one call; a larger file's segments are under a data key and stay as they are.
-    let unary = match bytes <= UNARY_PLAINTEXT_BYTES_MAX as u64 {
-        true => std::fs::read(&sealed).map_err(Fault::io(&sealed))?,
-        false => keys.encrypt(&start, &bound).await?.0,
+pub(crate) async fn run(cluster: &mut DevCluster, file: Option<&Path>) -> Result<StepOutcome, StepError> {
+    let work_dir = cluster.layout.path("work");
+    let PlaintextFile { name, path, bytes, sha256, prefix } = PlaintextFile::find(file, &work_dir)?;
+    let (keys, binding) = (KmsKeyProvider::new(cluster.client()?.clone(), KEY.to_owned()), sample_binding()?);
+    let ciphertext_path = work_dir.join("sample.chy");
+    let input = tokio::fs::File::open(&path).await.map_err(StepError::io(&path))?;
+    let encrypted = encrypt_to_file(&keys, &binding, input, &ciphertext_path, |_| {}).await?;
+    StepError::ensure(encrypted.bytes == bytes, || format!("{} of {bytes} bytes were encrypted", encrypted.bytes))?;
+    // The rewrap step needs a ciphertext that fits in one request. A larger file is encrypted in segments under a data
+    // key, so encrypt its prefix separately.
+    let unary_ciphertext = match bytes <= UNARY_PLAINTEXT_BYTES_MAX as u64 {
+        true => std::fs::read(&ciphertext_path).map_err(StepError::io(&ciphertext_path))?,
+        false => keys.encrypt(&prefix, &binding).await?.0,
     };
-    let version = made.version;
-    let found = format!("{name} {} under v{version}", values::size(bytes));
-    stage.sample = Some(Sample { name, plain: path, bytes, sha256, sealed, version, start, unary });
-    Ok(Found::Held(found))
+    let version = encrypted.version;
+    let detail = format!("{name} {} under v{version}", values::format_size(bytes));
+    cluster.sample =
+        Some(Sample { name, plaintext_path: path, bytes, sha256, ciphertext_path, version, prefix, unary_ciphertext });
+    Ok(StepOutcome::Passed(detail))
 }

@@ -1,171 +1,181 @@
-//! Step 12: the leader is killed under load. Nothing acknowledged is lost, callers see no error, another node leads, and
-//! the killed one catches up.
+//! Step 12: kills the leader under load. Checks that no acknowledged write is lost, clients see no errors, a new leader
+//! is elected, and the killed node catches up after a restart.
 
 use std::time::{Duration, Instant};
 
-use chancery_client::envelope::{KeyUse as _, ServiceKeys};
+use chancery_client::envelope::{KeyProvider as _, KmsKeyProvider};
 use chancery_client::proto::cluster::v1::ClusterStatus;
 use chancery_client::proto::kms::v1::{ListKeyVersionsRequest, UpdateKeyRequest};
 
-use super::super::fault::Fault;
-use super::super::report::Found;
-use super::super::sample::{bound, is_start};
-use super::super::stage::Stage;
+use super::super::dev_cluster::DevCluster;
+use super::super::report::StepOutcome;
+use super::super::sample::{matches_prefix, sample_binding};
 use super::super::status;
-use super::super::wait::{Asked, until};
+use super::super::step_error::StepError;
+use super::super::wait::{PollResult, poll_until};
 use super::load::{Counts, Load};
-use super::{KEY, PERIOD_S, rotate};
+use super::{KEY, ROTATION_PERIOD_SECS, rotate};
 
-/// An election and the first write after it, or a node's return.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Calls that must have been answered before and after, so that zero errors means something.
+/// Time limit for an election and the first write after it, or for a node to rejoin.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Minimum numbers of successful requests before and after the kill, so that zero errors is a meaningful result.
 const DECRYPTS_MIN: u64 = 20;
 const SVIDS_MIN: u64 = 3;
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
-    if stage.nodes.len() == 1 {
-        return Ok(Found::Skipped("one node: nobody can take over".to_owned()));
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
+    if cluster.nodes.len() == 1 {
+        return Ok(StepOutcome::Skipped("a single node cannot fail over".to_owned()));
     }
-    let before = asked(stage).await?;
-    let victim = status::leader(stage, &before)?;
-    let load = Load::start(stage).await?;
-    busy(stage, &load, &Counts::default()).await?;
-    let acknowledged = rotate::rotate(stage).await?.after;
+    let before = wait_for_status(cluster).await?;
+    let old_leader = status::leader_index(cluster, &before)?;
+    let load = Load::start(cluster).await?;
+    wait_for_traffic(cluster, &load, &Counts::default()).await?;
+    let acknowledged = rotate::rotate(cluster).await?.after;
 
-    kill(stage, victim).await?;
-    let killed = Instant::now();
-    let answered = load.counts();
-    write(stage).await?;
-    let took = killed.elapsed();
-    let after = led_by_another(stage, before.leader).await?;
-    busy(stage, &load, &answered).await?;
-    is_kept(stage, acknowledged).await?;
+    kill(cluster, old_leader).await?;
+    let killed_at = Instant::now();
+    let counts_at_kill = load.counts();
+    wait_for_write(cluster).await?;
+    let elapsed = killed_at.elapsed();
+    let after = wait_for_new_leader(cluster, before.leader).await?;
+    wait_for_traffic(cluster, &load, &counts_at_kill).await?;
+    check_version_exists(cluster, acknowledged).await?;
 
-    stage.start(victim, None)?;
-    caught_up(stage, victim).await?;
+    cluster.start_node(old_leader, None)?;
+    wait_for_catch_up(cluster, old_leader).await?;
     let counts = load.stop().await?;
     counts.check()?;
-    decrypts(stage, victim).await?;
-    Ok(Found::Held(format!(
-        "killed node-{}; node-{} leads, writes after {:.1} s;\nmeanwhile {} decrypts, {} SVIDs, 0 errors; node-{} is back",
+    wait_for_decrypt(cluster, old_leader).await?;
+    Ok(StepOutcome::Passed(format!(
+        "killed node-{}; node-{} took over, writes resumed in {:.1} s;\n{} decryptions, {} SVIDs, 0 errors; node-{} rejoined",
         before.leader,
         after.leader,
-        took.as_secs_f64(),
-        thousands(counts.decrypts),
-        thousands(counts.svids),
+        elapsed.as_secs_f64(),
+        format_thousands(counts.decrypts),
+        format_thousands(counts.svids),
         before.leader
     )))
 }
 
-async fn asked(stage: &mut Stage) -> Result<ClusterStatus, Fault> {
-    until(PATIENCE, async || {
-        stage.check()?;
-        Ok(status::ask(stage.client()?).await)
+async fn wait_for_status(cluster: &mut DevCluster) -> Result<ClusterStatus, StepError> {
+    poll_until(FAILOVER_TIMEOUT, async || {
+        cluster.check_running()?;
+        Ok(status::fetch(cluster.client()?).await)
     })
     .await
 }
 
-async fn kill(stage: &mut Stage, victim: usize) -> Result<(), Fault> {
-    let process = stage.nodes.get_mut(victim).and_then(|node| node.process.take());
-    let mut process = process.ok_or_else(|| Fault::new("the leader has no process"))?;
+async fn kill(cluster: &mut DevCluster, old_leader: usize) -> Result<(), StepError> {
+    let process = cluster.nodes.get_mut(old_leader).and_then(|node| node.process.take());
+    let mut process = process.ok_or_else(|| StepError::new("the leader's process is not running"))?;
     Ok(process.kill().await?)
 }
 
-/// Waits until callers have been answered often enough since `since`.
-async fn busy(stage: &mut Stage, load: &Load, since: &Counts) -> Result<(), Fault> {
-    until(PATIENCE, async || {
-        stage.check()?;
+/// Waits until enough requests have succeeded since the counts in `since`.
+async fn wait_for_traffic(cluster: &mut DevCluster, load: &Load, since: &Counts) -> Result<(), StepError> {
+    poll_until(FAILOVER_TIMEOUT, async || {
+        cluster.check_running()?;
         let now = load.counts();
         now.check()?;
-        let (decrypts, svids) = (now.decrypts - since.decrypts, now.svids - since.svids);
-        let enough = decrypts >= DECRYPTS_MIN && svids >= SVIDS_MIN;
-        Ok(if enough { Asked::Yes(()) } else { Asked::NotYet(format!("{decrypts} decrypts and {svids} SVIDs")) })
+        let (decryptions, svids) = (now.decrypts - since.decrypts, now.svids - since.svids);
+        let enough = decryptions >= DECRYPTS_MIN && svids >= SVIDS_MIN;
+        Ok(if enough {
+            PollResult::Ready(())
+        } else {
+            PollResult::Pending(format!("only {decryptions} decryptions and {svids} SVIDs"))
+        })
     })
     .await
 }
 
-/// A write that changes nothing that others look at. The same one, again and again: its request id makes it one.
-async fn write(stage: &mut Stage) -> Result<(), Fault> {
+/// Retries a no-op key update until it succeeds. All attempts share one request ID, so it is applied once.
+async fn wait_for_write(cluster: &mut DevCluster) -> Result<(), StepError> {
     let request = UpdateKeyRequest {
         name: KEY.to_owned(),
-        rotation_period: Some(prost_types::Duration { seconds: PERIOD_S, nanos: 0 }),
+        rotation_period: Some(prost_types::Duration { seconds: ROTATION_PERIOD_SECS, nanos: 0 }),
         update_mask: Some(prost_types::FieldMask { paths: vec!["rotation_period".to_owned()] }),
         request_id: chancery_client::api::request_id(),
         ..UpdateKeyRequest::default()
     };
-    until(PATIENCE, async || {
-        stage.check()?;
-        Ok(match stage.client()?.keys().update(request.clone()).await {
-            Ok(_) => Asked::Yes(()),
-            Err(error) => Asked::NotYet(error.to_string()),
+    poll_until(FAILOVER_TIMEOUT, async || {
+        cluster.check_running()?;
+        Ok(match cluster.client()?.keys().update(request.clone()).await {
+            Ok(_) => PollResult::Ready(()),
+            Err(error) => PollResult::Pending(error.to_string()),
         })
     })
     .await
 }
 
-async fn led_by_another(stage: &mut Stage, old: u64) -> Result<ClusterStatus, Fault> {
-    until(PATIENCE, async || {
-        stage.check()?;
-        Ok(match status::ask(stage.client()?).await {
-            Asked::Yes(status) if status.leader != 0 && status.leader != old => Asked::Yes(status),
-            Asked::Yes(status) => Asked::NotYet(format!("node-{} leads", status.leader)),
-            Asked::NotYet(why) => Asked::NotYet(why),
+async fn wait_for_new_leader(cluster: &mut DevCluster, old: u64) -> Result<ClusterStatus, StepError> {
+    poll_until(FAILOVER_TIMEOUT, async || {
+        cluster.check_running()?;
+        Ok(match status::fetch(cluster.client()?).await {
+            PollResult::Ready(status) if status.leader != 0 && status.leader != old => PollResult::Ready(status),
+            PollResult::Ready(status) => {
+                PollResult::Pending(format!("no new leader (status reports node-{})", status.leader))
+            }
+            PollResult::Pending(reason) => PollResult::Pending(reason),
         })
     })
     .await
 }
 
-/// What was acknowledged a moment before the leader died is there.
-async fn is_kept(stage: &Stage, acknowledged: u32) -> Result<(), Fault> {
+/// Checks that the key version acknowledged just before the kill still exists.
+async fn check_version_exists(cluster: &DevCluster, acknowledged: u32) -> Result<(), StepError> {
     let request =
         ListKeyVersionsRequest { parent: KEY.to_owned(), page_size: 100, ..ListKeyVersionsRequest::default() };
-    let versions = stage.client()?.keys().versions(request).await?.versions;
-    Fault::check(versions.iter().any(|version| version.version == acknowledged), || {
-        format!("v{acknowledged} was acknowledged before the leader died and is gone")
+    let versions = cluster.client()?.keys().list_versions(request).await?.versions;
+    StepError::ensure(versions.iter().any(|version| version.version == acknowledged), || {
+        format!("v{acknowledged} was acknowledged before the leader was killed, but is missing")
     })
 }
 
-/// Waits until the node that was killed has applied all that was committed when we first looked.
-async fn caught_up(stage: &mut Stage, index: usize) -> Result<(), Fault> {
-    let committed = asked(stage).await?.commit_index;
-    until(PATIENCE, async || {
-        stage.check()?;
-        let status = match status::ask(stage.client()?).await {
-            Asked::Yes(status) => status,
-            Asked::NotYet(why) => return Ok(Asked::NotYet(why)),
+/// Waits until the restarted node has applied every entry that was committed when this function was called.
+async fn wait_for_catch_up(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
+    let committed = wait_for_status(cluster).await?.commit_index;
+    poll_until(FAILOVER_TIMEOUT, async || {
+        cluster.check_running()?;
+        let status = match status::fetch(cluster.client()?).await {
+            PollResult::Ready(status) => status,
+            PollResult::Pending(reason) => return Ok(PollResult::Pending(reason)),
         };
-        if let Some(why) = status::missing(&status, stage.nodes.len()) {
-            return Ok(Asked::NotYet(why));
+        if let Some(reason) = status::not_ready_reason(&status, cluster.nodes.len()) {
+            return Ok(PollResult::Pending(reason));
         }
-        let node = stage.nodes.get(index).and_then(|node| status::member(&status, node));
+        let node = cluster.nodes.get(index).and_then(|node| status::find_node(&status, node));
         let applied = node.map_or(0, |node| node.applied_index);
-        let has_all = applied >= committed;
-        Ok(if has_all { Asked::Yes(()) } else { Asked::NotYet(format!("it has applied {applied} of {committed}")) })
-    })
-    .await
-}
-
-/// The node itself answers again, from its own state.
-async fn decrypts(stage: &mut Stage, index: usize) -> Result<(), Fault> {
-    until(PATIENCE, async || {
-        stage.check()?;
-        let node = stage.nodes.get(index).ok_or_else(|| Fault::new("the killed node is gone"))?;
-        let (keys, sample) = (ServiceKeys::to_decrypt(stage.client_of(node)?), stage.sample()?);
-        Ok(match keys.decrypt(&sample.unary, &bound()?).await {
-            Ok(opened) if is_start(sample, opened.plaintext.expose()) => Asked::Yes(()),
-            Ok(_) => return Err(Fault::new(format!("{} opens it to something else", node.name))),
-            Err(error) => Asked::NotYet(format!("{}: {error}", node.name)),
+        let is_caught_up = applied >= committed;
+        Ok(if is_caught_up {
+            PollResult::Ready(())
+        } else {
+            PollResult::Pending(format!("the restarted node has applied {applied} of {committed} entries"))
         })
     })
     .await
 }
 
-/// `1,204`.
-pub(crate) fn thousands(number: u64) -> String {
+/// Waits until the restarted node decrypts the sample from its own state.
+async fn wait_for_decrypt(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
+    poll_until(FAILOVER_TIMEOUT, async || {
+        cluster.check_running()?;
+        let node = cluster.nodes.get(index).ok_or_else(|| StepError::new("the killed node is not in the node list"))?;
+        let (keys, sample) = (KmsKeyProvider::decrypt_only(cluster.node_client(node)?), cluster.sample()?);
+        Ok(match keys.decrypt(&sample.unary_ciphertext, &sample_binding()?).await {
+            Ok(decrypted) if matches_prefix(sample, decrypted.plaintext.expose()) => PollResult::Ready(()),
+            Ok(_) => return Err(StepError::new(format!("{} returned the wrong plaintext", node.name))),
+            Err(error) => PollResult::Pending(format!("{}: {error}", node.name)),
+        })
+    })
+    .await
+}
+
+/// Formats a number with thousands separators: `1,204`.
+pub(crate) fn format_thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (position, digit) in digits.chars().enumerate() {
+        if position > 0 && (digits.len() - position).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -178,9 +188,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_for_people() {
+    fn formats_thousands_separators() {
         for (number, text) in [(0, "0"), (999, "999"), (1_204, "1,204"), (12_345_678, "12,345,678")] {
-            assert_eq!(thousands(number), text);
+            assert_eq!(format_thousands(number), text);
         }
     }
 }

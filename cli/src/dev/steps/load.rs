@@ -1,8 +1,8 @@
-//! What callers do while a node is killed: decrypt and have certificates issued, each through a client that fails over.
+//! Background load for the failover step: decryption and SVID issuance through clients that fail over.
 
 use std::time::Duration;
 
-use chancery_client::envelope::{KeyUse as _, ServiceKeys};
+use chancery_client::envelope::{KeyProvider as _, KmsKeyProvider};
 use chancery_client::proto::ca::v1::IssueX509SvidRequest;
 use chancery_client::{Client, certificate_request};
 use crypto::sign::P256Signer;
@@ -10,27 +10,28 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::super::fault::Fault;
-use super::super::sample::{Sample, bound, is_start};
-use super::super::stage::{Stage, Who};
+use super::super::dev_cluster::{DevCluster, DevPrincipal};
+use super::super::sample::{Sample, matches_prefix, sample_binding};
+use super::super::step_error::StepError;
 use super::PARENT;
 use super::register::spiffe_id;
 
-/// A caller's pause between two calls: enough load to be in flight at any moment, room for the nodes on two cores.
+/// Pause between a client's requests: short enough to keep requests in flight, long enough not to starve the nodes on
+/// two cores.
 const DECRYPT_PAUSE: Duration = Duration::from_millis(4);
 const ISSUE_PAUSE: Duration = Duration::from_millis(30);
-/// Different errors that are told.
-const ERRORS_TOLD: usize = 3;
+/// Maximum number of distinct errors to report.
+const REPORTED_ERRORS_MAX: usize = 3;
 
-/// Callers at work.
+/// The running load tasks.
 #[derive(Debug)]
 pub(crate) struct Load {
-    callers: JoinSet<()>,
+    tasks: JoinSet<()>,
     stop: watch::Sender<bool>,
     counts: watch::Receiver<Counts>,
 }
 
-/// What came of their calls.
+/// Successful requests and errors, summed over all load tasks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) decrypts: u64,
@@ -38,42 +39,44 @@ pub(crate) struct Counts {
     pub(crate) errors: Vec<String>,
 }
 
-/// What a caller does over and over.
+/// The request that a load task repeats.
 #[derive(Clone)]
 enum Call {
-    Decrypt(ServiceKeys, Sample),
+    Decrypt(KmsKeyProvider, Sample),
     Issue(Client),
 }
 
 impl Load {
-    /// Callers that begin at different nodes, so that some are with any node when it dies; one has certificates issued
-    /// with the agent's own key, for what the agent holds already would not ask the cluster.
-    pub(crate) async fn start(stage: &Stage) -> Result<Self, Fault> {
-        let (tell, counts) = watch::channel(Counts::default());
+    /// Starts clients that each prefer a different node, so that some are affected whichever node is killed.
+    ///
+    /// SVIDs are requested directly with the agent's credentials, because the agent would serve them from its cache
+    /// without contacting the cluster.
+    pub(crate) async fn start(cluster: &DevCluster) -> Result<Self, StepError> {
+        let (counts_tx, counts) = watch::channel(Counts::default());
         let (stop, stopped) = watch::channel(false);
-        let mut callers = JoinSet::new();
-        let mut endpoints = stage.endpoints()?;
+        let mut tasks = JoinSet::new();
+        let mut endpoints = cluster.endpoints()?;
         for _ in 0..endpoints.len() {
-            let client = stage.connect_as(Who::Operator, endpoints.clone()).await?;
-            let call = Call::Decrypt(ServiceKeys::to_decrypt(client), stage.sample()?.clone());
-            callers.spawn(repeat(call, tell.clone(), stopped.clone()));
-            let issue = Call::Issue(stage.connect_as(Who::Agent, endpoints.clone()).await?);
-            callers.spawn(repeat(issue, tell.clone(), stopped.clone()));
+            let client = cluster.connect_as(DevPrincipal::Operator, endpoints.clone()).await?;
+            let call = Call::Decrypt(KmsKeyProvider::decrypt_only(client), cluster.sample()?.clone());
+            tasks.spawn(repeat(call, counts_tx.clone(), stopped.clone()));
+            let issue = Call::Issue(cluster.connect_as(DevPrincipal::Agent, endpoints.clone()).await?);
+            tasks.spawn(repeat(issue, counts_tx.clone(), stopped.clone()));
             endpoints.rotate_left(1);
         }
-        Ok(Self { callers, stop, counts })
+        Ok(Self { tasks, stop, counts })
     }
 
-    /// What was counted so far.
+    /// Returns the counts so far.
     pub(crate) fn counts(&self) -> Counts {
         self.counts.borrow().clone()
     }
 
-    /// Lets every call that was begun end; what was counted.
-    pub(crate) async fn stop(mut self) -> Result<Counts, Fault> {
+    /// Stops the load, waits for requests in flight, and returns the final counts.
+    pub(crate) async fn stop(mut self) -> Result<Counts, StepError> {
         self.stop.send_replace(true);
-        while let Some(ended) = self.callers.join_next().await {
-            ended?;
+        while let Some(result) = self.tasks.join_next().await {
+            result?;
         }
         Ok(self.counts())
     }
@@ -81,18 +84,20 @@ impl Load {
 
 async fn repeat(call: Call, counts: watch::Sender<Counts>, stopped: watch::Receiver<bool>) {
     while !*stopped.borrow() {
-        let outcome = call.make().await;
+        let outcome = call.execute().await;
         counts.send_modify(|counts| counts.add(&call, outcome));
         sleep(call.pause()).await;
     }
 }
 
 impl Call {
-    async fn make(&self) -> Result<(), Fault> {
+    async fn execute(&self) -> Result<(), StepError> {
         match self {
             Self::Decrypt(keys, sample) => {
-                let opened = keys.decrypt(&sample.unary, &bound()?).await?;
-                Fault::check(is_start(sample, opened.plaintext.expose()), || "the wrong plaintext".to_owned())
+                let decrypted = keys.decrypt(&sample.unary_ciphertext, &sample_binding()?).await?;
+                StepError::ensure(matches_prefix(sample, decrypted.plaintext.expose()), || {
+                    "decryption returned the wrong plaintext".to_owned()
+                })
             }
             Self::Issue(client) => {
                 let csr = certificate_request(&P256Signer::generate())?;
@@ -102,8 +107,8 @@ impl Call {
                     ..IssueX509SvidRequest::default()
                 };
                 let issued = client.svids().issue_x509(request).await?;
-                Fault::check(issued.spiffe_id == spiffe_id("frontend") && !issued.chain.is_empty(), || {
-                    format!("a certificate for `{}`", issued.spiffe_id)
+                StepError::ensure(issued.spiffe_id == spiffe_id("frontend") && !issued.chain.is_empty(), || {
+                    format!("unexpected certificate for `{}`", issued.spiffe_id)
                 })
             }
         }
@@ -118,22 +123,22 @@ impl Call {
 }
 
 impl Counts {
-    fn add(&mut self, call: &Call, outcome: Result<(), Fault>) {
+    fn add(&mut self, call: &Call, outcome: Result<(), StepError>) {
         match (outcome, call) {
             (Ok(()), Call::Decrypt(..)) => self.decrypts += 1,
             (Ok(()), Call::Issue(_)) => self.svids += 1,
-            (Err(fault), _) => self.errors.push(fault.to_string()),
+            (Err(error), _) => self.errors.push(error.to_string()),
         }
     }
 
-    /// An error if a caller saw one.
-    pub(crate) fn check(&self) -> Result<(), Fault> {
-        let mut different = self.errors.clone();
-        different.sort();
-        different.dedup();
-        different.truncate(ERRORS_TOLD);
-        Fault::check(self.errors.is_empty(), || {
-            format!("callers saw {} errors, such as: {}", self.errors.len(), different.join("; "))
+    /// Fails if any request failed.
+    pub(crate) fn check(&self) -> Result<(), StepError> {
+        let mut distinct = self.errors.clone();
+        distinct.sort();
+        distinct.dedup();
+        distinct.truncate(REPORTED_ERRORS_MAX);
+        StepError::ensure(self.errors.is_empty(), || {
+            format!("clients saw {} errors, such as: {}", self.errors.len(), distinct.join("; "))
         })
     }
 }
@@ -143,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_error_is_enough() {
+    fn any_error_fails_load_check() {
         let none = Counts { decrypts: 9, ..Counts::default() };
         assert!(none.check().is_ok());
         let one = Counts { errors: vec!["b".to_owned(), "a".to_owned(), "b".to_owned()], ..none };

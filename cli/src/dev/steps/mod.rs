@@ -1,4 +1,4 @@
-//! The steps of the tour, one file a step. Each does something that a user could do, and checks what came of it.
+//! The steps of the tour, one per file. Each performs an action that a user could perform, and checks the result.
 
 pub(crate) mod audit;
 pub(crate) mod cluster;
@@ -17,15 +17,15 @@ pub(crate) mod unseal;
 
 use chancery_client::proto::kms::v1::{GetKeyRequest, Key};
 
-use super::fault::Fault;
-use super::stage::Stage;
+use super::dev_cluster::DevCluster;
+use super::step_error::StepError;
 
 /// The key that the tour uses.
 pub(crate) const KEY: &str = "namespaces/default/keys/orders";
 const PARENT: &str = "namespaces/default";
-/// Short enough that the tour sees a scheduled rotation.
-const PERIOD_S: i64 = 5;
+/// Rotation period in seconds, short enough that the tour sees a scheduled rotation.
+const ROTATION_PERIOD_SECS: i64 = 5;
 
-async fn key(stage: &Stage) -> Result<Key, Fault> {
-    Ok(stage.client()?.keys().get(GetKeyRequest { name: KEY.to_owned() }).await?)
+async fn get_key(cluster: &DevCluster) -> Result<Key, StepError> {
+    Ok(cluster.client()?.keys().get(GetKeyRequest { name: KEY.to_owned() }).await?)
 }

@@ -1,37 +1,37 @@
-//! Step 9: the two workloads fetch their identities and speak to one another; each checks who the other is.
+//! Step 9: the two workloads fetch their SVIDs and connect over mutual TLS. Each verifies the other's SPIFFE ID.
 
-use super::super::fault::Fault;
-use super::super::launch::Workload;
-use super::super::report::Found;
-use super::super::stage::Stage;
-use super::super::workload::Said;
+use super::super::dev_cluster::DevCluster;
+use super::super::report::StepOutcome;
+use super::super::step_error::StepError;
+use super::super::workload::WorkloadEvent;
+use super::super::workload_process::Workload;
 use super::register::{WORKLOADS, program, spiffe_id};
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
     let [frontend, backend] = WORKLOADS;
     let (front_id, back_id) = (spiffe_id(frontend), spiffe_id(backend));
-    let socket = stage.agent_socket();
-    let mut serving = Workload::start(&program(stage, backend), &socket, &["serve", &front_id])?;
-    expect(&mut serving, Said::Identity { spiffe_id: back_id.clone() }).await?;
-    let address = match serving.hear().await? {
-        Said::Listening { address } => address.to_string(),
-        other => return Err(Fault::new(format!("{backend} should listen and said {other:?}"))),
+    let socket = cluster.agent_socket();
+    let mut server = Workload::start(&program(cluster, backend), &socket, &["serve", &front_id])?;
+    expect_event(&mut server, WorkloadEvent::Identity { spiffe_id: back_id.clone() }).await?;
+    let address = match server.next_event().await? {
+        WorkloadEvent::Listening { address } => address.to_string(),
+        other => return Err(StepError::new(format!("expected {backend} to listen, got {other:?}"))),
     };
-    let mut calling = Workload::start(&program(stage, frontend), &socket, &["call", &back_id, &address])?;
-    expect(&mut calling, Said::Identity { spiffe_id: front_id.clone() }).await?;
-    expect(&mut calling, met(&back_id)).await?;
-    expect(&mut serving, met(&front_id)).await?;
-    calling.end().await?;
-    serving.end().await?;
-    Ok(Found::Held(format!("{frontend} ⇄ {backend}, each checked the other's SPIFFE ID")))
+    let mut client = Workload::start(&program(cluster, frontend), &socket, &["call", &back_id, &address])?;
+    expect_event(&mut client, WorkloadEvent::Identity { spiffe_id: front_id.clone() }).await?;
+    expect_event(&mut client, exchange_with(&back_id)).await?;
+    expect_event(&mut server, exchange_with(&front_id)).await?;
+    client.wait().await?;
+    server.wait().await?;
+    Ok(StepOutcome::Passed(format!("{frontend} ⇄ {backend}, each verified the other's SPIFFE ID")))
 }
 
-/// The peer by its certificate, and by its own words over the connection.
-fn met(peer: &str) -> Said {
-    Said::Met { peer: peer.to_owned(), heard: format!("this is {peer}") }
+/// Returns the event expected after talking to `peer`: its ID from the certificate, and the same ID in its message.
+fn exchange_with(peer: &str) -> WorkloadEvent {
+    WorkloadEvent::Exchanged { peer: peer.to_owned(), message: format!("this is {peer}") }
 }
 
-async fn expect(workload: &mut Workload, expected: Said) -> Result<(), Fault> {
-    let said = workload.hear().await?;
-    Fault::check(said == expected, || format!("expected {expected:?}, heard {said:?}"))
+async fn expect_event(workload: &mut Workload, expected: WorkloadEvent) -> Result<(), StepError> {
+    let event = workload.next_event().await?;
+    StepError::ensure(event == expected, || format!("expected {expected:?}, got {event:?}"))
 }

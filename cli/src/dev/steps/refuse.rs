@@ -1,31 +1,35 @@
-//! Step 10: a process of the same user that nobody registered gets no identity. On a cluster that is kept, its owner may
-//! have registered one that matches every process of the user; then that one is right, and only those of the tour are not.
+//! Step 10: checks that an unregistered process of the same user gets no SVID.
+//!
+//! On a reused cluster, the user may have added an entry that matches all their processes. The step is then skipped. It
+//! still fails if the process gets the identity of a tour workload.
 
 use types::Reason;
 
-use super::super::fault::Fault;
-use super::super::launch::Workload;
-use super::super::report::Found;
-use super::super::stage::Stage;
-use super::super::workload::Said;
+use super::super::dev_cluster::DevCluster;
+use super::super::report::StepOutcome;
+use super::super::step_error::StepError;
+use super::super::workload::WorkloadEvent;
+use super::super::workload_process::Workload;
 use super::register::{WORKLOADS, spiffe_id};
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
-    let mut stranger = Workload::start(stage.program(), &stage.agent_socket(), &["fetch"])?;
-    let found = judge(stranger.hear().await?)?;
-    stranger.end().await?;
-    Ok(found)
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
+    let mut unregistered = Workload::start(cluster.program(), &cluster.agent_socket(), &["fetch"])?;
+    let outcome = evaluate(unregistered.next_event().await?)?;
+    unregistered.wait().await?;
+    Ok(outcome)
 }
 
-fn judge(said: Said) -> Result<Found, Fault> {
-    match said {
-        Said::Refused { reason } if reason == Reason::PermissionDenied.as_str() => {
-            Ok(Found::Held("unregistered process: no identity issued".to_owned()))
+fn evaluate(event: WorkloadEvent) -> Result<StepOutcome, StepError> {
+    match event {
+        WorkloadEvent::Refused { reason } if reason == Reason::PermissionDenied.as_str() => {
+            Ok(StepOutcome::Passed("unregistered process: no identity issued".to_owned()))
         }
-        Said::Identity { spiffe_id: served } if WORKLOADS.iter().all(|name| spiffe_id(name) != served) => {
-            Ok(Found::Skipped(format!("served by an entry of yours: {served}")))
+        WorkloadEvent::Identity { spiffe_id: issued_id }
+            if WORKLOADS.iter().all(|name| spiffe_id(name) != issued_id) =>
+        {
+            Ok(StepOutcome::Skipped(format!("matched an entry that you added: {issued_id}")))
         }
-        other => Err(Fault::new(format!("an unregistered process should be refused and said {other:?}"))),
+        other => Err(StepError::new(format!("expected an unregistered process to be refused, got {other:?}"))),
     }
 }
 
@@ -34,14 +38,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_entry_of_somebody_else_may_serve_a_stranger() {
-        let identity = |spiffe_id: String| judge(Said::Identity { spiffe_id });
-        assert!(matches!(identity("spiffe://td.test/ns/default/all".to_owned()), Ok(Found::Skipped(_))));
+    fn unregistered_process_never_gets_tour_identity() {
+        let identity = |spiffe_id: String| evaluate(WorkloadEvent::Identity { spiffe_id });
+        assert!(matches!(identity("spiffe://td.test/ns/default/all".to_owned()), Ok(StepOutcome::Skipped(_))));
         for name in WORKLOADS {
             assert!(identity(spiffe_id(name)).is_err(), "{name}");
         }
-        let refused = |reason: Reason| judge(Said::Refused { reason: reason.as_str().to_owned() });
-        assert!(matches!(refused(Reason::PermissionDenied), Ok(Found::Held(_))));
+        let refused = |reason: Reason| evaluate(WorkloadEvent::Refused { reason: reason.as_str().to_owned() });
+        assert!(matches!(refused(Reason::PermissionDenied), Ok(StepOutcome::Passed(_))));
         assert!(refused(Reason::Internal).is_err());
     }
 }

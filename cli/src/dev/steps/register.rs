@@ -1,5 +1,5 @@
-//! Step 8: two programs get names: copies of this binary, each with its own name at the end, so that path and hash
-//! differ from everything else that runs here.
+//! Step 8: registers two workloads. Each is a copy of this binary with its name appended, so that its path and hash are
+//! unique.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -10,75 +10,79 @@ use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry, GetEntryRequest,
 use prost_types::{Duration, FieldMask};
 use types::Reason;
 
-use super::super::fault::Fault;
-use super::super::report::Found;
-use super::super::sample::sha256_of;
-use super::super::stage::Stage;
+use super::super::dev_cluster::DevCluster;
+use super::super::report::StepOutcome;
+use super::super::sample::file_sha256;
+use super::super::step_error::StepError;
 use super::PARENT;
 use super::cluster::AGENT;
 
-/// The two workloads.
+/// Names of the two workloads.
 pub(crate) const WORKLOADS: [&str; 2] = ["frontend", "backend"];
-const TTL_S: i64 = 3_600;
+const SVID_TTL_SECS: i64 = 3_600;
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
-    let mut made = 0;
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
+    let mut changed = 0;
     for name in WORKLOADS {
-        let program = program(stage, name);
-        let (binary, copy) = (stage.program().clone(), program.clone());
+        let program = program(cluster, name);
+        let (binary, copy) = (cluster.program().clone(), program.clone());
         let sha256 = tokio::task::spawn_blocking(move || copy_with_name(&binary, &copy, name)).await??;
         let selectors = vec![
             format!("unix:uid:{}", rustix::process::geteuid().as_raw()),
             format!("unix:sha256:{}", hex::encode(sha256)),
             format!("unix:path:{}", program.display()),
         ];
-        made += usize::from(register(stage, name, selectors).await?);
+        changed += usize::from(register(cluster, name, selectors).await?);
     }
-    let found = if made == 0 { ", found again" } else { "" };
+    let suffix = if changed == 0 { ", already registered" } else { "" };
     let names = WORKLOADS.join(", ");
-    Ok(Found::Held(format!("{names} by uid + sha256 and path of their binaries{found}")))
+    Ok(StepOutcome::Passed(format!("{names} by uid + sha256 and path of their binaries{suffix}")))
 }
 
-/// Where the copy lies.
-pub(crate) fn program(stage: &Stage, name: &str) -> PathBuf {
-    stage.layout.path("bin").join(name)
+/// Returns the path of a workload's binary.
+pub(crate) fn program(cluster: &DevCluster, name: &str) -> PathBuf {
+    cluster.layout.path("bin").join(name)
 }
 
-/// The SPIFFE ID of a workload.
+/// Returns the SPIFFE ID of a workload.
 pub(crate) fn spiffe_id(name: &str) -> String {
     format!("spiffe://dev.chancery/ns/default/{name}")
 }
 
-/// An ELF loader ignores what follows the last section. The copy replaces an older one by name, never in place: that
-/// one may run.
-fn copy_with_name(binary: &Path, copy: &Path, name: &str) -> Result<[u8; 32], Fault> {
+/// Copies the binary with `name` appended, and returns the copy's SHA-256 hash. The ELF loader ignores trailing bytes.
+/// An older copy may be running, so it is replaced by renaming and not overwritten.
+fn copy_with_name(binary: &Path, copy: &Path, name: &str) -> Result<[u8; 32], StepError> {
     let temporary = copy.with_extension("new");
     let _ = std::fs::remove_file(&temporary);
-    let mut input = std::fs::File::open(binary).map_err(Fault::io(binary))?;
-    let mut output =
-        OpenOptions::new().write(true).create_new(true).mode(0o700).open(&temporary).map_err(Fault::io(&temporary))?;
-    std::io::copy(&mut input, &mut output).map_err(Fault::io(&temporary))?;
-    output.write_all(name.as_bytes()).map_err(Fault::io(&temporary))?;
+    let mut input = std::fs::File::open(binary).map_err(StepError::io(binary))?;
+    let mut output = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o700)
+        .open(&temporary)
+        .map_err(StepError::io(&temporary))?;
+    std::io::copy(&mut input, &mut output).map_err(StepError::io(&temporary))?;
+    output.write_all(name.as_bytes()).map_err(StepError::io(&temporary))?;
     drop(output);
-    std::fs::rename(&temporary, copy).map_err(Fault::io(copy))?;
-    sha256_of(copy)
+    std::fs::rename(&temporary, copy).map_err(StepError::io(copy))?;
+    file_sha256(copy)
 }
 
-/// Registers the workload, or corrects what an older build registered; whether anything had to be done.
-async fn register(stage: &Stage, name: &str, selectors: Vec<String>) -> Result<bool, Fault> {
-    let entries = stage.client()?.entries();
+/// Creates the workload's entry, or updates one left by an older build. Returns true if anything changed.
+async fn register(cluster: &DevCluster, name: &str, selectors: Vec<String>) -> Result<bool, StepError> {
+    let entries = cluster.client()?.entries();
     let full_name = format!("{PARENT}/entries/{name}");
-    let wanted = Entry {
+    let desired = Entry {
         parent_agent: format!("agents/{AGENT}"),
         path: format!("/ns/default/{name}"),
         selectors,
-        svid_ttl: Some(Duration { seconds: TTL_S, nanos: 0 }),
+        svid_ttl: Some(Duration { seconds: SVID_TTL_SECS, nanos: 0 }),
         ..Entry::default()
     };
-    let (entry, is_new) = match entries.get(GetEntryRequest { name: full_name.clone() }).await {
-        Ok(entry) if is_same(&entry, &wanted) => (entry, false),
+    let (entry, is_changed) = match entries.get(GetEntryRequest { name: full_name.clone() }).await {
+        Ok(entry) if entry_matches(&entry, &desired) => (entry, false),
         Ok(entry) => {
-            let entry = Some(Entry { name: full_name, etag: entry.etag, ..wanted });
+            let entry = Some(Entry { name: full_name, etag: entry.etag, ..desired });
             let paths = ["parent_agent", "path", "selectors", "svid_ttl"].map(str::to_owned).to_vec();
             let update_mask = Some(FieldMask { paths });
             (entries.update(UpdateEntryRequest { entry, update_mask, ..UpdateEntryRequest::default() }).await?, true)
@@ -87,26 +91,29 @@ async fn register(stage: &Stage, name: &str, selectors: Vec<String>) -> Result<b
             let request = CreateEntryRequest {
                 parent: PARENT.to_owned(),
                 entry_id: name.to_owned(),
-                entry: Some(wanted),
+                entry: Some(desired),
                 ..CreateEntryRequest::default()
             };
             (entries.create(request).await?, true)
         }
         Err(error) => return Err(error.into()),
     };
-    Fault::check(entry.spiffe_id == spiffe_id(name), || format!("{name} was named {}", entry.spiffe_id))?;
-    Ok(is_new)
+    StepError::ensure(entry.spiffe_id == spiffe_id(name), || {
+        format!("{name} has the unexpected SPIFFE ID {}", entry.spiffe_id)
+    })?;
+    Ok(is_changed)
 }
 
-/// Whether an entry says what is wanted; selectors have no order.
-fn is_same(entry: &Entry, wanted: &Entry) -> bool {
+/// Returns true if the entry has the desired fields, ignoring the order of selectors.
+fn entry_matches(entry: &Entry, desired: &Entry) -> bool {
     let sorted = |entry: &Entry| {
         let mut selectors = entry.selectors.clone();
         selectors.sort();
         selectors
     };
-    sorted(entry) == sorted(wanted)
-        && (&entry.parent_agent, &entry.path, &entry.svid_ttl) == (&wanted.parent_agent, &wanted.path, &wanted.svid_ttl)
+    sorted(entry) == sorted(desired)
+        && (&entry.parent_agent, &entry.path, &entry.svid_ttl)
+            == (&desired.parent_agent, &desired.path, &desired.svid_ttl)
 }
 
 #[cfg(test)]
@@ -116,32 +123,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_copies_differ_and_still_run() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let original = Path::new("/bin/true").canonicalize().expect("a program");
+    fn copies_have_distinct_hashes_and_run() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let original = Path::new("/bin/true").canonicalize().expect("/bin/true exists");
         let copies: Vec<_> = WORKLOADS
             .iter()
             .map(|name| {
-                let copy = folder.path().join(name);
+                let copy = dir.path().join(name);
                 let hash = copy_with_name(&original, &copy, name).expect("copies");
                 assert_eq!(hash, copy_with_name(&original, &copy, name).expect("copies again"));
                 (copy, hash)
             })
             .collect();
         let mut hashes: Vec<_> = copies.iter().map(|(_, hash)| *hash).collect();
-        hashes.push(sha256_of(&original).expect("reads"));
+        hashes.push(file_sha256(&original).expect("reads"));
         hashes.sort_unstable();
         hashes.dedup();
         assert_eq!(hashes.len(), 3);
-        assert!(copies.iter().all(|(copy, _)| runs(copy)));
+        assert!(copies.iter().all(|(copy, _)| runs_successfully(copy)));
     }
 
-    fn runs(program: &Path) -> bool {
+    fn runs_successfully(program: &Path) -> bool {
         loop {
             let mut command = std::process::Command::new(program);
-            command.arg0("true"); // some systems' `true` asks for its name
+            command.arg0("true"); // on some systems, `true` is a multi-call binary
             match command.status() {
-                // Another test has just forked and holds our file for a moment (execve(2): ETXTBSY).
+                // Another test has just forked and briefly holds the file open for writing (execve(2): ETXTBSY).
                 Err(error) if error.kind() == std::io::ErrorKind::ExecutableFileBusy => std::thread::yield_now(),
                 status => return status.expect("starts").success(),
             }
@@ -149,11 +156,12 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_the_same_in_any_order_of_selectors() {
-        let wanted = Entry { selectors: vec!["b".to_owned(), "a".to_owned()], ..Entry::default() };
-        let held = Entry { selectors: vec!["a".to_owned(), "b".to_owned()], etag: "r1".to_owned(), ..wanted.clone() };
-        assert!(is_same(&held, &wanted));
-        assert!(!is_same(&Entry { selectors: vec!["a".to_owned()], ..held.clone() }, &wanted));
-        assert!(!is_same(&Entry { path: "/ns/default/x".to_owned(), ..held }, &wanted));
+    fn entry_comparison_ignores_selector_order() {
+        let desired = Entry { selectors: vec!["b".to_owned(), "a".to_owned()], ..Entry::default() };
+        let current =
+            Entry { selectors: vec!["a".to_owned(), "b".to_owned()], etag: "r1".to_owned(), ..desired.clone() };
+        assert!(entry_matches(&current, &desired));
+        assert!(!entry_matches(&Entry { selectors: vec!["a".to_owned()], ..current.clone() }, &desired));
+        assert!(!entry_matches(&Entry { path: "/ns/default/x".to_owned(), ..current }, &desired));
     }
 }

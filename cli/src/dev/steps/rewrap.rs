@@ -1,34 +1,35 @@
-//! Step 7: a node re-encrypts under the primary version, and only ciphertext leaves it.
+//! Step 7: a node re-encrypts the sample under the primary version, without returning the plaintext.
 
-use chancery_client::envelope::{KeyUse as _, ServiceKeys};
+use chancery_client::envelope::{KeyProvider as _, KmsKeyProvider};
 use chancery_client::proto::kms::v1::ReEncryptRequest;
 
-use super::super::fault::Fault;
-use super::super::report::Found;
-use super::super::sample::{bound, is_start};
-use super::super::stage::Stage;
+use super::super::dev_cluster::DevCluster;
+use super::super::report::StepOutcome;
+use super::super::sample::{matches_prefix, sample_binding};
+use super::super::step_error::StepError;
 use super::{KEY, PARENT};
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
-    let (sample, bound) = (stage.sample()?, bound()?);
-    let context = bound.context.iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
+    let (sample, binding) = (cluster.sample()?, sample_binding()?);
+    let context = binding.context.iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
     let context: std::collections::BTreeMap<_, _> = context.collect();
     let request = ReEncryptRequest {
         parent: PARENT.to_owned(),
-        ciphertext: sample.unary.clone(),
+        ciphertext: sample.unary_ciphertext.clone(),
         source_context: context.clone(),
         destination_context: context,
         ..ReEncryptRequest::default()
     };
-    let rewrapped = stage.client()?.crypto().re_encrypt(request).await?;
+    let rewrapped = cluster.client()?.crypto().re_encrypt(request).await?;
     let (from, to) = (rewrapped.source_version, rewrapped.version);
-    Fault::check(rewrapped.key == KEY && from == sample.version && to > from, || {
-        format!("v{from} became v{to} of {}", rewrapped.key)
+    StepError::ensure(rewrapped.key == KEY && from == sample.version && to > from, || {
+        format!("unexpected rewrap from v{from} to v{to} of {}", rewrapped.key)
     })?;
-    let opened = ServiceKeys::to_decrypt(stage.client()?.clone()).decrypt(&rewrapped.ciphertext, &bound).await?;
-    Fault::check(opened.version == to && is_start(sample, opened.plaintext.expose()), || {
-        format!("what opens under v{} is not {}", opened.version, sample.name)
+    let decrypted =
+        KmsKeyProvider::decrypt_only(cluster.client()?.clone()).decrypt(&rewrapped.ciphertext, &binding).await?;
+    StepError::ensure(decrypted.version == to && matches_prefix(sample, decrypted.plaintext.expose()), || {
+        format!("the plaintext decrypted with v{} does not match {}", decrypted.version, sample.name)
     })?;
-    let what = if sample.bytes > sample.start.len() as u64 { " (its first 64 KiB)" } else { "" };
-    Ok(Found::Held(format!("v{from} → v{to}{what}, plaintext stayed in the node")))
+    let suffix = if sample.bytes > sample.prefix.len() as u64 { " (first 64 KiB)" } else { "" };
+    Ok(StepOutcome::Passed(format!("v{from} → v{to}{suffix}, plaintext stayed in the node")))
 }

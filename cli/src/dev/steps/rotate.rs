@@ -1,55 +1,58 @@
-//! Step 5: a rotation by hand is one version and one entry.
+//! Step 5: checks that a manual rotation adds exactly one version and one audit record.
 
 use chancery_client::proto::kms::v1::RotateKeyRequest;
 use types::Reason;
 
-use super::super::fault::Fault;
+use super::super::dev_cluster::DevCluster;
 use super::super::records;
-use super::super::report::Found;
-use super::super::stage::Stage;
+use super::super::report::StepOutcome;
+use super::super::step_error::StepError;
 use super::KEY;
 
-/// The schedule may rotate between our look and our call; not three times in a row.
-const TRIES: usize = 3;
+/// Maximum number of attempts. A scheduled rotation may occur between reading the key and rotating it, but not three
+/// times in a row.
+const ATTEMPTS_MAX: usize = 3;
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
-    let first = stage.first()?;
-    let start = records::size(&first).await?;
-    let Rotated { before, after, request_id } = rotate(stage).await?;
-    Fault::check(after == before + 1, || format!("v{before} became v{after}"))?;
-    let entries = records::find(&first, start, |record| record.request_id == request_id).await?;
-    let versions: Vec<_> = entries.iter().filter_map(|record| records::added_version(record, KEY)).collect();
-    Fault::check(versions == [after] && entries.len() == 1, || {
-        format!("{} log entries for one rotation, of versions {versions:?}", entries.len())
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
+    let first_node = cluster.first_node_client()?;
+    let start = records::size(&first_node).await?;
+    let Rotation { before, after, request_id } = rotate(cluster).await?;
+    StepError::ensure(after == before + 1, || {
+        format!("rotation went from v{before} to v{after}, expected one new version")
     })?;
-    Ok(Found::Held(format!("v{before} → v{after}, one log entry")))
+    let audit_records = records::find(&first_node, start, |record| record.request_id == request_id).await?;
+    let versions: Vec<_> = audit_records.iter().filter_map(|record| records::added_version(record, KEY)).collect();
+    StepError::ensure(versions == [after] && audit_records.len() == 1, || {
+        format!("expected one audit record for the rotation, found {} for versions {versions:?}", audit_records.len())
+    })?;
+    Ok(StepOutcome::Passed(format!("v{before} → v{after}, one audit record")))
 }
 
-/// A rotation that was acknowledged.
-pub(crate) struct Rotated {
+/// An acknowledged rotation.
+pub(crate) struct Rotation {
     pub(crate) before: u32,
     pub(crate) after: u32,
     pub(crate) request_id: String,
 }
 
-/// Rotates exactly the version that is seen.
-pub(crate) async fn rotate(stage: &Stage) -> Result<Rotated, Fault> {
-    let keys = stage.client()?.keys();
-    for _ in 0..TRIES {
-        let seen = super::key(stage).await?;
-        // Another look is another request.
+/// Rotates the key, using its etag so that the previous primary version is known exactly.
+pub(crate) async fn rotate(cluster: &DevCluster) -> Result<Rotation, StepError> {
+    let keys = cluster.client()?.keys();
+    for _ in 0..ATTEMPTS_MAX {
+        let current = super::get_key(cluster).await?;
+        // A new etag makes this a different request, so it needs a new request ID.
         let request_id = chancery_client::api::request_id();
         let request = RotateKeyRequest {
             name: KEY.to_owned(),
-            etag: seen.etag,
+            etag: current.etag,
             request_id: request_id.clone(),
             ..RotateKeyRequest::default()
         };
         match keys.rotate(request).await {
-            Ok(key) => return Ok(Rotated { before: seen.primary_version, after: key.primary_version, request_id }),
+            Ok(key) => return Ok(Rotation { before: current.primary_version, after: key.primary_version, request_id }),
             Err(error) if error.reason() == Some(Reason::PreconditionFailed) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Err(Fault::new("the key has changed under us three times"))
+    Err(StepError::new("the key was modified concurrently three times in a row"))
 }

@@ -1,62 +1,70 @@
-//! Step 11: the schedule rotates the key when it is due, once, whatever number of nodes looks at the clock.
+//! Step 11: checks that a scheduled rotation happens when it is due, and exactly once regardless of the number of
+//! nodes.
 
 use std::time::Duration;
 
 use chancery_client::proto::kms::v1::{Key, KeyVersion, ListKeyVersionsRequest, RotationCause};
 use tokio::time::sleep;
 
-use super::super::fault::Fault;
+use super::super::dev_cluster::DevCluster;
 use super::super::records;
-use super::super::report::Found;
-use super::super::stage::Stage;
-use super::super::wait::{Asked, until};
-use super::{KEY, PERIOD_S};
-use crate::values::from_wire_time;
+use super::super::report::StepOutcome;
+use super::super::step_error::StepError;
+use super::super::wait::{PollResult, poll_until};
+use super::{KEY, ROTATION_PERIOD_SECS};
+use crate::input::values::from_wire_time;
 
-/// How late a rotation may be: state time follows the nodes' clocks within their reports, one a second.
-const LATE: Duration = Duration::from_secs(8);
-/// A second rotation for the same moment would come at once.
-const AFTERWARDS: Duration = Duration::from_secs(1);
+/// Maximum delay of a rotation. Cluster time follows the nodes' clock reports, which arrive once a second.
+const ROTATION_DELAY_MAX: Duration = Duration::from_secs(8);
+/// How long to watch for a duplicate rotation, which would follow the first immediately.
+const DUPLICATE_WINDOW: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
-    let first = stage.first()?;
-    let start = records::size(&first).await?;
-    let before = super::key(stage).await?;
-    let period = Duration::from_secs(PERIOD_S.unsigned_abs());
-    let after = until(period + LATE, async || {
-        stage.check()?;
-        let key = super::key(stage).await?;
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
+    let first_node = cluster.first_node_client()?;
+    let start = records::size(&first_node).await?;
+    let before = super::get_key(cluster).await?;
+    let period = Duration::from_secs(ROTATION_PERIOD_SECS.unsigned_abs());
+    let after = poll_until(period + ROTATION_DELAY_MAX, async || {
+        cluster.check_running()?;
+        let key = super::get_key(cluster).await?;
         let is_new = key.primary_version > before.primary_version;
-        Ok(if is_new { Asked::Yes(key) } else { Asked::NotYet(format!("v{} is the primary", key.primary_version)) })
+        Ok(if is_new {
+            PollResult::Ready(key)
+        } else {
+            PollResult::Pending(format!("v{} is still the primary", key.primary_version))
+        })
     })
     .await?;
     let (from, to) = (before.primary_version, after.primary_version);
-    Fault::check(to == from + 1, || format!("v{from} became v{to} in one go"))?;
-    by_schedule(&before, &version(stage, to).await?)?;
-    sleep(AFTERWARDS).await;
-    let later = super::key(stage).await?.primary_version;
-    Fault::check(later == to, || format!("v{to} became v{later} before it was due"))?;
-    let entries = records::find(&first, start, |record| records::added_version(record, KEY) == Some(to)).await?;
-    Fault::check(entries.len() == 1, || format!("v{to} has {} log entries", entries.len()))?;
-    Ok(Found::Held(format!("v{from} → v{to} by schedule, exactly once")))
+    StepError::ensure(to == from + 1, || format!("rotation went from v{from} to v{to}, expected one new version"))?;
+    check_scheduled(&before, &version(cluster, to).await?)?;
+    sleep(DUPLICATE_WINDOW).await;
+    let later = super::get_key(cluster).await?.primary_version;
+    StepError::ensure(later == to, || format!("v{to} was rotated to v{later} before it was due"))?;
+    let audit_records =
+        records::find(&first_node, start, |record| records::added_version(record, KEY) == Some(to)).await?;
+    StepError::ensure(audit_records.len() == 1, || {
+        format!("v{to} has {} audit records, expected one", audit_records.len())
+    })?;
+    Ok(StepOutcome::Passed(format!("v{from} → v{to} by schedule, exactly once")))
 }
 
-async fn version(stage: &Stage, number: u32) -> Result<KeyVersion, Fault> {
+async fn version(cluster: &DevCluster, number: u32) -> Result<KeyVersion, StepError> {
     let request = ListKeyVersionsRequest { parent: KEY.to_owned(), page_size: 10, ..ListKeyVersionsRequest::default() };
-    let versions = stage.client()?.keys().versions(request).await?.versions;
+    let versions = cluster.client()?.keys().list_versions(request).await?.versions;
     let version = versions.into_iter().find(|version| version.version == number);
-    version.ok_or_else(|| Fault::new(format!("v{number} is the primary and is not listed")))
+    version.ok_or_else(|| StepError::new(format!("primary version v{number} is missing from the version list")))
 }
 
-/// It was the schedule, and not before its time.
-fn by_schedule(before: &Key, version: &KeyVersion) -> Result<(), Fault> {
+/// Checks that the schedule created the version, and not before it was due.
+fn check_scheduled(before: &Key, version: &KeyVersion) -> Result<(), StepError> {
     let number = version.version;
-    Fault::check(version.cause() == RotationCause::Schedule, || {
-        format!("v{number} was made by {}", version.cause().as_str_name())
+    StepError::ensure(version.cause() == RotationCause::Schedule, || {
+        format!("v{number} has cause {}, expected a scheduled rotation", version.cause().as_str_name())
     })?;
     let due = before.next_rotation_time.as_ref().map(from_wire_time);
-    let made = version.create_time.as_ref().map(from_wire_time);
-    Fault::check(due.is_some() && made >= due, || format!("v{number} was made before it was due"))
+    let created = version.create_time.as_ref().map(from_wire_time);
+    StepError::ensure(due.is_some() && created >= due, || format!("v{number} was created before it was due"))
 }
 
 #[cfg(test)]
@@ -66,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neither_an_operator_nor_an_early_clock_is_the_schedule() {
+    fn manual_or_early_rotation_fails_schedule_check() {
         let at = |seconds| Some(Timestamp { seconds, nanos: 0 });
         let before = Key { next_rotation_time: at(100), ..Key::default() };
         let version = |seconds, cause: RotationCause| KeyVersion {
@@ -75,9 +83,9 @@ mod tests {
             cause: cause.into(),
             ..KeyVersion::default()
         };
-        assert!(by_schedule(&before, &version(100, RotationCause::Schedule)).is_ok());
-        assert!(by_schedule(&before, &version(99, RotationCause::Schedule)).is_err());
-        assert!(by_schedule(&before, &version(100, RotationCause::Operator)).is_err());
-        assert!(by_schedule(&Key::default(), &version(100, RotationCause::Schedule)).is_err());
+        assert!(check_scheduled(&before, &version(100, RotationCause::Schedule)).is_ok());
+        assert!(check_scheduled(&before, &version(99, RotationCause::Schedule)).is_err());
+        assert!(check_scheduled(&before, &version(100, RotationCause::Operator)).is_err());
+        assert!(check_scheduled(&Key::default(), &version(100, RotationCause::Schedule)).is_err());
     }
 }

@@ -1,24 +1,24 @@
-//! Step 2: every node has opened its seal. The file seal opens by itself when a node starts.
+//! Step 2: checks that every node is unsealed. With the file seal, a node unseals automatically at startup.
 
-use chancery_client::proto::cluster::v1::{GetSealStatusRequest, UnsealRequest};
+use chancery_client::proto::cluster::v1::{SealServiceGetStatusRequest, UnsealRequest};
 
-use super::super::fault::Fault;
-use super::super::report::Found;
-use super::super::stage::Stage;
+use super::super::dev_cluster::DevCluster;
+use super::super::report::StepOutcome;
+use super::super::step_error::StepError;
 
-pub(crate) async fn run(stage: &mut Stage) -> Result<Found, Fault> {
+pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
     let mut seals = Vec::new();
-    for node in &stage.nodes {
-        let seal = stage.client_of(node)?.seal();
-        let mut status = seal.status(GetSealStatusRequest {}).await?;
+    for node in &cluster.nodes {
+        let seal = cluster.node_client(node)?.seal();
+        let mut status = seal.status(SealServiceGetStatusRequest {}).await?;
         if status.sealed {
             status = seal.unseal(UnsealRequest::default()).await?;
         }
-        Fault::check(!status.sealed && status.initialized, || format!("{} is still sealed", node.name))?;
+        StepError::ensure(!status.sealed && status.initialized, || format!("{} is still sealed", node.name))?;
         seals.push(status.seal_type);
     }
     seals.sort();
     seals.dedup();
-    let (count, kind) = (stage.nodes.len(), seals.join(", "));
-    Ok(Found::Held(format!("{count} of {count} unsealed ({kind} seal: for development only)")))
+    let (count, kind) = (cluster.nodes.len(), seals.join(", "));
+    Ok(StepOutcome::Passed(format!("{count} of {count} unsealed ({kind} seal: for development only)")))
 }

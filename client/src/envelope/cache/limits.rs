@@ -1,56 +1,65 @@
-//! How far a data key may go.
+//! Size and usage limits of the data key cache.
 
 use std::time::Duration;
 
 use types::limits::SEGMENT_BYTES;
 use types::{Reason, Refusal};
 
-/// How much a cache keeps, and how far one data key may go: when any bound is reached, the next payload has a new one. Whoever gets hold of a
-/// data key reads at most what these let it encrypt.
+/// Limits on the cache size and on the reuse of each data key.
+///
+/// When a data key reaches any limit, the next message gets a new one. The limits therefore bound how much data a
+/// leaked data key exposes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CacheLimits {
-    /// Data keys that are kept to encrypt, and as many to decrypt; past it the one that was idle for longest goes. 1 to
-    /// [`CacheLimits::CAPACITY_MAX`].
+    /// Number of data keys cached for encryption, and separately for decryption. The least recently used key is evicted
+    /// first. From 1 to [`CacheLimits::MAX_CAPACITY`].
     pub capacity: usize,
-    /// How long a data key is used, counted from before it was asked for. Up to [`CacheLimits::AGE_MAX`].
+    /// How long a data key may be used, measured from just before it was requested. At most [`CacheLimits::MAX_AGE`].
     pub max_age: Duration,
-    /// Payloads that one data key encrypts. 1 to [`CacheLimits::MESSAGES_MAX`].
+    /// Number of messages that one data key may encrypt. From 1 to [`CacheLimits::MAX_MESSAGES`].
     pub max_messages: u64,
-    /// Bytes of payload that one data key encrypts. 1 to [`CacheLimits::BYTES_MAX`]. A payload that is larger by itself has a data key that nobody
-    /// uses after it; one whose length shows only at its end may pass the bound, and is the last to do so.
+    /// Number of plaintext bytes that one data key may encrypt. From 1 to [`CacheLimits::MAX_BYTES`].
+    ///
+    /// A message larger than this gets a data key that is not reused. A stream of unknown length may exceed the limit,
+    /// after which its data key is not reused.
     pub max_bytes: u64,
 }
 
 impl CacheLimits {
-    /// Both kinds together take 64 KiB of locked memory then, which is what an unprivileged process may have where the least is allowed.
-    pub const CAPACITY_MAX: usize = 1_000;
-    /// A disabled key is not in use for longer than a day. Far below the week after which nobody is thought to need a version any more
-    /// ([`types::limits::IDLE_PERIOD`]): nodes do not see what is done with a kept data key.
-    pub const AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-    /// Salts of 256 bits meet among so many payloads with a chance of 2^-193.
-    pub const MESSAGES_MAX: u64 = 1 << 32;
-    /// What one envelope file holds at most: 2^32 − 1 segments.
-    pub const BYTES_MAX: u64 = (u32::MAX as u64) * (SEGMENT_BYTES as u64);
+    /// Largest `capacity`. Both caches together then use 64 KiB of locked memory, the lowest common limit for
+    /// unprivileged processes.
+    pub const MAX_CAPACITY: usize = 1_000;
+    /// Largest `max_age`, so that a disabled key stays usable for at most a day. Nodes cannot see the use of cached
+    /// data keys, so this is far below the week after which a version counts as idle ([`types::limits::IDLE_PERIOD`]).
+    pub const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+    /// Largest `max_messages`. Among this many messages, 256-bit salts collide with probability 2^-193.
+    pub const MAX_MESSAGES: u64 = 1 << 32;
+    /// Largest `max_bytes`: the capacity of one envelope file, 2^32 − 1 segments.
+    pub const MAX_BYTES: u64 = (u32::MAX as u64) * (SEGMENT_BYTES as u64);
 
-    pub(super) fn check(&self) -> Result<(), Refusal> {
+    pub(super) fn validate(&self) -> Result<(), Refusal> {
         let Self { capacity, max_age, max_messages, max_bytes } = *self;
-        let within = |what: &str, value: u64, most: u64| match value {
-            0 => Err(Refusal::new(Reason::InvalidArgument, format!("`{what}` of a cache is 0: use no cache instead"))),
-            _ if value > most => {
-                Err(Refusal::new(Reason::LimitExceeded, format!("`{what}` of a cache is {value}, at most {most}")))
-            }
+        let check_range = |field: &str, value: u64, max: u64| match value {
+            0 => Err(Refusal::new(
+                Reason::InvalidArgument,
+                format!("cache limit `{field}` must not be 0: to disable caching, do not use a cache"),
+            )),
+            _ if value > max => Err(Refusal::new(
+                Reason::LimitExceeded,
+                format!("cache limit `{field}` is {value}, but the maximum is {max}"),
+            )),
             _ => Ok(()),
         };
         let nanos = |age: Duration| u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
-        within("capacity", capacity as u64, Self::CAPACITY_MAX as u64)?;
-        within("max_age", nanos(max_age), nanos(Self::AGE_MAX))?;
-        within("max_messages", max_messages, Self::MESSAGES_MAX)?;
-        within("max_bytes", max_bytes, Self::BYTES_MAX)
+        check_range("capacity", capacity as u64, Self::MAX_CAPACITY as u64)?;
+        check_range("max_age", nanos(max_age), nanos(Self::MAX_AGE))?;
+        check_range("max_messages", max_messages, Self::MAX_MESSAGES)?;
+        check_range("max_bytes", max_bytes, Self::MAX_BYTES)
     }
 }
 
 impl Default for CacheLimits {
-    /// 100 data keys each way, each for five minutes, 10,000 payloads and 16 GiB.
+    /// Caches 100 data keys per direction, each for up to five minutes, 10,000 messages and 16 GiB.
     fn default() -> Self {
         Self {
             capacity: 100,

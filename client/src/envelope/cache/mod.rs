@@ -1,11 +1,11 @@
-//! Data keys that are used more than once: many payloads for one call to the service, and many readings of them for another.
+//! Data key caching, which lets one request to the service cover many encryptions or decryptions.
 //!
-//! The semantics are those of the AWS Encryption SDK's caching materials manager. Reuse costs no cryptographic margin here: each payload is
-//! encrypted under a key of its own, derived from the data key and 32 fresh random bytes (`docs/spec/ciphertext.md`). What it costs is said at
-//! [`CachedKeys`].
+//! The semantics match the AWS Encryption SDK's caching materials manager. Reuse does not weaken the encryption: each
+//! message gets its own key, derived from the data key and 32 fresh random bytes (`docs/spec/ciphertext.md`).
+//! [`CachingKeyProvider`] describes the trade-offs.
 
 mod limits;
-mod store;
+mod lru;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,210 +14,230 @@ use crypto::hash::Sha512;
 use crypto::{LockedSecret, Secret, SecretBytes};
 use futures::FutureExt as _;
 use kms::envelope::DATA_KEY_BYTES;
-use kms::{Ciphertext, Kind};
+use kms::{Ciphertext, CiphertextKind};
 use types::Refusal;
 
-use super::value::{open_in_memory, seal_in_memory};
-use super::{Bound, DataKey, EnvelopeError, KeyUse, Meter, Unwrapped, unverified};
+use super::value::{decrypt_in_memory, encrypt_in_memory};
+use super::{AssociatedData, DataKey, DecryptOutput, EnvelopeError, KeyProvider, UsageMeter, invalid_ciphertext};
 use crate::{Error, clock};
 
 pub use limits::CacheLimits;
 
-use store::{Clock, Id, Store};
+use lru::{CacheKey, Clock, LruCache};
 
-/// One key whose data keys are kept for a while, on both ways. Give it to whatever takes a [`KeyUse`]. Clones share what they keep; make one
-/// for each key, once, and not one for each payload.
+/// A [`KeyProvider`] that caches the data keys of another provider. Clones share the cache, so create one per key and
+/// reuse it.
 ///
-/// **To encrypt**, one data key serves all payloads with the same namespace, context and additional data, until it has served
-/// [`CacheLimits::max_messages`] or [`CacheLimits::max_bytes`] or is [`CacheLimits::max_age`] old. Everything is encrypted here, and even a
-/// payload of one byte becomes an envelope file, 248 bytes longer than it was. Put into the context what many payloads have in common (the
-/// tenant, the table): one that each payload has for itself gives each a data key of its own, and the cache does nothing.
+/// **Encryption** reuses one data key for all messages with the same namespace, context and AAD, until it reaches
+/// [`CacheLimits::max_messages`], [`CacheLimits::max_bytes`] or [`CacheLimits::max_age`]. All data is encrypted
+/// locally, so even a one-byte message becomes an envelope file with 248 bytes of overhead. Use a context that many
+/// messages share, such as the tenant or table. A unique context per message needs a data key per message and defeats
+/// the cache.
 ///
-/// **To decrypt**, a data key that was unwrapped opens every envelope file made under it until it is [`CacheLimits::max_age`] old. The service
-/// opens unary ciphertexts each time, for there is nothing to keep.
+/// **Decryption** reuses a decrypted data key for every envelope file that it protects, until it reaches
+/// [`CacheLimits::max_age`]. Unary ciphertexts have no data key, so they always go to the service.
 ///
-/// What it costs, for up to `max_age`:
+/// # Trade-offs
 ///
-/// - the key was **disabled or destroyed**, or the **right** to it taken away: kept data keys go on encrypting and decrypting. Whoever has to be
-///   faster calls [`CachedKeys::forget`], and whoever cannot live with it uses [`super::ServiceKeys`] itself, of which a disable is true at once;
-/// - the key has **rotated**: payloads go on being encrypted under the version before. They open like all others, and a destruction of that
-///   version takes them along;
-/// - the **cluster cannot be reached**: what is kept goes on working. After that calls fail as ever, all who wait for one data key together;
-///   nothing is used past its age because nothing newer is to be had;
-/// - the service **counts and records** each data key, not each payload: the audit log says who got a data key, not how often it was used.
+/// For up to `max_age`:
 ///
-/// The kept keys lie in locked memory, are wiped when they go, and never shown. They go at the first use after they have aged; a program
-/// that stops using the cache and lives on calls `forget`.
-pub struct CachedKeys<K>(Arc<Inner<K>>);
+/// - Cached data keys keep working after the key is **disabled or destroyed**, or **access is revoked**. Call
+///   [`CachingKeyProvider::clear`] to stop sooner, or use [`super::KmsKeyProvider`] directly, for which these take
+///   effect immediately.
+/// - After a **rotation**, messages are still encrypted with the previous version. They decrypt normally, but are lost
+///   if that version is destroyed.
+/// - If the **cluster is unreachable**, cached data keys keep working. After they expire, calls fail, and all callers
+///   waiting for the same data key get the same error. An expired data key is never used as a fallback.
+/// - The service **counts and audits** data keys, not messages. The audit log shows who got a data key, but not how
+///   often it was used.
+///
+/// Cached keys are held in locked memory, zeroized on eviction, and left out of `Debug` output. Expired keys are
+/// evicted on the next use of the cache, so call `clear` if a long-running program stops using it.
+pub struct CachingKeyProvider<K>(Arc<Inner<K>>);
 
 struct Inner<K> {
     keys: K,
     limits: CacheLimits,
-    to_encrypt: Arc<Store<SealingKey>>,
-    to_decrypt: Arc<Store<OpeningKey>>,
+    encrypt_cache: Arc<LruCache<EncryptionEntry>>,
+    decrypt_cache: Arc<LruCache<DecryptionEntry>>,
 }
 
-struct SealingKey {
+struct EncryptionEntry {
     plaintext: LockedSecret,
     wrapped: Vec<u8>,
     version: u32,
-    used: Arc<Mutex<Used>>,
+    usage: Arc<Mutex<DataKeyUsage>>,
 }
 
-struct OpeningKey {
+struct DecryptionEntry {
     plaintext: LockedSecret,
     key: String,
     version: u32,
 }
 
-/// What a data key has encrypted.
+/// How much a data key has encrypted so far.
 #[derive(Default, Debug)]
-pub(super) struct Used {
+pub(super) struct DataKeyUsage {
     messages: u64,
     pub(super) bytes: u64,
 }
 
-impl<K: KeyUse + Send + Sync + 'static> CachedKeys<K> {
-    /// Keeps nothing yet. Age is counted by a clock that goes on while the machine sleeps and that nobody can set.
+impl<K: KeyProvider + Send + Sync + 'static> CachingKeyProvider<K> {
+    /// Creates an empty cache around `keys`. Age is measured with a monotonic clock that includes time spent suspended.
     ///
     /// # Errors
-    /// `InvalidArgument` or `LimitExceeded` for a limit out of its range.
+    /// Returns `InvalidArgument` or `LimitExceeded` if a limit is out of range.
     pub fn new(keys: K, limits: CacheLimits) -> Result<Self, Refusal> {
         Self::with_clock(keys, limits, clock::since_boot)
     }
 
-    /// The same by another clock: the time since any moment that does not change.
+    /// Like [`CachingKeyProvider::new`], with a custom clock that returns the time since a fixed instant.
     ///
     /// # Errors
-    /// As [`CachedKeys::new`].
+    /// Returns `InvalidArgument` or `LimitExceeded` if a limit is out of range.
     pub fn with_clock(
         keys: K,
         limits: CacheLimits,
         clock: impl Fn() -> Duration + Send + Sync + 'static,
     ) -> Result<Self, Refusal> {
-        limits.check()?;
+        limits.validate()?;
         let clock: Clock = Arc::new(clock);
-        let to_encrypt = Store::new(limits.capacity, limits.max_age, Arc::clone(&clock));
-        let to_decrypt = Store::new(limits.capacity, limits.max_age, clock);
-        Ok(Self(Arc::new(Inner { keys, limits, to_encrypt, to_decrypt })))
+        let encrypt_cache = LruCache::new(limits.capacity, limits.max_age, Arc::clone(&clock));
+        let decrypt_cache = LruCache::new(limits.capacity, limits.max_age, clock);
+        Ok(Self(Arc::new(Inner { keys, limits, encrypt_cache, decrypt_cache })))
     }
 
-    /// Drops and wipes every kept data key: the next payload of each kind costs a call again.
-    pub fn forget(&self) {
-        self.0.to_encrypt.clear();
-        self.0.to_decrypt.clear();
+    /// Evicts and zeroizes all cached data keys. The next encryption and decryption call the service again.
+    pub fn clear(&self) {
+        self.0.encrypt_cache.clear();
+        self.0.decrypt_cache.clear();
     }
 
-    /// A data key for one more payload of so many bytes, or of a length that shows later.
-    async fn data_key_for(&self, bound: &Bound, bytes: u64) -> Result<DataKey, EnvelopeError> {
+    /// Returns a data key for one message of `bytes` bytes. Pass 0 if the length is not known yet.
+    async fn data_key_for(&self, associated_data: &AssociatedData, bytes: u64) -> Result<DataKey, EnvelopeError> {
         let limits = self.0.limits;
-        let take = move |key: &SealingKey| key.take(&limits, bytes);
-        let call = || {
-            let (inner, bound) = (Arc::clone(&self.0), bound.clone());
-            async move { SealingKey::new(inner.keys.data_key(&bound).await?) }.boxed()
+        let try_use = move |key: &EncryptionEntry| key.try_use(&limits, bytes);
+        let load = || {
+            let (inner, associated_data) = (Arc::clone(&self.0), associated_data.clone());
+            async move { EncryptionEntry::new(inner.keys.generate_data_key(&associated_data).await?) }.boxed()
         };
-        self.0.to_encrypt.get(id_of(bound, &[]), take, call).await
+        self.0.encrypt_cache.get(cache_key(associated_data, &[]), try_use, load).await
     }
 }
 
-impl<K: KeyUse + Send + Sync + 'static> KeyUse for CachedKeys<K> {
-    /// An envelope file, whatever the length.
-    async fn encrypt(&self, plaintext: &[u8], bound: &Bound) -> Result<(Vec<u8>, u32), EnvelopeError> {
-        let data_key = self.data_key_for(bound, plaintext.len() as u64).await?;
-        Ok((seal_in_memory(&data_key, bound, plaintext)?, data_key.version))
+impl<K: KeyProvider + Send + Sync + 'static> KeyProvider for CachingKeyProvider<K> {
+    /// Encrypts locally to an envelope file, regardless of length.
+    async fn encrypt(
+        &self,
+        plaintext: &[u8],
+        associated_data: &AssociatedData,
+    ) -> Result<(Vec<u8>, u32), EnvelopeError> {
+        let data_key = self.data_key_for(associated_data, plaintext.len() as u64).await?;
+        Ok((encrypt_in_memory(&data_key, associated_data, plaintext)?, data_key.version))
     }
 
-    async fn data_key(&self, bound: &Bound) -> Result<DataKey, EnvelopeError> {
-        self.data_key_for(bound, 0).await
+    async fn generate_data_key(&self, associated_data: &AssociatedData) -> Result<DataKey, EnvelopeError> {
+        self.data_key_for(associated_data, 0).await
     }
 
-    async fn decrypt(&self, ciphertext: &[u8], bound: &Bound) -> Result<Unwrapped, EnvelopeError> {
+    async fn decrypt(
+        &self,
+        ciphertext: &[u8],
+        associated_data: &AssociatedData,
+    ) -> Result<DecryptOutput, EnvelopeError> {
         match Ciphertext::parse(ciphertext)?.header.kind {
-            Kind::EnvelopeFile => open_in_memory(self, bound, ciphertext).await,
-            Kind::Unary | Kind::Stream => self.0.keys.decrypt(ciphertext, bound).await,
+            CiphertextKind::EnvelopeFile => decrypt_in_memory(self, associated_data, ciphertext).await,
+            CiphertextKind::Unary | CiphertextKind::Stream => self.0.keys.decrypt(ciphertext, associated_data).await,
         }
     }
 
-    async fn open_data_key(&self, wrapped: &[u8], bound: &Bound) -> Result<Unwrapped, EnvelopeError> {
-        let call = || {
-            let (inner, wrapped, bound) = (Arc::clone(&self.0), wrapped.to_vec(), bound.clone());
-            async move { OpeningKey::new(inner.keys.open_data_key(&wrapped, &bound).await?) }.boxed()
+    async fn decrypt_data_key(
+        &self,
+        wrapped: &[u8],
+        associated_data: &AssociatedData,
+    ) -> Result<DecryptOutput, EnvelopeError> {
+        let load = || {
+            let (inner, wrapped, associated_data) = (Arc::clone(&self.0), wrapped.to_vec(), associated_data.clone());
+            async move { DecryptionEntry::new(inner.keys.decrypt_data_key(&wrapped, &associated_data).await?) }.boxed()
         };
-        self.0.to_decrypt.get(id_of(bound, wrapped), |key| Some(key.unwrapped()), call).await
+        self.0.decrypt_cache.get(cache_key(associated_data, wrapped), |key| Some(key.to_output()), load).await
     }
 }
 
-impl SealingKey {
+impl EncryptionEntry {
     fn new(key: DataKey) -> Result<Self, EnvelopeError> {
         let DataKey { plaintext, wrapped, version, meter: _ } = key;
-        Ok(Self { plaintext: locked(plaintext.expose())?, wrapped, version, used: Arc::default() })
+        Ok(Self { plaintext: lock_key(plaintext.expose())?, wrapped, version, usage: Arc::default() })
     }
 
-    /// The data key for one more payload, unless it has had enough. The first one is always served, however large.
-    fn take(&self, limits: &CacheLimits, bytes: u64) -> Option<DataKey> {
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
-        let after = used.bytes.saturating_add(bytes);
-        let full = used.messages >= limits.max_messages || used.bytes >= limits.max_bytes || after > limits.max_bytes;
-        if used.messages > 0 && full {
+    /// Records one more message and returns the data key, or `None` if that would exceed a limit. The first message
+    /// always succeeds, regardless of size.
+    fn try_use(&self, limits: &CacheLimits, bytes: u64) -> Option<DataKey> {
+        let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let total_bytes = usage.bytes.saturating_add(bytes);
+        let exhausted =
+            usage.messages >= limits.max_messages || usage.bytes >= limits.max_bytes || total_bytes > limits.max_bytes;
+        if usage.messages > 0 && exhausted {
             return None;
         }
-        *used = Used { messages: used.messages + 1, bytes: after };
+        *usage = DataKeyUsage { messages: usage.messages + 1, bytes: total_bytes };
         Some(DataKey {
             plaintext: Secret::from_slice(self.plaintext.expose())?,
             wrapped: self.wrapped.clone(),
             version: self.version,
-            meter: Meter(Some(Arc::clone(&self.used))),
+            meter: UsageMeter(Some(Arc::clone(&self.usage))),
         })
     }
 }
 
-impl OpeningKey {
-    fn new(unwrapped: Unwrapped) -> Result<Self, EnvelopeError> {
-        let Unwrapped { plaintext, key, version } = unwrapped;
-        let plaintext: &[u8; DATA_KEY_BYTES] = plaintext.expose().try_into().map_err(|_| unverified())?;
-        Ok(Self { plaintext: locked(plaintext)?, key, version })
+impl DecryptionEntry {
+    fn new(decrypted: DecryptOutput) -> Result<Self, EnvelopeError> {
+        let DecryptOutput { plaintext, key, version } = decrypted;
+        let plaintext: &[u8; DATA_KEY_BYTES] = plaintext.expose().try_into().map_err(|_| invalid_ciphertext())?;
+        Ok(Self { plaintext: lock_key(plaintext)?, key, version })
     }
 
-    fn unwrapped(&self) -> Unwrapped {
+    fn to_output(&self) -> DecryptOutput {
         let mut plaintext = SecretBytes::with_capacity(DATA_KEY_BYTES);
         plaintext.extend_from_slice(self.plaintext.expose());
-        Unwrapped { plaintext, key: self.key.clone(), version: self.version }
+        DecryptOutput { plaintext, key: self.key.clone(), version: self.version }
     }
 }
 
-fn locked(key: &[u8; DATA_KEY_BYTES]) -> Result<LockedSecret, EnvelopeError> {
+fn lock_key(key: &[u8; DATA_KEY_BYTES]) -> Result<LockedSecret, EnvelopeError> {
     LockedSecret::new(key).map_err(|error| Error::Setup(error.to_string()).into())
 }
 
-/// What a data key is for. Each part has its length before it and the pairs come last, so that no two have the same bytes.
-fn id_of(bound: &Bound, wrapped: &[u8]) -> Id {
+/// Computes the cache key. Each part is length-prefixed and the context pairs come last, so the encoding is
+/// unambiguous.
+fn cache_key(associated_data: &AssociatedData, wrapped: &[u8]) -> CacheKey {
     let mut hash = Sha512::new();
-    let mut put = |part: &[u8]| {
+    let mut append = |part: &[u8]| {
         hash.update(&(part.len() as u64).to_be_bytes());
         hash.update(part);
     };
-    let Bound { namespace, context, aad } = bound;
-    put(namespace.as_str().as_bytes());
-    put(aad);
-    put(wrapped);
+    let AssociatedData { namespace, context, aad } = associated_data;
+    append(namespace.as_str().as_bytes());
+    append(aad);
+    append(wrapped);
     for (key, value) in context.iter() {
-        put(key.as_bytes());
-        put(value.as_bytes());
+        append(key.as_bytes());
+        append(value.as_bytes());
     }
     hash.finish()
 }
 
-impl<K> Clone for CachedKeys<K> {
+impl<K> Clone for CachingKeyProvider<K> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<K> std::fmt::Debug for CachedKeys<K> {
+impl<K> std::fmt::Debug for CachingKeyProvider<K> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Inner { keys: _, limits, to_encrypt, to_decrypt } = &*self.0;
+        let Inner { keys: _, limits, encrypt_cache: to_encrypt, decrypt_cache: to_decrypt } = &*self.0;
         let (to_encrypt, to_decrypt) = (to_encrypt.len(), to_decrypt.len());
-        write!(f, "CachedKeys({to_encrypt} to encrypt, {to_decrypt} to decrypt, {limits:?})")
+        write!(f, "CachingKeyProvider({to_encrypt} to encrypt, {to_decrypt} to decrypt, {limits:?})")
     }
 }
 

@@ -1,6 +1,7 @@
-//! Members in one process over real mTLS loopback sockets: keys, pinned TLS, a real AEAD envelope, a small machine.
-#![allow(unreachable_pub, reason = "tests/sim-raft takes `tls` from here")]
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "a test's helpers")]
+//! Test helpers that run nodes in one process, with mTLS over loopback sockets, a real AEAD cipher and a simple state
+//! machine.
+#![allow(unreachable_pub, reason = "tests/sim-raft also uses the `tls` module")]
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing, reason = "test helpers")]
 
 pub mod proxy;
 pub mod tls;
@@ -13,50 +14,51 @@ use std::time::Duration;
 
 use crypto::sign::P256Signer;
 use raft::{
-    Config, Envelope, FileKind, Machine, Member, Members, OpenError, Peering, RaftHandle, Role, Tampered, Vouch,
+    Config, FileKind, Machine, Member, Members, OpenError, PeerAuthenticator, PeerPortConfig, RaftHandle,
+    RecordAuthError, RecordCipher, Role,
 };
 use tokio::net::TcpListener;
 use types::{ClusterId, NodeId, SpkiHash};
 
 pub const CLUSTER: ClusterId = ClusterId([0xc1; 16]);
-/// Longer than anything here takes, shorter than a test runner's patience.
-pub const SOON: Duration = Duration::from_secs(20);
+/// Longer than any operation in these tests, but shorter than the test runner's timeout.
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Seals with AES-256-GCM under one key and random nonces, which is enough for a test's few records.
-pub struct Sealer(crypto::aead::Key);
+/// AES-256-GCM with a fixed key and random nonces, which is safe for the few records in a test.
+pub struct TestCipher(crypto::aead::Key);
 
-impl Sealer {
-    pub fn with_key(key: u8) -> Arc<dyn Envelope> {
+impl TestCipher {
+    pub fn with_key(key: u8) -> Arc<dyn RecordCipher> {
         Arc::new(Self(crypto::aead::Key::new(&[key; 32])))
     }
 }
 
-impl Envelope for Sealer {
-    fn seal(&self, _: FileKind, aad: &[u8], plain: &[u8]) -> Vec<u8> {
+impl RecordCipher for TestCipher {
+    fn encrypt(&self, _: FileKind, aad: &[u8], plaintext: &[u8]) -> Vec<u8> {
         let nonce: [u8; 12] = crypto::entropy::array();
-        let mut sealed = nonce.to_vec();
-        self.0.seal_into(nonce, aad, plain, &mut sealed).unwrap();
-        sealed
+        let mut ciphertext = nonce.to_vec();
+        self.0.seal_into(nonce, aad, plaintext, &mut ciphertext).unwrap();
+        ciphertext
     }
 
-    fn open(&self, _: FileKind, aad: &[u8], sealed: &[u8]) -> Result<Vec<u8>, Tampered> {
-        let (nonce, body) = sealed.split_first_chunk::<12>().ok_or(Tampered)?;
-        let mut plain = Vec::new();
-        self.0.open_into(*nonce, aad, body, &mut plain).map_err(|_| Tampered)?;
-        Ok(plain)
+    fn decrypt(&self, _: FileKind, aad: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, RecordAuthError> {
+        let (nonce, body) = ciphertext.split_first_chunk::<12>().ok_or(RecordAuthError)?;
+        let mut plaintext = Vec::new();
+        self.0.open_into(*nonce, aad, body, &mut plaintext).map_err(|_| RecordAuthError)?;
+        Ok(plaintext)
     }
 }
 
-/// A snapshot with the line `until PATH` is written when there is such a file.
-fn until_there_is(line: &[u8]) -> Option<&Path> {
+/// Parses a line of the form `until PATH`. Writing a snapshot that contains such a line blocks until the file exists.
+fn parse_wait_path(line: &[u8]) -> Option<&Path> {
     line.strip_prefix(b"until ").and_then(|path| str::from_utf8(path).ok()).map(Path::new)
 }
 
-/// Remembers every payload in order; replies with how many there are.
+/// A state machine that stores every payload in order and replies with their count.
 #[derive(Default)]
-pub struct Book(Arc<Vec<Vec<u8>>>);
+pub struct LineMachine(Arc<Vec<Vec<u8>>>);
 
-impl Machine for Book {
+impl Machine for LineMachine {
     type Snapshot = Arc<Vec<Vec<u8>>>;
 
     fn apply(&mut self, _: u64, payload: &[u8]) -> Vec<u8> {
@@ -65,7 +67,7 @@ impl Machine for Book {
         lines.len().to_string().into_bytes()
     }
 
-    fn applied_members(&mut self, _: u64, _: &Members) {}
+    fn on_membership_applied(&mut self, _: u64, _: &Members) {}
 
     fn snapshot(&self) -> Self::Snapshot {
         Arc::clone(&self.0)
@@ -73,7 +75,7 @@ impl Machine for Book {
 
     fn write_snapshot(lines: &Self::Snapshot, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         for line in lines.iter() {
-            while until_there_is(line).is_some_and(|path| !path.exists()) {
+            while parse_wait_path(line).is_some_and(|path| !path.exists()) {
                 std::thread::sleep(Duration::from_millis(1));
             }
             out(&u32::try_from(line.len()).unwrap().to_be_bytes())?;
@@ -100,117 +102,127 @@ impl Machine for Book {
     }
 }
 
-/// What outlives a member's process: its key, its port and its folder.
-pub struct Seat {
+/// The parts of a node that survive a restart: its key, listener and data directory.
+pub struct TestNode {
     pub id: NodeId,
-    pub identity: tls::Identity,
+    pub credentials: tls::NodeCredentials,
     pub listener: Arc<TcpListener>,
-    pub folder: tempfile::TempDir,
+    pub dir: tempfile::TempDir,
     pub cluster: ClusterId,
-    pub envelope_key: u8,
+    pub storage_key: u8,
 }
 
-impl Seat {
+impl TestNode {
     pub async fn new(id: u64) -> Self {
         crypto::tls::install_provider();
         Self {
             id: NodeId(id),
-            identity: tls::Identity::new(&P256Signer::generate()),
+            credentials: tls::NodeCredentials::new(&P256Signer::generate()),
             listener: Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap()),
-            folder: tempfile::tempdir().unwrap(),
+            dir: tempfile::tempdir().unwrap(),
             cluster: CLUSTER,
-            envelope_key: 7,
+            storage_key: 7,
         }
     }
 
     pub fn member(&self) -> Member {
-        Member { address: self.listener.local_addr().unwrap().to_string(), spki: self.identity.spki }
+        Member { address: self.listener.local_addr().unwrap().to_string(), spki: self.credentials.spki }
     }
 
     pub fn config(&self) -> Config {
-        let mut config = Config::new(self.cluster, self.id, self.folder.path());
-        // A little patience: the machine that runs this has two busy cores.
-        config.election_min = Duration::from_millis(600);
-        config.election_max = Duration::from_millis(1_000);
-        config.witness_interval = Duration::from_millis(50);
-        // A test asks for its snapshots.
+        let mut config = Config::new(self.cluster, self.id, self.dir.path());
+        // Use a longer timeout, because the test machine may have only two busy cores.
+        config.election_timeout_min = Duration::from_millis(600);
+        config.election_timeout_max = Duration::from_millis(1_000);
+        config.watermark_interval = Duration::from_millis(50);
+        // Tests trigger snapshots explicitly.
         config.snapshot_log_bytes_min = u64::MAX;
         config
     }
 
-    pub fn peering(&self, known: &Known) -> Peering {
-        let (trusted, identity) = (known.clone(), self.identity.clone());
-        Peering {
+    pub fn peer_config(&self, known_keys: &KnownKeys) -> PeerPortConfig {
+        let (trusted, credentials) = (known_keys.clone(), self.credentials.clone());
+        PeerPortConfig {
             listener: Arc::clone(&self.listener),
-            server_tls: self.identity.server(known.keys()),
-            client_tls: Arc::new(move |_, member: &Member| identity.client(member.spki)),
-            key_of: Arc::new(|certificate| ca::spki_hash_of_cert(certificate).ok()),
+            server_tls: self.credentials.server_config(known_keys.keys()),
+            client_tls: Arc::new(move |_, member: &Member| credentials.client_config(member.spki)),
+            spki_hasher: Arc::new(|certificate| ca::spki_hash_of_cert(certificate).ok()),
             trust: Arc::new(move |id, spki| trusted.0.get(&id) == Some(spki)),
-            vouch: Arc::new(Password(self.envelope_key)),
-            seed: Members::default(),
+            authenticator: Arc::new(SharedSecret(self.storage_key)),
+            known_members: Members::default(),
             routes: tonic::service::Routes::default(),
         }
     }
 
-    pub async fn try_open(&self, known: &Known) -> Result<RaftHandle<Book>, OpenError> {
-        self.open_with(self.config(), known).await
+    pub async fn try_open(&self, known_keys: &KnownKeys) -> Result<RaftHandle<LineMachine>, OpenError> {
+        self.open_with(self.config(), known_keys).await
     }
 
-    pub async fn open_with(&self, config: Config, known: &Known) -> Result<RaftHandle<Book>, OpenError> {
-        RaftHandle::open(config, Book::default(), Sealer::with_key(self.envelope_key), self.peering(known)).await
-    }
-
-    pub async fn open_among(
+    pub async fn open_with(
         &self,
         config: Config,
-        known: &Known,
-        seed: Members,
-    ) -> Result<RaftHandle<Book>, OpenError> {
-        let peering = Peering { seed, ..self.peering(known) };
-        RaftHandle::open(config, Book::default(), Sealer::with_key(self.envelope_key), peering).await
+        known_keys: &KnownKeys,
+    ) -> Result<RaftHandle<LineMachine>, OpenError> {
+        RaftHandle::open(
+            config,
+            LineMachine::default(),
+            TestCipher::with_key(self.storage_key),
+            self.peer_config(known_keys),
+        )
+        .await
     }
 
-    pub async fn open(&self, known: &Known) -> RaftHandle<Book> {
-        self.try_open(known).await.unwrap()
+    pub async fn open_with_members(
+        &self,
+        config: Config,
+        known_keys: &KnownKeys,
+        known_members: Members,
+    ) -> Result<RaftHandle<LineMachine>, OpenError> {
+        let peer_config = PeerPortConfig { known_members, ..self.peer_config(known_keys) };
+        RaftHandle::open(config, LineMachine::default(), TestCipher::with_key(self.storage_key), peer_config).await
     }
 
-    /// Opened, formed, leading.
-    pub async fn open_alone(&self) -> RaftHandle<Book> {
-        let handle = self.open(&Known::of([self])).await;
-        handle.initialize(self.member(), SOON).await.unwrap();
-        leads(&handle).await;
+    pub async fn open(&self, known_keys: &KnownKeys) -> RaftHandle<LineMachine> {
+        self.try_open(known_keys).await.unwrap()
+    }
+
+    /// Opens the node, forms a single-node cluster and waits until it is the leader.
+    pub async fn start_single_node(&self) -> RaftHandle<LineMachine> {
+        let handle = self.open(&KnownKeys::from_nodes([self])).await;
+        handle.initialize(self.member(), TIMEOUT).await.unwrap();
+        wait_until_leader(&handle).await;
         handle
     }
 
-    pub fn log_folder(&self) -> PathBuf {
-        self.config().folder.join("log")
+    pub fn log_dir(&self) -> PathBuf {
+        self.config().dir.join("log")
     }
 
     pub fn snapshots(&self) -> Vec<PathBuf> {
-        files(&self.config().folder.join("snapshots"))
+        list_files(&self.config().dir.join("snapshots"))
     }
 }
 
-/// What the root key is to the server: members that seal with one key believe one another.
-pub struct Password(pub u8);
+/// Replaces the server's root key proof. Nodes with the same storage key trust each other.
+pub struct SharedSecret(pub u8);
 
-impl Vouch for Password {
+impl PeerAuthenticator for SharedSecret {
     fn prove(&self, _: NodeId) -> String {
         self.0.to_string()
     }
 
-    fn check(&self, _: NodeId, proof: &str) -> bool {
+    fn verify(&self, _: NodeId, proof: &str) -> bool {
         proof == self.0.to_string()
     }
 }
 
-/// Who is who: what the TLS configurations and the gate believe before the log has told them.
+/// Node keys that TLS and peer admission trust before they appear in the membership.
 #[derive(Clone)]
-pub struct Known(Arc<BTreeMap<NodeId, SpkiHash>>);
+pub struct KnownKeys(Arc<BTreeMap<NodeId, SpkiHash>>);
 
-impl Known {
-    pub fn of<'s>(seats: impl IntoIterator<Item = &'s Seat>) -> Self {
-        Self(Arc::new(seats.into_iter().map(|seat| (seat.id, seat.identity.spki)).collect()))
+impl KnownKeys {
+    pub fn from_nodes<'s>(nodes: impl IntoIterator<Item = &'s TestNode>) -> Self {
+        Self(Arc::new(nodes.into_iter().map(|node| (node.id, node.credentials.spki)).collect()))
     }
 
     pub fn keys(&self) -> Vec<SpkiHash> {
@@ -218,53 +230,55 @@ impl Known {
     }
 }
 
-/// Three voters, the first of which was formed alone.
-pub async fn three() -> (Vec<Seat>, Known, Vec<RaftHandle<Book>>) {
-    let seats = vec![Seat::new(1).await, Seat::new(2).await, Seat::new(3).await];
-    let known = Known::of(&seats);
+/// Starts a cluster of three voters, initialized on the first node.
+pub async fn start_three_voters() -> (Vec<TestNode>, KnownKeys, Vec<RaftHandle<LineMachine>>) {
+    let nodes = vec![TestNode::new(1).await, TestNode::new(2).await, TestNode::new(3).await];
+    let known_keys = KnownKeys::from_nodes(&nodes);
     let mut handles = Vec::new();
-    for seat in &seats {
-        handles.push(seat.open(&known).await);
+    for node in &nodes {
+        handles.push(node.open(&known_keys).await);
     }
-    handles[0].initialize(seats[0].member(), SOON).await.unwrap();
-    leads(&handles[0]).await;
-    for seat in &seats[1..] {
-        handles[0].add_learner(seat.id, seat.member(), SOON).await.unwrap();
-        handles[0].promote(seat.id, SOON).await.unwrap();
+    handles[0].initialize(nodes[0].member(), TIMEOUT).await.unwrap();
+    wait_until_leader(&handles[0]).await;
+    for node in &nodes[1..] {
+        handles[0].add_learner(node.id, node.member(), TIMEOUT).await.unwrap();
+        handles[0].promote(node.id, TIMEOUT).await.unwrap();
     }
-    (seats, known, handles)
+    (nodes, known_keys, handles)
 }
 
-/// Waits until one of them leads and returns it.
-pub async fn any_leader<'h>(handles: impl IntoIterator<Item = &'h RaftHandle<Book>>) -> &'h RaftHandle<Book> {
+/// Waits until one of the nodes is the leader, and returns it.
+pub async fn wait_for_any_leader<'h>(
+    handles: impl IntoIterator<Item = &'h RaftHandle<LineMachine>>,
+) -> &'h RaftHandle<LineMachine> {
     let waits = handles.into_iter().map(|handle| {
         Box::pin(async move {
-            leads(handle).await;
+            wait_until_leader(handle).await;
             handle
         })
     });
-    tokio::time::timeout(SOON, futures::future::select_all(waits)).await.expect("a leader is elected").0
+    tokio::time::timeout(TIMEOUT, futures::future::select_all(waits)).await.expect("timed out waiting for a leader").0
 }
 
-pub async fn leads(handle: &RaftHandle<Book>) {
+pub async fn wait_until_leader(handle: &RaftHandle<LineMachine>) {
     let mut status = handle.watch_status();
-    let led = status.wait_for(|status| status.role == Role::Leader);
-    let _ = tokio::time::timeout(3 * SOON, led).await.expect("it leads");
+    let elected = status.wait_for(|status| status.role == Role::Leader);
+    let _ = tokio::time::timeout(3 * TIMEOUT, elected).await.expect("timed out waiting for the node to become leader");
 }
 
-/// Proposes `count` lines that start with `prefix`, one after the other.
-pub async fn write(handle: &RaftHandle<Book>, prefix: &str, count: usize) {
+/// Sequentially proposes `count` lines that start with `prefix`.
+pub async fn propose_lines(handle: &RaftHandle<LineMachine>, prefix: &str, count: usize) {
     for n in 0..count {
-        handle.propose(format!("{prefix} {n}").into_bytes(), SOON).await.unwrap();
+        handle.propose(format!("{prefix} {n}").into_bytes(), TIMEOUT).await.unwrap();
     }
 }
 
-pub fn lines(handle: &RaftHandle<Book>) -> Vec<String> {
+pub fn lines(handle: &RaftHandle<LineMachine>) -> Vec<String> {
     handle.state().state.iter().map(|line| String::from_utf8_lossy(line).into_owned()).collect()
 }
 
-pub fn files(folder: &Path) -> Vec<PathBuf> {
-    let mut found: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
-    found.sort();
-    found
+pub fn list_files(dir: &Path) -> Vec<PathBuf> {
+    let mut paths: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths
 }

@@ -1,5 +1,5 @@
-//! A TCP proxy in front of a member's peer port that counts what it lets through and cuts every connection when told to,
-//! or after so many bytes.
+//! A TCP proxy for a node's peer port. It counts forwarded bytes, and can drop all connections after a given number of
+//! them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,74 +11,75 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Forwards until it is dropped.
+/// A proxy that accepts connections until it is dropped.
 pub struct Proxy {
     pub address: SocketAddr,
     forwarded: Arc<AtomicU64>,
-    /// Past so many bytes to the member, all connections are cut and new ones refused, until it is healed.
+    /// Once this many bytes have been sent to the node, all connections are dropped and new ones are refused until
+    /// [`Proxy::heal`].
     limit: Arc<AtomicU64>,
-    /// So many milliseconds pass before the member's first bytes on a connection come through.
-    slow: Arc<AtomicU64>,
+    /// Delay, in milliseconds, before the node's first bytes on each connection are forwarded.
+    delay_ms: Arc<AtomicU64>,
     task: JoinHandle<()>,
 }
 
 impl Proxy {
-    /// In front of `target`, without a limit.
-    pub async fn to(target: SocketAddr) -> Self {
+    /// Starts a proxy for `target`, with no byte limit.
+    pub async fn start(target: SocketAddr) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (forwarded, limit) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
-        let (counter, bound) = (Arc::clone(&forwarded), Arc::clone(&limit));
-        let slow = Arc::new(AtomicU64::new(0));
-        let delay = Arc::clone(&slow);
+        let (counter, byte_limit) = (Arc::clone(&forwarded), Arc::clone(&limit));
+        let delay_ms = Arc::new(AtomicU64::new(0));
+        let delay = Arc::clone(&delay_ms);
         let task = tokio::spawn(async move {
             let cut = Arc::new(std::sync::Mutex::new(CancellationToken::new()));
-            while let Ok((inward, _)) = listener.accept().await {
-                if counter.load(Ordering::SeqCst) >= bound.load(Ordering::SeqCst) {
+            while let Ok((inbound, _)) = listener.accept().await {
+                if counter.load(Ordering::SeqCst) >= byte_limit.load(Ordering::SeqCst) {
                     continue;
                 }
                 let mut token = cut.lock().unwrap();
                 if token.is_cancelled() {
                     *token = CancellationToken::new();
                 }
-                let (token, counter, bound) = (token.clone(), Arc::clone(&counter), Arc::clone(&bound));
+                let (token, counter, byte_limit) = (token.clone(), Arc::clone(&counter), Arc::clone(&byte_limit));
                 let delay = Duration::from_millis(delay.load(Ordering::SeqCst));
                 tokio::spawn(async move {
-                    let Ok(outward) = TcpStream::connect(target).await else { return };
+                    let Ok(outbound) = TcpStream::connect(target).await else { return };
                     tokio::select! {
-                        () = forward(inward, outward, delay, &counter, &bound) => {}
+                        () = forward(inbound, outbound, delay, &counter, &byte_limit) => {}
                         () = token.cancelled() => {}
                     }
-                    if counter.load(Ordering::SeqCst) >= bound.load(Ordering::SeqCst) {
+                    if counter.load(Ordering::SeqCst) >= byte_limit.load(Ordering::SeqCst) {
                         token.cancel();
                     }
                 });
             }
         });
-        Self { address, forwarded, limit, slow, task }
+        Self { address, forwarded, limit, delay_ms, task }
     }
 
-    /// Bytes that reached the member so far.
+    /// Returns the number of bytes forwarded to the node so far.
     pub fn forwarded(&self) -> u64 {
         self.forwarded.load(Ordering::SeqCst)
     }
 
-    /// Cuts every connection after so many more bytes.
+    /// Drops all connections after `bytes` more bytes.
     pub fn cut_after(&self, bytes: u64) {
         self.limit.store(self.forwarded() + bytes, Ordering::SeqCst);
     }
 
-    /// Whether the limit was reached.
+    /// Returns whether the byte limit has been reached.
     pub fn is_cut(&self) -> bool {
         self.forwarded() >= self.limit.load(Ordering::SeqCst)
     }
 
-    /// From now on each new connection waits so long for the member's first bytes.
-    pub fn slow_down(&self, by: Duration) {
-        self.slow.store(u64::try_from(by.as_millis()).unwrap(), Ordering::SeqCst);
+    /// Delays the node's first bytes on each new connection.
+    pub fn set_delay(&self, delay: Duration) {
+        self.delay_ms.store(u64::try_from(delay.as_millis()).unwrap(), Ordering::SeqCst);
     }
 
-    /// Lets connections through again.
+    /// Removes the byte limit, so that connections are accepted again.
     pub fn heal(&self) {
         self.limit.store(u64::MAX, Ordering::SeqCst);
     }
@@ -90,32 +91,38 @@ impl Drop for Proxy {
     }
 }
 
-/// Copies both ways until one side ends or the limit is passed.
-async fn forward(inward: TcpStream, outward: TcpStream, delay: Duration, counter: &AtomicU64, bound: &AtomicU64) {
-    let (mut client, mut to_client) = inward.into_split();
-    let (mut member, mut to_member) = outward.into_split();
-    let there = async {
+/// Copies data in both directions until one side closes or the byte limit is reached.
+async fn forward(
+    inbound: TcpStream,
+    outbound: TcpStream,
+    delay: Duration,
+    counter: &AtomicU64,
+    byte_limit: &AtomicU64,
+) {
+    let (mut client, mut to_client) = inbound.into_split();
+    let (mut node, mut to_node) = outbound.into_split();
+    let upstream = async {
         let mut buffer = vec![0; 16 * 1_024];
         while let Ok(read @ 1..) = client.read(&mut buffer).await {
-            if counter.fetch_add(read as u64, Ordering::SeqCst) + read as u64 >= bound.load(Ordering::SeqCst) {
+            if counter.fetch_add(read as u64, Ordering::SeqCst) + read as u64 >= byte_limit.load(Ordering::SeqCst) {
                 return;
             }
-            if to_member.write_all(&buffer[..read]).await.is_err() {
+            if to_node.write_all(&buffer[..read]).await.is_err() {
                 return;
             }
         }
     };
-    let back = async {
-        member.readable().await.unwrap();
-        // Time that passes is what is injected here.
-        let by = tokio::time::Instant::now() + delay;
-        while tokio::time::Instant::now() < by {
-            tokio::time::sleep_until(by).await;
+    let downstream = async {
+        node.readable().await.unwrap();
+        // This sleep is the injected latency.
+        let deadline = tokio::time::Instant::now() + delay;
+        while tokio::time::Instant::now() < deadline {
+            tokio::time::sleep_until(deadline).await;
         }
-        tokio::io::copy(&mut member, &mut to_client).await.map(drop)
+        tokio::io::copy(&mut node, &mut to_client).await.map(drop)
     };
     tokio::select! {
-        () = there => {}
-        _ = back => {}
+        () = upstream => {}
+        _ = downstream => {}
     }
 }

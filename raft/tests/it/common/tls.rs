@@ -1,4 +1,4 @@
-//! TLS with self-signed certificates and pinned keys, as the server hands it in.
+//! TLS configurations with self-signed certificates and pinned keys, like those that the server supplies.
 
 use std::sync::Arc;
 
@@ -11,17 +11,17 @@ use types::{SpkiHash, Time};
 
 /// A node's key and certificate.
 #[derive(Clone)]
-pub struct Identity {
+pub struct NodeCredentials {
     pub spki: SpkiHash,
     certificate: CertificateDer<'static>,
     key: Arc<Vec<u8>>,
 }
 
-/// Accepts exactly these keys.
+/// A certificate verifier that accepts only the listed keys.
 #[derive(Debug)]
-struct Pinned(Vec<SpkiHash>);
+struct PinnedKeyVerifier(Vec<SpkiHash>);
 
-impl Identity {
+impl NodeCredentials {
     pub fn new(signer: &P256Signer) -> Self {
         let certificate = ca::self_signed(signer, "node", Time(0), Time(4_000_000_000_000)).unwrap();
         Self {
@@ -31,23 +31,23 @@ impl Identity {
         }
     }
 
-    pub fn server(&self, keys: Vec<SpkiHash>) -> Arc<ServerConfig> {
+    pub fn server_config(&self, keys: Vec<SpkiHash>) -> Arc<ServerConfig> {
         let mut config = ServerConfig::builder_with_provider(crypto::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
-            .with_client_cert_verifier(Arc::new(Pinned(keys)))
+            .with_client_cert_verifier(Arc::new(PinnedKeyVerifier(keys)))
             .with_single_cert(vec![self.certificate.clone()], self.private_key())
             .unwrap();
         config.alpn_protocols = vec![b"h2".to_vec()];
         Arc::new(config)
     }
 
-    pub fn client(&self, server: SpkiHash) -> Arc<ClientConfig> {
+    pub fn client_config(&self, server: SpkiHash) -> Arc<ClientConfig> {
         let mut config = ClientConfig::builder_with_provider(crypto::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(Pinned(vec![server])))
+            .with_custom_certificate_verifier(Arc::new(PinnedKeyVerifier(vec![server])))
             .with_client_auth_cert(vec![self.certificate.clone()], self.private_key())
             .unwrap();
         config.alpn_protocols = vec![b"h2".to_vec()];
@@ -59,13 +59,13 @@ impl Identity {
     }
 }
 
-impl Pinned {
+impl PinnedKeyVerifier {
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
-        let known = ca::spki_hash_of_cert(certificate).is_ok_and(|key| self.0.contains(&key));
-        known.then_some(()).ok_or(rustls::CertificateError::UnknownIssuer.into())
+        let is_pinned = ca::spki_hash_of_cert(certificate).is_ok_and(|key| self.0.contains(&key));
+        is_pinned.then_some(()).ok_or(rustls::CertificateError::UnknownIssuer.into())
     }
 
-    fn signature(
+    fn verify_signature(
         message: &[u8],
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
@@ -75,7 +75,7 @@ impl Pinned {
     }
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedKeyVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -102,7 +102,7 @@ impl ServerCertVerifier for Pinned {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Self::signature(message, certificate, signature)
+        Self::verify_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -110,7 +110,7 @@ impl ServerCertVerifier for Pinned {
     }
 }
 
-impl ClientCertVerifier for Pinned {
+impl ClientCertVerifier for PinnedKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -139,7 +139,7 @@ impl ClientCertVerifier for Pinned {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Self::signature(message, certificate, signature)
+        Self::verify_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,4 +1,4 @@
-//! What a crash, a bad disk or a hand leaves behind, cut and flipped at every byte.
+//! Tests recovery from crashes, disk corruption and tampering, by truncating and corrupting the log at every byte.
 
 use std::io;
 
@@ -7,19 +7,19 @@ use types::limits::AUDIT_SEGMENT_BYTES;
 use super::*;
 use crate::audit_store::disk::LogFile;
 
-/// The real disk without its syncs: what recovery decides does not rest on them, and thousands of them take long.
-struct Unsynced;
+/// A real disk that skips syncs. Recovery does not depend on them, and thousands of syncs would be slow.
+struct NoSyncDisk;
 
-struct UnsyncedFile(std::fs::File);
+struct NoSyncFile(std::fs::File);
 
-impl Disk for Unsynced {
+impl Disk for NoSyncDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {
-        Ok(Box::new(UnsyncedFile(std::fs::File::create(path)?)))
+        Ok(Box::new(NoSyncFile(std::fs::File::create(path)?)))
     }
 
     fn open(&self, path: &Path, len: u64) -> io::Result<Box<dyn LogFile>> {
-        let mut file = UnsyncedFile(std::fs::OpenOptions::new().append(true).open(path)?);
-        file.cut(len)?;
+        let mut file = NoSyncFile(std::fs::OpenOptions::new().append(true).open(path)?);
+        file.truncate(len)?;
         Ok(Box::new(file))
     }
 
@@ -28,7 +28,7 @@ impl Disk for Unsynced {
     }
 }
 
-impl LogFile for UnsyncedFile {
+impl LogFile for NoSyncFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         io::Write::write_all(&mut self.0, bytes)
     }
@@ -37,134 +37,137 @@ impl LogFile for UnsyncedFile {
         Ok(())
     }
 
-    fn cut(&mut self, len: u64) -> io::Result<()> {
+    fn truncate(&mut self, len: u64) -> io::Result<()> {
         self.0.set_len(len)
     }
 }
 
-/// A log of ten records in one file; heads after five and ten.
-struct Written {
+/// A log of ten records in one segment, with its heads after five and ten records.
+struct SampleLog {
     bytes: Vec<u8>,
-    five: Head,
-    ten: Head,
-    /// Where the frame of record i begins.
+    head_at_five: Head,
+    head_at_ten: Head,
+    /// The offset of each record's frame.
     starts: Vec<usize>,
 }
 
-async fn written() -> Written {
-    let dir = tempfile::tempdir().expect("a folder");
-    // Its file has no room for more records: what there is was written.
-    let store = open_on(Arc::new(Unsynced), dir.path(), &[], AUDIT_SEGMENT_BYTES).expect("opens");
+async fn sample_log() -> SampleLog {
+    let dir = tempfile::tempdir().expect("temp dir");
+    // This disk does not preallocate, so the file length equals the bytes written.
+    let store = open_on(Arc::new(NoSyncDisk), dir.path(), &[], AUDIT_SEGMENT_BYTES).expect("opens");
     let mut starts = Vec::new();
     let mut heads = Vec::new();
     for n in 0..10 {
-        starts.push(std::fs::metadata(&files(dir.path())[0]).expect("a file").len() as usize);
+        starts.push(std::fs::metadata(&files(dir.path())[0]).expect("file exists").len() as usize);
         fill(&store, n, 1).await;
         heads.push(store.head(LOG).expect("held"));
     }
     drop(store);
     let bytes = std::fs::read(&files(dir.path())[0]).expect("reads");
-    Written { bytes, five: heads[4], ten: heads[9], starts }
+    SampleLog { bytes, head_at_five: heads[4], head_at_ten: heads[9], starts }
 }
 
-/// Opens a log whose one file has this content. Only the log itself: the index is no part of this.
-fn open_bytes(dir: &Path, bytes: &[u8], anchored: &Head) -> Result<(Head, u64), OpenError> {
-    let path = crate::audit_store::files::path_of(dir, 0);
-    std::fs::create_dir_all(dir).expect("a folder");
-    // Made anew: some file systems sync a file that is truncated and written again.
+/// Recovers a log whose only segment contains `bytes`. The index is not involved.
+fn open_bytes(dir: &Path, bytes: &[u8], committed: &Head) -> Result<(Head, u64), OpenError> {
+    let path = crate::audit_store::files::segment_path(dir, 0);
+    std::fs::create_dir_all(dir).expect("creates directory");
+    // Recreate the file, because some file systems sync a file that is truncated and rewritten.
     let _ = std::fs::remove_file(&path);
     std::fs::write(&path, bytes).expect("writes");
-    let recovered = crate::audit_store::recover::recover(&Unsynced, dir, anchored)?;
-    assert_eq!(std::fs::metadata(&path).expect("a file").len(), recovered.len);
-    Ok((recovered.tail.frontier.head(LOG), recovered.cut_bytes))
+    let recovered = crate::audit_store::recover::recover(&NoSyncDisk, dir, committed)?;
+    assert_eq!(std::fs::metadata(&path).expect("file exists").len(), recovered.len);
+    Ok((recovered.tail.frontier.head(LOG), recovered.truncated_bytes))
 }
 
 #[tokio::test]
-async fn cut_at_every_byte_it_keeps_what_is_whole_or_refuses_what_is_missing() {
-    let Written { bytes, five, starts, .. } = written().await;
-    let dir = tempfile::tempdir().expect("a folder");
+async fn truncation_keeps_complete_records_or_fails() {
+    let SampleLog { bytes, head_at_five, starts, .. } = sample_log().await;
+    let dir = tempfile::tempdir().expect("temp dir");
     for cut in 0..=bytes.len() {
-        let whole = starts.iter().skip(1).chain([&bytes.len()]).filter(|end| **end <= cut).count() as u64;
-        match open_bytes(dir.path(), &bytes[..cut], &five) {
+        let complete = starts.iter().skip(1).chain([&bytes.len()]).filter(|end| **end <= cut).count() as u64;
+        match open_bytes(dir.path(), &bytes[..cut], &head_at_five) {
             Ok((head, cut_bytes)) => {
-                assert!(whole >= 5, "cut at {cut}");
-                assert_eq!(head.size, whole, "cut at {cut}");
-                let end = starts.get(whole as usize).copied().unwrap_or(bytes.len());
-                // Zeros at the end could be room for records as well.
+                assert!(complete >= 5, "truncated at {cut}");
+                assert_eq!(head.size, complete, "truncated at {cut}");
+                let end = starts.get(complete as usize).copied().unwrap_or(bytes.len());
+                // Trailing zeros count as preallocated space.
                 let torn = bytes[end..cut].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
                 assert_eq!(cut_bytes as usize, torn);
             }
-            Err(OpenError::Shorter { held, anchored: 5, .. }) => assert!(held == whole && whole < 5, "cut at {cut}"),
-            Err(OpenError::Damaged { index, .. }) => assert!(index == whole && whole < 5, "cut at {cut}"),
-            Err(other) => panic!("cut at {cut}: {other}"),
+            Err(OpenError::Truncated { local, committed: 5, .. }) => {
+                assert!(local == complete && complete < 5, "truncated at {cut}")
+            }
+            Err(OpenError::Damaged { index, .. }) => assert!(index == complete && complete < 5, "truncated at {cut}"),
+            Err(other) => panic!("truncated at {cut}: {other}"),
         }
     }
 }
 
 #[tokio::test]
-async fn a_flipped_byte_is_damage_unless_it_can_be_a_torn_write() {
-    let Written { bytes, five, ten, starts } = written().await;
-    let dir = tempfile::tempdir().expect("a folder");
+async fn corruption_is_fatal_unless_possibly_torn_write() {
+    let SampleLog { bytes, head_at_five, head_at_ten, starts } = sample_log().await;
+    let dir = tempfile::tempdir().expect("temp dir");
     let last = starts[9];
     for at in 0..bytes.len() {
         let mut flipped = bytes.clone();
         flipped[at] ^= 0x04;
         let record = starts.iter().filter(|start| **start <= at).count().saturating_sub(1) as u64;
-        match open_bytes(dir.path(), &flipped, &five) {
-            // Nobody vouches for the last record: no anchor, and no later write says that it was durable.
+        match open_bytes(dir.path(), &flipped, &head_at_five) {
+            // Nothing proves that the last record was durable: no committed head covers it and no later frame exists.
             Ok((head, _)) => assert!(at >= last && head.size == 9, "byte {at}"),
             Err(OpenError::Damaged { index, .. }) => assert!(at < last && index == record, "byte {at}"),
             Err(other) => panic!("byte {at}: {other}"),
         }
-        assert!(open_bytes(dir.path(), &flipped, &ten).is_err(), "byte {at}: everything was anchored");
+        assert!(open_bytes(dir.path(), &flipped, &head_at_ten).is_err(), "byte {at}: all records were committed");
     }
 }
 
 #[tokio::test]
-async fn zeros_after_the_end_are_cut_and_a_log_that_lost_everything_is_refused() {
-    let Written { bytes, ten, .. } = written().await;
-    let dir = tempfile::tempdir().expect("a folder");
+async fn trims_trailing_zeros_and_rejects_lost_log() {
+    let SampleLog { bytes, head_at_ten, .. } = sample_log().await;
+    let dir = tempfile::tempdir().expect("temp dir");
     let padded = [&bytes[..], &[0; 4_096]].concat();
-    assert_eq!(open_bytes(dir.path(), &padded, &ten).expect("opens"), (ten, 0), "room for records is no torn write");
-    let empty = tempfile::tempdir().expect("a folder");
-    let refused = open(empty.path(), &[ten]).expect_err("an empty folder");
-    assert!(matches!(refused, OpenError::Shorter { held: 0, anchored: 10, .. }), "{refused}");
-    assert!(refused.to_string().contains("join under a new id"), "{refused}");
+    assert_eq!(
+        open_bytes(dir.path(), &padded, &head_at_ten).expect("opens"),
+        (head_at_ten, 0),
+        "preallocated space is not a torn write"
+    );
+    let empty = tempfile::tempdir().expect("temp dir");
+    let error = open(empty.path(), &[head_at_ten]).expect_err("the directory is empty");
+    assert!(matches!(error, OpenError::Truncated { local: 0, committed: 10, .. }), "{error}");
+    assert!(error.to_string().contains("join under a new id"), "{error}");
 }
 
 #[tokio::test]
-async fn room_for_records_is_made_ahead_and_given_back() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn preallocates_and_trims_segment_space() {
+    let dir = tempfile::tempdir().expect("temp dir");
     let store = open_small(dir.path(), &[], 2_000).expect("opens");
     fill(&store, 0, 1).await;
-    let len = |file: &Path| std::fs::metadata(file).expect("a file").len();
-    let with_room = len(&files(dir.path())[0]);
+    let len = |file: &Path| std::fs::metadata(file).expect("file exists").len();
+    let preallocated_len = len(&files(dir.path())[0]);
     fill(&store, 1, 1).await;
-    assert_eq!(len(&files(dir.path())[0]), with_room, "a record that fits grows no file");
-    let killed = std::fs::read(&files(dir.path())[0]).expect("reads");
+    assert_eq!(len(&files(dir.path())[0]), preallocated_len, "a record that fits does not grow the file");
+    let after_crash = std::fs::read(&files(dir.path())[0]).expect("reads");
     fill(&store, 2, 20).await;
     let head = store.head(LOG).expect("held");
     drop(store);
-    assert!(
-        files(dir.path()).iter().all(|file| len(file) < 4_000),
-        "closed files, and those of a closed log, have none"
-    );
+    assert!(files(dir.path()).iter().all(|file| len(file) < 4_000), "closed segments have no preallocated space");
     open_small(dir.path(), &[head], 2_000).expect("opens");
 
-    // As a killed node leaves it, and with one more bit: that one was written by nobody who told of it.
-    let two = tempfile::tempdir().expect("a folder");
+    // Recover the file as a killed node leaves it, and again with a stray bit that was never acknowledged.
+    let crash_dir = tempfile::tempdir().expect("temp dir");
     let first = Head { size: 1, root: audit::leaf_hash(&event(0).into_record(LOG, 0).to_leaf()), log: LOG };
-    let (found, cut_bytes) = open_bytes(two.path(), &killed, &first).expect("opens");
-    assert_eq!((found.size, cut_bytes), (2, 0));
-    let mut bytes = killed;
+    let (recovered, cut_bytes) = open_bytes(crash_dir.path(), &after_crash, &first).expect("opens");
+    assert_eq!((recovered.size, cut_bytes), (2, 0));
+    let mut bytes = after_crash;
     *bytes.last_mut().expect("not empty") = 1;
-    let (found, cut_bytes) = open_bytes(two.path(), &bytes, &first).expect("opens");
-    assert!(found.size == 2 && cut_bytes > 200_000, "{cut_bytes}");
+    let (recovered, cut_bytes) = open_bytes(crash_dir.path(), &bytes, &first).expect("opens");
+    assert!(recovered.size == 2 && cut_bytes > 200_000, "{cut_bytes}");
 }
 
 #[tokio::test]
-async fn files_that_do_not_follow_one_another_are_refused() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn rejects_gaps_between_segments() {
+    let dir = tempfile::tempdir().expect("temp dir");
     let store = open_small(dir.path(), &[], 2_000).expect("opens");
     fill(&store, 0, 40).await;
     let head = store.head(LOG).expect("held");
@@ -174,52 +177,52 @@ async fn files_that_do_not_follow_one_another_are_refused() {
     let saved: Vec<Vec<u8>> = all.iter().map(|file| std::fs::read(file).expect("reads")).collect();
     let early = Head { size: 1, root: audit::leaf_hash(&event(0).into_record(LOG, 0).to_leaf()), log: LOG };
 
-    // The first, one in the middle, and the last file gone.
-    for (gone, anchored) in [(0, early), (1, early), (all.len() - 1, head)] {
-        std::fs::remove_file(&all[gone]).expect("removes");
-        assert!(open_small(dir.path(), &[anchored], 2_000).is_err(), "file {gone}");
-        std::fs::write(&all[gone], &saved[gone]).expect("restores");
+    // Remove the first, a middle and the last segment in turn.
+    for (missing, committed) in [(0, early), (1, early), (all.len() - 1, head)] {
+        std::fs::remove_file(&all[missing]).expect("removes");
+        assert!(open_small(dir.path(), &[committed], 2_000).is_err(), "file {missing}");
+        std::fs::write(&all[missing], &saved[missing]).expect("restores");
     }
-    // A record at the end of a closed file cut off: nothing torn, for the next file was begun after it.
+    // Truncate the last record of a closed segment. It cannot be a torn write, because a later segment exists.
     std::fs::write(&all[1], &saved[1][..saved[1].len() - 1]).expect("cuts");
     assert!(matches!(open_small(dir.path(), &[early], 2_000), Err(OpenError::Damaged { .. })));
     std::fs::write(&all[1], &saved[1]).expect("restores");
-    // A file half begun when the power went.
+    // Simulate a power failure while a segment was being created.
     std::fs::write(all[0].with_extension("tmp"), b"half a header").expect("writes");
     let store = open_small(dir.path(), &[head], 2_000).expect("opens");
     assert!(!all[0].with_extension("tmp").exists());
     fill(&store, 40, 1).await;
 }
 
-/// A start took longer with every change that was ever recorded.
+/// Regression test: startup time used to grow with the length of the cluster log.
 #[tokio::test]
-async fn a_start_reads_only_the_newest_file_of_the_cluster_log() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn startup_reads_only_newest_cluster_segment() {
+    let dir = tempfile::tempdir().expect("temp dir");
     let store = open_small(dir.path(), &[], 2_000).expect("opens");
     let leaf = |n: u64| event(n).into_record(LogName::Cluster, n).to_leaf();
     for n in 0..40 {
         store.append_cluster(n, vec![leaf(n)]).await.expect("taken").recorded().await.expect("recorded");
     }
     drop(store);
-    let all = files_of(dir.path(), LogName::Cluster);
+    let all = segment_files(dir.path(), LogName::Cluster);
     assert!(all.len() >= 4);
     std::fs::write(&all[1], b"edited").expect("writes");
     let store = open_small(dir.path(), &[], 2_000).expect("opens");
-    store.append_cluster(40, vec![leaf(40)]).await.expect("taken").recorded().await.expect("goes on");
-    assert!(store.verify(LogName::Cluster, Vec::new()).await.is_err(), "whoever verifies reads all of it");
+    store.append_cluster(40, vec![leaf(40)]).await.expect("taken").recorded().await.expect("append succeeds");
+    assert!(store.verify(LogName::Cluster, Vec::new()).await.is_err(), "verify reads all segments");
 }
 
 #[tokio::test]
-async fn an_edit_while_the_node_runs_is_found_by_reading_and_by_verifying() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn read_and_verify_detect_live_tampering() {
+    let dir = tempfile::tempdir().expect("temp dir");
     let store = open(dir.path(), &[]).expect("opens");
     fill(&store, 0, 10).await;
     let path = &files(dir.path())[0];
     let bytes = std::fs::read(path).expect("reads");
-    let mut wrong = bytes.clone();
-    let at = wrong.windows(12).position(|window| window == b"\"at_ms\":1004").expect("record 4");
-    wrong[at + 11] = b'5';
-    std::fs::write(path, &wrong).expect("edits");
+    let mut tampered = bytes.clone();
+    let at = tampered.windows(12).position(|window| window == b"\"at_ms\":1004").expect("record 4");
+    tampered[at + 11] = b'5';
+    std::fs::write(path, &tampered).expect("edits");
     for error in [
         store.verify(LOG, Vec::new()).await.expect_err("found"),
         store.records(LOG, 4, 1).await.map(drop).expect_err("found"),

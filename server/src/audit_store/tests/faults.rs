@@ -1,4 +1,4 @@
-//! Disks that fail, and how few syncs many records need.
+//! Tests disk failures and the batching of syncs.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,55 +8,55 @@ use std::time::Duration;
 use super::*;
 use crate::audit_store::disk::LogFile;
 
-/// A disk over the real one that counts, fails and holds back.
+/// Wraps the real disk to count syncs, inject failures and block syncs.
 #[derive(Default)]
-struct Faulty {
+struct FaultyDisk {
     syncs: Arc<AtomicU64>,
-    plan: Arc<Plan>,
+    plan: Arc<FaultPlan>,
 }
 
 #[derive(Default)]
-struct Plan {
-    /// The next sync fails.
-    sync_fails: AtomicU64,
-    /// The next writes fail after half of their bytes.
-    writes_fail: AtomicU64,
-    /// Cutting fails.
-    cut_fails: AtomicU64,
-    /// New files cannot be made.
-    creates_fail: AtomicU64,
-    /// Syncs wait while this is true.
-    held: Mutex<bool>,
+struct FaultPlan {
+    /// Number of upcoming syncs that fail.
+    sync_failures: AtomicU64,
+    /// Number of upcoming writes that fail after half of their bytes.
+    write_failures: AtomicU64,
+    /// Number of upcoming truncations that fail.
+    truncate_failures: AtomicU64,
+    /// Number of upcoming file creations that fail.
+    create_failures: AtomicU64,
+    /// Syncs block while this is true.
+    blocked: Mutex<bool>,
     released: Condvar,
-    /// Syncs that have begun.
-    begun: AtomicU64,
+    /// Number of syncs that have started.
+    syncs_started: AtomicU64,
 }
 
 struct FaultyFile {
     file: Box<dyn LogFile>,
     syncs: Arc<AtomicU64>,
-    plan: Arc<Plan>,
+    plan: Arc<FaultPlan>,
 }
 
-/// Uses up one of the failures that are left.
-fn strikes(left: &AtomicU64) -> bool {
-    left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
+/// Consumes one pending failure. Returns false if none is left.
+fn take_failure(remaining: &AtomicU64) -> bool {
+    remaining.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| remaining.checked_sub(1)).is_ok()
 }
 
-impl Plan {
-    fn hold(&self) {
-        *self.held.lock().expect("a lock") = true;
+impl FaultPlan {
+    fn block_syncs(&self) {
+        *self.blocked.lock().expect("lock") = true;
     }
 
-    fn release(&self) {
-        *self.held.lock().expect("a lock") = false;
+    fn unblock_syncs(&self) {
+        *self.blocked.lock().expect("lock") = false;
         self.released.notify_all();
     }
 }
 
-impl Disk for Faulty {
+impl Disk for FaultyDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {
-        if strikes(&self.plan.creates_fail) {
+        if take_failure(&self.plan.create_failures) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let file = RealDisk.create(path)?;
@@ -75,7 +75,7 @@ impl Disk for Faulty {
 
 impl LogFile for FaultyFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if strikes(&self.plan.writes_fail) {
+        if take_failure(&self.plan.write_failures) {
             self.file.append(&bytes[..bytes.len() / 2])?;
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -83,102 +83,103 @@ impl LogFile for FaultyFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.plan.begun.fetch_add(1, Ordering::SeqCst);
-        let held = self.plan.held.lock().expect("a lock");
-        drop(self.plan.released.wait_while(held, |held| *held).expect("a lock"));
+        self.plan.syncs_started.fetch_add(1, Ordering::SeqCst);
+        let blocked = self.plan.blocked.lock().expect("lock");
+        drop(self.plan.released.wait_while(blocked, |blocked| *blocked).expect("lock"));
         self.syncs.fetch_add(1, Ordering::SeqCst);
-        if strikes(&self.plan.sync_fails) {
+        if take_failure(&self.plan.sync_failures) {
             return Err(io::Error::other("injected"));
         }
         self.file.sync()
     }
 
-    fn cut(&mut self, len: u64) -> io::Result<()> {
-        if strikes(&self.plan.cut_fails) {
+    fn truncate(&mut self, len: u64) -> io::Result<()> {
+        if take_failure(&self.plan.truncate_failures) {
             return Err(io::Error::other("injected"));
         }
-        self.file.cut(len)
+        self.file.truncate(len)
     }
 }
 
-fn faulty(dir: &Path, segment_bytes: u64) -> (AuditStore, Arc<AtomicU64>, Arc<Plan>) {
-    let disk = Faulty::default();
+fn open_faulty(dir: &Path, segment_bytes: u64) -> (AuditStore, Arc<AtomicU64>, Arc<FaultPlan>) {
+    let disk = FaultyDisk::default();
     let (syncs, plan) = (disk.syncs.clone(), disk.plan.clone());
     (open_on(Arc::new(disk), dir, &[], segment_bytes).expect("opens"), syncs, plan)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_records_share_a_sync_and_none_is_told_before_it() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let (store, syncs, plan) = faulty(dir.path(), u64::MAX);
-    let (before, begun) = (syncs.load(Ordering::SeqCst), plan.begun.load(Ordering::SeqCst));
-    plan.hold();
-    let told = Arc::new(AtomicU64::new(0));
+async fn records_share_sync_and_are_acknowledged_after() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, syncs, plan) = open_faulty(dir.path(), u64::MAX);
+    let (before, syncs_started) = (syncs.load(Ordering::SeqCst), plan.syncs_started.load(Ordering::SeqCst));
+    plan.block_syncs();
+    let acknowledged = Arc::new(AtomicU64::new(0));
     let append = |n| {
-        let (store, told) = (store.clone(), told.clone());
+        let (store, acknowledged) = (store.clone(), acknowledged.clone());
         tokio::spawn(async move {
             let position = store.append(event(n)).await.expect("recorded");
-            told.fetch_add(1, Ordering::SeqCst);
+            acknowledged.fetch_add(1, Ordering::SeqCst);
             position.index
         })
     };
     let mut appends = vec![append(0)];
-    while plan.begun.load(Ordering::SeqCst) == begun {
+    while plan.syncs_started.load(Ordering::SeqCst) == syncs_started {
         tokio::task::yield_now().await;
     }
-    // The first waits for its sync; a thousand more gather behind it, and nobody has been told.
+    // While the first sync is blocked, a thousand more records queue up and none is acknowledged.
     appends.extend((1..=1_000).map(append));
     while store.shared.logs[&LOG].queued() < 1_000 {
         tokio::task::yield_now().await;
     }
-    assert_eq!((told.load(Ordering::SeqCst), store.head(LOG).map(|head| head.size)), (0, Some(0)));
-    plan.release();
+    assert_eq!((acknowledged.load(Ordering::SeqCst), store.head(LOG).map(|head| head.size)), (0, Some(0)));
+    plan.unblock_syncs();
     let mut indices = Vec::new();
     for append in appends {
         indices.push(append.await.expect("ends"));
     }
     indices.sort_unstable();
-    assert_eq!(indices, (0..=1_000).collect::<Vec<_>>(), "each its own number");
+    assert_eq!(indices, (0..=1_000).collect::<Vec<_>>(), "each record has a unique index");
     assert_eq!(syncs.load(Ordering::SeqCst) - before, 2, "one sync for the first, one for all the others");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn orders_of_certificates_wait_for_one_another_until_somebody_else_has_a_record() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let disk = Faulty::default();
+async fn issuance_records_wait_until_urgent_record_arrives() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let disk = FaultyDisk::default();
     let (syncs, disk) = (disk.syncs.clone(), Arc::new(disk) as Arc<dyn Disk>);
-    let patient = |writer: Writer| writer.with_orders_waiting(Duration::from_secs(600));
-    let store = AuditStore::open_with(dir.path(), NODE, &[], &disk, RESERVE_BYTES, patient).expect("opens");
+    let with_long_delay = |writer: Writer| writer.with_issuance_delay(Duration::from_secs(600));
+    let store = AuditStore::open_with(dir.path(), NODE, &[], &disk, RESERVE_BYTES, with_long_delay).expect("opens");
     let log = &store.shared.logs[&LOG];
-    let hand_in = async |action| log.event(Box::new(Event { action, ..event(0) })).await.expect("there is room");
-    let (_under_way, before) = ([store.order(), store.order()], syncs.load(Ordering::SeqCst));
-    let first = hand_in(Action::IssueSvid).await;
+    let submit =
+        async |action| log.append_event(Box::new(Event { action, ..event(0) })).await.expect("queue has capacity");
+    let (_guards, before) = ([store.track_issuance(), store.track_issuance()], syncs.load(Ordering::SeqCst));
+    let first = submit(Action::IssueSvid).await;
     while log.queued() > 0 {
         tokio::task::yield_now().await;
     }
-    let second = hand_in(Action::IssueJwtSvid).await;
-    hand_in(Action::Decrypt).await.recorded().await.expect("does not wait for more orders");
+    let second = submit(Action::IssueJwtSvid).await;
+    submit(Action::Decrypt).await.recorded().await.expect("does not wait for more issuances");
     assert_eq!((first.recorded().await.ok(), second.recorded().await.ok()), (Some(0), Some(1)));
-    assert_eq!(syncs.load(Ordering::SeqCst) - before, 1, "all three");
+    assert_eq!(syncs.load(Ordering::SeqCst) - before, 1, "all three records share one sync");
 }
 
 #[tokio::test]
-async fn nothing_is_acknowledged_after_a_failed_sync() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let (store, _, plan) = faulty(dir.path(), u64::MAX);
+async fn nothing_is_acknowledged_after_failed_sync() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, _, plan) = open_faulty(dir.path(), u64::MAX);
     fill(&store, 0, 3).await;
     assert!(!store.has_failed());
-    plan.sync_fails.store(1, Ordering::SeqCst);
-    let refused = store.append(event(3)).await.expect_err("the sync failed");
-    assert!(refused.why.contains("sync failed: injected"), "{refused}");
+    plan.sync_failures.store(1, Ordering::SeqCst);
+    let error = store.append(event(3)).await.expect_err("the sync failed");
+    assert!(error.reason.contains("sync failed: injected"), "{error}");
     assert!(store.has_failed());
-    // The disk is well again, but what the failed sync dropped nobody knows: the log stays closed until restart.
+    // The disk works again, but the failed sync may have lost data, so the log stays disabled until restart.
     for n in 3..6 {
         store.append(event(n)).await.expect_err("still refused");
     }
-    assert_eq!(store.head(LOG).map(|head| head.size), Some(3), "nothing to anchor beyond what is durable");
-    assert_eq!(store.records(LOG, 0, 10).await.expect("reads").len(), 3, "nothing to read either");
-    let refusal = types::Refusal::from(refused);
+    assert_eq!(store.head(LOG).map(|head| head.size), Some(3), "the head covers only durable records");
+    assert_eq!(store.records(LOG, 0, 10).await.expect("reads").len(), 3, "only durable records are readable");
+    let refusal = types::Refusal::from(error);
     assert_eq!(refusal.reason, types::Reason::AuditUnavailable);
     assert!(!refusal.message.contains("injected"));
     store
@@ -187,7 +188,7 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
         .expect("queued")
         .recorded()
         .await
-        .expect("the other log goes on");
+        .expect("the cluster log is unaffected");
     let head = store.head(LOG).expect("held");
     drop(store);
     let store = open(dir.path(), &[head]).expect("opens after a restart");
@@ -195,81 +196,81 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_and_recovers_by_itself() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let (store, _, plan) = faulty(dir.path(), u64::MAX);
+async fn full_disk_fails_writes_then_recovers() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, _, plan) = open_faulty(dir.path(), u64::MAX);
     fill(&store, 0, 3).await;
     assert_eq!(store.reserve_left_bytes(), RESERVE_BYTES);
-    plan.writes_fail.store(1, Ordering::SeqCst);
+    plan.write_failures.store(1, Ordering::SeqCst);
     fill(&store, 3, 1).await;
-    assert_eq!(store.reserve_left_bytes(), RESERVE_BYTES / 2, "the reserve made room");
-    plan.writes_fail.store(3, Ordering::SeqCst);
+    assert_eq!(store.reserve_left_bytes(), RESERVE_BYTES / 2, "part of the reserve was released");
+    plan.write_failures.store(3, Ordering::SeqCst);
     for _ in 0..2 {
-        let refused = store.append(event(9)).await.expect_err("no room");
-        assert!(refused.why.contains("write failed"), "{refused}");
+        let error = store.append(event(9)).await.expect_err("disk is full");
+        assert!(error.reason.contains("write failed"), "{error}");
     }
-    assert_eq!(store.reserve_left_bytes(), 0, "spent before anything was refused");
+    assert_eq!(store.reserve_left_bytes(), 0, "the reserve is exhausted before a write is refused");
     fill(&store, 4, 4).await;
     let head = store.head(LOG).expect("held");
-    assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_sound());
+    assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_valid());
     drop(store);
     assert_eq!(open(dir.path(), &[head]).expect("opens").head(LOG), Some(head));
 }
 
 #[tokio::test]
-async fn half_a_write_that_cannot_be_cut_off_ends_the_log() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let (store, _, plan) = faulty(dir.path(), u64::MAX);
+async fn failed_truncation_disables_log() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, _, plan) = open_faulty(dir.path(), u64::MAX);
     fill(&store, 0, 3).await;
-    // With a failing cut not even the reserve is tried.
-    plan.writes_fail.store(1, Ordering::SeqCst);
-    plan.cut_fails.store(1, Ordering::SeqCst);
-    store.append(event(3)).await.expect_err("no room, no cut");
-    store.append(event(3)).await.expect_err("the end of the file is not known");
+    // If the truncation fails, the reserve is not used.
+    plan.write_failures.store(1, Ordering::SeqCst);
+    plan.truncate_failures.store(1, Ordering::SeqCst);
+    store.append(event(3)).await.expect_err("write and truncation fail");
+    store.append(event(3)).await.expect_err("the log is disabled");
     let head = store.head(LOG).expect("held");
     drop(store);
-    let store = open(dir.path(), &[head]).expect("the half is cut at the next start");
+    let store = open(dir.path(), &[head]).expect("the partial write is truncated at the next start");
     fill(&store, 3, 1).await;
 }
 
 #[tokio::test]
-async fn when_the_next_file_cannot_be_begun_this_one_goes_on() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let (store, _, plan) = faulty(dir.path(), 1_000);
-    plan.creates_fail.store(20, Ordering::SeqCst);
+async fn failed_rotation_continues_in_current_segment() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, _, plan) = open_faulty(dir.path(), 1_000);
+    plan.create_failures.store(20, Ordering::SeqCst);
     fill(&store, 0, 20).await;
     assert_eq!(files(dir.path()).len(), 1);
     fill(&store, 20, 20).await;
-    assert!(files(dir.path()).len() > 1, "and the next one is begun when there is room");
+    assert!(files(dir.path()).len() > 1, "a new segment is created once there is space");
     let head = store.head(LOG).expect("held");
-    assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_sound());
+    assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_valid());
     drop(store);
     assert_eq!(open_small(dir.path(), &[head], 1_000).expect("opens").head(LOG), Some(head));
 }
 
-/// By hand: `mount -t tmpfs -o size=4m tmpfs DIR`, then run with `--ignored` and `CHANCERY_SMALL_DISK=DIR`.
+/// Manual test: `mount -t tmpfs -o size=4m tmpfs DIR`, then run with `--ignored` and `CHANCERY_SMALL_DISK=DIR`.
 #[tokio::test]
 #[ignore = "needs a file system of 4 MiB, mounted at CHANCERY_SMALL_DISK"]
-async fn a_disk_that_is_really_full_refuses_after_the_reserve_and_recovers() {
-    let disk = std::env::var("CHANCERY_SMALL_DISK").expect("CHANCERY_SMALL_DISK names the mounted folder");
-    let dir = tempfile::tempdir_in(&disk).expect("a folder");
+async fn real_full_disk_exhausts_reserve_then_recovers() {
+    let disk = std::env::var("CHANCERY_SMALL_DISK").expect("CHANCERY_SMALL_DISK is set to the mount point");
+    let dir = tempfile::tempdir_in(&disk).expect("temp dir");
     let filler = dir.path().join("filler");
     std::fs::write(&filler, vec![0; 512 * 1_024]).expect("fills");
     let store = AuditStore::open(dir.path(), NODE, &[], RESERVE_BYTES).expect("opens");
     assert_eq!(store.reserve_left_bytes(), RESERVE_BYTES);
-    let long = Text::clipped(&"x".repeat(2_000));
+    let long = Text::sanitize(&"x".repeat(2_000));
     let mut recorded = 0;
     while store.append(Event { resource: long.clone(), ..event(0) }).await.is_ok() {
         recorded += 1;
-        assert!(recorded < 4_000, "4 MiB are never full");
+        assert!(recorded < 4_000, "the disk never filled up");
     }
-    assert_eq!(store.reserve_left_bytes(), 0, "spent before anything was refused");
-    assert!(recorded * 2_000 > RESERVE_BYTES, "{recorded} records fitted");
-    std::fs::remove_file(filler).expect("makes room");
-    store.append(event(0)).await.expect("goes on by itself");
+    assert_eq!(store.reserve_left_bytes(), 0, "the reserve is exhausted before a write is refused");
+    assert!(recorded * 2_000 > RESERVE_BYTES, "only {recorded} records were written");
+    std::fs::remove_file(filler).expect("frees space");
+    store.append(event(0)).await.expect("the log recovers without a restart");
     let head = store.head(LOG).expect("held");
     assert_eq!(head.size, recorded + 1);
-    assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_sound());
+    assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_valid());
     drop(store);
     assert_eq!(open(dir.path(), &[head]).expect("opens").head(LOG), Some(head));
 }

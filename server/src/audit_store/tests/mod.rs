@@ -1,4 +1,4 @@
-//! Tests of the audit store through its own front: what is durable, what is refused, what is found again.
+//! Tests durability, failure handling and search through the audit store's interface.
 
 mod crash;
 mod faults;
@@ -16,16 +16,16 @@ use super::writer::Writer;
 use super::{AuditStore, OpenError};
 
 const NODE: NodeId = NodeId(1);
-/// Two pieces: the third time that a disk is full, it is full.
+/// Two reserve chunks, so the third write to a full disk fails.
 const RESERVE_BYTES: u64 = 2 * 1_024 * 1_024;
 const LOG: LogName = LogName::Node(NODE);
 
 fn operator(name: &str) -> Principal {
-    Principal::Operator(OperatorName::parse(name).expect("a name"))
+    Principal::Operator(OperatorName::parse(name).expect("valid name"))
 }
 
 fn event(n: u64) -> Event {
-    let resource = Text::clipped(&format!("namespaces/default/keys/key-{}", n % 7));
+    let resource = Text::sanitize(&format!("namespaces/default/keys/key-{}", n % 7));
     Event { resource, ..Event::allowed(Time(1_000 + n), operator("root"), Action::Decrypt) }
 }
 
@@ -34,22 +34,22 @@ fn cluster_leaf(index: u64) -> Vec<u8> {
     rotate.into_record(LogName::Cluster, index).to_leaf()
 }
 
-fn open(dir: &Path, anchored: &[Head]) -> Result<AuditStore, OpenError> {
-    AuditStore::open(dir, NODE, anchored, 0)
+fn open(dir: &Path, committed: &[Head]) -> Result<AuditStore, OpenError> {
+    AuditStore::open(dir, NODE, committed, 0)
 }
 
-/// A store whose files are closed after a few records.
-fn open_small(dir: &Path, anchored: &[Head], segment_bytes: u64) -> Result<AuditStore, OpenError> {
-    open_on(Arc::new(RealDisk), dir, anchored, segment_bytes)
+/// Opens a store whose segments rotate after `segment_bytes` bytes.
+fn open_small(dir: &Path, committed: &[Head], segment_bytes: u64) -> Result<AuditStore, OpenError> {
+    open_on(Arc::new(RealDisk), dir, committed, segment_bytes)
 }
 
-fn open_on(disk: Arc<dyn Disk>, dir: &Path, anchored: &[Head], segment_bytes: u64) -> Result<AuditStore, OpenError> {
-    AuditStore::open_with(dir, NODE, anchored, &disk, RESERVE_BYTES, |writer: Writer| {
+fn open_on(disk: Arc<dyn Disk>, dir: &Path, committed: &[Head], segment_bytes: u64) -> Result<AuditStore, OpenError> {
+    AuditStore::open_with(dir, NODE, committed, &disk, RESERVE_BYTES, |writer: Writer| {
         writer.with_segment_bytes(segment_bytes)
     })
 }
 
-/// Appends so many events, one after the other.
+/// Appends `count` events sequentially, starting at index `from`.
 async fn fill(store: &AuditStore, from: u64, count: u64) {
     for n in from..from + count {
         let position = store.append(event(n)).await.expect("recorded");
@@ -58,13 +58,13 @@ async fn fill(store: &AuditStore, from: u64, count: u64) {
 }
 
 fn files(dir: &Path) -> Vec<std::path::PathBuf> {
-    files_of(dir, LOG)
+    segment_files(dir, LOG)
 }
 
-fn files_of(dir: &Path, log: LogName) -> Vec<std::path::PathBuf> {
+fn segment_files(dir: &Path, log: LogName) -> Vec<std::path::PathBuf> {
     let mut files: Vec<_> = std::fs::read_dir(dir.join(log.to_string()))
-        .expect("a folder")
-        .map(|entry| entry.expect("an entry").path())
+        .expect("log directory exists")
+        .map(|entry| entry.expect("dir entry").path())
         .collect();
     files.sort();
     files

@@ -1,22 +1,22 @@
-//! Search finds the same with an index, without one, and after it was damaged.
+//! Tests that search returns the same results with an index, without one, and with a damaged one.
 
-use audit::{Detail, Fact, Outcome, Record};
+use audit::{Detail, DetailValue, Outcome, Record};
 use types::Reason;
 use types::limits::AUDIT_INDEX_BLOCK;
 
 use super::*;
-use crate::audit_store::summary::{Draft, Summary, key_of};
+use crate::audit_store::summary::{Summary, SummaryBuilder, summary_key};
 use crate::audit_store::{OutcomeKind, Query, ReadError};
 
 const COUNT: u64 = 2 * AUDIT_INDEX_BLOCK + 100;
-/// Events in the cluster log: less than a block.
+/// Number of events in the cluster log, which is less than one block.
 const CLUSTER_COUNT: u64 = 200;
 
-/// The stand-in of the context of some of them.
+/// The encryption context HMAC of some of the events.
 const CONTEXT: [u8; 32] = [0xac; 32];
 
-/// Events of three operators on seven keys in two namespaces, some of them denied or failed.
-fn mixed(n: u64) -> Event {
+/// Returns event `n` of a mix of three operators, seven keys, two namespaces and all outcomes.
+fn mixed_event(n: u64) -> Event {
     let outcome = match n % 50 {
         7 => Outcome::Deny(Reason::PermissionDenied),
         11 => Outcome::Fail(Reason::KeyDisabled),
@@ -24,58 +24,58 @@ fn mixed(n: u64) -> Event {
     };
     let principal = operator(if n % 150 == 3 { "rare" } else { ["ann", "bob"][n as usize % 2] });
     let namespace = if n.is_multiple_of(10) { "pay" } else { "default" };
-    let resource = Text::clipped(&format!("namespaces/{namespace}/keys/key-{}", n % 7));
+    let resource = Text::sanitize(&format!("namespaces/{namespace}/keys/key-{}", n % 7));
     let detail = match n % 40 {
-        4 => Detail::new().with("context", Fact::Hmac(CONTEXT)),
+        4 => Detail::new().with("context", DetailValue::Hmac(CONTEXT)),
         13 => Detail::new().text("contexts", "0101010101acacacacac"),
-        24 => Detail::new().with("context", Fact::Hmac([1; 32])),
+        24 => Detail::new().with("context", DetailValue::Hmac([1; 32])),
         _ => Detail::new(),
     };
     Event { outcome, resource, detail, ..Event::allowed(Time(10 * n), principal, Action::Decrypt) }
 }
 
-async fn filled(dir: &Path) -> AuditStore {
+async fn populated_store(dir: &Path) -> AuditStore {
     let store = open(dir, &[]).expect("opens");
     let mut receipts = Vec::new();
     for n in 0..COUNT {
-        receipts.push(store.shared.logs[&LOG].event(Box::new(mixed(n))).await.expect("queued"));
+        receipts.push(store.shared.logs[&LOG].append_event(Box::new(mixed_event(n))).await.expect("queued"));
     }
     for receipt in receipts {
         receipt.recorded().await.expect("recorded");
     }
-    let leaves = (0..CLUSTER_COUNT).map(|n| mixed(n * 3).into_record(LogName::Cluster, n).to_leaf()).collect();
+    let leaves = (0..CLUSTER_COUNT).map(|n| mixed_event(n * 3).into_record(LogName::Cluster, n).to_leaf()).collect();
     store.append_cluster(0, leaves).await.expect("queued").recorded().await.expect("recorded");
     store
 }
 
 /// Waits until the index has both full blocks of the node's log.
-async fn indexed(store: &AuditStore) {
+async fn wait_until_indexed(store: &AuditStore) {
     let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
-    while store.shared.index.checked(LOG) < 2 {
-        assert!(std::time::Instant::now() < deadline, "the index is not built");
-        let _ = store.shared.word.try_send(crate::audit_store::indexer::Word::Look);
+    while store.shared.index.verified_blocks(LOG) < 2 {
+        assert!(std::time::Instant::now() < deadline, "timed out waiting for the index");
+        let _ = store.shared.indexer_tx.try_send(crate::audit_store::indexer::IndexerMessage::Wake);
         tokio::task::yield_now().await;
     }
 }
 
 #[test]
-fn a_summary_made_on_the_way_is_the_one_that_is_made_by_reading() {
-    let records: Vec<Record> = (0..3 * AUDIT_INDEX_BLOCK).map(|n| mixed(n).into_record(LOG, n)).collect();
-    let by_reading = |block: u64| {
+fn incremental_summary_equals_summary_from_records() {
+    let records: Vec<Record> = (0..3 * AUDIT_INDEX_BLOCK).map(|n| mixed_event(n).into_record(LOG, n)).collect();
+    let from_records = |block: u64| {
         let first = usize::try_from(block * AUDIT_INDEX_BLOCK).expect("fits");
-        (block, Summary::of(&records[first..first + usize::try_from(AUDIT_INDEX_BLOCK).expect("fits")]))
+        (block, Summary::from_records(&records[first..first + usize::try_from(AUDIT_INDEX_BLOCK).expect("fits")]))
     };
     let events: Vec<Event> = records.iter().map(|record| record.event.clone()).collect();
-    let mut draft = Draft::new(LOG);
-    // As a node begins that has restarted: in the middle of a block, which it has to read.
-    let (mut made, mut first) = (Vec::new(), 100);
+    let mut builder = SummaryBuilder::new(LOG);
+    // Start in the middle of a block, as after a restart. The builder skips that block.
+    let (mut built, mut first) = (Vec::new(), 100);
     for count in [1, 200, 300, 167].into_iter().cycle().take(12) {
         let end = events.len().min(first + count);
-        made.extend(draft.add(first as u64, &events[first..end]));
+        built.extend(builder.add(first as u64, &events[first..end]));
         first = end;
     }
-    assert!(made == [by_reading(1), by_reading(2)]);
-    assert!(Draft::new(LOG).add(0, &events) == [by_reading(0), by_reading(1), by_reading(2)]);
+    assert!(built == [from_records(1), from_records(2)]);
+    assert!(SummaryBuilder::new(LOG).add(0, &events) == [from_records(0), from_records(1), from_records(2)]);
 }
 
 fn queries() -> Vec<Query> {
@@ -84,10 +84,10 @@ fn queries() -> Vec<Query> {
         any.clone(),
         Query { log: Some(LogName::Cluster), ..any.clone() },
         Query { principal: Some(operator("rare")), ..any.clone() },
-        Query { principal: Some(operator("nobody")), ..any.clone() },
+        Query { principal: Some(operator("unknown")), ..any.clone() },
         Query { resource_prefix: Some("namespaces/pay/".to_owned()), ..any.clone() },
         Query { resource_prefix: Some("namespaces/pay".to_owned()), ..any.clone() },
-        // Half a name is nobody's.
+        // A partial path segment matches nothing.
         Query { resource_prefix: Some("namespaces/default/keys/key".to_owned()), ..any.clone() },
         Query { resource_prefix: Some("namespaces/default/keys/key-3".to_owned()), log: Some(LOG), ..any.clone() },
         Query { from: Some(Time(2_990)), until: Some(Time(3_300)), ..any.clone() },
@@ -98,17 +98,17 @@ fn queries() -> Vec<Query> {
     ]
 }
 
-/// What a plain look at every event finds.
+/// Computes the expected results by checking every event.
 fn expected(query: &Query) -> Vec<Record> {
-    let node = (0..COUNT).map(|n| mixed(n).into_record(LOG, n));
-    let cluster = (0..CLUSTER_COUNT).map(|n| mixed(n * 3).into_record(LogName::Cluster, n));
-    let mut found: Vec<Record> = node
+    let node = (0..COUNT).map(|n| mixed_event(n).into_record(LOG, n));
+    let cluster = (0..CLUSTER_COUNT).map(|n| mixed_event(n * 3).into_record(LogName::Cluster, n));
+    let mut records: Vec<Record> = node
         .chain(cluster)
         .filter(|Record { log, event, .. }| {
-            query.log.is_none_or(|wanted| wanted == *log)
-                && query.principal.as_ref().is_none_or(|wanted| *wanted == event.principal)
+            query.log.is_none_or(|filter| filter == *log)
+                && query.principal.as_ref().is_none_or(|filter| *filter == event.principal)
                 && query.resource_prefix.as_deref().is_none_or(|prefix| {
-                    // By their parts.
+                    // Compare by path segments.
                     let parts = |text: &str| {
                         text.split('/').filter(|part| !part.is_empty()).map(str::to_owned).collect::<Vec<_>>()
                     };
@@ -117,15 +117,15 @@ fn expected(query: &Query) -> Vec<Record> {
                 && query.from.is_none_or(|from| event.at.0 >= from.0)
                 && query.until.is_none_or(|until| event.at.0 < until.0)
                 && query.outcome.is_none_or(|kind| kind.as_str() == event.outcome.as_str())
-                // By their numbers, which their times tell.
+                // Identify these events by their numbers, which follow from their timestamps.
                 && query.context.is_none_or(|_| [4, 13].contains(&(event.at.0 / 10 % 40)))
         })
         .collect();
-    found.sort_by_key(|record| std::cmp::Reverse((record.event.at, record.log, record.index)));
-    found
+    records.sort_by_key(|record| std::cmp::Reverse((record.event.at, record.log, record.index)));
+    records
 }
 
-async fn found(store: &AuditStore, query: &Query, page_size: usize) -> Vec<Record> {
+async fn search_all(store: &AuditStore, query: &Query, page_size: usize) -> Vec<Record> {
     let (mut records, mut token) = (Vec::new(), None);
     loop {
         let page = store.search(query.clone(), page_size, token).await.expect("searches");
@@ -138,38 +138,39 @@ async fn found(store: &AuditStore, query: &Query, page_size: usize) -> Vec<Recor
     }
 }
 
-async fn check(store: &AuditStore, what: &str) {
+async fn assert_search_results(store: &AuditStore, label: &str) {
     for query in queries() {
         let expected = expected(&query);
-        let found = found(store, &query, 300).await;
-        assert_eq!(found.len(), expected.len(), "{what}: {query:?}");
-        assert!(found == expected, "{what}: {query:?}");
+        let actual = search_all(store, &query, 300).await;
+        assert_eq!(actual.len(), expected.len(), "{label}: {query:?}");
+        assert!(actual == expected, "{label}: {query:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn results_are_the_same_whatever_happens_to_the_index() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let store = filled(dir.path()).await;
-    check(&store, "while the index is built").await;
-    indexed(&store).await;
-    check(&store, "with an index").await;
+async fn results_do_not_depend_on_index_state() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = populated_store(dir.path()).await;
+    assert_search_results(&store, "while the index is built").await;
+    wait_until_indexed(&store).await;
+    assert_search_results(&store, "with an index").await;
 
     let index_dirs = || {
-        let entries = std::fs::read_dir(dir.path()).expect("a folder").map(|entry| entry.expect("an entry").path());
+        let entries =
+            std::fs::read_dir(dir.path()).expect("lists directory").map(|entry| entry.expect("dir entry").path());
         entries.filter(|path| path.to_string_lossy().contains("index-")).collect::<Vec<_>>()
     };
     let reopen = |store: AuditStore, damage: &dyn Fn(&Path)| {
         drop(store);
         let dirs = index_dirs();
-        assert_eq!(dirs.len(), 1, "one index at a time");
+        assert_eq!(dirs.len(), 1, "exactly one index directory");
         damage(&dirs[0]);
         open(dir.path(), &[]).expect("opens")
     };
     let delete = |index: &Path| std::fs::remove_dir_all(index).expect("deletes");
     let garbage = |index: &Path| {
         let path = index.join("db");
-        let len = std::fs::metadata(&path).expect("a file").len() as usize;
+        let len = std::fs::metadata(&path).expect("file exists").len() as usize;
         std::fs::write(path, vec![0xa5; len]).expect("damages");
     };
     let truncate = |index: &Path| {
@@ -177,12 +178,12 @@ async fn results_are_the_same_whatever_happens_to_the_index() {
         let bytes = std::fs::read(&path).expect("reads");
         std::fs::write(path, &bytes[..bytes.len() / 2]).expect("damages");
     };
-    // A well-formed index of another log: what it says would hide records.
+    // A well-formed index of another log, which would hide records if it were trusted.
     let foreign = |index: &Path| {
         let db = sled::open(index).expect("opens");
         let other: Vec<Record> = (0..AUDIT_INDEX_BLOCK).map(|n| event(n).into_record(LOG, n)).collect();
-        let key = key_of(LOG, 0);
-        let bytes = Summary::of(&other).to_bytes(&key);
+        let key = summary_key(LOG, 0);
+        let bytes = Summary::from_records(&other).to_bytes(&key);
         db.insert(key, bytes).expect("inserts");
         db.flush().expect("flushes");
     };
@@ -193,60 +194,60 @@ async fn results_are_the_same_whatever_happens_to_the_index() {
         ("deleted", &delete),
         ("garbage", &garbage),
         ("truncated", &truncate),
-        ("of another log", &foreign),
+        ("from another log", &foreign),
     ];
     let mut store = store;
-    for (what, damage) in damages {
+    for (label, damage) in damages {
         store = reopen(store, damage);
-        check(&store, what).await;
-        indexed(&store).await;
-        check(&store, &format!("{what}, rebuilt")).await;
+        assert_search_results(&store, label).await;
+        wait_until_indexed(&store).await;
+        assert_search_results(&store, &format!("{label}, rebuilt")).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_summary_that_does_not_verify_is_never_believed() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let store = filled(dir.path()).await;
-    indexed(&store).await;
+async fn corrupt_summary_triggers_rebuild() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = populated_store(dir.path()).await;
+    wait_until_indexed(&store).await;
     let generation = store.shared.index.generation();
-    store.shared.index.plant(&key_of(LOG, 1), b"nonsense");
-    check(&store, "planted").await;
-    assert!(store.shared.index.generation() > generation, "it began again");
-    indexed(&store).await;
-    check(&store, "planted, rebuilt").await;
+    store.shared.index.insert_raw(&summary_key(LOG, 1), b"nonsense");
+    assert_search_results(&store, "planted").await;
+    assert!(store.shared.index.generation() > generation, "the index was reset");
+    wait_until_indexed(&store).await;
+    assert_search_results(&store, "corrupt summary, rebuilt").await;
 }
 
 #[tokio::test]
-async fn an_index_that_cannot_be_opened_at_all_only_makes_searches_slow() {
-    let dir = tempfile::tempdir().expect("a folder");
-    // A file where sled wants its folder, for this beginning and the next.
+async fn search_works_when_index_cannot_open() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    // Put files where sled needs its directory, for the current generation and the next ones.
     std::fs::write(dir.path().join("index-0"), b"in the way").expect("writes");
     std::fs::write(dir.path().join("index-1"), b"in the way").expect("writes");
     std::fs::write(dir.path().join("index-2"), b"in the way").expect("writes");
-    let store = filled(dir.path()).await;
-    check(&store, "without an index").await;
+    let store = populated_store(dir.path()).await;
+    assert_search_results(&store, "without an index").await;
 }
 
 #[tokio::test]
-async fn a_page_token_is_of_its_query() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let store = filled(dir.path()).await;
+async fn page_token_is_bound_to_query() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = populated_store(dir.path()).await;
     let query = Query::default();
     let token = store.search(query.clone(), 10, None).await.expect("searches").next.expect("more");
     let other = Query { log: Some(LOG), ..query.clone() };
     for (query, token) in
         [(other, token.clone()), (query.clone(), "nonsense".to_owned()), (query.clone(), String::new())]
     {
-        let refused = store.search(query, 10, Some(token)).await.expect_err("refused");
-        assert!(matches!(refused, ReadError::PageToken));
+        let error = store.search(query, 10, Some(token)).await.expect_err("refused");
+        assert!(matches!(error, ReadError::InvalidPageToken));
     }
     for page_size in [1, 7, 97] {
         let query = Query { principal: Some(operator("rare")), ..query.clone() };
-        assert!(found(&store, &query, page_size).await == expected(&query), "pages of {page_size}");
+        assert!(search_all(&store, &query, page_size).await == expected(&query), "pages of {page_size}");
     }
-    // Records that arrive between two pages do not move those that follow.
-    store.append(mixed(COUNT)).await.expect("recorded");
+    // Records appended between two pages do not shift the later pages.
+    store.append(mixed_event(COUNT)).await.expect("recorded");
     let second = store.search(query.clone(), 10, Some(token)).await.expect("searches").records;
     assert_eq!(second, expected(&query)[10..20]);
     let unknown = Query { log: Some(LogName::Node(NodeId(9))), ..query };

@@ -1,5 +1,5 @@
-//! One node of a cluster in this process: its folder, its ports, and the runtime that it can be killed with.
-#![expect(clippy::expect_used, reason = "a test that cannot be set up has failed")]
+//! One node of an in-process test cluster: its data directory, ports and runtime.
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -16,16 +16,16 @@ pub(super) struct Node {
     pub(super) ports: Vec<u16>,
     pub(super) seal: SealKind,
     pub(super) backup: BackupSettings,
-    pub(super) ledger: Option<PathBuf>,
+    pub(super) journal: Option<PathBuf>,
     pub(super) web: Option<WebSettings>,
-    /// Joins without a vote.
+    /// Whether the node joins as a learner.
     pub(super) learner: bool,
-    /// Where its peer port is.
+    /// IP address of the node's peer port.
     pub(super) peer_ip: [u8; 4],
     pub(super) running: Option<(CancellationToken, JoinHandle<Result<(), server::RunError>>)>,
-    /// Why the node that was started last is running no more.
-    pub(super) ended: Arc<OnceLock<String>>,
-    /// Its own, so that it can be killed with everything that it has started.
+    /// Result of the most recent run, set when the node exits.
+    pub(super) exit_result: Arc<OnceLock<String>>,
+    /// Dedicated runtime, so that killing the node drops every task that it spawned.
     pub(super) runtime: Option<Runtime>,
 }
 
@@ -39,18 +39,18 @@ impl Node {
     pub(super) fn new(dir: PathBuf, seal: SealKind) -> Self {
         let ports = (0..4).map(|_| unused_port()).collect();
         let backup = BackupSettings::default();
-        let (peer_ip, ledger) = ([127, 0, 0, 1], None);
+        let (peer_ip, journal) = ([127, 0, 0, 1], None);
         Self {
             dir,
             ports,
             seal,
             backup,
-            ledger,
+            journal,
             web: None,
             learner: false,
             peer_ip,
             running: None,
-            ended: Arc::default(),
+            exit_result: Arc::default(),
             runtime: None,
         }
     }
@@ -76,7 +76,7 @@ impl Node {
         settings.seal.kind = Some(self.seal);
         settings.audit.reserve_bytes = Some(1024 * 1024);
         settings.backup = self.backup.clone();
-        settings.ledger.file = self.ledger.clone();
+        settings.journal.file = self.journal.clone();
         if let Some(web) = &self.web {
             settings.web = WebSettings { listen: listen(self.ports[3]), ..web.clone() };
         }
@@ -88,13 +88,13 @@ impl Node {
         let (config, stop) = (self.config(), CancellationToken::new());
         self.kill();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-        let runtime = runtime.expect("a runtime");
+        let runtime = runtime.expect("build runtime");
         let running = server::run(config, token, stop.clone());
-        self.ended = Arc::default();
-        let ended = Arc::clone(&self.ended);
+        self.exit_result = Arc::default();
+        let exit_result = Arc::clone(&self.exit_result);
         let task = runtime.spawn(async move {
             let result = running.await;
-            ended.set(format!("{result:?}")).expect("ends once");
+            exit_result.set(format!("{result:?}")).expect("node should exit only once");
             result
         });
         self.runtime = Some(runtime);
@@ -102,14 +102,15 @@ impl Node {
     }
 }
 
-/// A port that a node keeps over restarts, and that no other test of this process is given meanwhile. It is below the range that outgoing
-/// connections draw from (32,768 and up on Linux), so that none takes it while the node is down.
+/// Returns a free port that no other test in this process is given, so that a node can keep it across restarts. The
+/// port is below the ephemeral range (32,768 and up on Linux), so no outgoing connection takes it while the node is
+/// down.
 fn unused_port() -> u16 {
-    static FIRST: LazyLock<u16> = LazyLock::new(|| u16::from_be_bytes(crypto::entropy::array()));
+    static RANDOM_OFFSET: LazyLock<u16> = LazyLock::new(|| u16::from_be_bytes(crypto::entropy::array()));
     static NEXT: AtomicU16 = AtomicU16::new(0);
     loop {
         let next = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = 16_384 + FIRST.wrapping_add(next) % 16_384;
+        let port = 16_384 + RANDOM_OFFSET.wrapping_add(next) % 16_384;
         if std::net::TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }

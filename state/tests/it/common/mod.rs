@@ -1,26 +1,26 @@
-//! A small cluster to test on.
-#![expect(clippy::expect_used, reason = "a test: what cannot be built should stop it")]
+//! Shared fixtures for the state machine tests.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use state::{Command, Entry, NamespaceSettings, NodeInfo, NodeReport, Outcome, Proposal, Reply, RequestKey, State};
+use state::{Command, Entry, IdempotencyKey, NamespaceSettings, NodeInfo, NodeReport, Outcome, Proposal, Reply, State};
 use types::{
     AgentName, Binding, ClusterId, KeyId, Millis, NamespaceName, NodeId, OperatorName, Principal, Refusal, RequestId,
     Role, Scope, SpkiHash, Time, TrustDomain,
 };
 
-/// When it was formed.
-pub(crate) const FORMED: Time = Time(1_795_305_600_000);
+/// Time at which the test cluster is initialized.
+pub(crate) const INIT_TIME: Time = Time(1_795_305_600_000);
 
-/// A state, and the log index it is at.
+/// A state machine and the index of its last applied entry.
 pub(crate) struct Cluster {
     pub(crate) state: State,
     pub(crate) index: u64,
 }
 
 impl Cluster {
-    pub(crate) fn formed() -> Self {
+    pub(crate) fn initialized() -> Self {
         let mut cluster = Self { state: State::new(), index: 0 };
-        let formed = cluster.propose(proposal(Principal::LocalAdmin, init())).reply;
-        assert_eq!(formed, Ok(Reply::Node(NodeId(1))));
+        let reply = cluster.propose(proposal(Principal::LocalAdmin, init())).reply;
+        assert_eq!(reply, Ok(Reply::Node(NodeId(1))));
         cluster
     }
 
@@ -29,55 +29,57 @@ impl Cluster {
         self.state.apply(&Entry { index: self.index, proposal })
     }
 
-    /// As the first operator, decided now.
-    pub(crate) fn ask(&mut self, command: Command) -> Result<Reply, Refusal> {
-        let basis = Some(self.state.basis(&command, Time::NEVER));
-        self.propose(Proposal { basis, ..proposal(root(), command) }).reply
+    /// Applies `command` as the first operator, with current preconditions.
+    pub(crate) fn execute(&mut self, command: Command) -> Result<Reply, Refusal> {
+        let preconditions = Some(self.state.preconditions(&command, Time::NEVER));
+        self.propose(Proposal { preconditions, ..proposal(root(), command) }).reply
     }
 
-    /// From now on keys of the default namespace that have no waiting period are destroyed at once.
-    pub(crate) fn without_waiting(&mut self) {
+    /// Sets the default namespace's minimum waiting period to zero, so that keys without a waiting period are destroyed
+    /// immediately.
+    pub(crate) fn allow_immediate_destruction(&mut self) {
         let name = NamespaceName::default_namespace();
-        let settings = self.state.namespace(&name).expect("there is one").settings.clone();
-        let settings = NamespaceSettings { waiting_period_floor: Millis::ZERO, ..settings };
-        self.ask(Command::UpdateNamespace { name, settings }).expect("changed");
+        let settings = self.state.namespace(&name).expect("default namespace exists").settings.clone();
+        let settings = NamespaceSettings { min_waiting_period: Millis::ZERO, ..settings };
+        self.execute(Command::UpdateNamespace { name, settings }).expect("changed");
     }
 
-    /// That agent may be the parent of entries there.
-    pub(crate) fn delivers(&mut self, agent: &str, namespace: &NamespaceName) {
-        let principal = Principal::Agent(AgentName::parse(agent).expect("a name"));
+    /// Grants `agent` the deliverer role, so that it can be the parent of entries in `namespace`.
+    pub(crate) fn grant_deliverer(&mut self, agent: &str, namespace: &NamespaceName) {
+        let principal = Principal::Agent(AgentName::parse(agent).expect("valid name"));
         let scope = Scope::Namespace(namespace.clone());
-        self.ask(Command::GrantRole(Binding { principal, role: Role::Deliverer, scope })).expect("granted");
+        self.execute(Command::GrantRole(Binding { principal, role: Role::Deliverer, scope })).expect("granted");
     }
 
-    /// Every member reports that clock: state time goes on to it.
-    pub(crate) fn reach(&mut self, clock: Time) {
+    /// Makes every node report `clock`, which advances cluster time to it.
+    pub(crate) fn advance_to(&mut self, clock: Time) {
         let nodes: Vec<NodeId> = self.state.nodes().map(|(node, _)| node).collect();
         nodes.into_iter().for_each(|node| self.report(node, clock));
     }
 
-    /// One member reports that clock.
+    /// Makes one node report `clock`.
     pub(crate) fn report(&mut self, node: NodeId, clock: Time) {
         let (audit_size, audit_root, api_address) = (0, [0; 32], "127.0.0.1:7443".to_owned());
-        let report = NodeReport { node, clock, audit_size, audit_root, api_address, supports: 1, serves_bundle: false };
-        let reported = self.propose(proposal(Principal::Node(node), Command::ReportNode(report)));
-        reported.reply.expect("a report");
+        let report =
+            NodeReport { node, clock, audit_size, audit_root, api_address, max_version: 1, serves_bundle: false };
+        let outcome = self.propose(proposal(Principal::Node(node), Command::ReportNode(report)));
+        outcome.reply.expect("report is accepted");
     }
 
-    /// The same with a request id.
-    pub(crate) fn ask_as(&mut self, id: RequestId, body: u8, command: Command) -> Result<Reply, Refusal> {
-        let basis = Some(self.state.basis(&command, Time::NEVER));
-        let request = Some(RequestKey { id, body: [body; 32] });
-        self.propose(Proposal { basis, request, ..proposal(root(), command) }).reply
+    /// Like `execute`, with a request ID and a body hash derived from `body`.
+    pub(crate) fn execute_with_id(&mut self, id: RequestId, body: u8, command: Command) -> Result<Reply, Refusal> {
+        let preconditions = Some(self.state.preconditions(&command, Time::NEVER));
+        let request = Some(IdempotencyKey { id, body_hash: [body; 32] });
+        self.propose(Proposal { preconditions, request, ..proposal(root(), command) }).reply
     }
 }
 
 pub(crate) fn root() -> Principal {
-    Principal::Operator(OperatorName::parse("root").expect("a name"))
+    Principal::Operator(OperatorName::parse("root").expect("valid name"))
 }
 
 pub(crate) fn proposal(actor: Principal, command: Command) -> Proposal {
-    Proposal { actor, at: FORMED, request: None, basis: None, command }
+    Proposal { actor, at: INIT_TIME, request: None, preconditions: None, command }
 }
 
 pub(crate) fn request_id(at: Time, number: u16) -> RequestId {
@@ -91,7 +93,7 @@ pub(crate) fn request_id(at: Time, number: u16) -> RequestId {
 pub(crate) fn init() -> Command {
     Command::Init {
         cluster: ClusterId([1; 16]),
-        trust_domain: TrustDomain::parse("example.org").expect("a name"),
+        trust_domain: TrustDomain::parse("example.org").expect("valid name"),
         cluster_spki: vec![2; 91],
         cluster_key_wrapped: vec![3; 64],
         node: NodeId(1),
@@ -101,9 +103,9 @@ pub(crate) fn init() -> Command {
             api_address: "127.0.0.1:7443".to_owned(),
             seals: [state::SealKind::File].into(),
         },
-        operator: OperatorName::parse("root").expect("a name"),
+        operator: OperatorName::parse("root").expect("valid name"),
         operator_spki: SpkiHash([5; 32]),
-        operator_expires: FORMED.after(types::limits::ENROLMENT_MAX),
+        operator_expires: INIT_TIME.after(types::limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: vec![6; 64],
         namespace_id: KeyId([7; 16]),
     }

@@ -1,5 +1,5 @@
-//! The two judges of a history, and one of the dates in certificates.
+//! Two checkers for operation histories, and one for SVID expiry times.
 
-pub mod dates;
 pub mod oracle;
 pub mod register;
+pub mod svid_expiry;

@@ -1,244 +1,257 @@
-//! Cheap questions, asked of every answer: did it come from nowhere, did time run backwards, is what was acknowledged still
-//! there, was a disabled key used? Each finding names the answer that lied; the search in [`super::register`] does not.
+//! Cheap per-response checks for phantom versions, stale reads, lost writes and use of a disabled key.
+//!
+//! Each violation identifies the offending response, which the search in [`super::register`] cannot do.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::history::{Call, Nanos, Operation, Outcome};
 
-/// Something that must not happen, with the answer that shows it.
+/// A consistency violation and the response that shows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
-    /// What kind.
-    pub kind: Kind,
-    /// The numbers, for people.
-    pub text: String,
+pub struct Violation {
+    /// The guarantee that was violated.
+    pub kind: ViolationKind,
+    /// Human-readable details.
+    pub message: String,
 }
 
-/// What an answer can be guilty of.
+/// The kinds of consistency violation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Kind {
-    /// A version that nobody had asked for yet.
+pub enum ViolationKind {
+    /// A response contained a version that no request could have created yet.
     Phantom,
-    /// A version that was given out twice.
-    Twice,
-    /// Older than what the same caller had read before.
+    /// The same version was acknowledged to two requests.
+    DuplicateVersion,
+    /// A response was older than an earlier read by the same client.
     MonotonicRead,
-    /// Older than what the same caller had written before.
+    /// A response was older than an earlier write by the same client.
     ReadYourWrite,
-    /// Older than what somebody had been told before the call began.
+    /// A response was older than one that another client received before the call started.
     Stale,
-    /// Acknowledged, and not there afterwards.
+    /// An acknowledged version is missing at the end of the run.
     Lost,
-    /// Served although the acknowledged answer was that it would not be.
+    /// A key was used after its disabling was acknowledged.
     UsedWhileDisabled,
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: {}", self.kind, self.text)
+        write!(f, "{:?}: {}", self.kind, self.message)
     }
 }
 
-/// Judges every answer about one key.
+/// Checks every response in the history of one key.
 #[must_use]
-pub fn check(operations: &[Operation]) -> Vec<Finding> {
-    let mut found = phantoms(operations);
-    found.extend(twice(operations));
-    found.extend(backwards(operations));
-    found.extend(used_while_disabled(operations));
-    found
+pub fn check(operations: &[Operation]) -> Vec<Violation> {
+    let mut violations = find_phantom_versions(operations);
+    violations.extend(find_duplicate_versions(operations));
+    violations.extend(find_stale_responses(operations));
+    violations.extend(find_uses_while_disabled(operations));
+    violations
 }
 
-/// Judges what one node lists in the end, newest first or oldest first, against everything that was acknowledged.
+/// Checks the versions that one node lists at the end of the run against the acknowledged writes.
 #[must_use]
-pub fn check_versions(operations: &[Operation], node: usize, versions: &BTreeSet<u32>) -> Vec<Finding> {
-    let (mut found, present) = (Vec::new(), versions.len());
+pub fn check_versions(operations: &[Operation], node: usize, versions: &BTreeSet<u32>) -> Vec<Violation> {
+    let (mut violations, version_count) = (Vec::new(), versions.len());
     let acknowledged = operations.iter().filter(|operation| operation.is_write()).filter_map(Operation::version);
     for version in acknowledged.filter(|version| !versions.contains(version)) {
-        found.push(finding(Kind::Lost, format!("version {version} was acknowledged, node {node} lacks it")));
+        violations
+            .push(violation(ViolationKind::Lost, format!("node {node} is missing acknowledged version {version}")));
     }
     let newest = versions.last().copied().unwrap_or(0);
-    if usize::try_from(newest).is_ok_and(|newest| newest != present) {
-        found.push(finding(Kind::Lost, format!("node {node} lists {present} versions up to {newest}")));
+    if usize::try_from(newest).is_ok_and(|newest| newest != version_count) {
+        violations.push(violation(
+            ViolationKind::Lost,
+            format!("node {node} lists {version_count} versions, but the newest is {newest}"),
+        ));
     }
-    let most = created(operations, Nanos::MAX) + rotated(operations, Nanos::MAX);
-    if present > most {
-        found.push(finding(Kind::Phantom, format!("node {node} lists {present} versions, {most} were asked for")));
+    let max_versions = count_creates(operations, Nanos::MAX) + count_rotations(operations, Nanos::MAX);
+    if version_count > max_versions {
+        violations.push(violation(
+            ViolationKind::Phantom,
+            format!("node {node} lists {version_count} versions, but at most {max_versions} were requested"),
+        ));
     }
-    found
+    violations
 }
 
-fn finding(kind: Kind, text: String) -> Finding {
-    Finding { kind, text }
+fn violation(kind: ViolationKind, message: String) -> Violation {
+    Violation { kind, message }
 }
 
-fn created(operations: &[Operation], before: Nanos) -> usize {
-    asked(operations, Call::Create, before).min(1)
+fn count_creates(operations: &[Operation], before: Nanos) -> usize {
+    count_calls(operations, Call::Create, before).min(1)
 }
 
-fn rotated(operations: &[Operation], before: Nanos) -> usize {
-    asked(operations, Call::Rotate, before)
+fn count_rotations(operations: &[Operation], before: Nanos) -> usize {
+    count_calls(operations, Call::Rotate, before)
 }
 
-fn asked(operations: &[Operation], call: Call, before: Nanos) -> usize {
-    let asked =
-        |operation: &&Operation| operation.call == call && operation.may_have_happened() && operation.began < before;
-    operations.iter().filter(asked).count()
+fn count_calls(operations: &[Operation], call: Call, before: Nanos) -> usize {
+    let is_counted =
+        |operation: &&Operation| operation.call == call && operation.may_have_happened() && operation.start < before;
+    operations.iter().filter(is_counted).count()
 }
 
-fn phantoms(operations: &[Operation]) -> Vec<Finding> {
+fn find_phantom_versions(operations: &[Operation]) -> Vec<Violation> {
     let phantom = |operation: &Operation| {
         let version = operation.version()?;
-        let most = created(operations, operation.ended) * (1 + rotated(operations, operation.ended));
-        let told = usize::try_from(version).ok()?;
-        let text = || format!("{operation:?} tells version {version}, {most} had been asked for");
-        (told == 0 || told > most).then(|| finding(Kind::Phantom, text()))
+        let max_versions = count_creates(operations, operation.end) * (1 + count_rotations(operations, operation.end));
+        let returned = usize::try_from(version).ok()?;
+        let text =
+            || format!("{operation:?} returned version {version}, but at most {max_versions} had been requested");
+        (returned == 0 || returned > max_versions).then(|| violation(ViolationKind::Phantom, text()))
     };
     operations.iter().filter_map(phantom).collect()
 }
 
-fn twice(operations: &[Operation]) -> Vec<Finding> {
+fn find_duplicate_versions(operations: &[Operation]) -> Vec<Violation> {
     let mut seen = BTreeSet::new();
-    let made = operations.iter().filter(|operation| operation.is_write()).filter_map(Operation::version);
-    made.filter(|version| !seen.insert(*version))
-        .map(|version| finding(Kind::Twice, format!("version {version} was acknowledged to two requests")))
+    let written = operations.iter().filter(|operation| operation.is_write()).filter_map(Operation::version);
+    written
+        .filter(|version| !seen.insert(*version))
+        .map(|version| {
+            violation(ViolationKind::DuplicateVersion, format!("version {version} was acknowledged to two requests"))
+        })
         .collect()
 }
 
-/// Every linearizable answer against the newest that had been given when its call began.
-fn backwards(operations: &[Operation]) -> Vec<Finding> {
-    let mut answered: Vec<&Operation> = operations.iter().filter(|o| o.is_linearizable()).collect();
-    answered.sort_by_key(|operation| operation.began);
-    let mut earlier: Vec<&Operation> = answered.iter().copied().filter(|o| o.version().is_some()).collect();
-    earlier.sort_by_key(|operation| operation.ended);
-    let (mut found, mut newest, mut next) = (Vec::new(), None::<&Operation>, 0);
-    for operation in answered {
-        while let Some(ended) = earlier.get(next).filter(|earlier| earlier.ended < operation.began) {
-            if newest.is_none_or(|newest| newest.version() < ended.version()) {
-                newest = Some(ended);
+/// Compares each linearizable response with the newest version returned before its call started.
+fn find_stale_responses(operations: &[Operation]) -> Vec<Violation> {
+    let mut by_start: Vec<&Operation> = operations.iter().filter(|o| o.is_linearizable()).collect();
+    by_start.sort_by_key(|operation| operation.start);
+    let mut earlier: Vec<&Operation> = by_start.iter().copied().filter(|o| o.version().is_some()).collect();
+    earlier.sort_by_key(|operation| operation.end);
+    let (mut violations, mut newest, mut next) = (Vec::new(), None::<&Operation>, 0);
+    for operation in by_start {
+        while let Some(completed) = earlier.get(next).filter(|earlier| earlier.end < operation.start) {
+            if newest.is_none_or(|newest| newest.version() < completed.version()) {
+                newest = Some(completed);
             }
             next += 1;
         }
         let Some(newest) = newest else { continue };
-        let behind = match operation.outcome {
+        let is_stale = match operation.outcome {
             Outcome::NotFound => true,
             Outcome::Done { .. } if operation.call == Call::Rotate => operation.version() <= newest.version(),
             Outcome::Done { .. } if operation.call == Call::Get => operation.version() < newest.version(),
             _ => false,
         };
-        if behind {
-            let own = earlier.iter().filter(|o| o.process == operation.process && o.ended < operation.began);
-            // What the same caller was told is named first: it needs no second clock to be a lie.
-            let told = own.filter(|own| own.version() > operation.version()).min_by_key(|own| !own.is_write());
-            let kind = match told.map(|own| own.is_write()) {
-                Some(true) => Kind::ReadYourWrite,
-                Some(false) => Kind::MonotonicRead,
-                None => Kind::Stale,
+        if is_stale {
+            let own = earlier.iter().filter(|o| o.process == operation.process && o.end < operation.start);
+            // Prefer a violation within one client's own history, because it does not depend on the timing of other
+            // clients.
+            let own_newer = own.filter(|own| own.version() > operation.version()).min_by_key(|own| !own.is_write());
+            let kind = match own_newer.map(|own| own.is_write()) {
+                Some(true) => ViolationKind::ReadYourWrite,
+                Some(false) => ViolationKind::MonotonicRead,
+                None => ViolationKind::Stale,
             };
-            found.push(finding(kind, format!("{operation:?} after {newest:?}")));
+            violations.push(violation(kind, format!("{operation:?} after {newest:?}")));
         }
     }
-    found
+    violations
 }
 
-/// A use that began after a disable was acknowledged, when nobody can have enabled the key since.
-fn used_while_disabled(operations: &[Operation]) -> Vec<Finding> {
-    let of = |call: Call| operations.iter().filter(move |o| o.call == call && o.may_have_happened());
-    let mut found = Vec::new();
-    for disabled in of(Call::SetEnabled(false)).filter(|o| o.outcome != Outcome::Unknown) {
-        for used in of(Call::Use).filter(|used| used.began > disabled.ended) {
-            let enabled = of(Call::SetEnabled(true)).any(|enabled| {
-                let open = enabled.outcome == Outcome::Unknown;
-                enabled.began < used.ended && (open || enabled.ended > disabled.began)
+/// Finds uses that started after a disable was acknowledged and that no enable call can explain.
+fn find_uses_while_disabled(operations: &[Operation]) -> Vec<Violation> {
+    let calls = |call: Call| operations.iter().filter(move |o| o.call == call && o.may_have_happened());
+    let mut violations = Vec::new();
+    for disabled in calls(Call::SetEnabled(false)).filter(|o| o.outcome != Outcome::Unknown) {
+        for used in calls(Call::Use).filter(|used| used.start > disabled.end) {
+            let enabled = calls(Call::SetEnabled(true)).any(|enabled| {
+                let is_pending = enabled.outcome == Outcome::Unknown;
+                enabled.start < used.end && (is_pending || enabled.end > disabled.start)
             });
             if !enabled {
-                found.push(finding(Kind::UsedWhileDisabled, format!("{used:?} after {disabled:?}")));
+                violations.push(violation(ViolationKind::UsedWhileDisabled, format!("{used:?} after {disabled:?}")));
             }
         }
     }
-    found
+    violations
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn at(process: u32, began: u64, ended: u64, call: Call, version: u32) -> Operation {
+    fn done_op(process: u32, began: u64, ended: u64, call: Call, version: u32) -> Operation {
         let enabled = true;
-        Operation { process, began, ended, call, outcome: Outcome::Done { version, enabled } }
+        Operation { process, start: began, end: ended, call, outcome: Outcome::Done { version, enabled } }
     }
 
-    fn sound() -> Vec<Operation> {
+    fn valid_history() -> Vec<Operation> {
         vec![
-            at(1, 0, 10, Call::Create, 1),
-            at(1, 20, 40, Call::Rotate, 2),
-            at(2, 30, 35, Call::Get, 1),
-            at(2, 50, 60, Call::Get, 2),
-            at(3, 55, 65, Call::Use, 1),
+            done_op(1, 0, 10, Call::Create, 1),
+            done_op(1, 20, 40, Call::Rotate, 2),
+            done_op(2, 30, 35, Call::Get, 1),
+            done_op(2, 50, 60, Call::Get, 2),
+            done_op(3, 55, 65, Call::Use, 1),
         ]
     }
 
     #[track_caller]
-    fn expect(kinds: &[Kind], operations: &[Operation]) {
-        let found = check(operations);
-        assert_eq!(found.iter().map(|finding| finding.kind).collect::<Vec<_>>(), kinds, "{found:?}");
+    fn assert_violations(kinds: &[ViolationKind], operations: &[Operation]) {
+        let violations = check(operations);
+        assert_eq!(violations.iter().map(|violation| violation.kind).collect::<Vec<_>>(), kinds, "{violations:?}");
     }
 
     #[test]
-    fn a_sound_history_has_no_findings() {
-        expect(&[], &sound());
-        assert_eq!(check_versions(&sound(), 1, &BTreeSet::from([1, 2])), []);
+    fn valid_history_has_no_violations() {
+        assert_violations(&[], &valid_history());
+        assert_eq!(check_versions(&valid_history(), 1, &BTreeSet::from([1, 2])), []);
     }
 
     #[test]
-    fn each_kind_of_lie_is_called_by_its_name() {
-        let lies: [(&[Kind], Operation); 7] = [
-            (&[Kind::Phantom], at(3, 70, 80, Call::Get, 3)),
-            (&[Kind::Phantom], at(3, 70, 80, Call::Use, 3)),
-            (&[Kind::MonotonicRead], at(2, 70, 80, Call::Get, 1)),
-            (&[Kind::ReadYourWrite], at(1, 45, 48, Call::Get, 1)),
-            (&[Kind::Stale], at(4, 70, 80, Call::Get, 1)),
-            (&[Kind::Twice, Kind::Stale], at(4, 70, 80, Call::Rotate, 2)),
-            (&[Kind::Stale], Operation { outcome: Outcome::NotFound, ..at(4, 70, 80, Call::Rotate, 0) }),
+    fn classifies_each_violation_kind() {
+        let cases: [(&[ViolationKind], Operation); 7] = [
+            (&[ViolationKind::Phantom], done_op(3, 70, 80, Call::Get, 3)),
+            (&[ViolationKind::Phantom], done_op(3, 70, 80, Call::Use, 3)),
+            (&[ViolationKind::MonotonicRead], done_op(2, 70, 80, Call::Get, 1)),
+            (&[ViolationKind::ReadYourWrite], done_op(1, 45, 48, Call::Get, 1)),
+            (&[ViolationKind::Stale], done_op(4, 70, 80, Call::Get, 1)),
+            (&[ViolationKind::DuplicateVersion, ViolationKind::Stale], done_op(4, 70, 80, Call::Rotate, 2)),
+            (&[ViolationKind::Stale], Operation { outcome: Outcome::NotFound, ..done_op(4, 70, 80, Call::Rotate, 0) }),
         ];
-        for (kinds, lie) in lies {
-            let mut history = sound();
-            history.push(lie);
-            expect(kinds, &history);
+        for (kinds, operation) in cases {
+            let mut history = valid_history();
+            history.push(operation);
+            assert_violations(kinds, &history);
         }
     }
 
     #[test]
-    fn an_unanswered_rotation_explains_a_version_and_no_more() {
-        let mut history = sound();
-        history.push(Operation { outcome: Outcome::Unknown, ..at(5, 61, 62, Call::Rotate, 0) });
-        history.push(at(4, 70, 80, Call::Get, 3));
-        expect(&[], &history);
-        history.push(at(4, 90, 95, Call::Get, 4));
-        expect(&[Kind::Phantom], &history);
+    fn unknown_rotation_explains_at_most_one_version() {
+        let mut history = valid_history();
+        history.push(Operation { outcome: Outcome::Unknown, ..done_op(5, 61, 62, Call::Rotate, 0) });
+        history.push(done_op(4, 70, 80, Call::Get, 3));
+        assert_violations(&[], &history);
+        history.push(done_op(4, 90, 95, Call::Get, 4));
+        assert_violations(&[ViolationKind::Phantom], &history);
     }
 
     #[test]
-    fn what_was_acknowledged_must_be_listed_on_every_node() {
-        let lost = check_versions(&sound(), 3, &BTreeSet::from([1]));
-        assert_eq!(lost.iter().map(|f| f.kind).collect::<Vec<_>>(), [Kind::Lost], "{lost:?}");
-        let gap = check_versions(&sound(), 3, &BTreeSet::from([2]));
-        assert_eq!(gap.len(), 2, "version 1, and the gap: {gap:?}");
-        let more = check_versions(&sound(), 3, &BTreeSet::from([1, 2, 3]));
-        assert_eq!(more.iter().map(|f| f.kind).collect::<Vec<_>>(), [Kind::Phantom], "{more:?}");
+    fn nodes_must_list_all_acknowledged_versions() {
+        let lost = check_versions(&valid_history(), 3, &BTreeSet::from([1]));
+        assert_eq!(lost.iter().map(|f| f.kind).collect::<Vec<_>>(), [ViolationKind::Lost], "{lost:?}");
+        let gap = check_versions(&valid_history(), 3, &BTreeSet::from([2]));
+        assert_eq!(gap.len(), 2, "expected violations for version 1 and for the gap: {gap:?}");
+        let extra = check_versions(&valid_history(), 3, &BTreeSet::from([1, 2, 3]));
+        assert_eq!(extra.iter().map(|f| f.kind).collect::<Vec<_>>(), [ViolationKind::Phantom], "{extra:?}");
     }
 
     #[test]
-    fn a_use_after_an_acknowledged_disable_is_found_unless_somebody_enabled() {
-        let mut history = sound();
-        history.push(at(1, 70, 80, Call::SetEnabled(false), 0));
-        history.push(at(3, 75, 90, Call::Use, 2));
-        expect(&[], &history);
-        history.push(at(3, 85, 95, Call::Use, 2));
-        expect(&[Kind::UsedWhileDisabled], &history);
-        let unknown = Operation { outcome: Outcome::Unknown, ..at(1, 71, 72, Call::SetEnabled(true), 0) };
+    fn detects_use_after_disable_unless_reenabled() {
+        let mut history = valid_history();
+        history.push(done_op(1, 70, 80, Call::SetEnabled(false), 0));
+        history.push(done_op(3, 75, 90, Call::Use, 2));
+        assert_violations(&[], &history);
+        history.push(done_op(3, 85, 95, Call::Use, 2));
+        assert_violations(&[ViolationKind::UsedWhileDisabled], &history);
+        let unknown = Operation { outcome: Outcome::Unknown, ..done_op(1, 71, 72, Call::SetEnabled(true), 0) };
         history.push(unknown);
-        expect(&[], &history);
+        assert_violations(&[], &history);
     }
 }

@@ -1,5 +1,7 @@
-//! Thirty days go by: every node, the agent and the admin were off, and one node stays off longer than the others. All come
-//! back with what they have on their disks; who was banned does not.
+//! The `away` scenario: all nodes, an agent and an admin are offline for 30 days, and one node returns later than the
+//! others.
+//!
+//! All of them must recover from their on-disk state, and revoked principals must stay revoked.
 
 use std::time::{Duration, Instant};
 
@@ -7,109 +9,117 @@ use proto::ca::v1 as ca;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 
-use crate::Fault;
+use crate::BoxError;
 use crate::cluster::Cluster;
-use crate::verdict::Verdict;
+use crate::report::ScenarioReport;
 
-use super::Order;
-use super::callers::{Admin, Agent, shifted};
-use super::stage::on_loopback;
+use super::ScenarioConfig;
+use super::cli_processes::{Admin, Agent, faketime_env};
+use super::harness::loopback_configs;
 
-/// How far each absence moves the clocks.
-const DAYS: u32 = 30;
+/// Length of each simulated outage.
+const OUTAGE_DAYS: u32 = 30;
 const PLAINTEXT: &[u8] = b"attack at dawn";
 
-pub(super) async fn play(order: &Order, verdict: &mut Verdict) -> Result<(), Fault> {
-    let mut cluster = Cluster::form(&order.folder, on_loopback(order)?).await?;
-    let admin = Admin::enrol(&cluster, "away").await?;
-    let banned = Admin::enrol(&cluster, "banned").await?;
+pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let mut cluster = Cluster::bootstrap(&config.dir, loopback_configs(config)?).await?;
+    let admin = Admin::enroll(&cluster, "away").await?;
+    let revoked_admin = Admin::enroll(&cluster, "banned").await?;
     let mut agent = Agent::join(&cluster, "away").await?;
-    let mut outcast = Agent::join(&cluster, "outcast").await?;
+    let mut revoked_agent = Agent::join(&cluster, "outcast").await?;
     let ciphertext = encrypt(&cluster).await?;
     let revoke = wire::RevokeOperatorRequest { name: "operators/banned".into(), ..Default::default() };
-    cluster.doors.all.operators().revoke(revoke).await?;
+    cluster.clients.all.operators().revoke(revoke).await?;
     let revoke = ca::RevokeAgentRequest { name: "agents/outcast".into(), ..Default::default() };
-    cluster.doors.all.agents().revoke(revoke).await?;
-    let mut served = Vec::new();
-    for absence in 1..=order.rounds {
-        let shift = format!("+{}d", absence * DAYS);
+    cluster.clients.all.agents().revoke(revoke).await?;
+    let mut recovery_times = Vec::new();
+    for round in 1..=config.rounds {
+        let shift = format!("+{}d", round * OUTAGE_DAYS);
         agent.kill()?;
-        outcast.kill()?;
+        revoked_agent.kill()?;
         for node in &mut cluster.nodes {
             node.kill()?;
-            node.place().variables = shifted(&shift)?;
+            node.config().env = faketime_env(&shift)?;
         }
-        // With three nodes or more, the last comes when the others have gone on without it.
+        // With three or more nodes, the last node starts only after the others have made progress without it.
         let last = cluster.nodes.len() - 1;
         for index in 0..cluster.nodes.len() {
-            if index < last || order.of_one() {
+            if index < last || config.is_single_node() {
                 cluster.node(index)?.start()?;
             }
         }
         for index in 0..last {
-            cluster.caught_up(index).await?;
+            cluster.wait_caught_up(index).await?;
         }
-        let (back, name) = (Instant::now(), format!("after-{absence}"));
-        for words in [&["key", "create", &name][..], &["key", "rotate", "kept"], &["key", "describe", "kept"]] {
-            if let Err(why) = come_to(&admin, &shift, words) {
-                verdict.fail(format!("the admin, {shift}: `{}`: {why}", words.join(" ")));
+        let (recovery_start, name) = (Instant::now(), format!("after-{round}"));
+        for args in [&["key", "create", &name][..], &["key", "rotate", "kept"], &["key", "describe", "kept"]] {
+            if let Err(reason) = run_with_retries(&admin, &shift, args) {
+                report.fail(format!("admin command failed at {shift}: `{}`: {reason}", args.join(" ")));
             }
         }
-        if !order.of_one() {
+        if !config.is_single_node() {
             cluster.node(last)?.start()?;
         }
-        cluster.caught_up(last).await?;
+        cluster.wait_caught_up(last).await?;
         agent.start(&shift)?;
-        if let Err(error) = agent.serves(&shift).await {
-            return Err(format!("the agent, {shift}: {error}; {}", authorities(&cluster).await).into());
+        if let Err(error) = agent.wait_serving(&shift).await {
+            return Err(format!("agent failed at {shift}: {error}; {}", describe_authorities(&cluster).await).into());
         }
-        served.push(back.elapsed());
-        outcast.start(&shift)?;
-        refused(&banned, &outcast, &shift, verdict)?;
-        for finding in opened(&cluster, &ciphertext).await {
-            verdict.fail(format!("{shift}: {finding}"));
+        recovery_times.push(recovery_start.elapsed());
+        revoked_agent.start(&shift)?;
+        check_still_revoked(&revoked_admin, &revoked_agent, &shift, report)?;
+        for violation in check_decrypts(&cluster, &ciphertext).await {
+            report.fail(format!("{shift}: {violation}"));
         }
     }
-    verdict.fact("days away", order.rounds * DAYS);
-    verdict.fact("admin, late node and agent all served after", crate::figures::spread(&served));
+    report.record("days offline", config.rounds * OUTAGE_DAYS);
+    report.record(
+        "time until the admin, the late node and the agent recovered",
+        crate::stats::format_percentiles(&recovery_times),
+    );
     Ok(())
 }
 
-/// What an admin does who comes back: the command, once more for as long as the cluster is still finding itself.
-fn come_to(admin: &Admin, shift: &str, words: &[&str]) -> Result<String, String> {
-    let begun = Instant::now();
+/// Runs an admin command, retrying for up to 30 seconds while the cluster recovers.
+fn run_with_retries(admin: &Admin, shift: &str, args: &[&str]) -> Result<String, String> {
+    let started = Instant::now();
     loop {
-        match admin.run(shift, words).map_err(|error| error.to_string())? {
-            Ok(said) => return Ok(said),
-            Err(why) if begun.elapsed() > Duration::from_secs(30) => return Err(why),
+        match admin.run(shift, args).map_err(|error| error.to_string())? {
+            Ok(output) => return Ok(output),
+            Err(reason) if started.elapsed() > Duration::from_secs(30) => return Err(reason),
             Err(_) => std::thread::sleep(Duration::from_millis(200)),
         }
     }
 }
 
-/// Who could sign: for the words of a failure.
-async fn authorities(cluster: &Cluster) -> String {
-    let listed = cluster.doors.all.authorities().list(ca::ListAuthoritiesRequest {}).await;
+/// Lists the authorities and their states, for failure messages.
+async fn describe_authorities(cluster: &Cluster) -> String {
+    let listed = cluster.clients.all.authorities().list(ca::ListAuthoritiesRequest {}).await;
     let row = |authority: &ca::Authority| {
         let end = authority.expire_time.as_ref().map_or(0, |end| end.seconds);
         format!("{} {} until {end}", authority.node, authority.state().as_str_name())
     };
     match listed {
-        Ok(found) => found.authorities.iter().map(row).collect::<Vec<_>>().join(", "),
+        Ok(response) => response.authorities.iter().map(row).collect::<Vec<_>>().join(", "),
         Err(error) => error.to_string(),
     }
 }
 
-/// The two who were banned get nothing, however long ago it was.
-fn refused(banned: &Admin, outcast: &Agent, shift: &str, verdict: &mut Verdict) -> Result<(), Fault> {
-    match banned.run(shift, &["key", "describe", "kept"])? {
-        Err(why) if why.contains("CREDENTIAL_REJECTED") => {}
-        other => verdict.fail(format!("a banned operator, {shift}: {other:?}")),
+/// Checks that the revoked operator and the revoked agent are still rejected.
+fn check_still_revoked(
+    revoked_admin: &Admin,
+    revoked_agent: &Agent,
+    shift: &str,
+    report: &mut ScenarioReport,
+) -> Result<(), BoxError> {
+    match revoked_admin.run(shift, &["key", "describe", "kept"])? {
+        Err(reason) if reason.contains("CREDENTIAL_REJECTED") => {}
+        other => report.fail(format!("revoked operator was not rejected at {shift}: {other:?}")),
     }
-    let until = Instant::now() + Duration::from_secs(5);
-    while Instant::now() < until {
-        if let Ok(given) = outcast.fetch(shift)? {
-            verdict.fail(format!("a banned agent serves, {shift}: {given}"));
+    let deadline = Instant::now() + Duration::from_secs(5);
+    while Instant::now() < deadline {
+        if let Ok(output) = revoked_agent.fetch(shift)? {
+            report.fail(format!("revoked agent served an SVID at {shift}: {output}"));
             break;
         }
         std::thread::sleep(Duration::from_millis(200));
@@ -117,27 +127,31 @@ fn refused(banned: &Admin, outcast: &Agent, shift: &str, verdict: &mut Verdict) 
     Ok(())
 }
 
-async fn encrypt(cluster: &Cluster) -> Result<Vec<u8>, Fault> {
+async fn encrypt(cluster: &Cluster) -> Result<Vec<u8>, BoxError> {
     let request =
         kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: "kept".into(), ..Default::default() };
-    let name = cluster.doors.all.keys().create(request).await?.name;
+    let name = cluster.clients.all.keys().create(request).await?.name;
     let request = kms::EncryptRequest { name, plaintext: PLAINTEXT.to_vec(), ..Default::default() };
-    Ok(cluster.doors.all.crypto().encrypt(request).await?.ciphertext)
+    Ok(cluster.clients.all.crypto().encrypt(request).await?.ciphertext)
 }
 
-/// Every node still opens what was encrypted before.
-async fn opened(cluster: &Cluster, ciphertext: &[u8]) -> Vec<String> {
-    let mut findings = Vec::new();
-    for (node, client) in cluster.doors.each.iter().enumerate() {
+/// Checks that every node can still decrypt the ciphertext from before the outage, and returns the violations.
+async fn check_decrypts(cluster: &Cluster, ciphertext: &[u8]) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (node, client) in cluster.clients.per_node.iter().enumerate() {
         let request = kms::DecryptRequest {
             parent: "namespaces/default".into(),
             ciphertext: ciphertext.to_vec(),
             ..Default::default()
         };
-        let opened = client.crypto().decrypt(request).await;
-        if !opened.as_ref().is_ok_and(|opened| opened.plaintext == PLAINTEXT) {
-            findings.push(format!("node {} does not open what was encrypted before: {:?}", node + 1, opened.err()));
+        let decrypted = client.crypto().decrypt(request).await;
+        if !decrypted.as_ref().is_ok_and(|decrypted| decrypted.plaintext == PLAINTEXT) {
+            violations.push(format!(
+                "node {} cannot decrypt the ciphertext from before the outage: {:?}",
+                node + 1,
+                decrypted.err()
+            ));
         }
     }
-    findings
+    violations
 }

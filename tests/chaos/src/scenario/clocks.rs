@@ -1,123 +1,126 @@
-//! Nodes whose clocks disagree by hours, and callers whose clocks are wrong: leases run on time that cannot be set, so the
-//! cluster goes on, and what a wrong clock may not do is refused in words. Only a node whose clock is right signs certificates.
-//! Then those of another cluster, which were right, jump while their nodes run ([`super::jumps`]).
+//! The `clocks` scenario: node clocks differ by hours, and client clocks are wrong.
+//!
+//! Leases use the monotonic clock, so the cluster must keep working. Operations that need a correct clock must fail
+//! with a clear error, and only a node with a correct clock may sign certificates. A second cluster then starts with
+//! correct clocks that jump while the nodes run ([`super::clock_jumps`]).
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use crate::Fault;
-use crate::node::Place;
-use crate::tools::faketime;
-use crate::verdict::Verdict;
+use crate::BoxError;
+use crate::node::NodeConfig;
+use crate::report::ScenarioReport;
+use crate::tools::faketime_library;
 
-use super::callers::Admin;
-use super::stage::{Stage, on_loopback};
-use super::{Order, jumps};
+use super::cli_processes::Admin;
+use super::harness::{Harness, loopback_configs};
+use super::{ScenarioConfig, clock_jumps};
 
-/// By how many seconds the clock of the first node is ahead, of the second, the third, and again.
-const OF_NODES: [i64; 3] = [3_600, -3_600, 0];
-const OF_CALLERS: [&str; 3] = ["+1h", "-1h", "-2d"];
-/// Why a node may sign nothing: its clock is off or may be, its authority begins later than its clock says, or by a time that was ahead the agent should know a
-/// newer bundle.
-const EXCUSES: [&str; 4] =
+/// Clock offsets of the nodes in seconds, repeated if there are more than three nodes.
+const NODE_OFFSETS_SECS: [i64; 3] = [3_600, -3_600, 0];
+const CLIENT_SHIFTS: [&str; 3] = ["+1h", "-1h", "-2d"];
+/// Substrings of the errors with which a node may refuse to sign: its clock is or may be skewed, its authority is not
+/// yet valid by its clock, or a clock that was ahead makes it require a newer bundle of the agent.
+const EXPECTED_ERRORS: [&str; 4] =
     ["this node's clock is", "was made by a clock that was ahead", "compared its clock", "push bundle"];
 
-/// The clocks of the nodes. Each process looks into a file, at every turn, how far its own is ahead.
-pub(super) struct Clocks(Vec<PathBuf>);
+/// Controls the nodes' wall clocks. Each process reads its offset from a file on every clock access.
+pub(super) struct NodeClocks(Vec<PathBuf>);
 
-impl Clocks {
-    /// Gives each node one that is right.
-    fn give(folder: &Path, places: &mut [Place]) -> Result<Self, Fault> {
-        let library = faketime().ok_or("libfaketime is not installed")?;
-        std::fs::create_dir_all(folder)?;
-        let clocks = Self((1..=places.len()).map(|number| folder.join(format!("clock-{number}"))).collect());
-        for (node, (place, file)) in places.iter_mut().zip(&clocks.0).enumerate() {
+impl NodeClocks {
+    /// Configures each node with a controllable clock, initially correct.
+    fn install(dir: &Path, node_configs: &mut [NodeConfig]) -> Result<Self, BoxError> {
+        let library = faketime_library().ok_or("libfaketime is not installed")?;
+        std::fs::create_dir_all(dir)?;
+        let clocks = Self((1..=node_configs.len()).map(|number| dir.join(format!("clock-{number}"))).collect());
+        for (node, (node_config, file)) in node_configs.iter_mut().zip(&clocks.0).enumerate() {
             clocks.set(node, 0)?;
-            let file = file.to_str().ok_or("the name of the folder is not text")?;
+            let file = file.to_str().ok_or("directory path is not valid UTF-8")?;
             let pairs = [
                 ("LD_PRELOAD", library),
                 ("FAKETIME_TIMESTAMP_FILE", file),
                 ("FAKETIME_NO_CACHE", "1"),
-                // Leases run on the time since the machine started, which nobody can set.
+                // Leases use the time since boot, which cannot be set.
                 ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
             ];
-            place.variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+            node_config.env = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
         }
         Ok(clocks)
     }
 
-    /// Sets a node's clock so many seconds ahead of the right time, whether it runs or not.
-    pub(super) fn set(&self, node: usize, ahead: i64) -> Result<(), Fault> {
-        let file = self.0.get(node).ok_or("there is no such clock")?;
-        // The process may look at any moment, and must not find half of it.
-        let new = file.with_extension("new");
-        std::fs::write(&new, format!("{ahead:+}"))?;
-        Ok(std::fs::rename(new, file)?)
+    /// Sets a node's clock offset in seconds. The node may be running.
+    pub(super) fn set(&self, node: usize, offset_secs: i64) -> Result<(), BoxError> {
+        let file = self.0.get(node).ok_or("node index out of range")?;
+        // Replace the file atomically, because the process may read it at any time.
+        let temp_file = file.with_extension("new");
+        std::fs::write(&temp_file, format!("{offset_secs:+}"))?;
+        Ok(std::fs::rename(temp_file, file)?)
     }
 }
 
-pub(super) async fn play(order: &Order, verdict: &mut Verdict) -> Result<(), Fault> {
-    let mut places = on_loopback(order)?;
-    let clocks = Clocks::give(&order.folder, &mut places)?;
-    // A node alone has nobody to tell it that its clock is wrong.
-    if !order.of_one() {
-        for (node, ahead) in (0..order.nodes).zip(OF_NODES.into_iter().cycle()) {
-            clocks.set(node, ahead)?;
+pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let mut node_configs = loopback_configs(config)?;
+    let clocks = NodeClocks::install(&config.dir, &mut node_configs)?;
+    // A single node has no peers to reveal that its clock is wrong.
+    if !config.is_single_node() {
+        for (node, offset_secs) in (0..config.nodes).zip(NODE_OFFSETS_SECS.into_iter().cycle()) {
+            clocks.set(node, offset_secs)?;
         }
     }
-    let mut stage = Stage::open(order, places).await?;
-    stage.excuses = &EXCUSES;
-    let admin = Admin::enrol(&stage.cluster, "skewed").await?;
-    for round in 0..order.rounds {
-        let leader = stage.cluster.leader().await?;
+    let mut harness = Harness::start(config, node_configs).await?;
+    harness.expected_errors = &EXPECTED_ERRORS;
+    let admin = Admin::enroll(&harness.cluster, "skewed").await?;
+    for round in 0..config.rounds {
+        let leader = harness.cluster.leader().await?;
         let from = Instant::now();
-        stage.cluster.node(leader)?.kill()?;
-        if !order.of_one() {
-            stage.gap(from).await?;
+        harness.cluster.node(leader)?.kill()?;
+        if !config.is_single_node() {
+            harness.measure_write_gap(from).await?;
         }
-        stage.cluster.node(leader)?.start()?;
-        stage.back(leader, from).await?;
-        for shift in OF_CALLERS {
-            let told = ["create", "describe"].map(|verb| call(&admin, shift, verb, round));
-            for told in told {
-                let (line, good) = told?;
-                if round == 0 || !good {
-                    verdict.fact(&format!("a caller at {shift}"), &line);
+        harness.cluster.node(leader)?.start()?;
+        harness.wait_recovered(leader, from).await?;
+        for shift in CLIENT_SHIFTS {
+            let outcome = ["create", "describe"].map(|verb| run_key_command(&admin, shift, verb, round));
+            for outcome in outcome {
+                let (line, is_acceptable) = outcome?;
+                if round == 0 || !is_acceptable {
+                    report.record(&format!("client with clock offset {shift}"), &line);
                 }
-                if !good {
-                    verdict.fail(line);
+                if !is_acceptable {
+                    report.fail(line);
                 }
             }
         }
     }
-    stage.close(verdict).await?;
-    if order.of_one() {
-        verdict.fact("clocks that jump", "not played: a node alone believes its own");
+    harness.finish(report).await?;
+    if config.is_single_node() {
+        report.record("clock jumps", "skipped: a single node trusts its own clock");
         return Ok(());
     }
-    // Another cluster: an authority that a clock ahead has made signs nothing for as long as that was ahead.
-    let order = Order { folder: order.folder.join("jumps"), ..order.clone() };
-    let mut places = on_loopback(&order)?;
-    let clocks = Clocks::give(&order.folder, &mut places)?;
-    let mut stage = Stage::open(&order, places).await?;
-    stage.excuses = &EXCUSES;
-    jumps::play(&mut stage, &clocks, verdict).await?;
-    stage.close(verdict).await?;
+    // Use a new cluster: an authority generated by a clock that was ahead cannot sign until real time catches up.
+    let config = ScenarioConfig { dir: config.dir.join("jumps"), ..config.clone() };
+    let mut node_configs = loopback_configs(&config)?;
+    let clocks = NodeClocks::install(&config.dir, &mut node_configs)?;
+    let mut harness = Harness::start(&config, node_configs).await?;
+    harness.expected_errors = &EXPECTED_ERRORS;
+    clock_jumps::run(&mut harness, &clocks, report).await?;
+    harness.finish(report).await?;
     Ok(())
 }
 
-/// One command of a caller with that clock, and whether its outcome may be: done, or refused for its clock in words.
-fn call(admin: &Admin, shift: &str, verb: &str, round: u32) -> Result<(String, bool), Fault> {
+/// Runs one key command with a shifted clock. Returns a description of the outcome and whether it is acceptable:
+/// success, or a create rejected with `REQUEST_ID_EXPIRED`.
+fn run_key_command(admin: &Admin, shift: &str, verb: &str, round: u32) -> Result<(String, bool), BoxError> {
     let name = if verb == "create" {
         format!("of{}-{round}", shift.replace('+', "p").replace('-', "m"))
     } else {
         "probed".into()
     };
     Ok(match admin.run(shift, &["key", verb, &name])? {
-        Ok(_) => (format!("key {verb}: done"), true),
-        Err(said) => {
-            let for_its_clock = verb == "create" && said.contains("REQUEST_ID_EXPIRED");
-            (format!("key {verb}: {said}"), for_its_clock)
+        Ok(_) => (format!("key {verb}: ok"), true),
+        Err(stderr) => {
+            let is_clock_error = verb == "create" && stderr.contains("REQUEST_ID_EXPIRED");
+            (format!("key {verb}: {stderr}"), is_clock_error)
         }
     })
 }

@@ -1,5 +1,7 @@
-//! Damaged files of one node, at the moment when it would hurt most: the only other node that has the newest writes is down.
-//! If the damaged node forgot them silently, it and the third, which never had them, would elect a leader without them.
+//! The `damage` scenario: corrupts one node's files while the only other nodes with the newest writes are down.
+//!
+//! This is the worst case. If the corrupted node silently lost those writes, it and the lagging nodes would elect a
+//! leader without them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,253 +15,268 @@ use proto::kms::v1 as kms;
 use tokio::task::JoinSet;
 use types::limits::SNAPSHOT_LOG_BYTES_MIN;
 
-use crate::Fault;
-use crate::cluster::{Cluster, last, until};
-use crate::figures::Dice;
-use crate::tools::run;
-use crate::verdict::Verdict;
+use crate::BoxError;
+use crate::cluster::{Cluster, sleep_for, wait_until};
+use crate::report::ScenarioReport;
+use crate::stats::SeededRng;
+use crate::tools::run_command;
 use crate::workload::versions;
 
-use super::Order;
-use super::stage::on_loopback;
+use super::ScenarioConfig;
+use super::harness::loopback_configs;
 
-/// Written while only two nodes are there to hold it.
-const WRITES: usize = 30;
-/// The witness follows the log once a second (docs/spec/raft-files.md); damage within that window is documented.
-const WITNESSED: Duration = Duration::from_millis(2_500);
-/// How long the damaged node and the one that knows less may try to elect each other.
-const TOGETHER: Duration = Duration::from_secs(8);
+/// Number of writes made while only a bare majority is running.
+const WRITES_PER_ROUND: usize = 30;
+/// Time for the durable watermark to catch up with the log. It is updated once a second, and corruption within that
+/// window is a documented limitation (docs/spec/raft-files.md).
+const WATERMARK_DELAY: Duration = Duration::from_millis(2_500);
+/// Time allowed for the corrupted node and the lagging nodes to elect a leader.
+const ELECTION_WINDOW: Duration = Duration::from_secs(8);
 
-/// Which file, and what is done to it.
+/// A kind of file and the corruption to apply to it.
 #[derive(Clone, Copy, Debug)]
-struct Way {
-    /// Path in the data folder, up to the file's name.
-    folder: &'static str,
-    /// Of the file's name. With both empty, any file that there is.
-    ending: &'static str,
-    harm: Harm,
+struct CorruptionCase {
+    /// Prefix of the file's path, relative to the data directory.
+    prefix: &'static str,
+    /// Suffix of the file's path. If both prefix and suffix are empty, a random file is chosen.
+    suffix: &'static str,
+    corruption: Corruption,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Harm {
-    /// One bit, anywhere.
-    Flip,
-    /// One bit, in the last hundredth.
-    FlipEnd,
-    /// Everything after some place in the second half.
-    Cut,
+enum Corruption {
+    /// Flips one bit anywhere in the file.
+    FlipBit,
+    /// Flips one bit in the last 1% of the file.
+    FlipBitNearEnd,
+    /// Truncates the file at a random offset in its second half.
+    Truncate,
 }
 
-const WAYS: [Way; 13] = [
-    Way { folder: "raft/log", ending: ".wal", harm: Harm::Flip },
-    Way { folder: "raft/log", ending: ".wal", harm: Harm::Cut },
-    Way { folder: "raft/log", ending: ".wal", harm: Harm::FlipEnd },
-    Way { folder: "", ending: "raft.witness", harm: Harm::Flip },
-    Way { folder: "", ending: "raft.witness", harm: Harm::Cut },
-    Way { folder: "raft/snapshots", ending: ".snapshot", harm: Harm::Flip },
-    Way { folder: "raft/snapshots", ending: ".snapshot", harm: Harm::Cut },
-    Way { folder: "audit/node-", ending: ".log", harm: Harm::Flip },
-    Way { folder: "audit/node-", ending: ".log", harm: Harm::Cut },
-    Way { folder: "audit/cluster", ending: ".log", harm: Harm::Flip },
-    Way { folder: "", ending: "seal.json", harm: Harm::Flip },
-    Way { folder: "", ending: "identity.key", harm: Harm::Cut },
-    Way { folder: "", ending: "", harm: Harm::Flip },
+const CASES: [CorruptionCase; 13] = [
+    CorruptionCase { prefix: "raft/log", suffix: ".wal", corruption: Corruption::FlipBit },
+    CorruptionCase { prefix: "raft/log", suffix: ".wal", corruption: Corruption::Truncate },
+    CorruptionCase { prefix: "raft/log", suffix: ".wal", corruption: Corruption::FlipBitNearEnd },
+    CorruptionCase { prefix: "", suffix: "raft.witness", corruption: Corruption::FlipBit },
+    CorruptionCase { prefix: "", suffix: "raft.witness", corruption: Corruption::Truncate },
+    CorruptionCase { prefix: "raft/snapshots", suffix: ".snapshot", corruption: Corruption::FlipBit },
+    CorruptionCase { prefix: "raft/snapshots", suffix: ".snapshot", corruption: Corruption::Truncate },
+    CorruptionCase { prefix: "audit/node-", suffix: ".log", corruption: Corruption::FlipBit },
+    CorruptionCase { prefix: "audit/node-", suffix: ".log", corruption: Corruption::Truncate },
+    CorruptionCase { prefix: "audit/cluster", suffix: ".log", corruption: Corruption::FlipBit },
+    CorruptionCase { prefix: "", suffix: "seal.json", corruption: Corruption::FlipBit },
+    CorruptionCase { prefix: "", suffix: "identity.key", corruption: Corruption::Truncate },
+    CorruptionCase { prefix: "", suffix: "", corruption: Corruption::FlipBit },
 ];
 
-pub(super) async fn play(order: &Order, verdict: &mut Verdict) -> Result<(), Fault> {
-    let mut cluster = Cluster::form(&order.folder, on_loopback(order)?).await?;
-    grow(&cluster).await?;
+pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let mut cluster = Cluster::bootstrap(&config.dir, loopback_configs(config)?).await?;
+    force_snapshots(&cluster).await?;
     let mut keys = BTreeMap::new();
-    let mut dice = Dice::new(order.seed);
+    let mut rng = SeededRng::new(config.seed);
     let mut outcomes: BTreeMap<String, u32> = BTreeMap::new();
-    for round in 0..usize::try_from(order.rounds)? {
-        let Some(way) = WAYS.get((round + dice_offset(order)) % WAYS.len()) else { continue };
-        let told = one(&mut cluster, *way, &mut dice, &mut keys).await;
-        let told = told.map_err(|error| format!("round {round}, {way:?}: {error}"))?;
-        let name = format!("{}{} {:?}: {}", way.folder, way.ending, way.harm, told.outcome);
+    for round in 0..usize::try_from(config.rounds)? {
+        let Some(case) = CASES.get((round + first_case_index(config)) % CASES.len()) else { continue };
+        let result = run_round(&mut cluster, *case, &mut rng, &mut keys).await;
+        let result = result.map_err(|error| format!("round {round}, {case:?}: {error}"))?;
+        let name = format!("{}{} {:?}: {}", case.prefix, case.suffix, case.corruption, result.outcome);
         *outcomes.entry(name).or_default() += 1;
-        told.findings.into_iter().for_each(|finding| verdict.fail(format!("round {round}, {way:?}: {finding}")));
+        result
+            .violations
+            .into_iter()
+            .for_each(|violation| report.fail(format!("round {round}, {case:?}: {violation}")));
     }
-    for (outcome, times) in outcomes {
-        verdict.fact(&outcome, times);
+    for (outcome, count) in outcomes {
+        report.record(&outcome, count);
     }
-    verdict.fact("acknowledged writes, each on every node after each round", keys.len());
+    report.record("acknowledged writes, verified on every node after each round", keys.len());
     Ok(())
 }
 
-/// The short form does not reach all ways: which it begins with is up to the seed.
-fn dice_offset(order: &Order) -> usize {
-    if usize::try_from(order.rounds).is_ok_and(|rounds| rounds >= WAYS.len()) {
+/// Returns the index of the first case. A run that is too short to cover all cases starts at one chosen by the seed.
+fn first_case_index(config: &ScenarioConfig) -> usize {
+    if usize::try_from(config.rounds).is_ok_and(|rounds| rounds >= CASES.len()) {
         0
     } else {
-        Dice::new(order.seed).below(WAYS.len())
+        SeededRng::new(config.seed).below(CASES.len())
     }
 }
 
-struct Told {
+struct RoundResult {
     outcome: String,
-    findings: Vec<String>,
+    violations: Vec<String>,
 }
 
-/// One round: write to two, damage one of them, let it meet the third, then heal everything and look.
-async fn one(
+/// Runs one round: writes to a bare majority, corrupts one of those nodes, starts it with the lagging nodes, then
+/// restores the cluster and verifies all writes.
+async fn run_round(
     cluster: &mut Cluster,
-    way: Way,
-    dice: &mut Dice,
+    case: CorruptionCase,
+    rng: &mut SeededRng,
     keys: &mut BTreeMap<String, u32>,
-) -> Result<Told, Fault> {
+) -> Result<RoundResult, BoxError> {
     let (leader, count) = (cluster.leader().await?, cluster.nodes.len());
-    let seat = |n: usize| (leader + n) % count;
-    // A bare majority holds what is newest, the leader among it; the one of it that is damaged is anyone, by chance.
-    let majority: Vec<usize> = (0..=count / 2).map(seat).collect();
-    let behind: Vec<usize> = (count / 2 + 1..count).map(seat).collect();
-    let victim = majority.get(dice.below(majority.len())).copied().unwrap_or(leader);
-    for node in &behind {
+    let nth_from_leader = |n: usize| (leader + n) % count;
+    // Only a bare majority, including the leader, gets the newest writes. A random node of that majority is corrupted.
+    let majority: Vec<usize> = (0..=count / 2).map(nth_from_leader).collect();
+    let lagging: Vec<usize> = (count / 2 + 1..count).map(nth_from_leader).collect();
+    let victim = majority.get(rng.below(majority.len())).copied().unwrap_or(leader);
+    for node in &lagging {
         cluster.node(*node)?.kill()?;
     }
-    let newest = write(cluster, keys).await?;
-    last(WITNESSED).await;
+    let newest = create_keys(cluster, keys).await?;
+    sleep_for(WATERMARK_DELAY).await;
     for node in &majority {
         cluster.node(*node)?.kill()?;
     }
-    let folder = cluster.node(victim)?.dir().to_owned();
-    let whole = folder.with_extension("whole");
-    run("cp", ["-a".as_ref(), folder.as_os_str(), whole.as_os_str()])?;
-    let harmed = harm(&folder, way, dice)?;
+    let dir = cluster.node(victim)?.dir().to_owned();
+    let backup = dir.with_extension("whole");
+    run_command("cp", ["-a".as_ref(), dir.as_os_str(), backup.as_os_str()])?;
+    let corrupted_file = corrupt_file(&dir, case, rng)?;
 
     cluster.node(victim)?.start()?;
-    for node in &behind {
+    for node in &lagging {
         cluster.node(*node)?.start()?;
     }
-    let mut findings = Vec::new();
-    let outcome = meet(cluster, victim, &behind, &newest, &mut findings).await?;
+    let mut violations = Vec::new();
+    let outcome = observe_election(cluster, victim, &lagging, &newest, &mut violations).await?;
     for node in majority.iter().filter(|node| **node != victim) {
         cluster.node(*node)?.start()?;
     }
-    if !cluster.node(victim)?.runs()? {
-        // It did nothing since the copy was made, so its own files are put back as if the damage had not been.
-        std::fs::remove_dir_all(&folder)?;
-        std::fs::rename(&whole, &folder)?;
+    if !cluster.node(victim)?.is_running()? {
+        // The node refused to start and has done nothing since the backup, so restoring the backup is safe.
+        std::fs::remove_dir_all(&dir)?;
+        std::fs::rename(&backup, &dir)?;
         cluster.node(victim)?.start()?;
     }
-    cluster.all_caught_up().await.map_err(|error| format!("after {}: {error}", harmed.display()))?;
-    findings.extend(missing(cluster, keys).await?);
-    let _ = std::fs::remove_dir_all(&whole);
-    Ok(Told { outcome, findings })
+    cluster
+        .wait_all_caught_up()
+        .await
+        .map_err(|error| format!("after corrupting {}: {error}", corrupted_file.display()))?;
+    violations.extend(find_lost_writes(cluster, keys).await?);
+    let _ = std::fs::remove_dir_all(&backup);
+    Ok(RoundResult { outcome, violations })
 }
 
-/// Lets the damaged node and the one that knows less try; says what the damaged one did.
-async fn meet(
+/// Watches the corrupted node and the lagging nodes while they try to elect a leader. Returns a description of what the
+/// corrupted node did.
+async fn observe_election(
     cluster: &mut Cluster,
     victim: usize,
-    behind: &[usize],
+    lagging: &[usize],
     newest: &[String],
-    findings: &mut Vec<String>,
-) -> Result<String, Fault> {
+    violations: &mut Vec<String>,
+) -> Result<String, BoxError> {
     let started = Instant::now();
-    while started.elapsed() < TOGETHER {
-        if !cluster.node(victim)?.runs()? {
-            let said = cluster.node(victim)?.last_words();
-            if !said.starts_with("error: ") {
-                findings.push(format!("it ended without a word of its own: {said}"));
+    while started.elapsed() < ELECTION_WINDOW {
+        if !cluster.node(victim)?.is_running()? {
+            let error_line = cluster.node(victim)?.last_error_line();
+            if !error_line.starts_with("error: ") {
+                violations.push(format!("corrupted node exited without an error message: {error_line}"));
             }
-            // The refusal alone is no proof: the other one must not find anybody else to elect it.
-            for node in behind {
-                if reads(cluster, *node, newest).await.is_some() {
-                    findings.push("the nodes that knew less served reads alone".to_owned());
+            // Refusing to start is not enough: the lagging nodes must also be unable to elect a leader.
+            for node in lagging {
+                if count_missing_keys(cluster, *node, newest).await.is_some() {
+                    violations.push("lagging nodes served reads without a quorum".to_owned());
                 }
             }
-            return Ok(format!("refused: {}", shortened(&said)));
+            return Ok(format!("refused to start: {}", summarize_error(&error_line)));
         }
-        for node in behind.iter().copied().chain([victim]) {
-            if let Some(absent) = reads(cluster, node, newest).await {
-                if absent > 0 {
-                    findings.push(format!("node {} serves without {absent} acknowledged writes", node + 1));
+        for node in lagging.iter().copied().chain([victim]) {
+            if let Some(missing_count) = count_missing_keys(cluster, node, newest).await {
+                if missing_count > 0 {
+                    violations.push(format!(
+                        "node {} serves reads but is missing {missing_count} acknowledged writes",
+                        node + 1
+                    ));
                 }
-                return Ok("repaired, and every acknowledged write was there".to_owned());
+                return Ok("recovered with all acknowledged writes".to_owned());
             }
         }
     }
-    Ok("ran, and nobody was elected".to_owned())
+    Ok("started, but no leader was elected".to_owned())
 }
 
-/// How many of the newest writes a node that answers reads lacks; nothing while it does not answer.
-async fn reads(cluster: &Cluster, node: usize, newest: &[String]) -> Option<usize> {
-    let client = cluster.doors.one(node).ok()?;
+/// Returns how many of the newest keys a node is missing, or `None` if it does not serve reads.
+async fn count_missing_keys(cluster: &Cluster, node: usize, newest: &[String]) -> Option<usize> {
+    let client = cluster.clients.node_client(node).ok()?;
     let first = tokio::time::timeout(Duration::from_millis(500), versions(client, newest.first()?)).await.ok()?.ok()?;
-    let mut absent = usize::from(first.is_empty());
+    let mut missing_count = usize::from(first.is_empty());
     for key in newest.iter().skip(1) {
-        absent += usize::from(versions(client, key).await.ok()?.is_empty());
+        missing_count += usize::from(versions(client, key).await.ok()?.is_empty());
     }
-    Some(absent)
+    Some(missing_count)
 }
 
-/// Everything that was ever acknowledged, asked of every node.
-async fn missing(cluster: &Cluster, keys: &BTreeMap<String, u32>) -> Result<Vec<String>, Fault> {
-    let mut findings = Vec::new();
-    for (node, client) in cluster.doors.each.iter().enumerate() {
+/// Checks every acknowledged write on every node and returns the violations.
+async fn find_lost_writes(cluster: &Cluster, keys: &BTreeMap<String, u32>) -> Result<Vec<String>, BoxError> {
+    let mut violations = Vec::new();
+    for (node, client) in cluster.clients.per_node.iter().enumerate() {
         for (key, version) in keys {
             if versions(client, key).await?.last() != Some(version) {
-                findings.push(format!("node {} does not have version {version} of {key} as its newest", node + 1));
+                violations.push(format!("node {}: newest version of {key} is not {version}", node + 1));
             }
         }
     }
-    Ok(findings)
+    Ok(violations)
 }
 
-async fn write(cluster: &Cluster, keys: &mut BTreeMap<String, u32>) -> Result<Vec<String>, Fault> {
+async fn create_keys(cluster: &Cluster, keys: &mut BTreeMap<String, u32>) -> Result<Vec<String>, BoxError> {
     let first = keys.len();
     let mut written = Vec::new();
-    for number in first..first + WRITES {
+    for number in first..first + WRITES_PER_ROUND {
         let request = kms::CreateKeyRequest {
             parent: "namespaces/default".into(),
             key_id: format!("d{number}"),
             ..Default::default()
         };
-        let key = cluster.doors.all.keys().create(request).await?;
+        let key = cluster.clients.all.keys().create(request).await?;
         keys.insert(key.name.clone(), key.primary_version);
         written.push(key.name);
     }
     Ok(written)
 }
 
-/// Damages the newest file of that kind; says which.
-fn harm(folder: &Path, way: Way, dice: &mut Dice) -> Result<PathBuf, Fault> {
-    let mut files = files_under(folder)?;
+/// Corrupts the newest file that matches `case`, or a random file if it matches all, and returns the path.
+fn corrupt_file(dir: &Path, case: CorruptionCase, rng: &mut SeededRng) -> Result<PathBuf, BoxError> {
+    let mut files = files_under(dir)?;
     files.retain(|file| {
-        let path = file.strip_prefix(folder).map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
-        path.starts_with(way.folder) && path.ends_with(way.ending)
+        let path = file.strip_prefix(dir).map(|path| path.to_string_lossy().into_owned()).unwrap_or_default();
+        path.starts_with(case.prefix) && path.ends_with(case.suffix)
     });
     files.sort();
-    let any = way.folder.is_empty() && way.ending.is_empty();
-    files.retain(|file| !any || file.metadata().is_ok_and(|file| file.len() > 0));
-    let at = if any { dice.below(files.len()) } else { files.len().saturating_sub(1) };
-    let path = files.get(at).cloned().ok_or("there is no such file")?;
+    let match_any = case.prefix.is_empty() && case.suffix.is_empty();
+    files.retain(|file| !match_any || file.metadata().is_ok_and(|file| file.len() > 0));
+    let position = if match_any { rng.below(files.len()) } else { files.len().saturating_sub(1) };
+    let path = files.get(position).cloned().ok_or("no file matches the corruption case")?;
     let file = File::options().read(true).write(true).open(&path)?;
-    // Zeros at the end are room for what comes next: harm there is no harm.
+    // Skip trailing zeros: they are preallocated space, where corruption has no effect.
     let length = std::fs::read(&path)?.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1);
-    let within = |from: u64, dice: &mut Dice| from + dice.next() % (length - from).max(1);
-    match way.harm {
-        Harm::Cut => file.set_len(within(length / 2, dice))?,
-        Harm::Flip | Harm::FlipEnd => {
-            let at = within(if matches!(way.harm, Harm::Flip) { 0 } else { length - length / 100 - 1 }, dice);
+    let random_offset = |from: u64, rng: &mut SeededRng| from + rng.next() % (length - from).max(1);
+    match case.corruption {
+        Corruption::Truncate => file.set_len(random_offset(length / 2, rng))?,
+        Corruption::FlipBit | Corruption::FlipBitNearEnd => {
+            let position = random_offset(
+                if matches!(case.corruption, Corruption::FlipBit) { 0 } else { length - length / 100 - 1 },
+                rng,
+            );
             let mut byte = [0];
-            file.read_exact_at(&mut byte, at)?;
-            byte[0] ^= 1 << (dice.next() % 8);
-            file.write_all_at(&byte, at)?;
+            file.read_exact_at(&mut byte, position)?;
+            byte[0] ^= 1 << (rng.next() % 8);
+            file.write_all_at(&byte, position)?;
         }
     }
     file.sync_all()?;
     Ok(path)
 }
 
-fn files_under(folder: &Path) -> Result<Vec<PathBuf>, Fault> {
-    let (mut files, mut folders) = (Vec::new(), vec![folder.to_owned()]);
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder)? {
+fn files_under(dir: &Path) -> Result<Vec<PathBuf>, BoxError> {
+    let (mut files, mut pending_dirs) = (Vec::new(), vec![dir.to_owned()]);
+    while let Some(dir) = pending_dirs.pop() {
+        for entry in std::fs::read_dir(&dir)? {
             let entry = entry?;
             match entry.file_type()? {
-                kind if kind.is_dir() => folders.push(entry.path()),
+                kind if kind.is_dir() => pending_dirs.push(entry.path()),
                 kind if kind.is_file() => files.push(entry.path()),
                 _ => {}
             }
@@ -268,40 +285,40 @@ fn files_under(folder: &Path) -> Result<Vec<PathBuf>, Fault> {
     Ok(files)
 }
 
-/// The first words of a refusal, without the paths and numbers that differ each time.
-fn shortened(said: &str) -> String {
-    let said = said.trim_start_matches("error: ");
-    let words = said.split(' ').filter(|word| !word.contains('/') && !word.chars().any(|c| c.is_ascii_digit()));
+/// Returns the first words of an error message, without the paths and numbers that vary between runs.
+fn summarize_error(error_line: &str) -> String {
+    let error_line = error_line.trim_start_matches("error: ");
+    let words = error_line.split(' ').filter(|word| !word.contains('/') && !word.chars().any(|c| c.is_ascii_digit()));
     words.take(12).collect::<Vec<_>>().join(" ")
 }
 
-/// Writes until every node has a snapshot: one is taken when the log has grown by so much.
-async fn grow(cluster: &Cluster) -> Result<(), Fault> {
-    let mut growing = JoinSet::new();
+/// Writes until the log is large enough to trigger a snapshot, and waits until every node has one.
+async fn force_snapshots(cluster: &Cluster) -> Result<(), BoxError> {
+    let mut writers = JoinSet::new();
     for writer in 0..8 {
-        growing.spawn(grow_part(cluster.doors.all.clone(), writer));
+        writers.spawn(write_large_entries(cluster.clients.all.clone(), writer));
     }
-    while let Some(grown) = growing.join_next().await {
-        grown??;
+    while let Some(result) = writers.join_next().await {
+        result??;
     }
     for node in &cluster.nodes {
-        let folder = node.dir().join("raft/snapshots");
-        let is_snapshot = |file: &PathBuf| file.extension().is_some_and(|ending| ending == "snapshot");
-        until("a snapshot", async || files_under(&folder).is_ok_and(|files| files.iter().any(is_snapshot))).await?;
+        let dir = node.dir().join("raft/snapshots");
+        let is_snapshot = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "snapshot");
+        wait_until("a snapshot", async || files_under(&dir).is_ok_and(|files| files.iter().any(is_snapshot))).await?;
     }
     Ok(())
 }
 
-/// An eighth of that, and a little more: batches of long entries, over and over.
-async fn grow_part(client: Client, writer: usize) -> Result<(), Fault> {
-    const LONG: usize = 4_000;
-    const AT_ONCE: usize = 100;
+/// Writes slightly more than an eighth of the snapshot threshold, as repeated batches of large entries.
+async fn write_large_entries(client: Client, writer: usize) -> Result<(), BoxError> {
+    const SELECTOR_BYTES: usize = 4_000;
+    const BATCH_SIZE: usize = 100;
     let parent = || "namespaces/default".to_owned();
     let entry = |n: usize| ca::Entry {
         name: format!("namespaces/default/entries/e{writer}-{n}"),
         path: format!("/ns/default/e{writer}/{n}"),
         parent_agent: "agents/-".into(),
-        selectors: vec![format!("unix:path:/{}", "x".repeat(LONG))],
+        selectors: vec![format!("unix:path:/{}", "x".repeat(SELECTOR_BYTES))],
         ..Default::default()
     };
     let create = |n: usize| ca::CreateEntryRequest {
@@ -310,7 +327,7 @@ async fn grow_part(client: Client, writer: usize) -> Result<(), Fault> {
         entry: Some(entry(n)),
         ..Default::default()
     };
-    let creates = (0..AT_ONCE).map(create).collect();
+    let creates = (0..BATCH_SIZE).map(create).collect();
     let first = ca::BatchWriteEntriesRequest { parent: parent(), creates, ..Default::default() };
     client.entries().batch_write(first).await?;
     let update = |n: usize| ca::UpdateEntryRequest {
@@ -318,10 +335,10 @@ async fn grow_part(client: Client, writer: usize) -> Result<(), Fault> {
         update_mask: Some(prost_types::FieldMask { paths: vec!["selectors".into()] }),
         ..Default::default()
     };
-    for _ in 0..SNAPSHOT_LOG_BYTES_MIN as usize * 17 / 16 / (AT_ONCE * LONG) / 8 {
-        let updates = (0..AT_ONCE).map(update).collect();
-        let again = ca::BatchWriteEntriesRequest { parent: parent(), updates, ..Default::default() };
-        client.entries().batch_write(again).await?;
+    for _ in 0..SNAPSHOT_LOG_BYTES_MIN as usize * 17 / 16 / (BATCH_SIZE * SELECTOR_BYTES) / 8 {
+        let updates = (0..BATCH_SIZE).map(update).collect();
+        let batch = ca::BatchWriteEntriesRequest { parent: parent(), updates, ..Default::default() };
+        client.entries().batch_write(batch).await?;
     }
     Ok(())
 }

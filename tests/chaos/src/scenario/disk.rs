@@ -1,182 +1,188 @@
-//! Disks that are full or do not sync, one node's at a time: nothing is acknowledged that is not durable, the others go on,
-//! and the node comes back when its disk does.
+//! Disk fault scenarios: one node at a time has a full disk, failing syncs or slow syncs.
+//!
+//! Only durable writes may be acknowledged, the other nodes must keep working, and the node must recover once its disk
+//! does.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::Fault;
-use crate::cluster::last;
-use crate::node::Place;
-use crate::tools::run;
-use crate::verdict::Verdict;
+use crate::BoxError;
+use crate::cluster::sleep_for;
+use crate::node::NodeConfig;
+use crate::report::ScenarioReport;
+use crate::tools::run_command;
 
-use super::Order;
-use super::stage::{Stage, dir, on_loopback};
+use super::ScenarioConfig;
+use super::harness::{Harness, loopback_configs, node_dir};
 
-/// A disk that a node can live on, and that is soon full.
+/// Size of each disk: large enough to run a node, and small enough to fill quickly.
 const DISK_BYTES: usize = 192 << 20;
-/// How long a fault lasts.
-const FAULT: Duration = Duration::from_secs(5);
-/// A node whose disk is well again comes back by itself within this time, or its process is started again.
-const BY_ITSELF: Duration = Duration::from_secs(10);
+const FAULT_DURATION: Duration = Duration::from_secs(5);
+/// Time allowed for a node to recover on its own after the fault ends. After that, it is restarted.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The disk of a follower, then of the leader, then of a follower… is filled to the last byte.
-pub(super) async fn full(order: &Order, verdict: &mut Verdict) -> Result<(), Fault> {
-    let disks = (1..=order.nodes).map(|number| Disk::mount(&order.folder, number)).collect::<Result<Vec<_>, _>>()?;
-    let place = |disk: &Disk| Place::on_loopback(disk.at.join("data"));
-    let mut stage = Stage::open(order, disks.iter().map(place).collect::<Result<Vec<_>, _>>()?).await?;
-    let mut ways = Vec::new();
-    for round in 0..order.rounds {
-        let victim = victim(&stage, round).await?;
-        let disk = disks.get(victim).ok_or("there is no such disk")?;
+/// Fills a node's disk completely, alternating between a follower and the leader.
+pub(super) async fn full(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let disks =
+        (1..=config.nodes).map(|number| TmpfsDisk::mount(&config.dir, number)).collect::<Result<Vec<_>, _>>()?;
+    let node_config = |disk: &TmpfsDisk| NodeConfig::on_loopback(disk.mount_point.join("data"));
+    let mut harness = Harness::start(config, disks.iter().map(node_config).collect::<Result<Vec<_>, _>>()?).await?;
+    let mut recoveries = Vec::new();
+    for round in 0..config.rounds {
+        let victim = victim(&harness, round).await?;
+        let disk = disks.get(victim).ok_or("node index out of range")?;
         let from = Instant::now();
         disk.fill()?;
-        if !order.of_one() {
-            stage.gap(from).await?;
+        if !config.is_single_node() {
+            harness.measure_write_gap(from).await?;
         }
-        while from.elapsed() < FAULT {
-            // What other files freed meanwhile is taken too.
+        while from.elapsed() < FAULT_DURATION {
+            // Also consume any space that the node has freed in the meantime.
             disk.fill()?;
-            last(Duration::from_millis(200)).await;
+            sleep_for(Duration::from_millis(200)).await;
         }
-        if !order.of_one() {
-            stage.writes_go_on(20).await?;
+        if !config.is_single_node() {
+            harness.wait_for_writes(20).await?;
         }
         disk.clear()?;
-        ways.push(come_back(&mut stage, victim, from).await?);
-        stage.writes_go_on(20).await?;
+        recoveries.push(recover_node(&mut harness, victim, from).await?);
+        harness.wait_for_writes(20).await?;
     }
-    verdict.fact("the node came back", ways.join(", "));
-    stage.close(verdict).await?;
+    report.record("node recovery", recoveries.join(", "));
+    harness.finish(report).await?;
     Ok(())
 }
 
-/// fdatasync and fsync of a follower, then of the leader… fail with EIO from one moment on.
-pub(super) async fn eio(order: &Order, verdict: &mut Verdict) -> Result<(), Fault> {
-    let mut stage = Stage::open(order, on_loopback(order)?).await?;
-    let mut ways = Vec::new();
-    for round in 0..order.rounds {
-        let victim = victim(&stage, round).await?;
+/// Makes `fdatasync` and `fsync` fail with EIO, alternating between a follower and the leader.
+pub(super) async fn eio(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let mut harness = Harness::start(config, loopback_configs(config)?).await?;
+    let mut recoveries = Vec::new();
+    for round in 0..config.rounds {
+        let victim = victim(&harness, round).await?;
         let from = Instant::now();
-        let tracer = Tracer::attach(stage.cluster.node(victim)?.pid()?, "error=EIO")?;
-        if !order.of_one() {
-            stage.gap(from).await?;
+        let injector = SyncFaultInjector::attach(harness.cluster.node(victim)?.pid()?, "error=EIO")?;
+        if !config.is_single_node() {
+            harness.measure_write_gap(from).await?;
         }
-        last(FAULT.saturating_sub(from.elapsed())).await;
-        if !order.of_one() {
-            stage.writes_go_on(20).await?;
+        sleep_for(FAULT_DURATION.saturating_sub(from.elapsed())).await;
+        if !config.is_single_node() {
+            harness.wait_for_writes(20).await?;
         }
-        drop(tracer);
-        ways.push(come_back(&mut stage, victim, from).await?);
-        stage.writes_go_on(20).await?;
+        drop(injector);
+        recoveries.push(recover_node(&mut harness, victim, from).await?);
+        harness.wait_for_writes(20).await?;
     }
-    verdict.fact("the node came back", ways.join(", "));
-    stage.close(verdict).await?;
+    report.record("node recovery", recoveries.join(", "));
+    harness.finish(report).await?;
     Ok(())
 }
 
-/// Every sync of a follower, then of the leader… takes 300 ms longer: slow is no fault, and nobody may be refused anything.
-pub(super) async fn stall(order: &Order, verdict: &mut Verdict) -> Result<(), Fault> {
-    let mut stage = Stage::open(order, on_loopback(order)?).await?;
-    for round in 0..order.rounds {
-        let victim = victim(&stage, round).await?;
+/// Delays every sync by 300 ms, alternating between a follower and the leader. A slow disk must not cause any errors.
+pub(super) async fn stall(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let mut harness = Harness::start(config, loopback_configs(config)?).await?;
+    for round in 0..config.rounds {
+        let victim = victim(&harness, round).await?;
         let from = Instant::now();
-        let tracer = Tracer::attach(stage.cluster.node(victim)?.pid()?, "delay_enter=300000")?;
-        stage.gap(from).await?;
-        last(FAULT.saturating_sub(from.elapsed())).await;
-        stage.writes_go_on(20).await?;
-        drop(tracer);
-        stage.writes_go_on(20).await?;
+        let injector = SyncFaultInjector::attach(harness.cluster.node(victim)?.pid()?, "delay_enter=300000")?;
+        harness.measure_write_gap(from).await?;
+        sleep_for(FAULT_DURATION.saturating_sub(from.elapsed())).await;
+        harness.wait_for_writes(20).await?;
+        drop(injector);
+        harness.wait_for_writes(20).await?;
     }
-    stage.close(verdict).await?;
+    harness.finish(report).await?;
     Ok(())
 }
 
-async fn victim(stage: &Stage, round: u32) -> Result<usize, Fault> {
+async fn victim(harness: &Harness, round: u32) -> Result<usize, BoxError> {
     if round.is_multiple_of(2) {
-        stage.cluster.follower(usize::try_from(round)?).await
+        harness.cluster.follower(usize::try_from(round)?).await
     } else {
-        stage.cluster.leader().await
+        harness.cluster.leader().await
     }
 }
 
-/// Waits for the node, starts it again when its process ended or does not recover, and says which it was.
-async fn come_back(stage: &mut Stage, victim: usize, from: Instant) -> Result<String, Fault> {
+/// Waits for the node to recover, restarting it if it exited or does not recover in time. Returns which of these
+/// happened.
+async fn recover_node(harness: &mut Harness, victim: usize, from: Instant) -> Result<String, BoxError> {
     let healed = Instant::now();
-    let mut way = "by itself";
-    while healed.elapsed() < BY_ITSELF {
-        if !stage.cluster.node(victim)?.runs()? {
-            way = "started again after it had ended";
-            stage.cluster.node(victim)?.start()?;
+    let mut recovery = "recovered without a restart";
+    while healed.elapsed() < RECOVERY_TIMEOUT {
+        if !harness.cluster.node(victim)?.is_running()? {
+            recovery = "restarted after it exited";
+            harness.cluster.node(victim)?.start()?;
         }
-        let client = stage.cluster.doors.one(victim)?.clone();
+        let client = harness.cluster.clients.node_client(victim)?.clone();
         if crate::workload::versions(&client, "namespaces/default/keys/probed").await.is_ok() {
             break;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    if healed.elapsed() >= BY_ITSELF {
-        way = "started again after it had not";
-        stage.cluster.node(victim)?.kill()?;
-        stage.cluster.node(victim)?.start()?;
+    if healed.elapsed() >= RECOVERY_TIMEOUT {
+        recovery = "restarted after it failed to recover";
+        harness.cluster.node(victim)?.kill()?;
+        harness.cluster.node(victim)?.start()?;
     }
-    stage.back(victim, from).await?;
-    Ok(way.to_owned())
+    harness.wait_recovered(victim, from).await?;
+    Ok(recovery.to_owned())
 }
 
-/// A small file system in memory: full is full.
-struct Disk {
-    at: PathBuf,
+/// A small tmpfs mount that can be filled completely.
+struct TmpfsDisk {
+    mount_point: PathBuf,
 }
 
-impl Disk {
-    fn mount(folder: &Path, number: usize) -> Result<Self, Fault> {
-        let at = dir(folder, number);
-        std::fs::create_dir_all(&at)?;
+impl TmpfsDisk {
+    fn mount(parent_dir: &Path, number: usize) -> Result<Self, BoxError> {
+        let mount_point = node_dir(parent_dir, number);
+        std::fs::create_dir_all(&mount_point)?;
         let size = format!("size={DISK_BYTES},mode=0700");
-        run("mount", ["-t".as_ref(), "tmpfs".as_ref(), "-o".as_ref(), size.as_ref(), "none".as_ref(), at.as_os_str()])?;
-        Ok(Self { at })
+        run_command(
+            "mount",
+            ["-t".as_ref(), "tmpfs".as_ref(), "-o".as_ref(), size.as_ref(), "none".as_ref(), mount_point.as_os_str()],
+        )?;
+        Ok(Self { mount_point })
     }
 
-    /// Writes until nothing goes in any more.
-    fn fill(&self) -> Result<(), Fault> {
-        let mut file = std::fs::File::options().create(true).append(true).open(self.at.join("filler"))?;
+    /// Writes to a filler file until no space is left.
+    fn fill(&self) -> Result<(), BoxError> {
+        let mut file = std::fs::File::options().create(true).append(true).open(self.mount_point.join("filler"))?;
         for block in [1 << 20, 4_096, 1] {
             while file.write_all(&vec![0; block]).is_ok() {}
         }
         Ok(())
     }
 
-    fn clear(&self) -> Result<(), Fault> {
-        Ok(std::fs::remove_file(self.at.join("filler"))?)
+    fn clear(&self) -> Result<(), BoxError> {
+        Ok(std::fs::remove_file(self.mount_point.join("filler"))?)
     }
 }
 
-impl Drop for Disk {
+impl Drop for TmpfsDisk {
     fn drop(&mut self) {
-        // Lazily: a node that has not ended yet must not keep it from going.
-        let _ = run("umount", ["-l".as_ref(), self.at.as_os_str()]);
+        // Unmount lazily, because a node that is still running would keep the mount busy.
+        let _ = run_command("umount", ["-l".as_ref(), self.mount_point.as_os_str()]);
     }
 }
 
-/// strace, attached to every thread of a process, doing something to each sync; what is dropped is detached.
-struct Tracer(Child);
+/// An strace process that injects a fault into every sync of all threads of a process. It detaches on drop.
+struct SyncFaultInjector(Child);
 
-impl Tracer {
-    fn attach(pid: u32, what: &str) -> Result<Self, Fault> {
+impl SyncFaultInjector {
+    fn attach(pid: u32, injection: &str) -> Result<Self, BoxError> {
         let mut command = Command::new("strace");
         command.args(["-qq", "-f", "-o", "/dev/null", "-p", &pid.to_string()]);
-        command.args(["-e", "trace=fdatasync,fsync", "-e", &format!("inject=fdatasync,fsync:{what}")]);
+        command.args(["-e", "trace=fdatasync,fsync", "-e", &format!("inject=fdatasync,fsync:{injection}")]);
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         Ok(Self(child))
     }
 }
 
-impl Drop for Tracer {
+impl Drop for SyncFaultInjector {
     fn drop(&mut self) {
-        // SIGTERM lets it detach; SIGKILL would leave the process to the kernel, which lets it go on too.
+        // SIGTERM lets strace detach cleanly. After SIGKILL, the kernel would resume the traced process instead.
         let _ = rustix::process::kill_process(rustix::process::Pid::from_child(&self.0), rustix::process::Signal::TERM);
         let _ = self.0.wait();
     }

@@ -1,37 +1,38 @@
-//! SIGKILL of whoever leads, under load, again and again.
+//! The `kill` scenario: repeatedly kills the leader with SIGKILL under load.
 
 use std::time::{Duration, Instant};
 
-use crate::Fault;
-use crate::verdict::Verdict;
+use crate::BoxError;
+use crate::report::ScenarioReport;
 
-use super::Order;
-use super::stage::{Stage, on_loopback};
+use super::ScenarioConfig;
+use super::harness::{Harness, loopback_configs};
 
-/// The next leader is not killed before this much has been written.
-const WRITES_BETWEEN: u64 = 20;
-/// What is promised (docs/RELIABILITY.md). Counted and not failed on: a machine that is busy with other things is no fault.
-const PROMISED: Duration = Duration::from_millis(2_500);
+/// Number of writes that must be acknowledged before the next leader is killed.
+const WRITES_BETWEEN_KILLS: u64 = 20;
+/// Failover time target from docs/RELIABILITY.md. Misses are counted but do not fail the run, because the machine may
+/// be busy.
+const FAILOVER_TARGET: Duration = Duration::from_millis(2_500);
 
-pub(super) async fn play(order: &Order, verdict: &mut Verdict) -> Result<(), Fault> {
-    let mut stage = Stage::open(order, on_loopback(order)?).await?;
-    let mut late = 0;
-    for _ in 0..order.rounds {
-        let leader = stage.cluster.leader().await?;
+pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let mut harness = Harness::start(config, loopback_configs(config)?).await?;
+    let mut slow_failovers = 0;
+    for _ in 0..config.rounds {
+        let leader = harness.cluster.leader().await?;
         let from = Instant::now();
-        stage.cluster.node(leader)?.kill()?;
-        if order.of_one() {
-            stage.cluster.node(leader)?.start()?;
+        harness.cluster.node(leader)?.kill()?;
+        if config.is_single_node() {
+            harness.cluster.node(leader)?.start()?;
         }
-        let gap = stage.gap(from).await?;
-        late += u32::from(gap > PROMISED);
-        if !order.of_one() {
-            stage.cluster.node(leader)?.start()?;
+        let gap = harness.measure_write_gap(from).await?;
+        slow_failovers += u32::from(gap > FAILOVER_TARGET);
+        if !config.is_single_node() {
+            harness.cluster.node(leader)?.start()?;
         }
-        stage.back(leader, from).await?;
-        stage.writes_go_on(WRITES_BETWEEN).await?;
+        harness.wait_recovered(leader, from).await?;
+        harness.wait_for_writes(WRITES_BETWEEN_KILLS).await?;
     }
-    verdict.fact("gaps over 2.5 s", late);
-    stage.close(verdict).await?;
+    report.record("failovers longer than 2.5 s", slow_failovers);
+    harness.finish(report).await?;
     Ok(())
 }

@@ -1,134 +1,135 @@
-//! The faults. Each scenario forms a cluster, sets callers to work, breaks something again and again, and then judges every
-//! answer that was given.
+//! The fault scenarios. Each one bootstraps a cluster, starts a workload, injects a fault repeatedly, and then checks
+//! every response.
 
 mod away;
-mod callers;
+mod cli_processes;
+mod clock_jumps;
 mod clocks;
-mod cuts;
 mod damage;
 mod disk;
-mod jumps;
+mod harness;
 mod kill;
+mod maintenance;
+mod partitions;
 mod pause;
-mod planned;
 mod power;
-mod pulse;
 mod renewals;
-mod schedule;
-mod stage;
+mod scheduled_rotation;
+mod write_monitor;
 
 use std::path::PathBuf;
 use std::time::Instant;
 
 use clap::ValueEnum;
 
-use crate::Fault;
-use crate::tools::Need;
-use crate::verdict::Verdict;
+use crate::BoxError;
+use crate::report::ScenarioReport;
+use crate::tools::Prerequisite;
 
-/// What can be broken.
+/// A fault scenario.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum Scenario {
-    /// SIGKILL of the leader
+    /// Kill the leader with SIGKILL
     Kill,
-    /// One node no longer hears the others, or they it
+    /// Block one node's incoming or outgoing peer traffic
     OneWay,
-    /// Five nodes, each of which hears another majority
+    /// Partition five nodes so that each sees a different majority
     Ring,
-    /// The leader's links come and go
+    /// Repeatedly block and unblock the leader's links
     Flap,
-    /// One node alone for longer than its lease
+    /// Isolate one node for longer than its lease
     Alone,
-    /// SIGKILL of the leader every ten seconds while agents renew 500 SVIDs a second
+    /// Kill the leader every ten seconds while agents renew 500 SVIDs per second
     Renewals,
-    /// SIGSTOP of the leader for ten seconds
+    /// Pause the leader with SIGSTOP for ten seconds
     Pause,
-    /// One node's disk is full
+    /// Fill one node's disk
     DiskFull,
-    /// Syncs of one node fail
+    /// Make one node's syncs fail with EIO
     Eio,
-    /// Syncs of one node take 300 ms longer
+    /// Delay one node's syncs by 300 ms
     Stall,
-    /// Each node by another clock, callers by others; then clocks jump while their nodes run
+    /// Skew the clocks of nodes and clients, then make clocks jump on running nodes
     Clocks,
-    /// Nodes, agent and admin come back after thirty days
+    /// Restart the nodes, an agent and an admin after 30 days offline
     Away,
-    /// Leadership is handed on by command
+    /// Transfer leadership on request
     Transfer,
-    /// Every node is drained, stopped and started, one after the other
+    /// Drain, stop and start each node in turn
     Rolling,
-    /// The same, from another build of the program to this one, and back
+    /// Do a rolling upgrade from another build to this one, and back
     Upgrade,
-    /// Flipped bits and cut files on one node
+    /// Flip bits in and truncate one node's files
     Damage,
-    /// Disks of one, two and three nodes lose what was not synced
+    /// Cut the power of one, two and three nodes, losing unsynced data
     PowerCut,
 }
 
-/// How much of it.
+/// Parameters of one scenario run.
 #[derive(Clone, Debug)]
-pub(crate) struct Order {
-    /// Faults injected.
+pub(crate) struct ScenarioConfig {
+    /// Number of faults to inject.
     pub(crate) rounds: u32,
-    /// Voters.
+    /// Number of voters.
     pub(crate) nodes: usize,
-    /// Of the choices that the scenario makes.
+    /// Seed for the scenario's random choices.
     pub(crate) seed: u64,
-    /// Scratch folder.
-    pub(crate) folder: PathBuf,
-    /// Network namespaces made for it.
+    /// Scratch directory.
+    pub(crate) dir: PathBuf,
+    /// Name prefix of the network namespaces created for the scenario.
     pub(crate) hosts: Option<String>,
 }
 
-impl Order {
-    /// A cluster of one node is down while the node is: whoever breaks it has to mend it before anything goes on.
-    pub(crate) const fn of_one(&self) -> bool {
+impl ScenarioConfig {
+    /// Returns whether the cluster has only one node. If so, a scenario must end the fault before it waits for any
+    /// progress.
+    pub(crate) const fn is_single_node(&self) -> bool {
         self.nodes == 1
     }
 }
 
 impl Scenario {
-    /// Its name on the command line.
+    /// Returns the name used on the command line.
     pub(crate) fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// What it cannot do without.
-    pub(crate) const fn needs(self) -> &'static [Need] {
+    /// Returns what the scenario requires of the machine.
+    pub(crate) const fn prerequisites(self) -> &'static [Prerequisite] {
         match self {
             Self::Kill | Self::Renewals | Self::Pause | Self::Damage | Self::Transfer | Self::Rolling => &[],
-            Self::OneWay | Self::Ring | Self::Flap | Self::Alone => &[Need::Namespaces],
-            Self::DiskFull => &[Need::Mounts],
-            Self::Eio | Self::Stall => &[Need::Strace],
-            Self::Clocks | Self::Away => &[Need::Faketime],
-            Self::Upgrade => &[Need::AnotherBuild],
-            Self::PowerCut => &[Need::LoopMounts],
+            Self::OneWay | Self::Ring | Self::Flap | Self::Alone => &[Prerequisite::Namespaces],
+            Self::DiskFull => &[Prerequisite::Mounts],
+            Self::Eio | Self::Stall => &[Prerequisite::Strace],
+            Self::Clocks | Self::Away => &[Prerequisite::Faketime],
+            Self::Upgrade => &[Prerequisite::AnotherBuild],
+            Self::PowerCut => &[Prerequisite::LoopMounts],
         }
     }
 
-    /// Whether each node is on a host of its own.
-    pub(crate) fn on_hosts(self) -> bool {
-        self.needs().contains(&Need::Namespaces)
+    /// Returns whether each node runs in its own network namespace.
+    pub(crate) fn uses_namespaces(self) -> bool {
+        self.prerequisites().contains(&Prerequisite::Namespaces)
     }
 
-    /// On how many nodes it is played when so many are asked for: a ring needs five, and what takes a majority for granted three.
+    /// Returns the number of voters to use for a requested cluster size. `ring` always uses at least five.
     ///
     /// # Errors
-    /// Why it cannot be played on that many.
-    pub(crate) fn voters(self, asked: usize) -> Result<usize, String> {
+    /// Returns the reason for skipping if the scenario needs at least three nodes and fewer were requested.
+    pub(crate) fn voter_count(self, requested: usize) -> Result<usize, String> {
         match self {
             Self::OneWay | Self::Ring | Self::Flap | Self::Alone | Self::Transfer | Self::Rolling | Self::Upgrade
-                if asked < 3 =>
+                if requested < 3 =>
             {
-                Err(format!("{asked} node has no other one to be cut off from or to hand anything to"))
+                Err(format!("needs at least 3 nodes, but {requested} was requested"))
             }
-            Self::Ring => Ok(asked.max(5)),
-            _ => Ok(asked),
+            Self::Ring => Ok(requested.max(5)),
+            _ => Ok(requested),
         }
     }
 
-    /// Faults of the short form; the long form has so many times as many.
-    pub(crate) const fn rounds(self) -> u32 {
+    /// Returns the number of faults in the short run. The long run multiplies it by `--rounds`.
+    pub(crate) const fn default_rounds(self) -> u32 {
         match self {
             Self::Kill | Self::Transfer => 20,
             Self::OneWay => 4,
@@ -140,37 +141,37 @@ impl Scenario {
     }
 }
 
-/// Plays a scenario to its end.
-pub(crate) async fn play(scenario: Scenario, order: Order) -> Result<Verdict, Fault> {
+/// Runs a scenario to completion and returns its report.
+pub(crate) async fn run(scenario: Scenario, config: ScenarioConfig) -> Result<ScenarioReport, BoxError> {
     let started = Instant::now();
-    let mut verdict = Verdict {
+    let mut report = ScenarioReport {
         scenario: scenario.name(),
-        rounds: order.rounds,
-        nodes: order.nodes,
-        seed: order.seed,
-        ..Verdict::default()
+        rounds: config.rounds,
+        nodes: config.nodes,
+        seed: config.seed,
+        ..ScenarioReport::default()
     };
-    verdict.fact("load before (1 and 5 min)", crate::figures::load());
+    report.record("load average before (1 and 5 min)", crate::stats::load_average());
     match scenario {
-        Scenario::Kill => kill::play(&order, &mut verdict).await,
-        Scenario::OneWay => cuts::one_way(&order, &mut verdict).await,
-        Scenario::Ring => cuts::ring(&order, &mut verdict).await,
-        Scenario::Flap => cuts::flap(&order, &mut verdict).await,
-        Scenario::Alone => cuts::alone(&order, &mut verdict).await,
-        Scenario::Renewals => renewals::play(&order, &mut verdict).await,
-        Scenario::Pause => pause::play(&order, &mut verdict).await,
-        Scenario::DiskFull => disk::full(&order, &mut verdict).await,
-        Scenario::Eio => disk::eio(&order, &mut verdict).await,
-        Scenario::Stall => disk::stall(&order, &mut verdict).await,
-        Scenario::Clocks => clocks::play(&order, &mut verdict).await,
-        Scenario::Away => away::play(&order, &mut verdict).await,
-        Scenario::Transfer => planned::transfer(&order, &mut verdict).await,
-        Scenario::Rolling => planned::rolling(&order, &mut verdict).await,
-        Scenario::Upgrade => planned::upgrade(&order, &mut verdict).await,
-        Scenario::Damage => damage::play(&order, &mut verdict).await,
-        Scenario::PowerCut => power::play(&order, &mut verdict).await,
+        Scenario::Kill => kill::run(&config, &mut report).await,
+        Scenario::OneWay => partitions::one_way(&config, &mut report).await,
+        Scenario::Ring => partitions::ring(&config, &mut report).await,
+        Scenario::Flap => partitions::flap(&config, &mut report).await,
+        Scenario::Alone => partitions::alone(&config, &mut report).await,
+        Scenario::Renewals => renewals::run(&config, &mut report).await,
+        Scenario::Pause => pause::run(&config, &mut report).await,
+        Scenario::DiskFull => disk::full(&config, &mut report).await,
+        Scenario::Eio => disk::eio(&config, &mut report).await,
+        Scenario::Stall => disk::stall(&config, &mut report).await,
+        Scenario::Clocks => clocks::run(&config, &mut report).await,
+        Scenario::Away => away::run(&config, &mut report).await,
+        Scenario::Transfer => maintenance::transfer(&config, &mut report).await,
+        Scenario::Rolling => maintenance::rolling(&config, &mut report).await,
+        Scenario::Upgrade => maintenance::upgrade(&config, &mut report).await,
+        Scenario::Damage => damage::run(&config, &mut report).await,
+        Scenario::PowerCut => power::run(&config, &mut report).await,
     }?;
-    verdict.fact("load after (1 and 5 min)", crate::figures::load());
-    verdict.seconds = started.elapsed().as_secs_f64();
-    Ok(verdict)
+    report.record("load average after (1 and 5 min)", crate::stats::load_average());
+    report.seconds = started.elapsed().as_secs_f64();
+    Ok(report)
 }

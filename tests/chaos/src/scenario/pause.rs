@@ -1,31 +1,31 @@
-//! The leader stands still for ten seconds and then goes on as if nothing had been: it must not answer from before.
+//! The `pause` scenario: stops the leader for ten seconds and then resumes it. It must not serve stale state afterward.
 
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::Fault;
-use crate::cluster::last;
-use crate::verdict::Verdict;
+use crate::BoxError;
+use crate::cluster::sleep_for;
+use crate::report::ScenarioReport;
 
-use super::Order;
-use super::stage::{Stage, on_loopback};
+use super::ScenarioConfig;
+use super::harness::{Harness, loopback_configs};
 
-const PAUSED: Duration = Duration::from_secs(10);
+const PAUSE_DURATION: Duration = Duration::from_secs(10);
 
-pub(super) async fn play(order: &Order, verdict: &mut Verdict) -> Result<(), Fault> {
-    let mut stage = Stage::open(order, on_loopback(order)?).await?;
-    for _ in 0..order.rounds {
-        let leader = stage.cluster.leader().await?;
+pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let mut harness = Harness::start(config, loopback_configs(config)?).await?;
+    for _ in 0..config.rounds {
+        let leader = harness.cluster.leader().await?;
         let from = Instant::now();
-        stage.cluster.node(leader)?.signal(Signal::STOP)?;
-        let gap = if order.of_one() { Ok(PAUSED) } else { stage.gap(from).await };
-        last(PAUSED.saturating_sub(from.elapsed())).await;
-        stage.cluster.node(leader)?.signal(Signal::CONT)?;
+        harness.cluster.node(leader)?.signal(Signal::STOP)?;
+        let gap = if config.is_single_node() { Ok(PAUSE_DURATION) } else { harness.measure_write_gap(from).await };
+        sleep_for(PAUSE_DURATION.saturating_sub(from.elapsed())).await;
+        harness.cluster.node(leader)?.signal(Signal::CONT)?;
         gap?;
-        stage.back(leader, from).await?;
-        stage.writes_go_on(20).await?;
+        harness.wait_recovered(leader, from).await?;
+        harness.wait_for_writes(20).await?;
     }
-    stage.close(verdict).await?;
+    harness.finish(report).await?;
     Ok(())
 }

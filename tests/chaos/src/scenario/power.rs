@@ -1,5 +1,6 @@
-//! Power cuts: every node lives on an ext4 image of its own, which loses what was not synced. SIGKILL cannot show that: the
-//! kernel still writes what a killed process had written.
+//! The `power-cut` scenario: each node runs on its own ext4 image, which loses unsynced data when its power is cut.
+//!
+//! SIGKILL cannot test this, because the kernel still flushes the writes of a killed process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -14,161 +15,168 @@ use chancery_client::Client;
 use proto::kms::v1 as kms;
 use tokio::task::JoinHandle;
 
-use crate::Fault;
-use crate::cluster::{Cluster, Doors, until};
-use crate::figures::Dice;
-use crate::node::Place;
-use crate::tools::run;
-use crate::verdict::Verdict;
+use crate::BoxError;
+use crate::cluster::{Cluster, ClusterClients, wait_until};
+use crate::node::NodeConfig;
+use crate::report::ScenarioReport;
+use crate::stats::SeededRng;
+use crate::tools::run_command;
 
-use super::Order;
-use super::stage::dir;
+use super::ScenarioConfig;
+use super::harness::node_dir;
 
-/// Acknowledged between two cuts; six cuts make more than ten thousand.
-const WRITES_A_ROUND: usize = 1_800;
+/// Number of acknowledged writes between two cuts. Six cuts add up to more than 10,000 writes.
+const WRITES_PER_ROUND: usize = 1_800;
 const WRITERS: usize = 48;
 const IMAGE_BYTES: u64 = 512 << 20;
-/// Cuts the power of mount points that it has checked to be ours.
-const CUT: &str = include_str!("cut.py");
+/// Script that simulates a power cut on mount points, after checking that they belong to this run.
+const POWER_CUT_SCRIPT: &str = include_str!("cut.py");
 const PLAINTEXT: &[u8] = b"attack at dawn";
-/// Ciphertexts kept, to be opened on every node after each cut.
+/// Maximum number of ciphertexts kept for decryption on every node after each cut.
 const CIPHERTEXTS_MAX: usize = 200;
 
-pub(super) async fn play(order: &Order, verdict: &mut Verdict) -> Result<(), Fault> {
-    std::fs::create_dir_all(&order.folder)?;
-    let disks = (1..=order.nodes).map(|n| Disk::make(&order.folder, n)).collect::<Result<Vec<_>, _>>()?;
-    prove(&order.folder, disks.first().ok_or("no disk")?)?;
-    verdict.fact("a file written without a sync", "lost, as it has to be; a synced one was there");
-    let place = |disk: &Disk| Place::on_loopback(disk.at.join("data"));
-    let mut cluster = Cluster::form(&order.folder, disks.iter().map(place).collect::<Result<Vec<_>, _>>()?).await?;
-    let lies = lying(&mut cluster)?;
-    let writers = Writers::start(&cluster.doors).await?;
-    let (mut dice, mut recovered, mut cuts) = (Dice::new(order.seed), Vec::new(), vec![0; order.nodes]);
-    let mut in_the_cut = 0;
-    for round in 0..usize::try_from(order.rounds)? {
-        let wanted = (round + 1) * WRITES_A_ROUND;
-        until_written(&writers, wanted).await?;
-        let count = round % order.nodes + 1;
-        // Of one node it is the leader in one cycle and a follower in the next.
+pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    std::fs::create_dir_all(&config.dir)?;
+    let disks = (1..=config.nodes).map(|n| LoopDisk::create(&config.dir, n)).collect::<Result<Vec<_>, _>>()?;
+    self_test_power_cut(&config.dir, disks.first().ok_or("no disk was created")?)?;
+    report.record("power cut self-test", "passed: unsynced data was lost and synced data survived");
+    let node_config = |disk: &LoopDisk| NodeConfig::on_loopback(disk.mount_point.join("data"));
+    let mut cluster =
+        Cluster::bootstrap(&config.dir, disks.iter().map(node_config).collect::<Result<Vec<_>, _>>()?).await?;
+    let injectors = disable_syncs_if_requested(&mut cluster)?;
+    let writers = Writers::start(&cluster.clients).await?;
+    let (mut rng, mut recovery_times, mut cut_counts) =
+        (SeededRng::new(config.seed), Vec::new(), vec![0; config.nodes]);
+    let mut ignored_acks = 0;
+    for round in 0..usize::try_from(config.rounds)? {
+        let target_count = (round + 1) * WRITES_PER_ROUND;
+        wait_for_writes(&writers, target_count).await?;
+        let count = round % config.nodes + 1;
+        // The cut starts at the leader in even rounds and at a follower in odd rounds.
         let first =
-            if round % 2 == 0 { cluster.leader().await? } else { cluster.follower(dice.below(order.nodes)).await? };
-        let cut: Vec<usize> = (0..count).map(|n| (first + n) % order.nodes).collect();
-        if let Some(cuts) = cuts.get_mut(count - 1) {
-            *cuts += 1;
+            if round % 2 == 0 { cluster.leader().await? } else { cluster.follower(rng.below(config.nodes)).await? };
+        let victims: Vec<usize> = (0..count).map(|n| (first + n) % config.nodes).collect();
+        if let Some(cut_counts) = cut_counts.get_mut(count - 1) {
+            *cut_counts += 1;
         }
-        let before = writers.told();
-        power_off(&order.folder, &disks, &cut)?;
+        let before = writers.checkpoint();
+        power_off(&config.dir, &disks, &victims)?;
         let from = Instant::now();
-        for node in &cut {
+        for node in &victims {
             cluster.node(*node)?.kill()?;
         }
-        for node in &cut {
-            disks.get(*node).ok_or("no disk")?.replug()?;
+        for node in &victims {
+            disks.get(*node).ok_or("node index out of range")?.remount()?;
             cluster.node(*node)?.start()?;
         }
-        in_the_cut += writers.doubt(&before);
-        cluster.all_caught_up().await.map_err(|error| format!("after the cut of nodes {cut:?}: {error}"))?;
-        recovered.push(from.elapsed());
-        for finding in writers.check(&cluster.doors).await? {
-            verdict.fail(format!("round {round}, cut of nodes {cut:?}: {finding}"));
+        ignored_acks += writers.discard_acks_since(&before);
+        cluster
+            .wait_all_caught_up()
+            .await
+            .map_err(|error| format!("after cutting power to nodes {victims:?}: {error}"))?;
+        recovery_times.push(from.elapsed());
+        for violation in writers.check(&cluster.clients).await? {
+            report.fail(format!("round {round}, power cut on nodes {victims:?}: {violation}"));
         }
-        if !verdict.failures.is_empty() {
+        if !report.failures.is_empty() {
             break;
         }
     }
-    drop(lies);
+    drop(injectors);
     let acknowledged = writers.stop().await?;
-    verdict.fact("acknowledged writes", acknowledged);
-    verdict.fact("answers that came during a cut, not counted", in_the_cut);
-    verdict.fact("cuts of one node, of two…", format!("{cuts:?}"));
-    verdict.fact("all nodes read again after", crate::figures::spread(&recovered));
-    verdict.fact("lost writes", verdict.failures.len());
+    report.record("acknowledged writes", acknowledged);
+    report.record("acknowledgments ignored because they arrived during a cut", ignored_acks);
+    report.record("number of cuts of 1, 2, … nodes", format!("{cut_counts:?}"));
+    report.record("time until all nodes served reads", crate::stats::format_percentiles(&recovery_times));
+    report.record("lost writes", report.failures.len());
     Ok(())
 }
 
-/// Shows on a disk that a cut loses what was not synced, and only that: else this scenario could not fail.
-fn prove(scratch: &Path, disk: &Disk) -> Result<(), Fault> {
-    let (kept, lost) = (disk.at.join("kept"), disk.at.join("lost"));
+/// Verifies that a simulated power cut loses unsynced data and only that. Otherwise this scenario could never fail.
+fn self_test_power_cut(scratch: &Path, disk: &LoopDisk) -> Result<(), BoxError> {
+    let (kept, lost) = (disk.mount_point.join("kept"), disk.mount_point.join("lost"));
     let mut synced = File::create(&kept)?;
     synced.write_all(b"written")?;
     synced.sync_all()?;
-    File::open(&disk.at)?.sync_all()?;
+    File::open(&disk.mount_point)?.sync_all()?;
     std::fs::write(&lost, b"written")?;
     let mut tail = File::options().append(true).open(&kept)?;
     tail.write_all(b" and more")?;
     power_off(scratch, std::slice::from_ref(disk), &[0])?;
     drop((synced, tail));
-    disk.replug()?;
+    disk.remount()?;
     if std::fs::read(&kept)? != b"written" {
-        return Err(
-            "the cut does not do what it has to: a synced file was lost, or a tail without a sync was kept".into()
-        );
+        return Err("power cut self-test failed: a synced file was lost, or an unsynced append survived".into());
     }
     if std::fs::read(&lost).is_ok_and(|content| content == b"written") {
-        return Err("the cut does not do what it has to: a file without a sync survived it".into());
+        return Err("power cut self-test failed: an unsynced file survived".into());
     }
     let _ = std::fs::remove_file(&lost);
     Ok(std::fs::remove_file(&kept)?)
 }
 
-fn power_off(scratch: &Path, disks: &[Disk], cut: &[usize]) -> Result<(), Fault> {
-    let mut words = vec!["-c".into(), CUT.into(), scratch.as_os_str().to_owned()];
-    words.extend(cut.iter().filter_map(|node| disks.get(*node)).map(|disk| disk.at.clone().into_os_string()));
-    run("python3", words).map(drop)
+fn power_off(scratch: &Path, disks: &[LoopDisk], victims: &[usize]) -> Result<(), BoxError> {
+    let mut args = vec!["-c".into(), POWER_CUT_SCRIPT.into(), scratch.as_os_str().to_owned()];
+    args.extend(
+        victims.iter().filter_map(|node| disks.get(*node)).map(|disk| disk.mount_point.clone().into_os_string()),
+    );
+    run_command("python3", args).map(drop)
 }
 
-/// With `--lying-sync`, strace answers every sync with success and does nothing: what is then lost must be found.
-fn lying(cluster: &mut Cluster) -> Result<Vec<Tracer>, Fault> {
+/// With `--lying-sync`, uses strace to turn every sync into a successful no-op. The scenario must then detect lost
+/// writes.
+fn disable_syncs_if_requested(cluster: &mut Cluster) -> Result<Vec<NoopSyncInjector>, BoxError> {
     if std::env::var_os("CHAOS_LYING_SYNC").is_none() {
         return Ok(Vec::new());
     }
-    (0..cluster.nodes.len()).map(|node| Tracer::attach(cluster.node(node)?.pid()?)).collect()
+    (0..cluster.nodes.len()).map(|node| NoopSyncInjector::attach(cluster.node(node)?.pid()?)).collect()
 }
 
-async fn until_written(writers: &Writers, wanted: usize) -> Result<(), Fault> {
-    until("writes", async || writers.count() >= wanted).await.map_err(|error| {
-        format!("{error}: {} of {wanted}, last error: {}", writers.count(), writers.book.last_error()).into()
+async fn wait_for_writes(writers: &Writers, target_count: usize) -> Result<(), BoxError> {
+    wait_until("writes", async || writers.count() >= target_count).await.map_err(|error| {
+        format!("{error}: {} of {target_count}, last error: {}", writers.count(), writers.state.last_error()).into()
     })
 }
 
-/// An ext4 image, mounted.
-struct Disk {
+/// A loop-mounted ext4 image.
+struct LoopDisk {
     image: PathBuf,
-    at: PathBuf,
+    mount_point: PathBuf,
 }
 
-impl Disk {
-    fn make(folder: &Path, number: usize) -> Result<Self, Fault> {
-        let (image, at) = (folder.join(format!("disk-{number}.img")), dir(folder, number));
-        std::fs::create_dir_all(&at)?;
+impl LoopDisk {
+    fn create(parent_dir: &Path, number: usize) -> Result<Self, BoxError> {
+        let (image, mount_point) = (parent_dir.join(format!("disk-{number}.img")), node_dir(parent_dir, number));
+        std::fs::create_dir_all(&mount_point)?;
         File::create(&image)?.set_len(IMAGE_BYTES)?;
-        run("mkfs.ext4", ["-q".as_ref(), "-F".as_ref(), image.as_os_str()])?;
-        let disk = Self { image, at };
+        run_command("mkfs.ext4", ["-q".as_ref(), "-F".as_ref(), image.as_os_str()])?;
+        let disk = Self { image, mount_point };
         disk.mount()?;
         Ok(disk)
     }
 
-    fn mount(&self) -> Result<(), Fault> {
-        run("mount", ["-o".as_ref(), "loop".as_ref(), self.image.as_os_str(), self.at.as_os_str()]).map(drop)
+    fn mount(&self) -> Result<(), BoxError> {
+        run_command("mount", ["-o".as_ref(), "loop".as_ref(), self.image.as_os_str(), self.mount_point.as_os_str()])
+            .map(drop)
     }
 
-    /// The power is back: what the disk holds is what there is.
-    fn replug(&self) -> Result<(), Fault> {
-        run("umount", [&self.at])?;
+    /// Remounts the image, so that only the data that reached the disk remains.
+    fn remount(&self) -> Result<(), BoxError> {
+        run_command("umount", [&self.mount_point])?;
         self.mount()
     }
 }
 
-impl Drop for Disk {
+impl Drop for LoopDisk {
     fn drop(&mut self) {
-        let _ = run("umount", ["-l".as_ref(), self.at.as_os_str()]);
+        let _ = run_command("umount", ["-l".as_ref(), self.mount_point.as_os_str()]);
     }
 }
 
-struct Tracer(Child);
+struct NoopSyncInjector(Child);
 
-impl Tracer {
-    fn attach(pid: u32) -> Result<Self, Fault> {
+impl NoopSyncInjector {
+    fn attach(pid: u32) -> Result<Self, BoxError> {
         let mut command = Command::new("strace");
         command.args(["-qq", "-f", "-o", "/dev/null", "-p", &pid.to_string()]);
         command.args(["-e", "trace=fdatasync,fsync", "-e", "inject=fdatasync,fsync:retval=0"]);
@@ -176,78 +184,85 @@ impl Tracer {
     }
 }
 
-impl Drop for Tracer {
+impl Drop for NoopSyncInjector {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// What callers had been told at one moment.
-struct Told {
+/// The writes that had been acknowledged at one point in time.
+struct AckCheckpoint {
     keys: BTreeSet<String>,
     ciphertexts: usize,
 }
 
-/// Callers that create keys as fast as they are acknowledged.
+/// Clients that create keys as fast as the cluster acknowledges them.
 struct Writers {
-    book: Arc<Book>,
+    state: Arc<WriterState>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 #[derive(Default)]
-struct Book {
+struct WriterState {
     stop: AtomicBool,
     next: AtomicU32,
-    /// Name and key id of every key that was acknowledged.
+    /// Key ID of every acknowledged key, by name.
     acknowledged: Mutex<BTreeMap<String, String>>,
     ciphertexts: Mutex<Vec<Vec<u8>>>,
     last_error: Mutex<String>,
 }
 
 impl Writers {
-    async fn start(doors: &Doors) -> Result<Self, Fault> {
-        let book = Arc::new(Book::default());
-        let mut clients = Vec::new();
+    async fn start(clients: &ClusterClients) -> Result<Self, BoxError> {
+        let state = Arc::new(WriterState::default());
+        let mut writer_clients = Vec::new();
         for first in 0..4 {
-            clients.push(doors.another(first).await?);
+            writer_clients.push(clients.new_client(first).await?);
         }
-        let writer = |client: Client| tokio::spawn(write(Arc::clone(&book), client));
-        let tasks = clients.iter().cycle().take(WRITERS).cloned().map(writer).collect();
-        Ok(Self { book, tasks })
+        let writer = |client: Client| tokio::spawn(write_loop(Arc::clone(&state), client));
+        let tasks = writer_clients.iter().cycle().take(WRITERS).cloned().map(writer).collect();
+        Ok(Self { state, tasks })
     }
 
     fn count(&self) -> usize {
-        self.book.acknowledged().len()
+        self.state.acknowledged().len()
     }
 
-    /// What callers have been told by now.
-    fn told(&self) -> Told {
-        let ciphertexts = self.book.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner).len();
-        Told { keys: self.book.acknowledged().keys().cloned().collect(), ciphertexts }
+    /// Returns the writes acknowledged so far.
+    fn checkpoint(&self) -> AckCheckpoint {
+        let ciphertexts = self.state.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner).len();
+        AckCheckpoint { keys: self.state.acknowledged().keys().cloned().collect(), ciphertexts }
     }
 
-    /// Forgets what callers were told since: a machine without power tells nobody anything, but the kernel's cut lets a sync
-    /// that is under way return success and drops what it was for (two of sixty cuts, with a plain append and fdatasync).
-    fn doubt(&self, before: &Told) -> usize {
-        let mut acknowledged = self.book.acknowledged();
-        let told = acknowledged.len();
+    /// Discards the acknowledgments received since `before` and returns their number.
+    ///
+    /// A machine without power acknowledges nothing, but the simulated cut lets an in-flight sync succeed while its
+    /// data is dropped (seen in 2 of 60 cuts with a plain append and `fdatasync`).
+    fn discard_acks_since(&self, before: &AckCheckpoint) -> usize {
+        let mut acknowledged = self.state.acknowledged();
+        let count_before = acknowledged.len();
         acknowledged.retain(|name, _| before.keys.contains(name));
-        self.book.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner).truncate(before.ciphertexts);
-        told - acknowledged.len()
+        self.state.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner).truncate(before.ciphertexts);
+        count_before - acknowledged.len()
     }
 
-    /// What was acknowledged before this call and is not on every node as it was told.
-    async fn check(&self, doors: &Doors) -> Result<Vec<String>, Fault> {
-        let acknowledged = self.book.acknowledged().clone();
-        let ciphertexts = self.book.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut findings = Vec::new();
-        for (node, client) in doors.each.iter().enumerate() {
-            let found = keys(client).await?;
-            let wrong = acknowledged.iter().filter(|(name, id)| found.get(*name) != Some(id));
-            let wrong: Vec<&String> = wrong.map(|(name, _)| name).collect();
-            if let Some(first) = wrong.first() {
-                findings.push(format!("node {} lacks {} acknowledged keys, {first} first", node + 1, wrong.len()));
+    /// Checks that every node has all keys acknowledged so far and can decrypt the saved ciphertexts. Returns the
+    /// violations.
+    async fn check(&self, clients: &ClusterClients) -> Result<Vec<String>, BoxError> {
+        let acknowledged = self.state.acknowledged().clone();
+        let ciphertexts = self.state.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut violations = Vec::new();
+        for (node, client) in clients.per_node.iter().enumerate() {
+            let listed = keys(client).await?;
+            let missing = acknowledged.iter().filter(|(name, id)| listed.get(*name) != Some(id));
+            let missing: Vec<&String> = missing.map(|(name, _)| name).collect();
+            if let Some(first) = missing.first() {
+                violations.push(format!(
+                    "node {} is missing {} acknowledged keys, starting with {first}",
+                    node + 1,
+                    missing.len()
+                ));
             }
             for ciphertext in &ciphertexts {
                 let request = kms::DecryptRequest {
@@ -255,27 +270,27 @@ impl Writers {
                     ciphertext: ciphertext.clone(),
                     ..Default::default()
                 };
-                let opened = client.crypto().decrypt(request).await;
-                if !opened.as_ref().is_ok_and(|opened| opened.plaintext == PLAINTEXT) {
-                    findings.push(format!("node {} does not open a ciphertext: {:?}", node + 1, opened.err()));
+                let decrypted = client.crypto().decrypt(request).await;
+                if !decrypted.as_ref().is_ok_and(|decrypted| decrypted.plaintext == PLAINTEXT) {
+                    violations.push(format!("node {} cannot decrypt a ciphertext: {:?}", node + 1, decrypted.err()));
                     break;
                 }
             }
         }
-        Ok(findings)
+        Ok(violations)
     }
 
-    /// Ends the writing; how many writes were acknowledged.
-    async fn stop(self) -> Result<usize, Fault> {
-        self.book.stop.store(true, Ordering::Relaxed);
+    /// Stops the writers and returns the number of acknowledged writes.
+    async fn stop(self) -> Result<usize, BoxError> {
+        self.state.stop.store(true, Ordering::Relaxed);
         for task in self.tasks {
             task.await?;
         }
-        Ok(self.book.acknowledged().len())
+        Ok(self.state.acknowledged().len())
     }
 }
 
-impl Book {
+impl WriterState {
     fn acknowledged(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, String>> {
         self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -285,9 +300,9 @@ impl Book {
     }
 }
 
-async fn write(book: Arc<Book>, client: Client) {
-    while !book.stop.load(Ordering::Relaxed) {
-        let number = book.next.fetch_add(1, Ordering::Relaxed);
+async fn write_loop(state: Arc<WriterState>, client: Client) {
+    while !state.stop.load(Ordering::Relaxed) {
+        let number = state.next.fetch_add(1, Ordering::Relaxed);
         let request = kms::CreateKeyRequest {
             parent: "namespaces/default".into(),
             key_id: format!("p{number}"),
@@ -296,31 +311,31 @@ async fn write(book: Arc<Book>, client: Client) {
         match client.keys().create(request).await {
             Ok(key) => {
                 if usize::try_from(number).is_ok_and(|number| number % 97 == 0) {
-                    keep_ciphertext(&book, &client, &key.name).await;
+                    save_ciphertext(&state, &client, &key.name).await;
                 }
-                book.acknowledged().insert(key.name, key.key_id);
+                state.acknowledged().insert(key.name, key.key_id);
             }
             Err(error) => {
-                *book.last_error.lock().unwrap_or_else(PoisonError::into_inner) = error.to_string();
+                *state.last_error.lock().unwrap_or_else(PoisonError::into_inner) = error.to_string();
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
     }
 }
 
-async fn keep_ciphertext(book: &Book, client: &Client, name: &str) {
+async fn save_ciphertext(state: &WriterState, client: &Client, name: &str) {
     let request = kms::EncryptRequest { name: name.into(), plaintext: PLAINTEXT.to_vec(), ..Default::default() };
-    if let Ok(sealed) = client.crypto().encrypt(request).await {
-        let mut kept = book.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() < CIPHERTEXTS_MAX {
-            kept.push(sealed.ciphertext);
+    if let Ok(encrypted) = client.crypto().encrypt(request).await {
+        let mut saved = state.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner);
+        if saved.len() < CIPHERTEXTS_MAX {
+            saved.push(encrypted.ciphertext);
         }
     }
 }
 
-/// Name and key id of every key that a node lists.
-async fn keys(client: &Client) -> Result<BTreeMap<String, String>, Fault> {
-    let (mut found, mut page_token) = (BTreeMap::new(), String::new());
+/// Returns the key ID of every key that a node lists, by name.
+async fn keys(client: &Client) -> Result<BTreeMap<String, String>, BoxError> {
+    let (mut listed, mut page_token) = (BTreeMap::new(), String::new());
     loop {
         let request = kms::ListKeysRequest {
             parent: "namespaces/default".into(),
@@ -329,10 +344,10 @@ async fn keys(client: &Client) -> Result<BTreeMap<String, String>, Fault> {
             ..Default::default()
         };
         let page = client.keys().list(request).await?;
-        found.extend(page.keys.into_iter().map(|key| (key.name, key.key_id)));
+        listed.extend(page.keys.into_iter().map(|key| (key.name, key.key_id)));
         page_token = page.next_page_token;
         if page_token.is_empty() {
-            return Ok(found);
+            return Ok(listed);
         }
     }
 }

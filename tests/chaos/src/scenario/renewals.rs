@@ -1,4 +1,5 @@
-//! Agents renew without a pause while the leader dies again and again: no renewal may fail. Agents ask as their SDK does, which turns to the next node.
+//! The `renewals` scenario: agents renew SVIDs continuously while the leader is killed repeatedly. No renewal may fail.
+//! The agents use the SDK client, which fails over to the next node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,80 +10,82 @@ use crypto::sign::P256Signer;
 use proto::ca::v1::IssueX509SvidRequest;
 use tokio::task::JoinSet;
 
-use crate::Fault;
-use crate::cluster::{Cluster, last};
-use crate::figures::spread;
-use crate::probes::{enrol, register};
-use crate::verdict::Verdict;
+use crate::BoxError;
+use crate::cluster::{Cluster, sleep_for};
+use crate::probes::{create_entry, enroll_agent};
+use crate::report::ScenarioReport;
+use crate::stats::format_percentiles;
 
-use super::Order;
-use super::stage::on_loopback;
+use super::ScenarioConfig;
+use super::harness::loopback_configs;
 
-/// Between two renewals: 500 a second.
-const PACE: Duration = Duration::from_millis(2);
-/// From one death of a leader to the next, and how long it stays dead.
-const BETWEEN: Duration = Duration::from_secs(10);
-const DEAD: Duration = Duration::from_secs(3);
+/// Interval between renewals, for a rate of 500 per second.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(2);
+/// Interval between leader kills. A killed leader stays down for `DOWNTIME`.
+const KILL_INTERVAL: Duration = Duration::from_secs(10);
+const DOWNTIME: Duration = Duration::from_secs(3);
 
-pub(super) async fn play(order: &Order, verdict: &mut Verdict) -> Result<(), Fault> {
-    let mut cluster = Cluster::form(&order.folder, on_loopback(order)?).await?;
-    let agent = enrol(&cluster.doors, "renews").await?;
+pub(super) async fn run(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let mut cluster = Cluster::bootstrap(&config.dir, loopback_configs(config)?).await?;
+    let agent = enroll_agent(&cluster.clients, "renews").await?;
     let csr = certificate_request(&P256Signer::generate())?;
-    let request = IssueX509SvidRequest { entry: register(&cluster.doors, "renews").await?, csr, ..Default::default() };
+    let request =
+        IssueX509SvidRequest { entry: create_entry(&cluster.clients, "renews").await?, csr, ..Default::default() };
     let mut clients = Vec::new();
-    for first in 0..order.nodes {
-        clients.push(cluster.doors.another_as(&agent, first).await?);
+    for first in 0..config.nodes {
+        clients.push(cluster.clients.new_client_as(&agent, first).await?);
     }
     let stop = Arc::new(AtomicBool::new(false));
-    let (begun, renewing) = (Instant::now(), tokio::spawn(renew(clients, request, Arc::clone(&stop))));
-    for _ in 0..order.rounds {
+    let (started, renewal_task) = (Instant::now(), tokio::spawn(renew(clients, request, Arc::clone(&stop))));
+    for _ in 0..config.rounds {
         let from = Instant::now();
         let leader = cluster.leader().await?;
         cluster.node(leader)?.kill()?;
-        if !order.of_one() {
-            last(DEAD).await;
+        if !config.is_single_node() {
+            sleep_for(DOWNTIME).await;
         }
         cluster.node(leader)?.start()?;
-        cluster.caught_up(leader).await?;
-        last(BETWEEN.saturating_sub(from.elapsed())).await;
+        cluster.wait_caught_up(leader).await?;
+        sleep_for(KILL_INTERVAL.saturating_sub(from.elapsed())).await;
     }
     stop.store(true, Ordering::Relaxed);
-    let answers = renewing.await?;
-    let (done, errors): (Vec<_>, Vec<_>) = answers.into_iter().partition(Result::is_ok);
-    let times: Vec<Duration> = done.into_iter().flatten().collect();
-    verdict.fact(
+    let results = renewal_task.await?;
+    let (successes, errors): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
+    let latencies: Vec<Duration> = successes.into_iter().flatten().collect();
+    report.record(
         "renewals",
-        format!("{} in {:.0} s, {} failed", times.len(), begun.elapsed().as_secs_f64(), errors.len()),
+        format!("{} in {:.0} s, {} failed", latencies.len(), started.elapsed().as_secs_f64(), errors.len()),
     );
-    verdict.fact("from request to certificate", spread(&times));
+    report.record("issuance latency", format_percentiles(&latencies));
     for error in errors.into_iter().filter_map(Result::err).take(3) {
-        verdict.fail(format!("a renewal failed: {error}"));
+        report.fail(format!("renewal failed: {error}"));
     }
     Ok(())
 }
 
-/// Begins one after the other without waiting for the last, until it is told to stop; how long each took, or why it failed.
+/// Starts renewals at a fixed rate, without waiting for earlier ones, until `stop` is set. Returns the latency or error
+/// of each.
 async fn renew(
     clients: Vec<Client>,
     request: IssueX509SvidRequest,
     stop: Arc<AtomicBool>,
 ) -> Vec<Result<Duration, String>> {
-    let (mut under_way, mut answers) = (JoinSet::new(), Vec::new());
-    let mut pace = tokio::time::interval(PACE);
+    let (mut in_flight, mut results) = (JoinSet::new(), Vec::new());
+    let mut ticker = tokio::time::interval(RENEWAL_INTERVAL);
     for client in clients.iter().cycle() {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        pace.tick().await;
+        ticker.tick().await;
         let (client, request) = (client.clone(), request.clone());
-        under_way.spawn(async move {
-            let begun = Instant::now();
-            client.svids().issue_x509(request).await.map(|_| begun.elapsed()).map_err(|error| error.to_string())
+        in_flight.spawn(async move {
+            let started = Instant::now();
+            client.svids().issue_x509(request).await.map(|_| started.elapsed()).map_err(|error| error.to_string())
         });
-        while let Some(answer) = under_way.try_join_next() {
-            answers.push(answer.unwrap_or_else(|broken| Err(broken.to_string())));
+        while let Some(result) = in_flight.try_join_next() {
+            results.push(result.unwrap_or_else(|join_error| Err(join_error.to_string())));
         }
     }
-    answers.extend(under_way.join_all().await);
-    answers
+    results.extend(in_flight.join_all().await);
+    results
 }

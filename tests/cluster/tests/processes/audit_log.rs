@@ -1,5 +1,5 @@
-//! The audit log of real nodes: one record a request, heads anchored by Raft, an index that may be lost, edits that are
-//! found.
+//! Tests the audit log: one record per request, tree heads committed through Raft, search index recovery, and tamper
+//! detection.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -10,113 +10,124 @@ use proto::audit::v1 as wire;
 use proto::kms::v1 as kms;
 use types::Reason;
 
-use crate::support::{Cluster, Plan, create_key, files_under, refusal, until};
+use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, files_under, wait_until};
 
-/// Records that one summary of the search index stands for (docs/spec/audit.md §5).
-const SUMMARISED: u64 = 256;
+/// Number of records covered by one summary in the search index (docs/spec/audit.md §5).
+const RECORDS_PER_SUMMARY: u64 = 256;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_request_of_a_cluster_leaves_one_record_whichever_node_takes_it() {
-    let cluster = Cluster::form(Plan::of(3)).await;
-    let root = cluster.client_of(0).await;
+async fn each_request_writes_exactly_one_audit_record() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let root = cluster.node_client(0).await;
     create_key(&root, "orders").await;
-    let worker = cluster.enrol("worker", None).await;
+    let worker = cluster.enroll("worker", None).await;
     cluster.grant(&worker, "key-user", "namespaces/default").await;
     cluster.grant(&worker, "key-admin", "namespaces/default").await;
     let rounds = 4;
     for node in 0..3 {
-        let client = cluster.client_to(&worker, &[node]).await;
+        let client = cluster.client_as(&worker, &[node]).await;
         for _ in 0..rounds {
-            work(&client).await;
+            send_mixed_requests(&client).await;
         }
     }
-    // A change's record is made with it, and is in each node's file a moment later.
-    until("the records of the changes", async || {
-        let found = search(&root, "operators/worker").await;
-        found.iter().filter(|record| record.log == "cluster").count() >= 3 * rounds
+    // A mutation's audit record is committed with the mutation, but reaches each node's file slightly later.
+    wait_until("the audit records of the mutations", async || {
+        let records = search(&root, "operators/worker").await;
+        records.iter().filter(|record| record.log == "cluster").count() >= 3 * rounds
     })
     .await;
-    let mut tally = Tally::default();
+    let mut counts = RecordCounts::default();
     for node in 0..3 {
-        let client = cluster.client_of(node).await;
-        let own = format!("node-{}", node + 1);
-        tally.add(search(&client, "operators/worker").await, node == 0);
-        until("the node's head to be anchored", async || {
-            let heads = client.audit().heads(wire::GetHeadsRequest {}).await.expect("heads");
-            size(&heads.anchored, &own) >= tally.newest
+        let client = cluster.node_client(node).await;
+        let node_log = format!("node-{}", node + 1);
+        counts.add(search(&client, "operators/worker").await, node == 0);
+        wait_until("the node's tree head to be committed", async || {
+            let heads = client.audit().get_heads(wire::GetHeadsRequest {}).await.expect("heads");
+            max_log_size(&heads.committed, &node_log) >= counts.node_log_size
         })
         .await;
-        for log in ["cluster", own.as_str()] {
-            let report = verified(&client, log).await;
-            assert!(report.is_sound(), "{log} of node {}: {report:?}", node + 1);
+        for log in ["cluster", node_log.as_str()] {
+            let report = read_and_verify_log(&client, log).await;
+            assert!(report.is_valid(), "{log} of node {}: {report:?}", node + 1);
             assert!(report.head.size > 0, "{log} is empty");
         }
     }
-    let checked = cluster.cli(&cluster.root, &["audit", "verify"]);
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+    let verify_output = cluster.cli(&cluster.root, &["audit", "verify"]);
+    assert!(verify_output.status.success(), "{}", String::from_utf8_lossy(&verify_output.stderr));
     for record in ["cluster/0", "node-2/0"] {
-        let proven = cluster.cli(&cluster.root, &["audit", "prove", record]);
-        let said = String::from_utf8_lossy(&proven.stdout);
-        assert!(proven.status.success() && said.contains("is record 0 of the first"), "{said}{proven:?}");
+        let prove_output = cluster.cli(&cluster.root, &["audit", "prove", record]);
+        let message = String::from_utf8_lossy(&prove_output.stdout);
+        assert!(
+            prove_output.status.success() && message.contains("is record 0 of the first"),
+            "{message}{prove_output:?}"
+        );
     }
-    // Three requests in each round are done, two are denied and two fail; two of the seven are changes, and of these
-    // the one that was decided against stands in the leader's own log.
+    // In each round, three requests succeed, two are denied and two fail. Two of the seven are mutations; the denied
+    // mutation is recorded in the leader's own log.
     let requests = 3 * rounds;
-    assert_eq!(tally.outcomes, [3 * requests, 2 * requests, 2 * requests], "allow, deny, fail: {tally:?}");
-    assert_eq!(tally.places.len(), 7 * requests, "no record is told twice");
-    // From the command line they are one list, whichever node answers.
-    let found = cluster
+    assert_eq!(counts.outcomes, [3 * requests, 2 * requests, 2 * requests], "allow, deny, fail: {counts:?}");
+    assert_eq!(counts.positions.len(), 7 * requests, "each request should have exactly one record");
+    // The CLI merges the records of all nodes into one list.
+    let records = cluster
         .cli(&cluster.root, &["audit", "search", "--principal", "operators/worker", "--limit", "9999", "-o", "json"]);
-    assert!(found.status.success(), "{}", String::from_utf8_lossy(&found.stderr));
-    assert_eq!(String::from_utf8(found.stdout).expect("text").lines().count(), 7 * requests);
+    assert!(records.status.success(), "{}", String::from_utf8_lossy(&records.stderr));
+    assert_eq!(String::from_utf8(records.stdout).expect("text").lines().count(), 7 * requests);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_search_index_that_was_deleted_or_damaged_loses_nothing() {
-    let mut cluster = Cluster::form(Plan::of(1)).await;
+async fn search_survives_deleted_or_corrupt_index() {
+    let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let client = cluster.client().await;
     let key = create_key(&client, "orders").await;
-    let worker = cluster.enrol("worker", None).await;
+    let worker = cluster.enroll("worker", None).await;
     cluster.grant(&worker, "key-user", "namespaces/default").await;
-    let busy = cluster.client_to(&worker, &[0]).await;
-    let needle = cluster.enrol("needle", None).await;
-    let rare = cluster.client_to(&needle, &[0]).await;
-    rare.keys().get(kms::GetKeyRequest { name: key.clone() }).await.expect_err("may not");
+    let worker_client = cluster.client_as(&worker, &[0]).await;
+    let needle = cluster.enroll("needle", None).await;
+    let needle_client = cluster.client_as(&needle, &[0]).await;
+    needle_client
+        .keys()
+        .get(kms::GetKeyRequest { name: key.clone() })
+        .await
+        .expect_err("caller without a role should be denied");
     let encrypt = kms::EncryptRequest { name: key.clone(), plaintext: b"x".to_vec(), ..Default::default() };
-    for _ in 0..2 * SUMMARISED {
-        busy.crypto().encrypt(encrypt.clone()).await.expect("encrypts");
+    for _ in 0..2 * RECORDS_PER_SUMMARY {
+        worker_client.crypto().encrypt(encrypt.clone()).await.expect("encrypts");
     }
-    rare.keys().get(kms::GetKeyRequest { name: key.clone() }).await.expect_err("may not");
+    needle_client
+        .keys()
+        .get(kms::GetKeyRequest { name: key.clone() })
+        .await
+        .expect_err("caller without a role should be denied");
     let expected = search(&client, "operators/needle").await;
     assert_eq!(expected.len(), 2);
-    let all = search(&client, "operators/worker").await;
-    assert_eq!(all.len() as u64, 2 * SUMMARISED);
+    let worker_records = search(&client, "operators/worker").await;
+    assert_eq!(worker_records.len() as u64, 2 * RECORDS_PER_SUMMARY);
 
     let audit = cluster.nodes[0].dir().join("audit");
-    let ways: [fn(&Path); 3] = [
+    let corruptions: [fn(&Path); 3] = [
         |index| std::fs::remove_dir_all(index).expect("deletes"),
-        |index| overwrite(index, |bytes| bytes.fill(0xa5)),
-        |index| overwrite(index, |bytes| bytes.iter_mut().step_by(97).for_each(|byte| *byte ^= 0x10)),
+        |index| overwrite_files(index, |bytes| bytes.fill(0xa5)),
+        |index| overwrite_files(index, |bytes| bytes.iter_mut().step_by(97).for_each(|byte| *byte ^= 0x10)),
     ];
-    for (way, damage) in ways.into_iter().enumerate() {
-        until("the index to be there", async || index(&audit).is_some()).await;
+    for (case, corrupt) in corruptions.into_iter().enumerate() {
+        wait_until("the search index to exist", async || index(&audit).is_some()).await;
         cluster.nodes[0].stop();
-        damage(&index(&audit).expect("an index"));
+        corrupt(&index(&audit).expect("search index should exist"));
         cluster.nodes[0].start(&[]);
-        cluster.all_vote(&client).await;
-        assert_eq!(search(&client, "operators/needle").await, expected, "way {way}");
-        assert_eq!(search(&client, "operators/worker").await, all, "way {way}");
+        cluster.wait_for_voters(&client).await;
+        assert_eq!(search(&client, "operators/needle").await, expected, "corruption case {case}");
+        assert_eq!(search(&client, "operators/worker").await, worker_records, "corruption case {case}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_edited_record_is_found_by_reading_by_verifying_and_at_the_next_start() {
+async fn tampered_record_fails_read_verify_and_startup() {
     for log in ["cluster", "node-1"] {
-        let mut cluster = Cluster::form(Plan::of(1)).await;
+        let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
         let client = cluster.client().await;
         let key = create_key(&client, "orders").await;
         for _ in 0..3 {
-            client.keys().get(kms::GetKeyRequest { name: key.clone() }).await.expect("is there");
+            client.keys().get(kms::GetKeyRequest { name: key.clone() }).await.expect("key should exist");
             client
                 .keys()
                 .rotate(kms::RotateKeyRequest { name: key.clone(), ..Default::default() })
@@ -125,101 +136,112 @@ async fn an_edited_record_is_found_by_reading_by_verifying_and_at_the_next_start
         }
         let audit = cluster.nodes[0].dir().join("audit");
         let files = files_under(&audit.join(log));
-        let [file] = files.as_slice() else { panic!("one file, not {files:?}") };
+        let [file] = files.as_slice() else { panic!("expected one file, found {files:?}") };
         let mut bytes = std::fs::read(file).expect("reads");
-        // The text of an early record, not a length or a checksum: what somebody with something to hide would change.
+        // Edit the text of an early record rather than a length or checksum, as an attacker hiding an action would.
         let (from, to) = (b"operators/root", b"operators/r00t");
-        let at = bytes.windows(from.len()).position(|window| window == from).expect("root did something");
-        bytes[at..at + to.len()].copy_from_slice(to);
+        let offset = bytes
+            .windows(from.len())
+            .position(|window| window == from)
+            .expect("log should contain a record for operators/root");
+        bytes[offset..offset + to.len()].copy_from_slice(to);
         std::fs::write(file, bytes).expect("writes");
 
         let request = wire::ListRecordsRequest { log: log.into(), page_size: 1_000, ..Default::default() };
-        let (reason, text) = refusal(client.audit().list(request).await);
+        let (reason, text) = expect_refusal(client.audit().list(request).await);
         assert_eq!(reason, Reason::Internal);
         assert!(
             text.contains(&format!("audit log `{log}` is damaged at record ")) && text.contains("does not verify"),
             "{text}"
         );
-        let checked = cluster.cli(&cluster.root, &["audit", "verify"]);
-        assert!(!checked.status.success(), "{}", String::from_utf8_lossy(&checked.stdout));
+        let verify_output = cluster.cli(&cluster.root, &["audit", "verify"]);
+        assert!(!verify_output.status.success(), "{}", String::from_utf8_lossy(&verify_output.stdout));
 
         cluster.nodes[0].stop();
         cluster.nodes[0].start(&[]);
-        let said = cluster.nodes[0].refuses_to_start();
+        let message = cluster.nodes[0].expect_startup_error();
         assert!(
-            said.contains(&format!("audit log `{log}` is damaged at record ")) && said.contains("does not verify"),
-            "{said}"
+            message.contains(&format!("audit log `{log}` is damaged at record "))
+                && message.contains("does not verify"),
+            "{message}"
         );
     }
 }
 
-/// Seven requests: three are done (one changes something), two are denied (one would change something), two fail.
-async fn work(client: &Client) {
+/// Sends seven requests: three succeed (one is a mutation), two are denied (one is a mutation), and two fail.
+async fn send_mixed_requests(client: &Client) {
     let (key, other) = ("namespaces/default/keys/orders", "namespaces/default/keys/other");
     let encrypt =
         |name: &str, plaintext: Vec<u8>| kms::EncryptRequest { name: name.into(), plaintext, ..Default::default() };
     let ciphertext = client.crypto().encrypt(encrypt(key, b"x".to_vec())).await.expect("encrypts").ciphertext;
     let rotate = kms::RotateKeyRequest { name: key.into(), ..Default::default() };
     client.keys().rotate(rotate).await.expect("rotates");
-    client.keys().get(kms::GetKeyRequest { name: key.into() }).await.expect("is there");
+    client.keys().get(kms::GetKeyRequest { name: key.into() }).await.expect("key should exist");
 
-    client.keys().get(kms::GetKeyRequest { name: other.into() }).await.expect_err("is not there");
-    let elsewhere =
+    client.keys().get(kms::GetKeyRequest { name: other.into() }).await.expect_err("key should not exist");
+    let create_in_other_namespace =
         kms::CreateKeyRequest { parent: "namespaces/elsewhere".into(), key_id: "mine".into(), ..Default::default() };
-    client.keys().create(elsewhere).await.expect_err("may not");
+    client.keys().create(create_in_other_namespace).await.expect_err("create in another namespace should be denied");
 
-    client.crypto().encrypt(encrypt(key, vec![0; 64 * 1_024 + 1])).await.expect_err("is too long");
+    client
+        .crypto()
+        .encrypt(encrypt(key, vec![0; 64 * 1_024 + 1]))
+        .await
+        .expect_err("oversized plaintext should be rejected");
     let mut ciphertext = ciphertext;
-    *ciphertext.last_mut().expect("not empty") ^= 1;
+    *ciphertext.last_mut().expect("ciphertext should not be empty") ^= 1;
     let decrypt = kms::DecryptRequest { parent: "namespaces/default".into(), ciphertext, ..Default::default() };
-    client.crypto().decrypt(decrypt).await.expect_err("does not verify");
+    client.crypto().decrypt(decrypt).await.expect_err("corrupted ciphertext should be rejected");
 }
 
-/// What was found, without telling a record of the cluster's log once for each node that holds it.
+/// Counts search results across nodes. Records of the replicated cluster log are counted only once.
 #[derive(Debug, Default)]
-struct Tally {
+struct RecordCounts {
     outcomes: [usize; 3],
-    places: BTreeSet<(String, u64)>,
-    /// The number of the newest record of the node that was asked last.
-    newest: u64,
+    positions: BTreeSet<(String, u64)>,
+    /// One more than the highest record index in the own log of the node that was queried last.
+    node_log_size: u64,
 }
 
-impl Tally {
-    fn add(&mut self, records: Vec<wire::Record>, with_cluster: bool) {
-        self.newest = 0;
+impl RecordCounts {
+    fn add(&mut self, records: Vec<wire::Record>, include_cluster_log: bool) {
+        self.node_log_size = 0;
         for record in records {
             if record.log != "cluster" {
-                self.newest = self.newest.max(record.index + 1);
-            } else if !with_cluster {
+                self.node_log_size = self.node_log_size.max(record.index + 1);
+            } else if !include_cluster_log {
                 continue;
             }
             let outcomes = ["allow", "deny", "fail"];
-            let outcome = outcomes.iter().position(|outcome| **outcome == record.outcome).expect("an outcome");
+            let outcome = outcomes
+                .iter()
+                .position(|outcome| **outcome == record.outcome)
+                .expect("outcome should be allow, deny or fail");
             self.outcomes[outcome] += 1;
-            assert!(self.places.insert((record.log.clone(), record.index)), "{record:?} was told twice");
+            assert!(self.positions.insert((record.log.clone(), record.index)), "duplicate record {record:?}");
         }
     }
 }
 
-/// Every record of a principal, as the node finds them.
+/// Returns all audit records of `principal` that the node's search finds.
 async fn search(client: &Client, principal: &str) -> Vec<wire::Record> {
-    let (mut found, mut page_token) = (Vec::new(), String::new());
+    let (mut records, mut page_token) = (Vec::new(), String::new());
     loop {
         let request =
             wire::SearchRequest { principal: principal.into(), page_size: 200, page_token, ..Default::default() };
         let page = client.audit().search(request).await.expect("searches");
-        found.extend(page.records);
+        records.extend(page.records);
         page_token = page.next_page_token;
         if page_token.is_empty() {
-            return found;
+            return records;
         }
     }
 }
 
-/// Reads a whole log and verifies it against every head that the node tells.
-async fn verified(client: &Client, log: &str) -> Report {
-    let heads = client.audit().heads(wire::GetHeadsRequest {}).await.expect("heads");
-    let heads: Vec<Head> = heads.held.iter().chain(&heads.anchored).map(head).collect();
+/// Reads an entire log and verifies it against every tree head that the node reports.
+async fn read_and_verify_log(client: &Client, log: &str) -> Report {
+    let heads = client.audit().get_heads(wire::GetHeadsRequest {}).await.expect("heads");
+    let heads: Vec<Head> = heads.local.iter().chain(&heads.committed).map(head).collect();
     let mut leaves = Vec::new();
     loop {
         let start_index = leaves.len() as u64;
@@ -233,27 +255,28 @@ async fn verified(client: &Client, log: &str) -> Report {
             break;
         }
     }
-    verify_log(LogName::parse(log).expect("a log"), &leaves, &heads)
+    verify_log(LogName::parse(log).expect("log name should be valid"), &leaves, &heads)
 }
 
-fn head(head: &wire::Head) -> Head {
-    let log = LogName::parse(&head.log).expect("a log");
+fn head(head: &wire::TreeHead) -> Head {
+    let log = LogName::parse(&head.log).expect("log name should be valid");
     Head { log, size: head.size, root: Hash(head.root.as_slice().try_into().expect("32 bytes")) }
 }
 
-fn size(heads: &[wire::Head], log: &str) -> u64 {
+fn max_log_size(heads: &[wire::TreeHead], log: &str) -> u64 {
     heads.iter().filter(|head| head.log == log).map(|head| head.size).max().unwrap_or(0)
 }
 
-/// The folder of the search index, once sled has written something there.
+/// Returns the search index directory, or `None` if sled has not written to it yet.
 fn index(audit: &Path) -> Option<PathBuf> {
-    let folders = std::fs::read_dir(audit).expect("lists").map(|entry| entry.expect("an entry").path());
-    let mut found =
-        folders.filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("index-")));
-    found.next().filter(|index| !files_under(index).is_empty())
+    let dirs =
+        std::fs::read_dir(audit).expect("lists").map(|entry| entry.expect("should read a directory entry").path());
+    let mut index_dirs =
+        dirs.filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("index-")));
+    index_dirs.next().filter(|index| !files_under(index).is_empty())
 }
 
-fn overwrite(index: &Path, change: impl Fn(&mut [u8])) {
+fn overwrite_files(index: &Path, change: impl Fn(&mut [u8])) {
     for file in files_under(index) {
         let mut bytes = std::fs::read(&file).expect("reads");
         change(&mut bytes);

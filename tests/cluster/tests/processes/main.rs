@@ -1,34 +1,34 @@
-//! Clusters of real processes, as an operator starts them: each node is the program itself with its own folder, ports
-//! and log, formed by the public calls and killed, stopped, damaged and started again from outside.
+//! Integration tests on clusters of real processes. Each node runs the real binary with its own data directory, ports
+//! and log. The tests form clusters through the public API, and kill, stop, corrupt and restart nodes from the outside.
 //!
-//! One test binary, so that the client is linked once. Nothing here reaches into a node: what cannot be seen through
-//! the API, the command line or the files on the disk is not asserted.
+//! All tests are in one binary, so that the client is linked only once. They use no test hooks, and assert only what is
+//! observable through the API, the CLI or the files on disk.
 #![allow(clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "tests fail by panicking")]
 
-mod admin_limits;
-mod agent_host;
+mod admin_restrictions;
+mod agent_process;
 mod api_tls;
 mod audit_log;
-mod backup;
-mod canary;
-mod declared;
-mod errors;
-mod health;
-mod host;
-mod identities;
-mod import;
-mod joining;
-mod kill;
-mod ledger;
-mod lives;
+mod backup_restore;
+mod crash_under_load;
+mod disaster_recovery;
+mod error_messages;
+mod health_status;
+mod host_environment;
+mod identity_commands;
+mod key_apply;
+mod key_import;
+mod key_lifecycle;
+mod leader_failover;
 mod membership;
-mod memory;
+mod memory_protection;
+mod node_join;
+mod pkcs11_seal;
 mod random_operations;
-mod recovery;
-mod restart;
-mod rolling;
-mod steps;
+mod restart_and_unseal;
+mod revocation_journal;
+mod rolling_maintenance;
+mod secret_leaks;
 mod support;
 mod third_party;
-mod token;
-mod usage;
+mod usage_limits;

@@ -1,5 +1,5 @@
-//! Members that go, come and rise: removed nodes serve nobody and never come back, learners serve everybody, a
-//! replacement takes the place of the old one.
+//! Tests membership changes: a removed node stops serving and cannot rejoin, a learner serves requests and can be
+//! promoted, and a new node can replace an old one.
 
 use chancery_client::Client;
 use crypto::sign::P256Signer;
@@ -9,214 +9,243 @@ use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 use types::Reason;
 
-use crate::support::{Cluster, Operator, Plan, create_key, join_token, refusal, seconds, status, until};
+use crate::support::{
+    Cluster, ClusterSpec, Operator, create_join_token, create_key, expect_refusal, seconds, status, wait_until,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_node_stops_serving_and_its_folder_never_comes_back() {
-    let mut cluster = Cluster::form(Plan::of(3)).await;
+async fn removed_node_stops_serving_and_cannot_rejoin() {
+    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
     let client = cluster.client().await;
     create_key(&client, "orders").await;
     let victim = (cluster.leader(&client).await + 1) % 3;
-    let number = victim as u64 + 1;
-    let (own, rest) = (cluster.impatient(victim).await, others(&cluster, victim).await);
-    own.keys().list(list()).await.expect("serves");
+    let node_id = victim as u64 + 1;
+    let (node_client, remaining_nodes) =
+        (cluster.short_timeout_client(victim).await, client_excluding(&cluster, victim).await);
+    node_client.keys().list(list_request()).await.expect("serves");
 
-    let done = remove(&cluster, victim, &[]);
-    assert!(done.contains(&format!("node-{number} was removed")), "{done}");
-    let found = status(&rest).await.expect("a status");
-    assert_eq!(found.nodes.iter().filter(|node| node.node == number).count(), 0, "{found:?}");
-    refuses_as_removed(&own).await;
-    let rotated = rest.keys().rotate(rotate()).await.expect("the rest goes on");
+    let output = remove(&cluster, victim, &[]);
+    assert!(output.contains(&format!("node-{node_id} was removed")), "{output}");
+    let cluster_status = status(&remaining_nodes).await.expect("should get the cluster status");
+    assert_eq!(cluster_status.nodes.iter().filter(|node| node.node == node_id).count(), 0, "{cluster_status:?}");
+    wait_for_removed_error(&node_client).await;
+    let rotated = remaining_nodes.keys().rotate(rotate_request()).await.expect("remaining nodes should accept writes");
     assert_eq!(rotated.primary_version, 2);
-    let removal = removal(&rest).await;
-    assert!(format!("{removal:?}").contains("anchored to its end"), "{removal:?}");
+    let removal_record = wait_for_removal_record(&remaining_nodes).await;
+    assert!(format!("{removal_record:?}").contains("anchored to its end"), "{removal_record:?}");
 
     cluster.nodes[victim].stop();
     cluster.nodes[victim].start(&[]);
-    let said = cluster.nodes[victim].refuses_to_start();
-    assert!(said.contains(&format!("node-{number}, which was removed from cluster {}", cluster.id)), "{said}");
-    // With a token it does not come back either; an empty folder is a new node.
-    let token = join_token(&rest, None).await;
+    let error = cluster.nodes[victim].expect_startup_error();
+    assert!(error.contains(&format!("node-{node_id}, which was removed from cluster {}", cluster.id)), "{error}");
+    // A join token does not let the removed node rejoin either. With an empty data directory, it joins as a new node.
+    let token = create_join_token(&remaining_nodes, None).await;
     cluster.nodes[victim].join(&token);
-    assert!(cluster.nodes[victim].refuses_to_start().contains("does not come back"));
-    std::fs::remove_dir_all(cluster.nodes[victim].dir()).expect("wipes the disk");
+    assert!(cluster.nodes[victim].expect_startup_error().contains("does not come back"));
+    std::fs::remove_dir_all(cluster.nodes[victim].dir()).expect("should remove the data directory");
     cluster.nodes[victim].join(&token);
-    until("a new node with a new number", async || voters(&rest).await.contains(&4)).await;
-    assert!(!voters(&rest).await.contains(&number));
+    wait_until("the new node to vote under a new ID", async || voters(&remaining_nodes).await.contains(&4)).await;
+    assert!(!voters(&remaining_nodes).await.contains(&node_id));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_is_removed_as_well_and_of_two_voters_one() {
-    let cluster = Cluster::form(Plan::of(3)).await;
+async fn leaders_are_removable_until_one_voter_remains() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
     let client = cluster.client().await;
     create_key(&client, "orders").await;
     let first = cluster.leader(&client).await;
-    let own = cluster.impatient(first).await;
+    let node_client = cluster.short_timeout_client(first).await;
     remove(&cluster, first, &[]);
-    refuses_as_removed(&own).await;
-    let rest = others(&cluster, first).await;
-    assert_eq!(rest.keys().rotate(rotate()).await.expect("goes on").primary_version, 2);
-    // Two voters: the one that goes is needed for the majority that lets it go.
-    let second = cluster.leader(&rest).await;
+    wait_for_removed_error(&node_client).await;
+    let remaining_nodes = client_excluding(&cluster, first).await;
+    assert_eq!(
+        remaining_nodes
+            .keys()
+            .rotate(rotate_request())
+            .await
+            .expect("remaining nodes should accept writes")
+            .primary_version,
+        2
+    );
+    // With two voters, the node being removed is part of the quorum that commits its removal.
+    let second = cluster.leader(&remaining_nodes).await;
     remove(&cluster, second, &[]);
-    let last = (0..3).find(|node| *node != first && *node != second).expect("one is left");
-    let alone = cluster.client_of(last).await;
-    assert_eq!(alone.keys().rotate(rotate()).await.expect("goes on").primary_version, 3);
+    let last = (0..3).find(|node| *node != first && *node != second).expect("one node should remain");
+    let last_client = cluster.node_client(last).await;
+    assert_eq!(
+        last_client.keys().rotate(rotate_request()).await.expect("last node should accept writes").primary_version,
+        3
+    );
     let request = wire::RemoveNodeRequest { node: last as u64 + 1, force: true, ..Default::default() };
-    let (reason, text) = refusal(alone.cluster().remove_node(request).await);
+    let (reason, text) = expect_refusal(last_client.cluster().remove_node(request).await);
     assert_eq!((reason, text.contains("last voter")), (Reason::PreconditionFailed, true), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: run by `make test-slow`"]
-async fn a_node_that_was_down_when_it_was_removed_finds_out() {
-    let mut cluster = Cluster::form(Plan::of(3)).await;
+async fn offline_node_learns_of_its_removal() {
+    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
     let client = cluster.client().await;
     let leader = cluster.leader(&client).await;
     let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.nodes[victim].kill();
-    let rest = others(&cluster, victim).await;
+    let remaining_nodes = client_excluding(&cluster, victim).await;
     let request = |node: usize, force| {
         let request_id = chancery_client::api::request_id();
         wire::RemoveNodeRequest { node: node as u64 + 1, force, request_id, ..Default::default() }
     };
-    let (reason, text) = refusal(rest.cluster().remove_node(request(victim, false)).await);
+    let (reason, text) = expect_refusal(remaining_nodes.cluster().remove_node(request(victim, false)).await);
     assert_eq!((reason, text.contains("cannot be closed")), (Reason::PreconditionFailed, true), "{text}");
-    let (reason, text) = refusal(rest.cluster().remove_node(request(other, false)).await);
+    let (reason, text) = expect_refusal(remaining_nodes.cluster().remove_node(request(other, false)).await);
     assert_eq!((reason, text.contains("1 are up and 2 are needed")), (Reason::PreconditionFailed, true), "{text}");
-    assert_eq!(status(&rest).await.expect("a status").nodes.len(), 3, "nothing was removed");
+    assert_eq!(
+        status(&remaining_nodes).await.expect("should get the cluster status").nodes.len(),
+        3,
+        "no node should have been removed"
+    );
 
     remove(&cluster, victim, &["--force"]);
-    let removal = removal(&rest).await;
-    assert!(format!("{removal:?}").contains("unknown after audit_size"), "{removal:?}");
+    let removal_record = wait_for_removal_record(&remaining_nodes).await;
+    assert!(format!("{removal_record:?}").contains("unknown after audit_size"), "{removal_record:?}");
     cluster.nodes[victim].start(&[]);
-    refuses_as_removed(&cluster.impatient(victim).await).await;
+    wait_for_removed_error(&cluster.short_timeout_client(victim).await).await;
     cluster.nodes[victim].stop();
     cluster.nodes[victim].start(&[]);
-    assert!(cluster.nodes[victim].refuses_to_start().contains("does not come back"));
+    assert!(cluster.nodes[victim].expect_startup_error().contains("does not come back"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_serves_reads_uses_and_certificates_and_votes_when_it_is_told_to() {
-    let mut cluster = Cluster::form(Plan::of(1)).await;
+async fn learner_serves_requests_and_can_be_promoted() {
+    let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let client = cluster.client().await;
     let key = create_key(&client, "orders").await;
-    let agent = agent_with_an_entry(&cluster, &client).await;
-    let token = join_token(&client, None).await;
+    let agent = enroll_agent_with_entry(&cluster, &client).await;
+    let token = create_join_token(&client, None).await;
     let learner = cluster.join(&token, &["--learner"]);
-    until("the learner", async || {
+    wait_until("the learner to join", async || {
         let status = status(&client).await;
         let node = status.as_ref().and_then(|status| status.nodes.iter().find(|node| node.node == 2));
         node.is_some_and(|node| node.role() == wire::NodeRole::Learner && !node.voter)
     })
     .await;
-    let address = cluster.nodes[learner].api();
-    client.refresh_trust().await.expect("learns of it");
-    let own = client.at(&address).expect("a client of it");
-    own.keys().list(list()).await.expect("reads");
+    let address = cluster.nodes[learner].api_address();
+    client.refresh_trust().await.expect("should refresh the trust document");
+    let node_client = client.for_address(&address).expect("should create a client for the learner");
+    node_client.keys().list(list_request()).await.expect("reads");
     let request = kms::EncryptRequest { name: key, plaintext: b"x".to_vec(), ..Default::default() };
-    until("the learner's lease", async || own.crypto().encrypt(request.clone()).await.is_ok()).await;
-    // It has no authority: what it hands out was signed by a voter, and that one's log has the record.
-    let through = cluster.client_to(&agent, &[0]).await.at(&address).expect("a client of it");
-    let before = issuances(&client).await;
-    let issued = through.svids().issue_x509(order()).await.expect("issues");
+    wait_until("the learner's lease", async || node_client.crypto().encrypt(request.clone()).await.is_ok()).await;
+    // A learner has no CA. A voter signs the certificate and records it in its own audit log.
+    let agent_client =
+        cluster.client_as(&agent, &[0]).await.for_address(&address).expect("should create a client for the learner");
+    let before = count_issuances(&client).await;
+    let issued = agent_client.svids().issue_x509(issue_request()).await.expect("issues");
     assert_eq!(issued.spiffe_id, "spiffe://test.chancery/ns/default/api");
-    assert_eq!(issuances(&client).await, before + 1, "recorded once, where it was signed");
-    assert_eq!(issuances(&own).await, 0, "the learner records nothing");
-    // Whoever may not has no certificate through it either.
-    let stranger = Operator::new(&cluster.scratch().join("stranger"), "agents/stranger");
-    let stranger = cluster.client_to(&stranger, &[0]).await.at(&address).expect("a client of it");
-    assert_eq!(refusal(stranger.svids().issue_x509(order()).await).0, Reason::CredentialRejected);
+    assert_eq!(count_issuances(&client).await, before + 1, "signing node should record the issuance once");
+    assert_eq!(count_issuances(&node_client).await, 0, "learner should not record the issuance");
+    // An unenrolled client cannot get a certificate through the learner either.
+    let unenrolled = Operator::new(&cluster.scratch_dir().join("unenrolled"), "agents/unenrolled");
+    let unenrolled = cluster
+        .client_as(&unenrolled, &[0])
+        .await
+        .for_address(&address)
+        .expect("should create a client for the learner");
+    assert_eq!(expect_refusal(unenrolled.svids().issue_x509(issue_request()).await).0, Reason::CredentialRejected);
 
-    let done = cluster.cli(&cluster.root, &["cluster", "promote", "2"]);
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    assert_eq!(String::from_utf8_lossy(&done.stdout), "node-2 votes\n");
-    until("two voters", async || voters(&client).await == [1, 2]).await;
+    let output = cluster.cli(&cluster.root, &["cluster", "promote", "2"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "node-2 votes\n");
+    wait_until("two voters", async || voters(&client).await == [1, 2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replacement_takes_the_place_of_the_old_node() {
-    let mut cluster = Cluster::form(Plan::of(3)).await;
+async fn replace_works_for_dead_node_and_leader() {
+    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
     let client = cluster.client().await;
     let leader = cluster.leader(&client).await;
     let (dead, old) = ((leader + 1) % 3, leader);
-    let own = cluster.impatient(old).await;
-    // One that is dead, then the one that leads.
+    let node_client = cluster.short_timeout_client(old).await;
+    // Replace a dead node first, then the leader.
     cluster.nodes[dead].kill();
-    for gone in [dead, old] {
-        let done = cluster.cli(&cluster.root, &["cluster", "replace", &format!("node-{}", gone + 1)]);
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-        let new = cluster.join(String::from_utf8_lossy(&done.stdout).trim(), &[]);
-        let rest = others(&cluster, dead).await;
-        until("the old node to be gone and the new one to vote", async || {
-            let voters = voters(&rest).await;
-            voters.len() == 3 && voters.contains(&(new as u64 + 1)) && !voters.contains(&(gone as u64 + 1))
+    for replaced in [dead, old] {
+        let output = cluster.cli(&cluster.root, &["cluster", "replace", &format!("node-{}", replaced + 1)]);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let new = cluster.join(String::from_utf8_lossy(&output.stdout).trim(), &[]);
+        let remaining_nodes = client_excluding(&cluster, dead).await;
+        wait_until("the old node to be removed and the new node to vote", async || {
+            let voters = voters(&remaining_nodes).await;
+            voters.len() == 3 && voters.contains(&(new as u64 + 1)) && !voters.contains(&(replaced as u64 + 1))
         })
         .await;
     }
-    refuses_as_removed(&own).await;
-    let rest = cluster.client_to(&cluster.root, &[3, 4]).await;
-    create_key(&rest, "orders").await;
+    wait_for_removed_error(&node_client).await;
+    let remaining_nodes = cluster.client_as(&cluster.root, &[3, 4]).await;
+    create_key(&remaining_nodes, "orders").await;
 }
 
-/// Runs `cluster remove` and returns what it says.
+/// Runs `cluster remove` and returns its stdout.
 fn remove(cluster: &Cluster, node: usize, flags: &[&str]) -> String {
-    let number = (node + 1).to_string();
-    let done = cluster.cli(&cluster.root, &[&["cluster", "remove", &number], flags].concat());
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8_lossy(&done.stdout).into_owned()
+    let node_id = (node + 1).to_string();
+    let output = cluster.cli(&cluster.root, &[&["cluster", "remove", &node_id], flags].concat());
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Waits until the node says that it was removed: it first drains, and one that was away asks the others after a while.
-async fn refuses_as_removed(own: &Client) {
-    until("the node to say that it was removed", async || {
-        let listed = own.keys().list(list()).await;
-        listed.is_err_and(|error| error.reason() == Some(Reason::Removed))
+/// Waits until the node refuses requests with `Removed`. This takes time: a running node drains first, and a node that
+/// was down finds out by asking its peers.
+async fn wait_for_removed_error(node_client: &Client) {
+    wait_until("the node to report that it was removed", async || {
+        let result = node_client.keys().list(list_request()).await;
+        result.is_err_and(|error| error.reason() == Some(Reason::Removed))
     })
     .await;
-    let (reason, text) = refusal(own.cluster().status(wire::GetStatusRequest {}).await);
+    let (reason, text) = expect_refusal(node_client.cluster().status(wire::GetStatusRequest {}).await);
     assert_eq!((reason, text.contains("never serves again")), (Reason::Removed, true), "{text}");
 }
 
-async fn others(cluster: &Cluster, victim: usize) -> Client {
-    let rest: Vec<usize> = (0..cluster.nodes.len()).filter(|node| *node != victim).collect();
-    cluster.client_to(&cluster.root, &rest).await
+async fn client_excluding(cluster: &Cluster, victim: usize) -> Client {
+    let remaining_nodes: Vec<usize> = (0..cluster.nodes.len()).filter(|node| *node != victim).collect();
+    cluster.client_as(&cluster.root, &remaining_nodes).await
 }
 
-/// The members that vote, as one of them says.
+/// Returns the IDs of the voters, as reported by the node that responds.
 async fn voters(client: &Client) -> Vec<u64> {
-    let votes = |node: &&wire::NodeStatus| matches!(node.role(), wire::NodeRole::Leader | wire::NodeRole::Follower);
+    let is_voter = |node: &&wire::NodeStatus| matches!(node.role(), wire::NodeRole::Leader | wire::NodeRole::Follower);
     let status = status(client).await;
-    status.map(|status| status.nodes.iter().filter(votes).map(|node| node.node).collect()).unwrap_or_default()
+    status.map(|status| status.nodes.iter().filter(is_voter).map(|node| node.node).collect()).unwrap_or_default()
 }
 
-/// The record of the newest removal.
-async fn removal(client: &Client) -> audit::Record {
-    let mut found = None;
-    until("the record of the removal", async || {
+/// Waits for the audit record of a node removal and returns it.
+async fn wait_for_removal_record(client: &Client) -> audit::Record {
+    let mut matched = None;
+    wait_until("the audit record of the removal", async || {
         let request = audit::SearchRequest { resource: "nodes/".into(), ..Default::default() };
-        let records = client.audit().search(request).await.map(|found| found.records).unwrap_or_default();
-        found =
+        let records = client.audit().search(request).await.map(|matched| matched.records).unwrap_or_default();
+        matched =
             records.into_iter().find(|record| record.action == "ClusterService.RemoveNode" && record.log == "cluster");
-        found.is_some()
+        matched.is_some()
     })
     .await;
-    found.expect("there is one")
+    matched.expect("record should exist after the wait")
 }
 
-/// How many certificates the answering node's own log says were issued.
-async fn issuances(client: &Client) -> usize {
+/// Returns the number of SVID issuances in the responding node's own audit log.
+async fn count_issuances(client: &Client) -> usize {
     let request = audit::SearchRequest { principal: "agents/edge".into(), ..Default::default() };
-    let found = client.audit().search(request).await.expect("searches").records;
-    found.iter().filter(|record| record.action == "SvidService.IssueX509Svid" && record.outcome == "allow").count()
+    let records = client.audit().search(request).await.expect("searches").records;
+    records.iter().filter(|record| record.action == "SvidService.IssueX509Svid" && record.outcome == "allow").count()
 }
 
-/// An agent with a workload, issued to once so that the first voter is known to be able to.
-async fn agent_with_an_entry(cluster: &Cluster, client: &Client) -> Operator {
-    let agent = Operator::new(&cluster.scratch().join("edge"), "agents/edge");
-    let own = cluster.client_to(&agent, &[0]).await;
-    let token = join_token(client, Some("edge")).await;
-    own.agents().redeem_token(ca_wire::RedeemAgentTokenRequest { token, ..Default::default() }).await.expect("enrols");
+/// Enrolls an agent and registers an entry for it. Waits for one successful issuance, to confirm that the first voter
+/// can sign.
+async fn enroll_agent_with_entry(cluster: &Cluster, client: &Client) -> Operator {
+    let agent = Operator::new(&cluster.scratch_dir().join("edge"), "agents/edge");
+    let agent_client = cluster.client_as(&agent, &[0]).await;
+    let token = create_join_token(client, Some("edge")).await;
+    agent_client
+        .agents()
+        .redeem_token(ca_wire::RedeemTokenRequest { token, ..Default::default() })
+        .await
+        .expect("enrols");
     let entry = ca_wire::Entry {
         path: "/ns/default/api".into(),
         parent_agent: "agents/edge".into(),
@@ -231,19 +260,19 @@ async fn agent_with_an_entry(cluster: &Cluster, client: &Client) -> Operator {
         ..Default::default()
     };
     client.entries().create(request).await.expect("registers");
-    until("the first certificate", async || own.svids().issue_x509(order()).await.is_ok()).await;
+    wait_until("the first certificate", async || agent_client.svids().issue_x509(issue_request()).await.is_ok()).await;
     agent
 }
 
-fn order() -> ca_wire::IssueX509SvidRequest {
-    let csr = ca::certificate_request(&P256Signer::generate()).expect("a request");
+fn issue_request() -> ca_wire::IssueX509SvidRequest {
+    let csr = ca::certificate_request(&P256Signer::generate()).expect("should create a CSR");
     ca_wire::IssueX509SvidRequest { entry: "namespaces/default/entries/api".into(), csr, ..Default::default() }
 }
 
-fn list() -> kms::ListKeysRequest {
+fn list_request() -> kms::ListKeysRequest {
     kms::ListKeysRequest { parent: "namespaces/default".into(), ..Default::default() }
 }
 
-fn rotate() -> kms::RotateKeyRequest {
+fn rotate_request() -> kms::RotateKeyRequest {
     kms::RotateKeyRequest { name: "namespaces/default/keys/orders".into(), ..Default::default() }
 }

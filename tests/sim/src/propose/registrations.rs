@@ -1,9 +1,9 @@
-//! Entries, and who joins to deliver them: agents, members, tokens.
+//! Generates commands for registration entries, revocations, federation, attestors and joining.
 
-use ca::{Parent, Whose};
+use ca::{Parent, RevocationTarget};
 use state::{
-    AttestorChange, BeliefChange, Command, DistrustChange, DistrustStep, EntryBatch, EntryBody, FederationChange,
-    JoinKind, NodeInfo, State,
+    AttestorChange, Command, EntryBatch, EntryBody, FederationChange, JoinKind, NodeInfo, RevocationAction,
+    RevocationChange, State, TrustChange,
 };
 use types::{Labels, Millis, NodeId, Revision, SpkiHash, Time, TokenId, TrustDomain};
 
@@ -11,34 +11,35 @@ use super::{AUTHORITIES, TRUST_DOMAIN, agent, attestor, entry, namespace};
 use crate::rng::Rng;
 use crate::world::World;
 
-/// What is not to be believed, and who is beside our own: few names, so that one word meets another.
-fn of_beliefs(rng: &mut Rng, view: &State) -> Command {
+/// Generates a revocation or federation command. Few names are used so that commands overlap.
+fn trust_command(rng: &mut Rng, view: &State) -> Command {
     let namespace = namespace(rng);
     if rng.chance(30) {
         let trust_domain = rng.pick(&["a.example", "b.example"]);
         let trust_domain = TrustDomain::parse(trust_domain).unwrap_or_else(|error| unreachable!("{error}"));
         let document = format!(r#"{{"keys": [], "spiffe_sequence": {}}}"#, rng.below(20));
         let revision = view.federation(&trust_domain).map_or(Revision(1), |row| row.revision);
-        return Command::Beliefs(BeliefChange::Federate(match rng.below(4) {
+        return Command::Trust(TrustChange::Federation(match rng.below(4) {
             0 => FederationChange::Delete { trust_domain },
             1 => FederationChange::Set { trust_domain, endpoint: None, document: Some(document) },
             2 if rng.chance(30) => {
                 let error = rng.chance(50).then(|| "no connection".to_owned());
                 FederationChange::SetFetchError { trust_domain, revision, error }
             }
-            _ => FederationChange::Learn { trust_domain, revision, document },
+            _ => FederationChange::UpdateBundle { trust_domain, revision, document },
         }));
     }
-    let whose = format!("spiffe://{TRUST_DOMAIN}/ns/{namespace}/{}", rng.pick(&["api", "{service}", "db"]));
-    let whose = Whose::parse(&whose).unwrap_or_else(|refusal| unreachable!("{refusal}"));
-    let step = *rng.pick(&[DistrustStep::Quarantine, DistrustStep::Release, DistrustStep::Revoke]);
-    let change = DistrustChange { namespace, whose, step, reason: String::new() };
-    Command::Beliefs(BeliefChange::Distrust(change))
+    let subject = format!("spiffe://{TRUST_DOMAIN}/ns/{namespace}/{}", rng.pick(&["api", "{service}", "db"]));
+    let subject = RevocationTarget::parse(&subject).unwrap_or_else(|refusal| unreachable!("{refusal}"));
+    let step =
+        *rng.pick(&[RevocationAction::Quarantine, RevocationAction::ReleaseQuarantine, RevocationAction::Revoke]);
+    let change = RevocationChange { namespace, target: subject, action: step, reason: String::new() };
+    Command::Trust(TrustChange::Revocation(change))
 }
 
-pub(super) fn of_entries(rng: &mut Rng, view: &State) -> Command {
+pub(super) fn entry_command(rng: &mut Rng, view: &State) -> Command {
     if rng.chance(15) {
-        return of_beliefs(rng, view);
+        return trust_command(rng, view);
     }
     let due = view.entries_due(view.time()).next();
     if let Some((namespace, name)) = due.filter(|_| rng.chance(50)) {
@@ -50,16 +51,16 @@ pub(super) fn of_entries(rng: &mut Rng, view: &State) -> Command {
         18..=19 => return Command::PruneEntry { namespace, name },
         _ => {}
     }
-    let elsewhere = rng.pick(&["/ns/other/x", "/chancery/node", "/ns/default", "//", ""]).to_string();
+    let invalid_path = rng.pick(&["/ns/other/x", "/chancery/node", "/ns/default", "//", ""]).to_string();
     let path = match rng.below(100) {
         0..=69 => format!("/ns/{namespace}/{name}"),
         70..=84 => format!("/ns/{namespace}/{{service}}"),
-        _ => elsewhere,
+        _ => invalid_path,
     };
     let selectors = ["unix:uid:1000", "unix:uid:1001", "unix:path:/bin/app", "unix:path:/srv/{service}", "nonsense"];
     let body = EntryBody {
         path,
-        parent: if rng.chance(20) { Parent::Every } else { Parent::Agent(agent(rng)) },
+        parent: if rng.chance(20) { Parent::AnyAgent } else { Parent::Agent(agent(rng)) },
         selectors: vec![rng.pick(&selectors).to_string()],
         svid_ttl: Millis(30_000 + rng.below(7_200_000)),
         dns_names: if rng.chance(20) { vec!["db.pay.example".to_owned()] } else { Vec::new() },
@@ -69,18 +70,19 @@ pub(super) fn of_entries(rng: &mut Rng, view: &State) -> Command {
         federates_with: std::collections::BTreeSet::new(),
     };
     let is_new = rng.chance(60);
-    // Some come with the end of another, which must not stay when they are refused. What is drawn already says which.
+    // Send some writes in a batch with a delete, which must be rolled back if the write is refused. The choice reuses
+    // an existing random value.
     if body.svid_ttl.0.is_multiple_of(4) {
         let deletes = view.entries(&namespace, None, 1).items.into_iter().map(|(name, _)| name.clone()).collect();
-        let written = vec![(name, body)];
-        let (updates, creates) = if is_new { (Vec::new(), written) } else { (written, Vec::new()) };
+        let writes = vec![(name, body)];
+        let (updates, creates) = if is_new { (Vec::new(), writes) } else { (writes, Vec::new()) };
         return Command::WriteEntries(EntryBatch { namespace, deletes, updates, creates });
     }
     if is_new { Command::CreateEntry { namespace, name, body } } else { Command::UpdateEntry { namespace, name, body } }
 }
 
-/// Few of them, so that applicants meet those that were changed or removed meanwhile.
-fn of_attestors(rng: &mut Rng, view: &State, spki: SpkiHash, expires: Time) -> Command {
+/// Generates an attestor command. Few names are used so that admissions race with changes to their attestor.
+fn attestor_command(rng: &mut Rng, view: &State, spki: SpkiHash, expires: Time) -> Command {
     let name = attestor(rng);
     let change = match (rng.below(10), view.attestor(&name)) {
         (0, _) => AttestorChange::Delete { name },
@@ -90,30 +92,30 @@ fn of_attestors(rng: &mut Rng, view: &State, spki: SpkiHash, expires: Time) -> C
         }
         (1, Some(row)) => {
             let keys = if rng.chance(50) { r#"{"keys":[]}"# } else { "none" }.to_owned();
-            AttestorChange::LearnKeys { name, revision: row.revision, keys }
+            AttestorChange::UpdateKeys { name, revision: row.revision, keys }
         }
         (2, _) => {
             let issuer = ca::attest::TokenIssuer {
                 issuer: "https://ci.example".to_owned(),
                 audience: "chancery".to_owned(),
                 keys: String::new(),
-                discovered: true,
+                uses_discovery: true,
             };
             let attestor = ca::Attestor {
-                trusted: ca::Trusted::Issuer(issuer),
+                trust_source: ca::TrustSource::Issuer(issuer),
                 conditions: vec!["sub={host}".to_owned()],
                 agent: ca::Template::parse("{host}").unwrap_or_else(|refusal| unreachable!("{refusal}")),
-                delivers: [namespace(rng)].into(),
+                allowed_namespaces: [namespace(rng)].into(),
             };
             AttestorChange::Set { name, attestor: Box::new(attestor) }
         }
         (1..=3, _) | (_, None) => {
             let roots = AUTHORITIES.first().map(|root| root.to_vec()).into_iter().collect();
             let attestor = ca::Attestor {
-                trusted: ca::Trusted::Roots(ca::attest::MachineRoots { roots }),
+                trust_source: ca::TrustSource::Roots(ca::attest::MachineRoots { roots }),
                 conditions: vec!["cn={host}".to_owned()],
                 agent: ca::Template::parse("{host}").unwrap_or_else(|refusal| unreachable!("{refusal}")),
-                delivers: [namespace(rng)].into(),
+                allowed_namespaces: [namespace(rng)].into(),
             };
             AttestorChange::Set { name, attestor: Box::new(attestor) }
         }
@@ -126,15 +128,15 @@ fn of_attestors(rng: &mut Rng, view: &State, spki: SpkiHash, expires: Time) -> C
     Command::Attestors(change)
 }
 
-pub(super) fn of_joining(world: &mut World, view: &State) -> Command {
+pub(super) fn join_command(world: &mut World, view: &State) -> Command {
     let rng = &mut world.rng;
-    // Few tokens with one secret each: they are presented again, late, or with a wrong secret.
+    // Use few tokens with one secret each, so that they are presented twice, late, or with the wrong secret.
     let number = u8::try_from(rng.below(12)).unwrap_or(0);
     let (id, secret_hash) = (TokenId([number; 16]), [if rng.chance(90) { number } else { 99 }; 32]);
     let spki = SpkiHash([u8::try_from(0x40 + rng.below(48)).unwrap_or(0); 32]);
     let expires = view.time().after(Millis(1 + rng.below(100_000_000)));
     match rng.below(12) {
-        10..=11 => of_attestors(rng, view, spki, expires),
+        10..=11 => attestor_command(rng, view, spki, expires),
         0 if rng.chance(25) => Command::RevokeJoinToken { id },
         0..=3 => {
             let kind = match rng.below(20) {
@@ -142,9 +144,9 @@ pub(super) fn of_joining(world: &mut World, view: &State) -> Command {
                 6 => JoinKind::Replacement(NodeId(1 + rng.below(6))),
                 _ => JoinKind::Agent(agent(rng)),
             };
-            let of_agent = matches!(kind, JoinKind::Agent(_));
-            let delivers = if of_agent && rng.chance(50) { vec![namespace(rng)] } else { Vec::new() };
-            Command::CreateJoinToken { id, secret_hash: [number; 32], kind, expires, delivers }
+            let is_agent_token = matches!(kind, JoinKind::Agent(_));
+            let delivers = if is_agent_token && rng.chance(50) { vec![namespace(rng)] } else { Vec::new() };
+            Command::CreateJoinToken { id, secret_hash: [number; 32], kind, expires, allowed_namespaces: delivers }
         }
         4..=5 => {
             let info = NodeInfo {
@@ -164,7 +166,7 @@ pub(super) fn of_joining(world: &mut World, view: &State) -> Command {
         },
         _ => {
             let sequence = view.bundle_sequence().saturating_sub(rng.below(2)).saturating_add(rng.below(2));
-            Command::AckBundle { agent: agent(rng), sequence, replaced: rng.chance(50) }
+            Command::AckBundle { agent: agent(rng), sequence, tainted_replaced: rng.chance(50) }
         }
     }
 }

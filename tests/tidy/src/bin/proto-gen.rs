@@ -1,4 +1,4 @@
-//! `make proto`: writes `proto/src/gen` afresh from the `.proto` files.
+//! Regenerates `proto/src/gen` from the `.proto` files. Run it with `make proto`.
 
 use std::process::ExitCode;
 
@@ -8,7 +8,7 @@ fn main() -> ExitCode {
     match tidy::proto_gen::regenerate(&protos, &protos.join("src/gen")) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: proto/ was not generated: {error:?}");
+            eprintln!("error: failed to generate code for proto/: {error:?}");
             ExitCode::FAILURE
         }
     }

@@ -1,8 +1,8 @@
-//! Random operator actions on real processes. After each one, every node that is reported healthy must decrypt and issue
-//! for a standard TLS client, and every running node must become healthy.
+//! Runs random operator actions on real processes. After each action, every node that is reported healthy must decrypt
+//! and issue certificates for a standard TLS client, and every running node must become healthy.
 //!
-//! `CHANCERY_TEST_SEED` and `CHANCERY_TEST_STEPS` select another run. The seed decides the actions and their targets, but
-//! not the timing of the processes.
+//! Set `CHANCERY_TEST_SEED` and `CHANCERY_TEST_STEPS` to select a different run. The seed determines the actions and
+//! their targets, but not the timing of the processes.
 
 mod tls_client;
 
@@ -15,7 +15,9 @@ use proto::cluster::v1::ClusterStatus;
 use proto::kms::v1 as kms;
 use types::Reason;
 
-use crate::support::{Cluster, Operator, PATIENCE, Plan, create_key, join_token, private, status, until};
+use crate::support::{
+    Cluster, ClusterSpec, Operator, WAIT_TIMEOUT, create_join_token, create_key, status, wait_until, write_private_file,
+};
 use tls_client::TlsClient;
 
 const DEFAULT_SEED: u64 = 1;
@@ -53,25 +55,26 @@ const ROUND: [Action; 10] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn healthy_nodes_serve_and_running_nodes_become_healthy() {
-    let (seed, steps) = (setting("CHANCERY_TEST_SEED", DEFAULT_SEED), setting("CHANCERY_TEST_STEPS", DEFAULT_STEPS));
+async fn nodes_recover_and_serve_after_random_operations() {
+    let (seed, steps) =
+        (env_or_default("CHANCERY_TEST_SEED", DEFAULT_SEED), env_or_default("CHANCERY_TEST_STEPS", DEFAULT_STEPS));
     log(&format!("CHANCERY_TEST_SEED={seed} CHANCERY_TEST_STEPS={steps}"));
-    let mut run = Run::start(seed).await;
-    run.check().await;
+    let mut scenario = Scenario::start(seed).await;
+    scenario.check().await;
     let (mut round, started) = (Vec::new(), Instant::now());
     for step in 1..=steps {
         if round.is_empty() {
             round = ROUND.to_vec();
         }
-        let action = round.swap_remove(run.random.below(round.len()));
+        let action = round.swap_remove(scenario.random.below(round.len()));
         log(&format!("step {step} at {:.1?}: {action:?}", started.elapsed()));
-        run.execute(action, step).await;
-        run.check().await;
+        scenario.execute(action, step).await;
+        scenario.check().await;
     }
 }
 
-/// A cluster, and what the test expects of it. Nodes are indexes into `cluster.nodes`.
-struct Run {
+/// A cluster and its expected state. Nodes are identified by their index in `cluster.nodes`.
+struct Scenario {
     cluster: Cluster,
     random: SplitMix64,
     /// The API root, saved once at the start.
@@ -79,19 +82,31 @@ struct Run {
     voters: BTreeSet<usize>,
     running: BTreeSet<usize>,
     ciphertext: Vec<u8>,
-    /// A ciphertext of the key that was disabled last.
-    disabled: Option<Vec<u8>>,
-    /// The operator that was revoked last.
-    revoked: Option<Operator>,
+    /// A ciphertext of the most recently disabled key.
+    disabled_ciphertext: Option<Vec<u8>>,
+    /// The most recently revoked operator.
+    revoked_operator: Option<Operator>,
 }
 
-impl Run {
+impl Scenario {
     async fn start(seed: u64) -> Self {
-        let cluster = Cluster::form(Plan::of(3)).await;
-        let ca_file = private(cluster.scratch().join("api-root.pem"), &cli(&cluster, &["ca", "root"]).expect("prints"));
+        let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+        let ca_file = write_private_file(
+            cluster.scratch_dir().join("api-root.pem"),
+            &cli(&cluster, &["ca", "root"]).expect("prints"),
+        );
         let ciphertext = encrypt_with_new_key(&cluster.client().await, "orders").await;
         let (voters, running) = ((0..3).collect(), (0..3).collect());
-        Self { cluster, random: SplitMix64(seed), ca_file, voters, running, ciphertext, disabled: None, revoked: None }
+        Self {
+            cluster,
+            random: SplitMix64(seed),
+            ca_file,
+            voters,
+            running,
+            ciphertext,
+            disabled_ciphertext: None,
+            revoked_operator: None,
+        }
     }
 
     async fn execute(&mut self, action: Action, step: u64) {
@@ -103,14 +118,14 @@ impl Run {
             Action::Remove => self.remove().await,
             Action::DisableKey => {
                 let key = format!("key-{step}");
-                self.disabled = Some(encrypt_with_new_key(&self.client().await, &key).await);
+                self.disabled_ciphertext = Some(encrypt_with_new_key(&self.client().await, &key).await);
                 cli(&self.cluster, &["key", "disable", &key]).expect("disables");
             }
             Action::RevokeOperator => {
-                let operator = self.cluster.enrol(&format!("operator-{step}"), None).await;
+                let operator = self.cluster.enroll(&format!("operator-{step}"), None).await;
                 self.cluster.grant(&operator, "key-user", "namespaces/default").await;
                 cli(&self.cluster, &["operator", "revoke", operator.name()]).expect("revokes");
-                self.revoked = Some(operator);
+                self.revoked_operator = Some(operator);
             }
             Action::TaintCa => {
                 let node = format!("nodes/{}", self.random.pick(&self.voters) + 1);
@@ -124,7 +139,7 @@ impl Run {
                 let leader = self.cluster.leader(&self.client().await).await;
                 let mut node = self.random.pick(&self.voters);
                 if node == leader {
-                    node = *self.voters.iter().find(|other| **other != leader).expect("another voter");
+                    node = *self.voters.iter().find(|other| **other != leader).expect("there should be another voter");
                 }
                 self.retry(&["cluster", "transfer-leader", &(node + 1).to_string()]).await;
             }
@@ -133,14 +148,17 @@ impl Run {
 
     async fn join(&mut self, as_voter: bool) {
         let client = self.client().await;
-        let node = self.cluster.join(&join_token(&client, None).await, if as_voter { &[] } else { &["--learner"] });
+        let node =
+            self.cluster.join(&create_join_token(&client, None).await, if as_voter { &[] } else { &["--learner"] });
         log(&format!("  node-{} joins", node + 1));
         self.running.insert(node);
         if as_voter {
             self.check().await;
-            until("the new node to vote", async || {
+            wait_until("the new node to vote", async || {
                 let status = status(&client).await;
-                status.is_some_and(|status| status.nodes.iter().any(|one| one.node == node as u64 + 1 && one.votes))
+                status.is_some_and(|status| {
+                    status.nodes.iter().any(|member| member.node == node as u64 + 1 && member.voting)
+                })
             })
             .await;
             self.voters.insert(node);
@@ -154,10 +172,10 @@ impl Run {
         self.running.remove(&node);
         self.voters.remove(&node);
         let (client, number) = (self.client().await, node as u64 + 1);
-        // The command is refused while a voter is slow to answer.
-        until("the node to be removed", async || {
+        // The command is refused while a voter is slow to respond.
+        wait_until("the node to be removed", async || {
             cli(&self.cluster, &["cluster", "remove", &number.to_string()]).inspect_err(|error| log(error)).is_ok()
-                || status(&client).await.is_some_and(|status| status.nodes.iter().all(|one| one.node != number))
+                || status(&client).await.is_some_and(|status| status.nodes.iter().all(|member| member.node != number))
         })
         .await;
         assert!(!self.cluster.nodes[node].is_ready(), "a removed node reports that it is ready");
@@ -188,14 +206,16 @@ impl Run {
         while !pending.is_empty() {
             let status = status(&client).await.unwrap_or_default();
             let healthy = healthy_nodes(&status);
-            assert!(healthy.is_subset(&self.running), "a node that does not run is reported healthy: {status:#?}");
+            assert!(healthy.is_subset(&self.running), "a stopped node is reported healthy: {status:#?}");
             for node in pending.clone() {
-                let served = match healthy.contains(&node) {
-                    true => self.decrypts(node).await.and(self.connect(node, &self.cluster.root).await.issue().await),
-                    false if self.cluster.nodes[node].is_ready() => self.decrypts(node).await,
+                let result = match healthy.contains(&node) {
+                    true => {
+                        self.check_decrypt(node).await.and(self.connect(node, &self.cluster.root).await.issue().await)
+                    }
+                    false if self.cluster.nodes[node].is_ready() => self.check_decrypt(node).await,
                     false => continue,
                 };
-                match served {
+                match result {
                     Ok(()) if healthy.contains(&node) => drop(pending.remove(&node)),
                     Ok(()) => {}
                     Err(error) => failures.push((node, error)),
@@ -203,46 +223,53 @@ impl Run {
                 let count = failures.iter().filter(|(failed, _)| *failed == node).count();
                 assert!(count < 3, "node-{} is reported healthy or ready but does not serve: {failures:?}", node + 1);
             }
-            assert!(started.elapsed() < PATIENCE, "not every running node became healthy: {status:#?}");
+            assert!(started.elapsed() < WAIT_TIMEOUT, "not every running node became healthy: {status:#?}");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         for node in &self.running {
             let client = self.connect(*node, &self.cluster.root).await;
-            until(&format!("a valid SVID on node-{}", node + 1), async || client.verify_svid().await.is_ok()).await;
+            wait_until(&format!("a valid SVID on node-{}", node + 1), async || client.verify_svid().await.is_ok())
+                .await;
         }
     }
 
     /// Checks that the node decrypts. Panics if it accepts the disabled key or the revoked operator.
-    async fn decrypts(&self, node: usize) -> Result<(), String> {
+    async fn check_decrypt(&self, node: usize) -> Result<(), String> {
         let client = self.connect(node, &self.cluster.root).await;
         assert_eq!(client.decrypt(&self.ciphertext).await.map_err(|status| status.to_string())?, PLAINTEXT);
-        let refused = |outcome: Result<Vec<u8>, tonic::Status>, expected| {
-            let status = outcome.expect_err("must be refused");
+        let expect_reason = |result: Result<Vec<u8>, tonic::Status>, expected| {
+            let status = result.expect_err("request should be refused");
             if Error::from_status(&status).reason() == Some(expected) { Ok(()) } else { Err(status.to_string()) }
         };
-        if let Some(ciphertext) = &self.disabled {
-            refused(client.decrypt(ciphertext).await, Reason::KeyDisabled)?;
+        if let Some(ciphertext) = &self.disabled_ciphertext {
+            expect_reason(client.decrypt(ciphertext).await, Reason::KeyDisabled)?;
         }
-        if let Some(operator) = &self.revoked {
-            refused(self.connect(node, operator).await.decrypt(&self.ciphertext).await, Reason::CredentialRejected)?;
+        if let Some(operator) = &self.revoked_operator {
+            expect_reason(
+                self.connect(node, operator).await.decrypt(&self.ciphertext).await,
+                Reason::CredentialRejected,
+            )?;
         }
         Ok(())
     }
 
     async fn connect(&self, node: usize, operator: &Operator) -> TlsClient {
-        let client = TlsClient::connect(self.cluster.nodes[node].api(), &self.ca_file, operator.identity()).await;
+        let client =
+            TlsClient::connect(self.cluster.nodes[node].api_address(), &self.ca_file, operator.identity()).await;
         client.unwrap_or_else(|error| panic!("a standard TLS client cannot connect to node-{}: {error}", node + 1))
     }
 
-    /// An SDK client of the running nodes.
+    /// Returns an SDK client for the running nodes.
     async fn client(&self) -> Client {
-        self.cluster.client_to(&self.cluster.root, &Vec::from_iter(self.running.iter().copied())).await
+        self.cluster.client_as(&self.cluster.root, &Vec::from_iter(self.running.iter().copied())).await
     }
 
     async fn retry(&self, command: &[&str]) {
         log(&format!("  {}", command.join(" ")));
-        until("the command to succeed", async || cli(&self.cluster, command).inspect_err(|error| log(error)).is_ok())
-            .await;
+        wait_until("the command to succeed", async || {
+            cli(&self.cluster, command).inspect_err(|error| log(error)).is_ok()
+        })
+        .await;
     }
 }
 
@@ -264,7 +291,7 @@ fn cli(cluster: &Cluster, command: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }
 
-fn setting(variable: &str, default: u64) -> u64 {
+fn env_or_default(variable: &str, default: u64) -> u64 {
     std::env::var(variable)
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{variable} is not a number")))
 }
@@ -278,14 +305,14 @@ fn log(line: &str) {
 struct SplitMix64(u64);
 
 impl SplitMix64 {
-    fn below(&mut self, bound: usize) -> usize {
+    fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        usize::try_from((mixed ^ (mixed >> 31)) % bound as u64).expect("below the bound")
+        usize::try_from((mixed ^ (mixed >> 31)) % limit as u64).expect("value should fit in usize")
     }
 
     fn pick(&mut self, nodes: &BTreeSet<usize>) -> usize {
-        *nodes.iter().nth(self.below(nodes.len())).expect("a node")
+        *nodes.iter().nth(self.below(nodes.len())).expect("node set should not be empty")
     }
 }

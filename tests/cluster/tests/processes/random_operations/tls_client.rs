@@ -1,11 +1,12 @@
-//! A gRPC client without our SDK: rustls's WebPKI verifier with one CA file, host name checking, no retry and no fail-over.
+//! A gRPC client that does not use the SDK. It uses rustls's WebPKI verifier with one CA file and host name checking,
+//! and has no retries or failover.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use chancery_client::Address;
-use chancery_client::tls::{self, DangerousRecordAnyServer, Identity};
+use chancery_client::tls::{self, DangerousRecordingVerifier, Identity};
 use hyper_util::rt::TokioIo;
 use proto::ca::v1 as ca_wire;
 use proto::ca::v1::bundle_service_client::BundleServiceClient;
@@ -24,7 +25,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use types::{Time, TrustDomain};
 
-use crate::support::PATIENCE;
+use crate::support::WAIT_TIMEOUT;
 
 /// The address that test certificates are issued for (RFC 5737).
 const SUBJECT: &str = "192.0.2.1";
@@ -42,10 +43,11 @@ pub(super) struct TlsClient {
 impl TlsClient {
     /// Connects as `identity`, and verifies the node's certificate against `ca_file` and the host of `address`.
     pub(super) async fn connect(address: Address, ca_file: &Path, identity: Identity) -> Result<Self, String> {
-        let roots = CertificateDer::pem_file_iter(ca_file).expect("reads the CA file").map(|root| root.expect("PEM"));
+        let roots =
+            CertificateDer::pem_file_iter(ca_file).expect("should read the CA file").map(|root| root.expect("PEM"));
         let mut config = ClientConfig::builder_with_provider(crypto::tls::provider())
             .with_safe_default_protocol_versions()
-            .expect("protocol versions")
+            .expect("default protocol versions should be supported")
             .with_root_certificates(root_store(roots))
             .with_client_cert_resolver(Arc::new(identity.clone()));
         config.alpn_protocols = vec![b"h2".to_vec()];
@@ -54,12 +56,13 @@ impl TlsClient {
             let (config, target) = (Arc::clone(&config), target.clone());
             async move { handshake(&target, target.host().into_owned(), config).await.map(TokioIo::new) }
         });
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).expect("a URI").timeout(PATIENCE);
+        let endpoint =
+            Endpoint::from_shared(format!("http://{address}")).expect("URI should be valid").timeout(WAIT_TIMEOUT);
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| format!("{error:?}"))?;
         Ok(Self { channel, address, identity })
     }
 
-    /// Decrypts a ciphertext of the namespace `default`.
+    /// Decrypts a ciphertext in the `default` namespace.
     pub(super) async fn decrypt(&self, ciphertext: &[u8]) -> Result<Vec<u8>, Status> {
         let parent = "namespaces/default".to_owned();
         let request = kms::DecryptRequest { parent, ciphertext: ciphertext.to_vec(), ..Default::default() };
@@ -79,21 +82,27 @@ impl TlsClient {
         let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
         let roots = root_store(self.bundle().await?.x509_authorities.into_iter().map(CertificateDer::from));
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto::tls::provider()).build();
-        let name = ServerName::try_from(SUBJECT).expect("an address");
-        let verified =
-            verifier.expect("a verifier").verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now());
+        let name = ServerName::try_from(SUBJECT).expect("address should be a valid server name");
+        let verified = verifier.expect("should build a verifier").verify_server_cert(
+            &chain[0],
+            &chain[1..],
+            &name,
+            &[],
+            UnixTime::now(),
+        );
         verified.map(drop).map_err(|error| format!("the issued certificate does not verify: {error}"))
     }
 
     /// Checks that the node presents the server's SVID to a SPIFFE client, and that it verifies against the bundle.
     pub(super) async fn verify_svid(&self) -> Result<(), String> {
         // The handshake only collects the chain, which is verified below.
-        let config = tls::client_config(&self.identity, DangerousRecordAnyServer::new()).expect("a config");
+        let config =
+            tls::client_config(&self.identity, DangerousRecordingVerifier::new()).expect("should build a TLS config");
         let stream = handshake(&self.address, SPIFFE_SERVER_NAME.to_owned(), Arc::new(config)).await;
         let stream = stream.map_err(|error| error.to_string())?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let trust_domain = TrustDomain::parse(TRUST_DOMAIN).expect("a trust domain");
-        let bundle = ca::Bundle::from_json(trust_domain, &self.bundle().await?.document).expect("a bundle");
+        let trust_domain = TrustDomain::parse(TRUST_DOMAIN).expect("trust domain should be valid");
+        let bundle = ca::Bundle::from_json(trust_domain, &self.bundle().await?.document).expect("bundle should parse");
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis();
         let id = ca::verify_peer(chain, &ca::Bundles::new([bundle]), Time(u64::try_from(now).expect("fits")));
         let id = id.map_err(|refusal| refusal.to_string())?;
@@ -109,7 +118,7 @@ impl TlsClient {
 
 fn root_store(roots: impl Iterator<Item = CertificateDer<'static>>) -> RootCertStore {
     let mut store = RootCertStore::empty();
-    roots.for_each(|root| store.add(root).expect("a root certificate"));
+    roots.for_each(|root| store.add(root).expect("root certificate should be valid"));
     store
 }
 
@@ -120,5 +129,5 @@ async fn handshake(
 ) -> std::io::Result<TlsStream<TcpStream>> {
     let tcp = TcpStream::connect(address.as_str()).await?;
     tcp.set_nodelay(true)?;
-    TlsConnector::from(config).connect(ServerName::try_from(name).expect("a server name"), tcp).await
+    TlsConnector::from(config).connect(ServerName::try_from(name).expect("server name should be valid"), tcp).await
 }

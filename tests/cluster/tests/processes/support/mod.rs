@@ -1,12 +1,12 @@
-//! A cluster of processes and the operators that use it.
+//! Test support: starts a cluster of real processes and creates operators and clients for it.
 
-pub(crate) mod disk;
-pub(crate) mod memory;
 mod node;
+pub(crate) mod node_disk;
+pub(crate) mod node_keys;
 mod operator;
-mod search;
-pub(crate) mod secrets;
-pub(crate) mod token;
+pub(crate) mod process_memory;
+mod secret_scanner;
+pub(crate) mod softhsm;
 
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -20,157 +20,158 @@ use types::{ClusterId, Reason, SpkiHash};
 
 pub(crate) use node::{Node, command, command_with_ulimit, free_port};
 pub(crate) use operator::Operator;
-pub(crate) use search::{Needles, files_under};
-use token::Token;
+pub(crate) use secret_scanner::{SecretScanner, files_under};
+use softhsm::SoftHsm;
 
-/// How long anything that must come about may take. Generous: the machine may be busy with other tests.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// The deadline of a client's call, retries included.
-const CALL: Duration = Duration::from_secs(30);
+/// Maximum time to wait for a condition. It is generous because other tests may be loading the machine.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Deadline for a client call, including retries.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a cluster is formed as.
+/// Settings for a test cluster.
 #[derive(Clone, Copy)]
-pub(crate) struct Plan {
+pub(crate) struct ClusterSpec {
     pub(crate) nodes: usize,
     pub(crate) log_level: &'static str,
-    /// The seal is one of passphrase when there is one.
+    /// If set, nodes use the passphrase seal with this passphrase.
     pub(crate) passphrase: Option<&'static str>,
-    /// The seal is a token when there is one.
-    pub(crate) token: Option<&'static Token>,
+    /// If set, nodes use the PKCS#11 seal with this HSM.
+    pub(crate) hsm: Option<&'static SoftHsm>,
 }
 
-/// A running cluster. Its processes end and its folder goes with it.
+/// A running cluster. Dropping it kills its processes and deletes its directory.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) root: Operator,
     pub(crate) id: ClusterId,
     pub(crate) key_hash: SpkiHash,
-    folder: tempfile::TempDir,
-    plan: Plan,
+    dir: tempfile::TempDir,
+    spec: ClusterSpec,
 }
 
-impl Plan {
-    pub(crate) const fn of(nodes: usize) -> Self {
-        Self { nodes, log_level: "info", passphrase: None, token: None }
+impl ClusterSpec {
+    pub(crate) const fn with_nodes(nodes: usize) -> Self {
+        Self { nodes, log_level: "info", passphrase: None, hsm: None }
     }
 }
 
 impl Cluster {
-    /// Forms a cluster of that many voters.
-    pub(crate) async fn form(plan: Plan) -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        let mut nodes: Vec<_> = (1..=plan.nodes).map(|number| Node::new(folder.path(), number, plan)).collect();
-        let mut root = Operator::new(&folder.path().join("root"), "operators/root");
+    /// Starts and initializes a cluster, and waits until all `spec.nodes` nodes are voters.
+    pub(crate) async fn start(spec: ClusterSpec) -> Self {
+        let dir = tempfile::tempdir().expect("should create a temporary directory");
+        let mut nodes: Vec<_> = (1..=spec.nodes).map(|number| Node::new(dir.path(), number, spec)).collect();
+        let mut root = Operator::new(&dir.path().join("root"), "operators/root");
         nodes[0].start(&[]);
-        let admin = nodes[0].dir().join("admin.sock");
-        until("the admin socket", async || unix_channel(&admin).await.is_ok()).await;
+        let admin_socket = nodes[0].dir().join("admin.sock");
+        wait_until("the admin socket", async || unix_channel(&admin_socket).await.is_ok()).await;
         let request = wire::InitRequest {
             trust_domain: "test.chancery".into(),
             operator_spki: root.spki(),
-            seal_passphrase: plan.passphrase.unwrap_or_default().into(),
+            seal_passphrase: spec.passphrase.unwrap_or_default().into(),
             ..Default::default()
         };
-        let channel = unix_channel(&admin).await.expect("connects");
-        let formed = ClusterServiceClient::new(channel).init(request).await.expect("forms").into_inner();
-        let id = ClusterId::from_hex(&formed.cluster_id).expect("an id");
-        let key_hash = SpkiHash::from_hex(&formed.cluster_key_hash).expect("a hash");
-        root.belongs_to(id, key_hash, &nodes);
-        let mut cluster = Self { nodes, root, id, key_hash, folder, plan };
-        let first = cluster.client_to(&cluster.root, &[0]).await;
-        for index in 1..plan.nodes {
-            let token = join_token(&first, None).await;
+        let channel = unix_channel(&admin_socket).await.expect("connects");
+        let response = ClusterServiceClient::new(channel).init(request).await.expect("forms").into_inner();
+        let id = ClusterId::from_hex(&response.cluster_id).expect("cluster ID should be valid hex");
+        let key_hash = SpkiHash::from_hex(&response.cluster_key_hash).expect("cluster key hash should be valid hex");
+        root.save_profile(id, key_hash, &nodes);
+        let mut cluster = Self { nodes, root, id, key_hash, dir, spec };
+        let first_client = cluster.client_as(&cluster.root, &[0]).await;
+        for index in 1..spec.nodes {
+            let token = create_join_token(&first_client, None).await;
             cluster.nodes[index].join(&token);
-            // One after the other: numbers are given in the order in which nodes come.
-            until("the node to be admitted", async || {
-                status(&first).await.is_some_and(|status| status.nodes.len() == index + 1)
+            // Join one node at a time, because node IDs are assigned in join order.
+            wait_until("the node to be admitted", async || {
+                status(&first_client).await.is_some_and(|status| status.nodes.len() == index + 1)
             })
             .await;
         }
-        cluster.all_vote(&first).await;
+        cluster.wait_for_voters(&first_client).await;
         cluster
     }
 
-    /// Starts one more node with that token and those flags, and returns its index; it is not waited for.
+    /// Starts an additional node with a join token and `flags`, and returns its index. Does not wait for it to join.
     pub(crate) fn join(&mut self, token: &str, flags: &[&str]) -> usize {
         let index = self.nodes.len();
-        self.nodes.push(Node::new(self.folder.path(), index + 1, self.plan));
-        self.nodes[index].join_with(token, flags);
+        self.nodes.push(Node::new(self.dir.path(), index + 1, self.spec));
+        self.nodes[index].join_with_flags(token, flags);
         index
     }
 
-    /// Where tests may put files: removed with the cluster.
-    pub(crate) fn scratch(&self) -> &Path {
-        self.folder.path()
+    /// Returns a directory for test files, which is deleted with the cluster.
+    pub(crate) fn scratch_dir(&self) -> &Path {
+        self.dir.path()
     }
 
-    /// A client of all nodes, as the first operator.
+    /// Returns a client for all nodes, authenticated as the first operator.
     pub(crate) async fn client(&self) -> Client {
-        self.client_to(&self.root, &(0..self.nodes.len()).collect::<Vec<_>>()).await
+        self.client_as(&self.root, &(0..self.nodes.len()).collect::<Vec<_>>()).await
     }
 
-    /// A client of one node, as the first operator.
-    pub(crate) async fn client_of(&self, node: usize) -> Client {
-        self.client_to(&self.root, &[node]).await
+    /// Returns a client for one node, authenticated as the first operator.
+    pub(crate) async fn node_client(&self, node: usize) -> Client {
+        self.client_as(&self.root, &[node]).await
     }
 
-    /// A client of one node that gives up soon: for what the node refuses and another would answer.
-    pub(crate) async fn impatient(&self, node: usize) -> Client {
+    /// Returns a client for one node with a short deadline. Use it to observe errors that the client would otherwise
+    /// keep retrying.
+    pub(crate) async fn short_timeout_client(&self, node: usize) -> Client {
         self.connect(&self.root, &[node], Duration::from_secs(2)).await
     }
 
-    /// A client of those nodes, as that operator.
-    pub(crate) async fn client_to(&self, operator: &Operator, nodes: &[usize]) -> Client {
-        self.connect(operator, nodes, CALL).await
+    /// Returns a client for `nodes`, authenticated as `operator`.
+    pub(crate) async fn client_as(&self, operator: &Operator, nodes: &[usize]) -> Client {
+        self.connect(operator, nodes, CALL_TIMEOUT).await
     }
 
     async fn connect(&self, operator: &Operator, nodes: &[usize], deadline: Duration) -> Client {
         let config = Config {
-            endpoints: nodes.iter().map(|index| self.nodes[*index].api()).collect(),
+            endpoints: nodes.iter().map(|index| self.nodes[*index].api_address()).collect(),
             identity: operator.identity(),
             cluster_key_hash: self.key_hash,
             trust_cache: None,
-            deadline,
+            timeout: deadline,
         };
         Client::connect(config).await.expect("connects")
     }
 
-    /// Enrols another operator, for ever or for some seconds.
-    pub(crate) async fn enrol(&self, name: &str, ttl_secs: Option<i64>) -> Operator {
-        let mut operator = Operator::new(&self.scratch().join(name), &format!("operators/{name}"));
-        let request = wire::EnrolOperatorRequest {
+    /// Enrolls a new operator. If `ttl_secs` is set, the enrollment expires after that many seconds.
+    pub(crate) async fn enroll(&self, name: &str, ttl_secs: Option<i64>) -> Operator {
+        let mut operator = Operator::new(&self.scratch_dir().join(name), &format!("operators/{name}"));
+        let request = wire::EnrollOperatorRequest {
             operator_id: name.into(),
             spki: operator.spki(),
             ttl: ttl_secs.map(seconds),
             ..Default::default()
         };
-        self.client().await.operators().enrol(request).await.expect("enrols");
-        operator.belongs_to(self.id, self.key_hash, &self.nodes);
+        self.client().await.operators().enroll(request).await.expect("enrols");
+        operator.save_profile(self.id, self.key_hash, &self.nodes);
         operator
     }
 
-    /// Grants a role; `scope` is `cluster` or `namespaces/{ns}`.
+    /// Grants a role to an operator. `scope` is `cluster` or `namespaces/{ns}`.
     pub(crate) async fn grant(&self, operator: &Operator, role: &str, scope: &str) {
         let binding = wire::Binding { principal: operator.name().into(), role: role.into(), scope: scope.into() };
         let request = wire::GrantRoleRequest { binding: Some(binding), ..Default::default() };
         self.client().await.operators().grant_role(request).await.expect("grants");
     }
 
-    /// Runs a command as that operator and waits for its end.
+    /// Runs a CLI command as `operator` and waits for it to exit.
     pub(crate) fn cli(&self, operator: &Operator, arguments: &[&str]) -> Output {
-        let addresses: Vec<String> = self.nodes.iter().map(|node| node.api().to_string()).collect();
+        let addresses: Vec<String> = self.nodes.iter().map(|node| node.api_address().to_string()).collect();
         command()
             .args(arguments)
             .env("CHANCERY_ADDR", addresses.join(","))
-            .env("CHANCERY_IDENTITY", operator.folder())
+            .env("CHANCERY_IDENTITY", operator.credentials_dir())
             .stdin(std::process::Stdio::null())
             .output()
             .expect("runs")
     }
 
-    /// Which node leads, as an index into `nodes`.
+    /// Waits until there is a leader, and returns its index in `nodes`.
     pub(crate) async fn leader(&self, client: &Client) -> usize {
         let mut leader = 0;
-        until("a leader", async || {
+        wait_until("a leader", async || {
             leader = status(client).await.map_or(0, |status| status.leader);
             leader != 0
         })
@@ -178,36 +179,36 @@ impl Cluster {
         usize::try_from(leader).expect("small") - 1
     }
 
-    /// Waits until every node votes and is unsealed.
-    pub(crate) async fn all_vote(&self, client: &Client) {
+    /// Waits until every node is an unsealed, reachable voter.
+    pub(crate) async fn wait_for_voters(&self, client: &Client) {
         let size = self.nodes.len();
-        until("every node to vote", async || {
-            let votes = |node: &wire::NodeStatus| {
+        wait_until("every node to vote", async || {
+            let is_voter = |node: &wire::NodeStatus| {
                 node.reachable && matches!(node.role(), wire::NodeRole::Leader | wire::NodeRole::Follower)
             };
-            status(client).await.is_some_and(|status| status.nodes.len() == size && status.nodes.iter().all(votes))
+            status(client).await.is_some_and(|status| status.nodes.len() == size && status.nodes.iter().all(is_voter))
         })
         .await;
     }
 }
 
-/// The cluster's status, if a node tells it now.
+/// Returns the cluster status, or `None` if the call fails.
 pub(crate) async fn status(client: &Client) -> Option<wire::ClusterStatus> {
     client.cluster().status(wire::GetStatusRequest {}).await.ok()
 }
 
-/// A token for a node, or for the agent of that name.
-pub(crate) async fn join_token(client: &Client, agent: Option<&str>) -> String {
+/// Creates a join token for the named agent, or for a node if `agent` is `None`.
+pub(crate) async fn create_join_token(client: &Client, agent: Option<&str>) -> String {
     let kind = if agent.is_some() { wire::JoinTokenKind::Agent } else { wire::JoinTokenKind::Node };
     let request = wire::CreateJoinTokenRequest {
         kind: kind.into(),
         agent_id: agent.unwrap_or_default().into(),
         ..Default::default()
     };
-    client.cluster().create_join_token(request).await.expect("makes a token").token
+    client.cluster().create_join_token(request).await.expect("should create a join token").token
 }
 
-/// Creates a key in the namespace `default`.
+/// Creates a key in the `default` namespace and returns its resource name.
 pub(crate) async fn create_key(client: &Client, id: &str) -> String {
     let request = proto::kms::v1::CreateKeyRequest {
         parent: "namespaces/default".into(),
@@ -217,21 +218,21 @@ pub(crate) async fn create_key(client: &Client, id: &str) -> String {
     client.keys().create(request).await.expect("creates").name
 }
 
-/// The refusal that a call must have ended in.
+/// Returns the reason and message of a refused call. Panics on any other result.
 #[track_caller]
-pub(crate) fn refusal<T: std::fmt::Debug>(outcome: Result<T, Error>) -> (Reason, String) {
-    match outcome.expect_err("must be refused") {
-        Error::Refused { refusal, .. } => (refusal.reason, refusal.message),
+pub(crate) fn expect_refusal<T: std::fmt::Debug>(result: Result<T, Error>) -> (Reason, String) {
+    match result.expect_err("request should be refused") {
+        Error::Refused { refusal: details, .. } => (details.reason, details.message),
         Error::AllSealed { .. } => (Reason::Sealed, String::new()),
-        error => panic!("not a refusal: {error}"),
+        error => panic!("expected a refusal, got: {error}"),
     }
 }
 
-/// Waits for a condition, and fails with its name when it does not come about in time.
-pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+/// Polls `condition` until it is true. Panics with `description` after `WAIT_TIMEOUT`.
+pub(crate) async fn wait_until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
     let started = Instant::now();
-    while !holds().await {
-        assert!(started.elapsed() < PATIENCE, "waited in vain for {what}");
+    while !condition().await {
+        assert!(started.elapsed() < WAIT_TIMEOUT, "timed out waiting for {description}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -240,13 +241,13 @@ pub(crate) const fn seconds(seconds: i64) -> prost_types::Duration {
     prost_types::Duration { seconds, nanos: 0 }
 }
 
-/// Writes a file that only its owner may read, as secrets have to be.
-pub(crate) fn private(path: PathBuf, content: &str) -> PathBuf {
+/// Writes a file that only its owner can read, as required for secrets, and returns its path.
+pub(crate) fn write_private_file(path: PathBuf, content: &str) -> PathBuf {
     chancery_client::private_file::write(&path, content.as_bytes()).expect("writes");
     path
 }
 
-/// An address on loopback.
+/// Returns the loopback address with this port.
 pub(crate) fn loopback(port: u16) -> Address {
-    Address::parse(&format!("127.0.0.1:{port}")).expect("an address")
+    Address::parse(&format!("127.0.0.1:{port}")).expect("address should be valid")
 }

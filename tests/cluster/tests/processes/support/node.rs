@@ -1,4 +1,4 @@
-//! One node: a process, its folder, its ports and its log.
+//! Manages one node's process, data directory, ports and log.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener};
@@ -10,21 +10,21 @@ use std::time::{Duration, Instant};
 use chancery_client::Address;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
-use super::{PATIENCE, Plan, loopback, private};
+use super::{ClusterSpec, WAIT_TIMEOUT, loopback, write_private_file};
 
-/// Ports are taken from below the range of outgoing connections (32768 and up on Linux): those of a killed node stay
-/// free until it starts again, whoever connects somewhere meanwhile.
+/// Ports for nodes. They are below the ephemeral range (32768 and up on Linux), so that an outgoing connection cannot
+/// take a killed node's port before it restarts.
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
-/// Lines of a log that a failed test shows.
-const SHOWN: usize = 25;
+/// Number of log lines to print when a test fails.
+const LOG_TAIL_LINES: usize = 25;
 
-/// A node, running or not.
+/// A node that may or may not be running.
 pub(crate) struct Node {
     dir: PathBuf,
     ports: [u16; 3],
     log: PathBuf,
-    plan: Plan,
-    /// Whether `--seal` is passed with the type of the plan.
+    spec: ClusterSpec,
+    /// Whether to pass `--seal` with the seal type from the cluster spec.
     seal_flag: bool,
     ulimit: Option<&'static str>,
     child: Option<Child>,
@@ -32,24 +32,24 @@ pub(crate) struct Node {
     pub(crate) env: Vec<(&'static str, String)>,
 }
 
-/// The path of the program under test. `CHANCERY_BIN` selects another build, for example one from before a fix.
+/// Returns the path of the binary under test. `CHANCERY_BIN` selects another build, for example one from before a fix.
 pub(crate) fn program() -> PathBuf {
     std::env::var_os("CHANCERY_BIN").map_or_else(|| env!("CARGO_BIN_EXE_chancery-under-test").into(), PathBuf::from)
 }
 
-/// The program under test, without the caller's `CHANCERY_*` variables.
+/// Returns a command for the binary under test, without the caller's `CHANCERY_*` variables.
 pub(crate) fn command() -> Command {
-    without_variables(Command::new(program()))
+    without_chancery_env(Command::new(program()))
 }
 
 /// Like [`command`], under a resource limit given as the arguments of `ulimit`, for example `-n 1024`.
 pub(crate) fn command_with_ulimit(limit: &str) -> Command {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("ulimit {limit} && exec \"$0\" \"$@\"")).arg(program());
-    without_variables(shell)
+    without_chancery_env(shell)
 }
 
-fn without_variables(mut command: Command) -> Command {
+fn without_chancery_env(mut command: Command) -> Command {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CHANCERY_") {
             command.env_remove(name);
@@ -59,14 +59,14 @@ fn without_variables(mut command: Command) -> Command {
 }
 
 impl Node {
-    pub(crate) fn new(folder: &Path, number: usize, plan: Plan) -> Self {
+    pub(crate) fn new(parent_dir: &Path, number: usize, spec: ClusterSpec) -> Self {
         let name = format!("node-{number}");
         let ports = [free_port(), free_port(), free_port()];
         Self {
-            dir: folder.join(&name),
+            dir: parent_dir.join(&name),
             ports,
-            log: folder.join(format!("{name}.log")),
-            plan,
+            log: parent_dir.join(format!("{name}.log")),
+            spec,
             seal_flag: true,
             ulimit: None,
             child: None,
@@ -74,49 +74,49 @@ impl Node {
         }
     }
 
-    /// The same node, started without `--seal` unless the test passes it.
+    /// Omits the `--seal` flag when the node starts, unless the test passes it.
     pub(crate) fn without_seal_flag(mut self) -> Self {
         self.seal_flag = false;
         self
     }
 
-    /// Assigns new API and peer ports, for the next start.
+    /// Assigns new API and peer ports for the next start.
     pub(crate) fn change_addresses(&mut self) {
         (self.ports[0], self.ports[1]) = (free_port(), free_port());
     }
 
-    /// From the next start on, runs under a resource limit: see [`command_with_ulimit`].
+    /// Sets a resource limit for subsequent starts. See [`command_with_ulimit`].
     pub(crate) fn set_ulimit(&mut self, limit: &'static str) {
         self.ulimit = Some(limit);
     }
 
-    /// From the next start on, takes the log level from the configuration file instead of the plan.
+    /// Makes subsequent starts take the log level from the configuration file instead of the cluster spec.
     pub(crate) fn use_configured_log_level(&mut self) {
-        self.plan.log_level = "";
+        self.spec.log_level = "";
     }
 
-    /// Its data folder.
+    /// Returns the data directory.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Where clients reach it.
-    pub(crate) fn api(&self) -> Address {
+    /// Returns the address of the API port.
+    pub(crate) fn api_address(&self) -> Address {
         loopback(self.ports[0])
     }
 
-    /// The address of its health and metrics port.
+    /// Returns the address of the health and metrics port.
     pub(crate) fn health_address(&self) -> String {
         format!("127.0.0.1:{}", self.ports[2])
     }
 
-    /// Where its ports are, as flags.
-    pub(crate) fn listens(&self) -> [String; 4] {
+    /// Returns the `--api-listen` and `--peer-listen` flags for this node's ports.
+    pub(crate) fn listen_flags(&self) -> [String; 4] {
         let listen = |port: u16| format!("127.0.0.1:{port}");
         ["--api-listen".into(), listen(self.ports[0]), "--peer-listen".into(), listen(self.ports[1])]
     }
 
-    /// Returns true if `/readyz` answers 200.
+    /// Returns whether `/readyz` responds with 200.
     pub(crate) fn is_ready(&self) -> bool {
         use std::io::{Read as _, Write as _};
         let mut response = String::new();
@@ -127,47 +127,48 @@ impl Node {
         response.starts_with("HTTP/1.1 200")
     }
 
-    /// Where other nodes reach it.
-    pub(crate) fn peer(&self) -> Address {
+    /// Returns the address of the peer port.
+    pub(crate) fn peer_address(&self) -> Address {
         loopback(self.ports[1])
     }
 
-    /// Everything it has printed so far.
+    /// Returns everything that the node has written to stdout and stderr so far.
     pub(crate) fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// The process's number.
+    /// Returns the process ID.
     pub(crate) fn pid(&self) -> u32 {
         self.child.as_ref().expect("runs").id()
     }
 
-    /// Starts it with the passphrase of the plan, if there is one.
+    /// Starts the node, with the passphrase from the cluster spec if there is one.
     pub(crate) fn start(&mut self, flags: &[&str]) {
         let file = self.dir.with_extension("passphrase");
-        let Some(passphrase) = self.plan.passphrase else { return self.start_sealed(flags) };
-        let file = private(file, passphrase);
+        let Some(passphrase) = self.spec.passphrase else { return self.start_without_passphrase(flags) };
+        let file = write_private_file(file, passphrase);
         let file = file.to_str().expect("text");
-        self.start_sealed(&[&["--seal-passphrase-file", file], flags].concat());
+        self.start_without_passphrase(&[&["--seal-passphrase-file", file], flags].concat());
     }
 
-    /// Starts it and hands it no passphrase: with that seal it stays sealed.
-    pub(crate) fn start_sealed(&mut self, flags: &[&str]) {
-        assert!(self.child.is_none(), "runs already");
-        let log = File::options().create(true).append(true).open(&self.log).expect("opens the log");
+    /// Starts the node without supplying the passphrase. With the passphrase seal, it stays sealed unless `flags`
+    /// supplies one.
+    pub(crate) fn start_without_passphrase(&mut self, flags: &[&str]) {
+        assert!(self.child.is_none(), "node is already running");
+        let log = File::options().create(true).append(true).open(&self.log).expect("should open the log file");
         let listen = |port: u16| format!("127.0.0.1:{port}");
         let mut node = self.ulimit.map_or_else(command, command_with_ulimit);
-        let seal = match (self.plan.token, self.plan.passphrase) {
-            (Some(token), _) => {
-                node.env("SOFTHSM2_CONF", &token.store);
+        let seal = match (self.spec.hsm, self.spec.passphrase) {
+            (Some(hsm), _) => {
+                node.env("SOFTHSM2_CONF", &hsm.softhsm_config);
                 "pkcs11"
             }
             (None, Some(_)) => "passphrase",
             (None, None) => "file",
         };
         node.arg("server");
-        if let Some(token) = self.plan.token {
-            node.arg("--config").arg(&token.settings);
+        if let Some(hsm) = self.spec.hsm {
+            node.arg("--config").arg(&hsm.node_config);
         }
         let child = node
             .args(["--api-listen", &listen(self.ports[0]), "--peer-listen", &listen(self.ports[1])])
@@ -177,9 +178,9 @@ impl Node {
             .arg(&self.dir)
             .args(flags)
             .env("CHANCERY_AUDIT_RESERVE_BYTES", "1048576")
-            .envs(Some(("CHANCERY_LOG_LEVEL", self.plan.log_level)).filter(|(_, level)| !level.is_empty()))
+            .envs(Some(("CHANCERY_LOG_LEVEL", self.spec.log_level)).filter(|(_, level)| !level.is_empty()))
             .envs(self.env.clone())
-            // Held open: a node may take a closed standard input for the end of whoever started it.
+            // Keep stdin open, because a node can be configured to exit when it closes.
             .stdin(Stdio::piped())
             .stdout(log.try_clone().expect("duplicates"))
             .stderr(log)
@@ -187,32 +188,33 @@ impl Node {
         self.child = Some(child.expect("starts"));
     }
 
-    /// Starts it for the first time, with a join token.
+    /// Starts the node with a join token.
     pub(crate) fn join(&mut self, token: &str) {
-        self.join_with(token, &[]);
+        self.join_with_flags(token, &[]);
     }
 
-    /// The same with more flags.
-    pub(crate) fn join_with(&mut self, token: &str, flags: &[&str]) {
-        let file = private(self.dir.with_extension("token"), token);
+    /// Starts the node with a join token and additional flags.
+    pub(crate) fn join_with_flags(&mut self, token: &str, flags: &[&str]) {
+        let file = write_private_file(self.dir.with_extension("token"), token);
         self.start(&[&["--join", file.to_str().expect("text")], flags].concat());
     }
 
-    /// Ends it with SIGKILL.
+    /// Kills the node with SIGKILL.
     pub(crate) fn kill(&mut self) {
         let mut child = self.child.take().expect("runs");
         child.kill().expect("kills");
         child.wait().expect("ends");
     }
 
-    /// Holds it with SIGSTOP, and returns when all its threads stand still. It must not be held already.
-    pub(crate) fn hold(&self) {
-        let changed = waitpid(Some(self.signal(Signal::STOP)), WaitOptions::UNTRACED).expect("waits");
-        assert!(changed.is_some_and(|(_, status)| status.stopped()), "has ended");
+    /// Pauses the node with SIGSTOP, and waits until all of its threads have stopped. The node must not be paused
+    /// already.
+    pub(crate) fn pause(&self) {
+        let wait_result = waitpid(Some(self.signal(Signal::STOP)), WaitOptions::UNTRACED).expect("waits");
+        assert!(wait_result.is_some_and(|(_, status)| status.stopped()), "node exited instead of pausing");
     }
 
-    /// Lets it go on.
-    pub(crate) fn release(&self) {
+    /// Resumes the node with SIGCONT.
+    pub(crate) fn resume(&self) {
         self.signal(Signal::CONT);
     }
 
@@ -222,37 +224,37 @@ impl Node {
         pid
     }
 
-    /// Ends it with SIGTERM; it must end well.
+    /// Stops the node with SIGTERM, and asserts that it exits successfully.
     pub(crate) fn stop(&mut self) {
         self.signal(Signal::TERM);
-        let status = self.ended();
-        assert!(status.success(), "ended with {status}:\n{}", tail(&self.log()));
+        let status = self.wait_for_exit();
+        assert!(status.success(), "node exited with {status}:\n{}", tail(&self.log()));
     }
 
-    /// Waits until it ends by itself.
-    pub(crate) fn ended(&mut self) -> ExitStatus {
+    /// Waits for the process to exit. Kills it and panics after `WAIT_TIMEOUT`.
+    pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("runs");
         let started = Instant::now();
         loop {
             if let Some(status) = child.try_wait().expect("waits") {
                 return status;
             }
-            if started.elapsed() > PATIENCE {
+            if started.elapsed() > WAIT_TIMEOUT {
                 child.kill().expect("kills");
                 child.wait().expect("ends");
-                panic!("did not end by itself:\n{}", tail(&self.log()));
+                panic!("timed out waiting for the node to exit:\n{}", tail(&self.log()));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// What it says before it ends by itself, which must not be well.
-    pub(crate) fn refuses_to_start(&mut self) -> String {
-        let status = self.ended();
-        assert!(!status.success(), "must not start");
+    /// Waits for the node to exit with a failure, and returns the last `error:` line in its log.
+    pub(crate) fn expect_startup_error(&mut self) -> String {
+        let status = self.wait_for_exit();
+        assert!(!status.success(), "node should fail to start");
         let log = self.log();
-        let said = log.lines().rev().find(|line| line.starts_with("error: "));
-        said.unwrap_or_else(|| panic!("no error among:\n{}", tail(&log))).to_owned()
+        let error_line = log.lines().rev().find(|line| line.starts_with("error: "));
+        error_line.unwrap_or_else(|| panic!("no error line in the log:\n{}", tail(&log))).to_owned()
     }
 }
 
@@ -263,7 +265,7 @@ impl Drop for Node {
             let _ = child.wait();
         }
         if std::thread::panicking() {
-            show(&format!("--- {}:\n{}", self.log.display(), tail(&self.log())));
+            print_stderr(&format!("--- {}:\n{}", self.log.display(), tail(&self.log())));
         }
     }
 }
@@ -271,8 +273,8 @@ impl Drop for Node {
 pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let span = PORTS.end - PORTS.start;
-    // Test binaries that run at the same time begin at different places.
-    let first = u16::try_from(std::process::id().wrapping_mul(97) % u32::from(span)).expect("in the range");
+    // Derive the first port from the process ID, so that concurrent test binaries use different ports.
+    let first = u16::try_from(std::process::id().wrapping_mul(97) % u32::from(span)).expect("offset should fit in u16");
     for _ in 0..span {
         let port = PORTS.start + (first + NEXT.fetch_add(1, Ordering::Relaxed) % span) % span;
         if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
@@ -284,10 +286,10 @@ pub(crate) fn free_port() -> u16 {
 
 fn tail(log: &str) -> String {
     let lines: Vec<&str> = log.lines().collect();
-    lines[lines.len().saturating_sub(SHOWN)..].join("\n")
+    lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
 }
 
-#[expect(clippy::print_stderr, reason = "what the nodes of a failed test said")]
-fn show(text: &str) {
+#[expect(clippy::print_stderr, reason = "prints the node logs of a failed test")]
+fn print_stderr(text: &str) {
     eprintln!("{text}");
 }

@@ -1,60 +1,60 @@
-//! An operator: a key in an identity folder, used by clients in this process and by the command line alike.
+//! A test operator, whose credentials directory is used by both in-process clients and the CLI.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use chancery_client::identity::{Folder, Profile, Protection};
+use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use types::{ClusterId, SpkiHash, Time};
 
 use super::Node;
 
-/// Somebody with a key, enrolled or not.
+/// An operator's name and key. The key may or may not be enrolled.
 pub(crate) struct Operator {
     name: String,
-    folder: Folder,
+    credentials_dir: CredentialsDir,
     signer: P256Signer,
 }
 
 impl Operator {
-    /// Draws a key and keeps it in that folder.
+    /// Generates a key and stores it in a new credentials directory at `path`.
     pub(crate) fn new(path: &Path, name: &str) -> Self {
-        let folder = Folder::create(path).expect("a folder");
-        let signer = folder.create_key(&Protection::DangerousUnencrypted).expect("a key");
-        Self { name: name.to_owned(), folder, signer }
+        let credentials_dir = CredentialsDir::create(path).expect("should create the credentials directory");
+        let signer = credentials_dir.create_key(&Protection::DangerousUnencrypted).expect("should generate a key");
+        Self { name: name.to_owned(), credentials_dir, signer }
     }
 
-    /// For example `operators/root`.
+    /// Returns the resource name, for example `operators/root`.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// The identity folder, for the command line.
-    pub(crate) fn folder(&self) -> PathBuf {
-        self.folder.path().to_owned()
+    /// Returns the credentials directory to pass to the CLI.
+    pub(crate) fn credentials_dir(&self) -> PathBuf {
+        self.credentials_dir.path().to_owned()
     }
 
-    /// The public key, DER.
+    /// Returns the DER-encoded public key.
     pub(crate) fn spki(&self) -> Vec<u8> {
         self.signer.spki_der()
     }
 
-    /// What a client presents.
+    /// Returns the TLS client certificate and key.
     pub(crate) fn identity(&self) -> Identity {
-        Identity::self_signed(&self.signer, &self.name, now()).expect("an identity")
+        Identity::self_signed(&self.signer, &self.name, now()).expect("should create a self-signed certificate")
     }
 
-    /// Notes in the folder which cluster the key is enrolled in.
-    pub(crate) fn belongs_to(&mut self, cluster_id: ClusterId, cluster_key_hash: SpkiHash, nodes: &[Node]) {
-        let endpoints = nodes.iter().map(Node::api).collect();
+    /// Writes the cluster's ID, key hash and endpoints to the credentials directory.
+    pub(crate) fn save_profile(&mut self, cluster_id: ClusterId, cluster_key_hash: SpkiHash, nodes: &[Node]) {
+        let endpoints = nodes.iter().map(Node::api_address).collect();
         let profile = Profile { name: self.name.clone(), cluster_id, cluster_key_hash, endpoints };
-        self.folder.write_profile(&profile).expect("writes");
+        self.credentials_dir.write_profile(&profile).expect("writes");
     }
 }
 
-/// The clock of this machine.
+/// Returns the current system time.
 pub(crate) fn now() -> Time {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
-    Time(u64::try_from(since.as_millis()).expect("fits"))
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
+    Time(u64::try_from(since_epoch.as_millis()).expect("fits"))
 }

@@ -1,0 +1,65 @@
+//! State shared by all workload calls: the current view, the SVID request channel, the attestor and the subscribers.
+
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tonic::Status;
+
+use crate::attest::{AttestError, ProcessAttestor};
+use crate::peer::Peer;
+use crate::responses::{MatchedEntry, match_entries, retry_later};
+use crate::subscribers::Subscribers;
+use crate::svid_manager::WorkloadSet;
+use crate::uid_limiter::UidLimiter;
+use crate::upstream::Snapshot;
+use crate::view::View;
+
+#[derive(Clone, Debug)]
+pub(crate) struct WorkloadContext {
+    pub(crate) view: watch::Receiver<Arc<View>>,
+    pub(crate) svid_requests: mpsc::Sender<WorkloadSet>,
+    pub(crate) subscribers: Arc<Subscribers>,
+    pub(crate) attestor: ProcessAttestor,
+    /// Limits concurrent JWT-SVID calls per uid.
+    pub(crate) jwt_limiter: Arc<UidLimiter>,
+    /// Canceled when the agent stops, which closes all streams so that clients reconnect.
+    pub(crate) shutdown: CancellationToken,
+}
+
+impl WorkloadContext {
+    /// Attests the process and returns its matching entries, oldest first.
+    ///
+    /// # Errors
+    /// Returns `PermissionDenied` if attestation fails or no entry matches.
+    pub(crate) async fn attest_and_match<'a>(
+        &self,
+        peer: &Arc<Peer>,
+        snapshot: &'a Snapshot,
+    ) -> Result<Vec<MatchedEntry<'a>>, Status> {
+        let mut attested =
+            self.attestor.attest(peer, snapshot.attest_options()).await.map_err(|error| attest_error_status(&error))?;
+        attested.selectors.extend(snapshot.node_selectors().iter().cloned());
+        let matched = match_entries(snapshot, &attested.selectors);
+        matched.inspect_err(|_| self.attestor.mismatches.report(peer.pid(), &attested, snapshot))
+    }
+}
+
+/// Returns the latest snapshot from the cluster.
+///
+/// # Errors
+/// Returns `Unavailable` if there is no snapshot yet.
+pub(crate) fn require_snapshot(view: &View) -> Result<&Arc<Snapshot>, Status> {
+    let not_ready = || retry_later("the agent has not reached the cluster yet; try again");
+    view.snapshot.as_ref().ok_or_else(not_ready)
+}
+
+fn attest_error_status(error: &AttestError) -> Status {
+    match error {
+        AttestError::Exited | AttestError::Changed => Status::permission_denied(error.to_string()),
+        AttestError::Io(cause) => {
+            tracing::warn!(%cause, "cannot attest a process");
+            Status::permission_denied("no identity issued: the process could not be attested")
+        }
+    }
+}

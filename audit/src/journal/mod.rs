@@ -1,0 +1,545 @@
+//! The revocation journal: a signed hash chain with one line for each revocation that a restore must not undo
+//! (docs/spec/ledger.md).
+//!
+//! This module encodes and verifies lines. It performs no I/O and does not sign. It distinguishes a torn tail, which is
+//! an interrupted write that was never acknowledged, from corruption, which makes the affected lines untrusted.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+use types::{
+    AgentName, Binding, ClusterId, EntryName, Generation, KeyId, KeyName, NamespaceName, OperatorName, Principal,
+    Profile, Role, Scope, SpkiHash, Time,
+};
+
+/// Domain separator prepended to the body before signing, so that the signature is not valid for any other use of the
+/// cluster key.
+const DOMAIN_SEPARATOR: &[u8] = b"chancery ledger v1\n";
+
+/// The event that a journal line records.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum JournalEvent {
+    /// The first line of a journal. Holds the cluster key as a DER SubjectPublicKeyInfo.
+    Start(Vec<u8>),
+    /// A restore started this generation.
+    Generation(Generation),
+    /// Events before this log entry may be missing, because the state had pruned them or never contained them.
+    Gap,
+    /// Key versions were destroyed.
+    Destroyed {
+        /// The key's namespace.
+        namespace: NamespaceName,
+        /// The key's name.
+        key: KeyName,
+        /// The key ID used in ciphertexts.
+        key_id: KeyId,
+        /// The destroyed versions.
+        versions: Vec<u32>,
+        /// Whether the entire key was destroyed.
+        whole: bool,
+    },
+    /// A key or one of its versions was disabled.
+    Disabled {
+        /// The key's namespace.
+        namespace: NamespaceName,
+        /// The key's name.
+        key: KeyName,
+        /// The key ID used in ciphertexts.
+        key_id: KeyId,
+        /// The disabled version, or `None` for the entire key.
+        version: Option<u32>,
+    },
+    /// The highest version number that a key has reached.
+    HighestVersion {
+        /// The key ID used in ciphertexts.
+        key_id: KeyId,
+        /// The version number.
+        last: u32,
+    },
+    /// An operator was revoked, or its key was replaced.
+    OperatorRevoked {
+        /// The operator's name.
+        name: OperatorName,
+        /// Hash of the public key that was enrolled at the time.
+        spki: SpkiHash,
+    },
+    /// The expiry of an operator's enrollment was moved earlier.
+    OperatorExpiryShortened {
+        /// The operator's name.
+        name: OperatorName,
+        /// Hash of the enrolled public key.
+        spki: SpkiHash,
+        /// The new expiry time.
+        expires: Time,
+    },
+    /// An agent was banned.
+    AgentRevoked {
+        /// The agent's name.
+        name: AgentName,
+        /// Hash of the public key that was enrolled at the time.
+        spki: SpkiHash,
+    },
+    /// An agent was re-enrolled with a different key.
+    AgentReplaced {
+        /// The agent's name.
+        name: AgentName,
+        /// Hash of the previous public key.
+        spki: SpkiHash,
+    },
+    /// An agent was evicted and must join again.
+    AgentEvicted {
+        /// The agent's name.
+        name: AgentName,
+        /// Hash of the public key that the agent authenticated with.
+        spki: SpkiHash,
+    },
+    /// An authority was tainted because its key may be compromised.
+    AuthorityTainted {
+        /// SHA-256 of the authority's SubjectPublicKeyInfo.
+        spki: SpkiHash,
+    },
+    /// A role binding was revoked.
+    RoleRevoked(Binding),
+    /// A registration entry was deleted or changed, so its previous content is no longer valid.
+    EntryWithdrawn {
+        /// The entry's namespace.
+        namespace: NamespaceName,
+        /// The entry's name.
+        entry: EntryName,
+    },
+    /// A DNS suffix was removed from a namespace.
+    SuffixWithdrawn {
+        /// The namespace that lost the suffix.
+        namespace: NamespaceName,
+        /// The DNS suffix.
+        suffix: String,
+    },
+    /// The minimum usable version of a key was raised.
+    MinVersionRaised {
+        /// The key's namespace.
+        namespace: NamespaceName,
+        /// The key's name.
+        key: KeyName,
+        /// The key ID used in ciphertexts.
+        key_id: KeyId,
+        /// The lowest version that may be used.
+        version: u32,
+    },
+    /// A namespace was destroyed or scheduled for destruction.
+    NamespaceClosed {
+        /// The namespace's name.
+        namespace: NamespaceName,
+        /// The namespace ID used in ciphertexts.
+        namespace_id: KeyId,
+        /// Whether the namespace's key has already been destroyed.
+        destroyed: bool,
+    },
+    /// A namespace requires an additional selector of its workloads.
+    SelectorRequired {
+        /// The namespace's name.
+        namespace: NamespaceName,
+        /// The required selector.
+        selector: String,
+    },
+    /// A namespace no longer allows a certificate or token profile to be issued.
+    ProfileDenied {
+        /// The namespace's name.
+        namespace: NamespaceName,
+        /// The denied profile.
+        profile: Profile,
+    },
+    /// SVIDs were revoked, or their identity was quarantined.
+    SvidsRevoked {
+        /// The namespace of the affected workloads.
+        namespace: NamespaceName,
+        /// The affected SVIDs: `spiffe://…`, which may contain {variables}, or `serial:…`.
+        svids: String,
+        /// Only SVIDs issued up to this sequence are affected. `None` means all of them.
+        upto: Option<u64>,
+    },
+    /// Marks the journal as complete up to this log entry.
+    Mark,
+}
+
+/// One line of the journal.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct JournalLine {
+    /// Line number, starting at 0.
+    pub number: u64,
+    /// SHA-256 of the previous line.
+    pub previous: [u8; 32],
+    /// The cluster that wrote the line.
+    pub cluster: ClusterId,
+    /// The generation in which the event happened.
+    pub generation: Generation,
+    /// Raft log index of the event within that generation.
+    pub index: u64,
+    /// Cluster time of the event.
+    pub at: Time,
+    /// The recorded event.
+    pub event: JournalEvent,
+}
+
+/// The position after the last line of a journal, with everything needed to chain the next line.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct JournalPosition {
+    /// The number of the next line.
+    pub next_line: u64,
+    /// Hash of the last line, which the next line must reference.
+    pub previous: [u8; 32],
+    /// Generation and log index of the last line.
+    pub last: (Generation, u64),
+    /// Generation and log index of the last mark. The journal is complete up to there; later lines may be a partial
+    /// write.
+    pub last_mark: (Generation, u64),
+    /// Total size of all complete lines, in bytes.
+    pub bytes: u64,
+}
+
+/// The verified lines of a revocation journal.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct VerifiedJournal {
+    /// The lines, in order.
+    pub lines: Vec<JournalLine>,
+    /// The position after the last verified line.
+    pub end: JournalPosition,
+    /// Number of bytes after the last complete line, left by an interrupted write.
+    pub torn_bytes: u64,
+}
+
+/// An error from verifying a revocation journal.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum JournalError {
+    /// The journal has no complete line.
+    #[error("the revocation journal is empty")]
+    Empty,
+    /// The line cannot be parsed.
+    #[error("line {0} of the revocation journal is corrupt: invalid format")]
+    Malformed(u64),
+    /// The line was not signed by the cluster key.
+    #[error("line {0} of the revocation journal is corrupt: not signed by the cluster key")]
+    BadSignature(u64),
+    /// The line does not chain to the previous one.
+    #[error(
+        "line {0} of the revocation journal does not follow the previous line: lines are missing, modified or reordered"
+    )]
+    BrokenChain(u64),
+    /// The line belongs to another cluster, or starts a second journal.
+    #[error("line {0} of the revocation journal belongs to a different journal")]
+    ForeignLine(u64),
+    /// The first line names a different cluster key than expected.
+    #[error("the revocation journal belongs to another cluster: its key is {found}, expected {expected}")]
+    WrongClusterKey {
+        /// Hash of the key in the journal.
+        found: SpkiHash,
+        /// Hash of the expected cluster key.
+        expected: SpkiHash,
+    },
+}
+
+/// The JSON body of a line.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WireBody {
+    n: u64,
+    previous: String,
+    cluster: String,
+    generation: Generation,
+    index: u64,
+    time_ms: u64,
+    fact: WireEvent,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+enum WireEvent {
+    Begun { spki: String },
+    Generation { opened: Generation },
+    Since {},
+    Destroyed { namespace: NamespaceName, key: KeyName, key_id: String, versions: Vec<u32>, whole: bool },
+    Disabled { namespace: NamespaceName, key: KeyName, key_id: String, version: Option<u32> },
+    Version { key_id: String, last: u32 },
+    OperatorRevoked { name: OperatorName, spki: String },
+    OperatorLimited { name: OperatorName, spki: String, expires_ms: u64 },
+    AgentRevoked { name: AgentName, spki: String },
+    AgentReplaced { name: AgentName, spki: String },
+    AgentEvicted { name: AgentName, spki: String },
+    AuthorityTainted { spki: String },
+    RoleRevoked { principal: String, role: String, namespace: Option<NamespaceName> },
+    EntryWithdrawn { namespace: NamespaceName, entry: EntryName },
+    SuffixWithdrawn { namespace: NamespaceName, suffix: String },
+    BelowMinimum { namespace: NamespaceName, key: KeyName, key_id: String, version: u32 },
+    NamespaceClosed { namespace: NamespaceName, namespace_id: String, destroyed: bool },
+    SelectorRequired { namespace: NamespaceName, selector: String },
+    ProfileDenied { namespace: NamespaceName, profile: String },
+    Distrusted { namespace: NamespaceName, svids: String, upto: Option<u64> },
+    Mark {},
+}
+
+impl JournalLine {
+    /// Returns the JSON body and the message that the cluster key must sign for it.
+    #[must_use]
+    pub fn to_body(&self) -> (String, Vec<u8>) {
+        let body = WireBody {
+            n: self.number,
+            previous: hex::encode(self.previous),
+            cluster: self.cluster.to_hex(),
+            generation: self.generation,
+            index: self.index,
+            time_ms: self.at.0,
+            fact: to_wire_event(&self.event),
+        };
+        // Serializing strings, numbers and lists cannot fail.
+        let body = serde_json::to_string(&body).unwrap_or_default();
+        let signed = [DOMAIN_SEPARATOR, body.as_bytes()].concat();
+        (body, signed)
+    }
+
+    /// Formats a line from its body and signature, without the trailing newline.
+    #[must_use]
+    pub fn format_line(body: &str, signature: &[u8]) -> String {
+        format!("{} {body}", STANDARD.encode(signature))
+    }
+}
+
+impl JournalPosition {
+    /// The position before the first line.
+    pub const START: Self = Self {
+        next_line: 0,
+        previous: [0; 32],
+        last: (Generation::NONE, 0),
+        last_mark: (Generation::NONE, 0),
+        bytes: 0,
+    };
+
+    /// Returns the position after appending `line`, whose encoding without the newline is `text`.
+    #[must_use]
+    pub fn advance(self, line: &JournalLine, text: &str) -> Self {
+        Self {
+            next_line: self.next_line.saturating_add(1),
+            previous: crypto::hash::sha256(text.as_bytes()),
+            last: (line.generation, line.index),
+            last_mark: if line.event == JournalEvent::Mark { (line.generation, line.index) } else { self.last_mark },
+            bytes: self.bytes.saturating_add(text.len() as u64).saturating_add(1),
+        }
+    }
+}
+
+/// Parses and verifies a revocation journal.
+///
+/// If `expected` is given, it must be the hash of the journal's cluster key. Otherwise the key in the first line is
+/// trusted.
+///
+/// # Errors
+/// Returns the error for the first invalid line. A last line without a newline is not an error; see
+/// [`VerifiedJournal::torn_bytes`].
+pub fn verify_journal(bytes: &[u8], expected: Option<SpkiHash>) -> Result<VerifiedJournal, JournalError> {
+    match salvage_journal(bytes, expected)? {
+        (journal, None) => Ok(journal),
+        (_, Some(error)) => Err(error),
+    }
+}
+
+/// Returns the longest valid prefix of a journal, and the error for the first invalid line, if any. The lines before an
+/// invalid one can still be trusted.
+///
+/// # Errors
+/// Fails like [`verify_journal`] if the first line is missing or invalid.
+pub fn salvage_journal(
+    bytes: &[u8],
+    expected: Option<SpkiHash>,
+) -> Result<(VerifiedJournal, Option<JournalError>), JournalError> {
+    let mut reader = JournalReader { key: None, end: JournalPosition::START, expected };
+    let (journal, error) = reader.read(bytes);
+    match (journal.lines.is_empty(), error) {
+        (true, error) => Err(error.unwrap_or(JournalError::Empty)),
+        (false, error) => Ok((journal, error)),
+    }
+}
+
+/// Verifies a journal incrementally, so that a writer need not reread it from the start before each append.
+#[derive(Clone, Debug)]
+pub struct JournalReader {
+    /// The cluster's key and ID, taken from the first line.
+    key: Option<(Vec<u8>, ClusterId)>,
+    end: JournalPosition,
+    expected: Option<SpkiHash>,
+}
+
+impl JournalReader {
+    /// Creates a reader at the start of a journal whose cluster key must have the hash `expected`.
+    #[must_use]
+    pub const fn new(expected: SpkiHash) -> Self {
+        Self { key: None, end: JournalPosition::START, expected: Some(expected) }
+    }
+
+    /// Returns the position after the last verified line.
+    #[must_use]
+    pub const fn end(&self) -> JournalPosition {
+        self.end
+    }
+
+    /// Continues reading from the current position. Returns the lines up to the first invalid one, and the error for
+    /// that line.
+    pub fn read(&mut self, bytes: &[u8]) -> (VerifiedJournal, Option<JournalError>) {
+        let complete_len = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
+        let (complete, torn) = bytes.split_at(complete_len);
+        let (mut lines, mut error) = (Vec::new(), None);
+        for text in complete.split_terminator_lines() {
+            match self.verify_line(text) {
+                Ok(line) => lines.push(line),
+                Err(line_error) => {
+                    error = Some(line_error);
+                    break;
+                }
+            }
+        }
+        (VerifiedJournal { lines, end: self.end, torn_bytes: torn.len() as u64 }, error)
+    }
+
+    fn verify_line(&mut self, text: &[u8]) -> Result<JournalLine, JournalError> {
+        let number = self.end.next_line;
+        let text = std::str::from_utf8(text).map_err(|_| JournalError::Malformed(number))?;
+        let (signature, body) = text.split_once(' ').ok_or(JournalError::Malformed(number))?;
+        let line = parse_body(body).ok_or(JournalError::Malformed(number))?;
+        let spki = match (&self.key, &line.event) {
+            (None, JournalEvent::Start(spki)) => {
+                let found = SpkiHash(crypto::hash::sha256(spki));
+                if let Some(expected) = self.expected.filter(|expected| *expected != found) {
+                    return Err(JournalError::WrongClusterKey { found, expected });
+                }
+                spki.clone()
+            }
+            (None, _) => return Err(JournalError::BrokenChain(number)),
+            (Some(_), JournalEvent::Start(_)) => return Err(JournalError::ForeignLine(number)),
+            (Some((_, cluster)), _) if line.cluster != *cluster => return Err(JournalError::ForeignLine(number)),
+            (Some((spki, _)), _) => spki.clone(),
+        };
+        let signature = STANDARD.decode(signature).map_err(|_| JournalError::Malformed(number))?;
+        let signed = [DOMAIN_SEPARATOR, body.as_bytes()].concat();
+        crypto::sign::verify_p256_spki(&spki, &signed, &signature).map_err(|_| JournalError::BadSignature(number))?;
+        let follows = line.number == number && line.previous == self.end.previous;
+        if !follows || (line.generation, line.index) < self.end.last {
+            return Err(JournalError::BrokenChain(number));
+        }
+        self.key = Some((spki, line.cluster));
+        self.end = self.end.advance(&line, text);
+        Ok(line)
+    }
+}
+
+/// Splits lines at `\n` only. A carriage return is an ordinary byte, so that a file has exactly one interpretation.
+trait SplitLines {
+    fn split_terminator_lines(&self) -> impl Iterator<Item = &[u8]>;
+}
+
+impl SplitLines for [u8] {
+    fn split_terminator_lines(&self) -> impl Iterator<Item = &[u8]> {
+        self.strip_suffix(b"\n").into_iter().flat_map(|body| body.split(|byte| *byte == b'\n'))
+    }
+}
+
+/// Parses a line's body. Returns `None` unless it is canonically encoded.
+fn parse_body(text: &str) -> Option<JournalLine> {
+    let body: WireBody = serde_json::from_str(text).ok()?;
+    let fact = match body.fact {
+        WireEvent::Begun { spki } => JournalEvent::Start(hex::decode(spki).ok()?),
+        WireEvent::Generation { opened } => JournalEvent::Generation(opened),
+        WireEvent::Since {} => JournalEvent::Gap,
+        WireEvent::Destroyed { namespace, key, key_id, versions, whole } => {
+            JournalEvent::Destroyed { namespace, key, key_id: KeyId::from_hex(&key_id)?, versions, whole }
+        }
+        WireEvent::Disabled { namespace, key, key_id, version } => {
+            JournalEvent::Disabled { namespace, key, key_id: KeyId::from_hex(&key_id)?, version }
+        }
+        WireEvent::Version { key_id, last } => JournalEvent::HighestVersion { key_id: KeyId::from_hex(&key_id)?, last },
+        WireEvent::OperatorRevoked { name, spki } => {
+            JournalEvent::OperatorRevoked { name, spki: SpkiHash::from_hex(&spki)? }
+        }
+        WireEvent::OperatorLimited { name, spki, expires_ms } => {
+            JournalEvent::OperatorExpiryShortened { name, spki: SpkiHash::from_hex(&spki)?, expires: Time(expires_ms) }
+        }
+        WireEvent::AgentRevoked { name, spki } => JournalEvent::AgentRevoked { name, spki: SpkiHash::from_hex(&spki)? },
+        WireEvent::AgentReplaced { name, spki } => {
+            JournalEvent::AgentReplaced { name, spki: SpkiHash::from_hex(&spki)? }
+        }
+        WireEvent::AgentEvicted { name, spki } => JournalEvent::AgentEvicted { name, spki: SpkiHash::from_hex(&spki)? },
+        WireEvent::AuthorityTainted { spki } => JournalEvent::AuthorityTainted { spki: SpkiHash::from_hex(&spki)? },
+        WireEvent::RoleRevoked { principal, role, namespace } => JournalEvent::RoleRevoked(Binding {
+            principal: Principal::parse(&principal)?,
+            role: Role::parse(&role)?,
+            scope: namespace.map_or(Scope::Cluster, Scope::Namespace),
+        }),
+        WireEvent::EntryWithdrawn { namespace, entry } => JournalEvent::EntryWithdrawn { namespace, entry },
+        WireEvent::SuffixWithdrawn { namespace, suffix } => JournalEvent::SuffixWithdrawn { namespace, suffix },
+        WireEvent::BelowMinimum { namespace, key, key_id, version } => {
+            JournalEvent::MinVersionRaised { namespace, key, key_id: KeyId::from_hex(&key_id)?, version }
+        }
+        WireEvent::NamespaceClosed { namespace, namespace_id, destroyed } => {
+            JournalEvent::NamespaceClosed { namespace, namespace_id: KeyId::from_hex(&namespace_id)?, destroyed }
+        }
+        WireEvent::SelectorRequired { namespace, selector } => JournalEvent::SelectorRequired { namespace, selector },
+        WireEvent::ProfileDenied { namespace, profile } => {
+            JournalEvent::ProfileDenied { namespace, profile: Profile::parse(&profile)? }
+        }
+        WireEvent::Distrusted { namespace, svids, upto } => JournalEvent::SvidsRevoked { namespace, svids, upto },
+        WireEvent::Mark {} => JournalEvent::Mark,
+    };
+    let line = JournalLine {
+        number: body.n,
+        previous: hex::decode(body.previous).ok()?.try_into().ok()?,
+        cluster: ClusterId::from_hex(&body.cluster)?,
+        generation: body.generation,
+        index: body.index,
+        at: Time(body.time_ms),
+        event: fact,
+    };
+    (line.to_body().0 == text).then_some(line)
+}
+
+fn to_wire_event(event: &JournalEvent) -> WireEvent {
+    use JournalEvent as F;
+    match event.clone() {
+        F::Start(spki) => WireEvent::Begun { spki: hex::encode(spki) },
+        F::Generation(opened) => WireEvent::Generation { opened },
+        F::Gap => WireEvent::Since {},
+        F::Destroyed { namespace, key, key_id, versions, whole } => {
+            WireEvent::Destroyed { namespace, key, key_id: key_id.to_hex(), versions, whole }
+        }
+        F::Disabled { namespace, key, key_id, version } => {
+            WireEvent::Disabled { namespace, key, key_id: key_id.to_hex(), version }
+        }
+        F::HighestVersion { key_id, last } => WireEvent::Version { key_id: key_id.to_hex(), last },
+        F::OperatorRevoked { name, spki } => WireEvent::OperatorRevoked { name, spki: spki.to_hex() },
+        F::OperatorExpiryShortened { name, spki, expires } => {
+            WireEvent::OperatorLimited { name, spki: spki.to_hex(), expires_ms: expires.0 }
+        }
+        F::AgentRevoked { name, spki } => WireEvent::AgentRevoked { name, spki: spki.to_hex() },
+        F::AgentReplaced { name, spki } => WireEvent::AgentReplaced { name, spki: spki.to_hex() },
+        F::AgentEvicted { name, spki } => WireEvent::AgentEvicted { name, spki: spki.to_hex() },
+        F::AuthorityTainted { spki } => WireEvent::AuthorityTainted { spki: spki.to_hex() },
+        F::RoleRevoked(Binding { principal, role, scope }) => WireEvent::RoleRevoked {
+            principal: principal.to_string(),
+            role: role.as_str().to_owned(),
+            namespace: match scope {
+                Scope::Cluster => None,
+                Scope::Namespace(name) => Some(name),
+            },
+        },
+        F::EntryWithdrawn { namespace, entry } => WireEvent::EntryWithdrawn { namespace, entry },
+        F::SuffixWithdrawn { namespace, suffix } => WireEvent::SuffixWithdrawn { namespace, suffix },
+        F::MinVersionRaised { namespace, key, key_id, version } => {
+            WireEvent::BelowMinimum { namespace, key, key_id: key_id.to_hex(), version }
+        }
+        F::NamespaceClosed { namespace, namespace_id, destroyed } => {
+            WireEvent::NamespaceClosed { namespace, namespace_id: namespace_id.to_hex(), destroyed }
+        }
+        F::SelectorRequired { namespace, selector } => WireEvent::SelectorRequired { namespace, selector },
+        F::ProfileDenied { namespace, profile } => WireEvent::ProfileDenied { namespace, profile: profile.to_string() },
+        F::SvidsRevoked { namespace, svids, upto } => WireEvent::Distrusted { namespace, svids, upto },
+        F::Mark => WireEvent::Mark {},
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,173 @@
+//! Trust bundles. A bundle holds the X.509 roots and JWT keys of one trust domain. It always carries that domain's name
+//! and is never merged with another bundle (SPIFFE Trust Domain and Bundle §3; Federation §7.3).
+
+use std::collections::BTreeMap;
+
+use crypto::jws::PublicKey;
+use rustls::pki_types::{CertificateDer, TrustAnchor};
+use types::limits::BUNDLE_REFRESH_HINT;
+use types::{Millis, TrustDomain};
+
+use crate::parsed::ParsedCertificate;
+use crate::{Authority, CaError, jwks, jwt};
+
+/// The roots and JWT keys of one trust domain at one sequence number.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Bundle {
+    /// The trust domain that the bundle belongs to.
+    pub trust_domain: TrustDomain,
+    /// Increases with every change of the content, including across leader changes and restores.
+    pub sequence: u64,
+    /// How long a consumer may wait before it refreshes the bundle.
+    pub refresh_hint: Millis,
+    /// Self-signed authority certificates in DER. If empty, no certificate from this trust domain is trusted.
+    pub roots: Vec<Vec<u8>>,
+    /// The public keys that verify JWT-SVIDs.
+    pub jwt_keys: Vec<JwtKey>,
+}
+
+/// A public key that verifies the JWT-SVIDs of a trust domain.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct JwtKey {
+    /// The key ID, as in a token's `kid` header.
+    pub key_id: String,
+    /// The public key.
+    pub key: PublicKey,
+}
+
+impl JwtKey {
+    /// Creates the key of a local authority from its uncompressed P-256 point.
+    #[must_use]
+    pub fn from_point(point: Vec<u8>) -> Self {
+        Self { key_id: jwt::key_id(&point), key: PublicKey::P256(point) }
+    }
+}
+
+impl Bundle {
+    /// Builds the cluster's own bundle from all authorities that are published and not yet retired, oldest first.
+    #[must_use]
+    pub fn from_authorities<'a>(
+        trust_domain: TrustDomain,
+        sequence: u64,
+        authorities: impl IntoIterator<Item = &'a Authority>,
+    ) -> Self {
+        let mut trusted: Vec<_> = authorities.into_iter().filter(|authority| authority.is_in_bundle()).collect();
+        trusted.sort_by_key(|authority| (authority.generated, authority.key));
+        let roots = trusted.iter().map(|authority| authority.certificate.clone()).collect();
+        let jwt_keys = trusted.iter().map(|authority| JwtKey::from_point(authority.jwt_key.clone())).collect();
+        Self { trust_domain, sequence, refresh_hint: BUNDLE_REFRESH_HINT, roots, jwt_keys }
+    }
+
+    /// Returns the roots as concatenated DER, as the Workload API sends them.
+    #[must_use]
+    pub fn roots_der(&self) -> Vec<u8> {
+        self.roots.concat()
+    }
+
+    /// Returns the roots as concatenated PEM, for writing to files.
+    #[must_use]
+    pub fn roots_pem(&self) -> String {
+        self.roots.iter().map(|root| certificate_pem(root)).collect()
+    }
+
+    /// Encodes the bundle as a SPIFFE bundle document (a JWK set in JSON).
+    ///
+    /// # Errors
+    /// Returns [`CaError::Bundle`] if a root's key is not RSA, P-256, P-384 or P-521.
+    pub fn to_json(&self) -> Result<String, CaError> {
+        jwks::write(self)
+    }
+
+    /// Encodes only the JWT keys as a plain JWK set (RFC 7517 §5), as the Workload API serves them to relying parties.
+    #[must_use]
+    pub fn jwt_jwks_json(&self) -> String {
+        jwks::write_jwt(self)
+    }
+
+    /// Encodes the JWT keys as a JWK set for OpenID Connect relying parties.
+    #[must_use]
+    pub fn oidc_jwks_json(&self) -> String {
+        jwks::write_oidc(self)
+    }
+
+    /// Encodes several bundles as a SPIFFE bundle map, keyed by trust domain, for programs that read bundles from a
+    /// file.
+    #[must_use]
+    pub fn map_json<'a>(bundles: impl IntoIterator<Item = &'a Self>) -> String {
+        jwks::write_map(bundles)
+    }
+
+    /// Parses a SPIFFE bundle document for the given trust domain.
+    ///
+    /// Unknown or unusable keys are skipped, as the specification requires. The sequence defaults to 0 and the refresh
+    /// hint to 5 minutes.
+    ///
+    /// # Errors
+    /// Returns [`CaError::Bundle`] if the input is not JSON, a parameter has the wrong type, or `keys` is missing.
+    pub fn from_json(trust_domain: TrustDomain, json: &str) -> Result<Self, CaError> {
+        jwks::read(trust_domain, json)
+    }
+}
+
+/// Encodes a DER certificate as PEM.
+#[must_use]
+pub fn certificate_pem(der: &[u8]) -> String {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    pem::encode_config(&pem::Pem::new("CERTIFICATE", der), config)
+}
+
+/// Trust anchors by trust domain. A peer is verified only against the anchors of its own trust domain.
+#[derive(Clone, Default)]
+pub struct Bundles {
+    anchors: BTreeMap<TrustDomain, Vec<TrustAnchor<'static>>>,
+}
+
+impl Bundles {
+    /// Builds the trust anchors from bundles. If two bundles have the same trust domain, the later one wins.
+    #[must_use]
+    pub fn new(bundles: impl IntoIterator<Item = Bundle>) -> Self {
+        let mut result = Self::default();
+        for bundle in bundles {
+            result.insert(&bundle);
+        }
+        result
+    }
+
+    /// Replaces the anchors of the bundle's trust domain. Roots that are not CA certificates are skipped.
+    pub fn insert(&mut self, bundle: &Bundle) {
+        let anchors = bundle.roots.iter().filter_map(|root| to_trust_anchor(root)).collect();
+        self.anchors.insert(bundle.trust_domain.clone(), anchors);
+    }
+
+    pub(crate) fn anchors(&self, trust_domain: &TrustDomain) -> Option<&[TrustAnchor<'static>]> {
+        self.anchors.get(trust_domain).map(Vec::as_slice)
+    }
+}
+
+impl From<Bundle> for Bundles {
+    fn from(bundle: Bundle) -> Self {
+        Self::new([bundle])
+    }
+}
+
+impl std::fmt::Debug for Bundles {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_map().entries(self.anchors.iter().map(|(domain, roots)| (domain, roots.len()))).finish()
+    }
+}
+
+/// Returns true if the certificate is a CA certificate. This check is needed because webpki accepts any certificate as
+/// an anchor.
+pub(crate) fn is_ca_certificate(der: &[u8]) -> bool {
+    ParsedCertificate::parse(der).is_ok_and(|parsed| parsed.basic_constraints.is_some_and(|basic| basic.is_ca))
+}
+
+fn to_trust_anchor(root: &[u8]) -> Option<TrustAnchor<'static>> {
+    if !is_ca_certificate(root) {
+        return None;
+    }
+    webpki::anchor_from_trusted_cert(&CertificateDer::from(root)).ok().map(|borrowed| borrowed.to_owned())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,328 @@
+//! Issues and verifies JWT-SVIDs (SPIFFE JWT-SVID), which identify a workload where end-to-end mTLS is not possible.
+//!
+//! A JWT-SVID is a bearer token, so it expires within minutes and is bound to an audience.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use crypto::jws::{self, Algorithm};
+use crypto::sign::P256Signer;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use types::limits::{
+    AUDIENCE_BYTES_MAX, AUDIENCES_MAX, ISSUER_KEYS_TRIED_MAX, JWT_BYTES_MAX, JWT_LEEWAY, JWT_SVID_TTL,
+};
+use types::{Reason, Refusal, SpiffeId, Time};
+
+use crate::authority::Authority;
+use crate::issue::IssueError;
+use crate::issue::check_can_sign;
+use crate::{Bundle, CaError, Identity, JwtKey, NamespaceGrant, Serial};
+
+/// A request to issue a JWT-SVID.
+#[derive(Clone, Copy, Debug)]
+pub struct JwtSigningRequest<'a> {
+    /// The workload's identity.
+    pub identity: &'a Identity,
+    /// The names that the entry's namespace currently owns.
+    pub grant: NamespaceGrant<'a>,
+    /// The intended audiences. At least one is required.
+    pub audience: &'a [String],
+    /// The `iss` claim, through which relying parties without SPIFFE support discover the keys (OpenID Connect
+    /// Discovery §3).
+    pub issuer: Option<&'a str>,
+    /// The serial number for the `jti` claim, in the same format as for certificates.
+    pub serial: Serial,
+    /// The later of cluster time and the node's clock.
+    pub now: Time,
+}
+
+/// A token that has been verified after signing and can be returned to the caller.
+#[derive(Clone, PartialEq, Eq)]
+pub struct IssuedJwt {
+    /// The token in JWS compact serialization.
+    pub token: String,
+    /// The ID of the signing key.
+    pub key_id: String,
+    /// When the token expires.
+    pub expires: Time,
+}
+
+/// The contents of a verified JWT-SVID.
+#[derive(Clone, PartialEq, Debug)]
+pub struct JwtSvid {
+    /// The subject.
+    pub spiffe_id: SpiffeId,
+    /// When the token expires.
+    pub expires: Time,
+    /// All claims of the token.
+    pub claims: Map<String, Value>,
+}
+
+impl JwtSvid {
+    /// Returns the serial number from the `jti` claim, if it has Chancery's format.
+    #[must_use]
+    pub fn serial(&self) -> Option<Serial> {
+        self.claims.get("jti").and_then(Value::as_str).and_then(Serial::from_hex)
+    }
+}
+
+/// The reason why a token was rejected.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum JwtRefusal {
+    /// The token is not three base64url parts with the required content.
+    #[error("malformed JWT-SVID: {0}")]
+    Malformed(&'static str),
+    /// No bundle is available for the subject's trust domain.
+    #[error("no bundle is available for the trust domain of `{0}`")]
+    UnknownTrustDomain(SpiffeId),
+    /// The token is not signed by a key of its trust domain.
+    #[error("the token is not signed by a key of its trust domain")]
+    Signature,
+    /// The token is for another audience.
+    #[error("the token is for another audience")]
+    Audience,
+    /// The token has expired or is not valid yet.
+    #[error("the token has expired or is not valid yet")]
+    Time,
+}
+
+/// The header fields that affect verification. No critical extensions are supported, so any `crit` is rejected (RFC
+/// 7515 §4.1.11).
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+    kid: Option<String>,
+    typ: Option<String>,
+    crit: Option<Value>,
+}
+
+/// Issues a JWT-SVID with an authority's JWT key, then verifies it as its audience would.
+///
+/// # Errors
+/// Returns `NoAuthority` if the authority may not sign at `now`, `InvalidArgument` or `LimitExceeded` for an invalid
+/// audience, and `OutsideNamespace` or `NotFound` as for certificates. Returns an internal error if the key is not the
+/// authority's or the new token does not verify.
+pub fn issue(
+    authority: &Authority,
+    signer: &P256Signer,
+    request: &JwtSigningRequest<'_>,
+) -> Result<IssuedJwt, IssueError> {
+    let JwtSigningRequest { identity, grant, audience, issuer, serial, now } = *request;
+    check_can_sign(authority, now)?;
+    if signer.public_point() != authority.jwt_key {
+        return Err(CaError::KeyMismatch.into());
+    }
+    check_audience(audience)?;
+    grant.check_id(&identity.spiffe_id)?;
+    let max_expiry = identity.expires.unwrap_or(Time::NEVER).min(authority.not_after);
+    let expires = Time(now.after(JWT_SVID_TTL).min(max_expiry).as_unix_seconds().saturating_mul(1_000));
+    if expires <= now {
+        return Err(Refusal::new(Reason::NotFound, "the entry has expired").into());
+    }
+    let key_id = key_id(&authority.jwt_key);
+    let header = json!({"alg": "ES256", "kid": key_id, "typ": "JWT"});
+    let mut claims = json!({
+        "sub": identity.spiffe_id.to_string(),
+        "aud": audience,
+        "iat": now.as_unix_seconds(),
+        "exp": expires.as_unix_seconds(),
+        "jti": serial.to_hex(),
+    });
+    if let (Some(issuer), Some(claims)) = (issuer, claims.as_object_mut()) {
+        claims.insert("iss".to_owned(), Value::from(issuer));
+    }
+    let signing_input = format!("{}.{}", encode(&header), encode(&claims));
+    let signature = URL_SAFE_NO_PAD.encode(jws::sign_es256(signer, signing_input.as_bytes()));
+    let token = format!("{signing_input}.{signature}");
+    let own_bundle = Bundle::from_authorities(grant.trust_domain.clone(), 0, [authority]);
+    for recipient in audience {
+        let verified =
+            verify(&token, recipient, &[&own_bundle], now).map_err(|error| CaError::Token(error.to_string()))?;
+        if verified.spiffe_id != identity.spiffe_id {
+            return Err(CaError::Token("the subject does not match the request".to_owned()).into());
+        }
+    }
+    Ok(IssuedJwt { token, key_id, expires })
+}
+
+/// Validates the audience list of a token request.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the list is empty or an audience is empty or has control characters, and
+/// `LimitExceeded` if there are too many audiences or one is too long.
+pub fn check_audience(audience: &[String]) -> Result<(), Refusal> {
+    let is_invalid = |value: &String| value.is_empty() || value.chars().any(char::is_control);
+    if audience.is_empty() || audience.iter().any(is_invalid) {
+        let message = "a JWT-SVID needs an audience, such as the SPIFFE ID of the receiving service";
+        return Err(Refusal::new(Reason::InvalidArgument, message));
+    }
+    if audience.len() > AUDIENCES_MAX || audience.iter().any(|value| value.len() > AUDIENCE_BYTES_MAX) {
+        let message =
+            format!("a JWT-SVID can have at most {AUDIENCES_MAX} audiences of at most {AUDIENCE_BYTES_MAX} bytes each");
+        return Err(Refusal::new(Reason::LimitExceeded, message));
+    }
+    Ok(())
+}
+
+/// Verifies a token for the given audience, using only the keys of the subject's trust domain.
+///
+/// # Errors
+/// Returns the reason why the token was rejected.
+pub fn verify(token: &str, audience: &str, bundles: &[&Bundle], now: Time) -> Result<JwtSvid, JwtRefusal> {
+    use JwtRefusal as R;
+    let token = UnverifiedToken::parse(token, HeaderRules::JwtSvid)?;
+    let subject = token.claims.get("sub").and_then(Value::as_str).and_then(|sub| SpiffeId::parse(sub).ok());
+    let spiffe_id = subject.ok_or(R::Malformed("the subject is not a SPIFFE ID"))?;
+    let bundle = bundles.iter().find(|bundle| bundle.trust_domain == *spiffe_id.trust_domain());
+    let bundle = bundle.ok_or_else(|| R::UnknownTrustDomain(spiffe_id.clone()))?;
+    let (claims, expires) = token.verify(&bundle.jwt_keys, audience, now)?;
+    Ok(JwtSvid { spiffe_id, expires, claims })
+}
+
+/// Which header rules apply to a token. Signature, audience and time are checked in the same way under both.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HeaderRules {
+    /// JWT-SVID §2 and §3: `typ` is `JWT` or `JOSE`, `kid` is present, and EdDSA is not allowed.
+    JwtSvid,
+    /// Tokens of OpenID Connect issuers: `kid` is optional, EdDSA is allowed, and `typ` is almost unrestricted.
+    Oidc,
+}
+
+impl HeaderRules {
+    fn algorithm(self, name: &str) -> Option<Algorithm> {
+        match (self, name) {
+            (Self::Oidc, "EdDSA" | "Ed25519") => Some(Algorithm::EdDsa),
+            _ => Algorithm::parse(name),
+        }
+    }
+
+    fn allows_type(self, typ: &str) -> bool {
+        match self {
+            Self::JwtSvid => typ == "JWT" || typ == "JOSE",
+            // These report an event about the subject and are not credentials (RFC 8417 §4).
+            Self::Oidc => {
+                !matches!(typ.to_ascii_lowercase().trim_start_matches("application/"), "logout+jwt" | "secevent+jwt")
+            }
+        }
+    }
+}
+
+/// A token that has been parsed but not verified.
+pub(crate) struct UnverifiedToken<'a> {
+    signing_input: &'a str,
+    algorithm: Algorithm,
+    key_id: Option<String>,
+    signature: Vec<u8>,
+    /// The claims, which must not be trusted before verification.
+    pub(crate) claims: Map<String, Value>,
+}
+
+impl<'a> UnverifiedToken<'a> {
+    pub(crate) fn parse(token: &'a str, rules: HeaderRules) -> Result<Self, JwtRefusal> {
+        use JwtRefusal as R;
+        if token.len() > JWT_BYTES_MAX {
+            return Err(R::Malformed("the token is too long"));
+        }
+        let (signing_input, signature) =
+            token.rsplit_once('.').ok_or(R::Malformed("the token does not have three parts"))?;
+        let (header, claims) =
+            signing_input.split_once('.').ok_or(R::Malformed("the token does not have three parts"))?;
+        let header: Header = decode(header).ok_or(R::Malformed("the header cannot be parsed"))?;
+        let algorithm = rules.algorithm(&header.alg).ok_or(R::Malformed("the signature algorithm is not allowed"))?;
+        if header.crit.is_some() || header.typ.is_some_and(|typ| !rules.allows_type(&typ)) {
+            return Err(R::Malformed("the `typ` or `crit` header is not supported"));
+        }
+        let key_id = header.kid;
+        if key_id.is_none() && rules == HeaderRules::JwtSvid {
+            return Err(R::Malformed("the `kid` header is missing"));
+        }
+        let claims = decode(claims).ok_or(R::Malformed("the claims cannot be parsed"))?;
+        let signature =
+            URL_SAFE_NO_PAD.decode(signature).map_err(|_| R::Malformed("the signature cannot be decoded"))?;
+        Ok(Self { signing_input, algorithm, key_id, signature, claims })
+    }
+
+    /// Checks that the token is signed by one of `keys`, is for `audience` and is valid at `now`. Returns its claims
+    /// and expiry time.
+    pub(crate) fn verify(
+        self,
+        keys: &[JwtKey],
+        audience: &str,
+        now: Time,
+    ) -> Result<(Map<String, Value>, Time), JwtRefusal> {
+        use JwtRefusal as R;
+        // Key IDs are optional and need not be unique (RFC 7517 §4.5). Keys of SPIFFE bundles always have one.
+        let is_candidate =
+            |key: &&JwtKey| key.key_id.is_empty() || self.key_id.as_ref().is_none_or(|id| *id == key.key_id);
+        let has_signed =
+            |key: &JwtKey| key.key.verify(self.algorithm, self.signing_input.as_bytes(), &self.signature).is_ok();
+        if !keys.iter().filter(is_candidate).take(ISSUER_KEYS_TRIED_MAX).any(has_signed) {
+            return Err(R::Signature);
+        }
+        if !has_audience(audience, self.claims.get("aud")) {
+            return Err(R::Audience);
+        }
+        let expires =
+            parse_numeric_date(self.claims.get("exp")).ok_or(R::Malformed("the `exp` claim is missing or invalid"))?;
+        let not_before = self.claims.get("nbf").map_or(Some(Time::EPOCH), |nbf| parse_numeric_date(Some(nbf)));
+        let not_before = not_before.ok_or(R::Malformed("the `nbf` claim is invalid"))?;
+        if now >= expires.after(JWT_LEEWAY) || now.after(JWT_LEEWAY) < not_before {
+            return Err(R::Time);
+        }
+        Ok((self.claims, expires))
+    }
+}
+
+/// Returns the key ID of a local P-256 key, which is its SHA-256 thumbprint (RFC 7638).
+#[must_use]
+pub(crate) fn key_id(point: &[u8]) -> String {
+    let (x, y) = coordinates(point);
+    let canonical = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
+    URL_SAFE_NO_PAD.encode(crypto::hash::sha256(canonical.as_bytes()))
+}
+
+/// Returns the base64url x and y coordinates of an uncompressed point, `04 ‖ x ‖ y` (SEC 1 §2.3.3).
+pub(crate) fn coordinates(point: &[u8]) -> (String, String) {
+    let coordinates = point.get(1..).unwrap_or_default();
+    let (x, y) = coordinates.split_at(coordinates.len() / 2);
+    (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y))
+}
+
+fn encode(part: &Value) -> String {
+    URL_SAFE_NO_PAD.encode(part.to_string())
+}
+
+fn decode<T: serde::de::DeserializeOwned>(part: &str) -> Option<T> {
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+}
+
+/// Returns true if the `aud` claim, a string or a list of strings (RFC 7519 §4.1.3), contains `audience`. An empty
+/// audience never matches.
+fn has_audience(audience: &str, claim: Option<&Value>) -> bool {
+    let is_match = |value: &Value| !audience.is_empty() && value.as_str() == Some(audience);
+    match claim {
+        Some(Value::Array(values)) => values.iter().any(is_match),
+        Some(value) => is_match(value),
+        None => false,
+    }
+}
+
+/// Parses a NumericDate: seconds since 1970, possibly fractional (RFC 7519 §2).
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the cast saturates, so a negative time becomes the epoch"
+)]
+fn parse_numeric_date(claim: Option<&Value>) -> Option<Time> {
+    let seconds = claim?.as_f64()?;
+    Some(Time((seconds * 1_000.0) as u64))
+}
+
+impl std::fmt::Debug for IssuedJwt {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "IssuedJwt(key {}, expires {}, redacted)", self.key_id, self.expires)
+    }
+}
+
+#[cfg(test)]
+mod tests;

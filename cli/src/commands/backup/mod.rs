@@ -1,0 +1,324 @@
+//! `chancery backup`: downloads backups from a node, and verifies and restores them locally (docs/operate/backup.md).
+
+pub(crate) mod restore;
+pub(crate) mod views;
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use ::audit::JournalError;
+use chancery_client::credentials::CredentialsDir;
+use chancery_client::private_file;
+use chancery_client::proto::cluster::v1::{CreateBackupRequest, ListBackupsRequest};
+use clap::{Args, Subcommand};
+use crypto::SecretBytes;
+use crypto::recipients::Identity;
+use serde::Serialize;
+use server::backup::{self, BackupError};
+use tokio::io::AsyncReadExt as _;
+use types::{SpkiHash, Time};
+
+use super::backup::restore::RestoreArgs;
+use super::backup::views::{BackupView, ListView, VerifiedView};
+use crate::context::Context;
+use crate::context::all_nodes::{Nodes, ReachedNode};
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use crate::input::values::now;
+use crate::output::Show;
+use crate::output::progress::Progress;
+
+/// Subcommands of `backup`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum BackupCommand {
+    /// Generate an age identity for decrypting backups, and print its recipient
+    ///
+    /// Keep two copies of the identity outside the cluster: backups cannot be decrypted without it. Add the recipient
+    /// to `backup.recipients` in every node's configuration.
+    Keygen {
+        /// Write the identity to this file (mode 0600)
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+    /// Create a backup on a node and download it
+    ///
+    /// The backup is encrypted to the recipients in the node's configuration. It is checked before it is saved under
+    /// its final name.
+    Create {
+        /// Write the backup to this file
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+    /// List the backups stored on each node, or in a local directory
+    List {
+        /// List this local directory instead of contacting the nodes
+        #[arg(long, value_name = "DIR")]
+        dir: Option<PathBuf>,
+    },
+    /// Verify a backup's structure and signature, and with an age identity its contents
+    ///
+    /// With an identity, the state is decrypted in memory as in a restore, every key is unwrapped, and a test
+    /// ciphertext is decrypted for every namespace. Nothing is written to disk.
+    Verify {
+        /// Backup file to verify
+        #[arg(value_name = "FILE")]
+        backup: PathBuf,
+        #[command(flatten)]
+        opening: DecryptionArgs,
+        #[command(flatten)]
+        origin: SignerArgs,
+    },
+    /// Restore a lost cluster from a backup, by creating the data directory of its first node
+    ///
+    /// Starts a new generation of the same cluster with this node only; other nodes join as new nodes. The directory
+    /// must be absent or empty, and is left that way if the restore fails. Anything destroyed or revoked after the
+    /// backup comes back, unless a revocation journal records it. Without a journal that is newer than the backup,
+    /// every namespace is quarantined until it is released.
+    Restore(Box<RestoreArgs>),
+}
+
+/// Options for decrypting a backup.
+#[derive(Args, Debug)]
+pub(crate) struct DecryptionArgs {
+    /// File (mode 0600) with the age identity that decrypts the backup, as written by `backup keygen`; `-` for stdin
+    #[arg(long, value_name = "FILE")]
+    age_identity: Option<PathBuf>,
+}
+
+/// Options that select which cluster key must have signed a backup or revocation journal.
+#[derive(Args, Debug)]
+pub(crate) struct SignerArgs {
+    /// Hash of the cluster key that must have signed the file [default: the cluster of `--identity`]
+    #[arg(long, value_name = "SHA256", value_parser = parse_key_hash)]
+    cluster_key: Option<SpkiHash>,
+    /// Accept a file signed by any cluster
+    #[arg(long, conflicts_with = "cluster_key")]
+    other_cluster: bool,
+}
+
+#[derive(Serialize)]
+struct KeygenView {
+    recipient: String,
+    identity: PathBuf,
+}
+
+impl Show for KeygenView {
+    fn text(&self) -> String {
+        format!("{}\nidentity → {} (0600): store it outside the cluster", self.recipient, self.identity.display())
+    }
+}
+
+/// Runs a `backup` subcommand.
+pub(crate) async fn run(command: BackupCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        BackupCommand::Keygen { out } => keygen(&out, context),
+        BackupCommand::Create { out } => create(&out, context).await,
+        BackupCommand::List { dir: Some(dir) } => list_local(&dir, context),
+        BackupCommand::List { dir: None } => list(context).await,
+        BackupCommand::Restore(args) => restore::run(*args, context).await,
+        BackupCommand::Verify { backup, opening, origin } => verify(backup, opening, origin, context).await,
+    }
+}
+
+fn keygen(out: &Path, context: &Context) -> Result<(), Failure> {
+    let identity = Identity::generate();
+    let recipient = identity.recipient().to_string();
+    let line = identity.to_line();
+    let mut file = SecretBytes::with_capacity(256);
+    file.extend_from_slice(format!("# decrypts Chancery backups; age recipient: {recipient}\n").as_bytes());
+    file.extend_from_slice(line.expose());
+    file.extend_from_slice(b"\n");
+    private_file::write_new(out, file.expose()).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    context.print(&KeygenView { recipient, identity: out.to_owned() })
+}
+
+/// Downloads a backup to a temporary file next to `out`, checks it, and then renames it to `out`.
+async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
+    let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("`{}`: {error}", out.display()));
+    private_file::check_replaceable(out).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let dir = out.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut file = tempfile::NamedTempFile::new_in(dir).map_err(failed)?;
+    let client = context.client().await?;
+    let pinned = SignerArgs { cluster_key: None, other_cluster: false }.pinned_key(context)?;
+    let mut stream = client.backups().create(CreateBackupRequest {}).await?;
+    let (progress, mut bytes) = (Progress::new(None), 0_u64);
+    while let Some(message) = stream.next().await? {
+        file.write_all(&message.chunk).map_err(failed)?;
+        bytes = bytes.saturating_add(message.chunk.len() as u64);
+        progress.set(bytes);
+    }
+    drop(progress);
+    let name = format!("`{}`", out.display());
+    let (file, inspected) = run_blocking(move || {
+        file.as_file().sync_all().map_err(|error| Failure::new(Exit::Failed, error.to_string()).with_prefix(&name))?;
+        let inspected = backup::inspect(file.path(), &mut |_| {})?;
+        pinned.map_or(Ok(()), |pinned| inspected.check_pinned(pinned))?;
+        Ok((file, inspected))
+    })
+    .await?;
+    file.persist(out).map_err(|error| failed(error.error))?;
+    std::fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
+    context.print(&BackupView::new(out, &inspected))
+}
+
+async fn list(context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let mut view = ListView::default();
+    let Nodes { reached, missing } = Nodes::connect(&client, context).await;
+    for node in missing {
+        view.add_node_error(&node.name(), node.reason);
+    }
+    for ReachedNode { address, client: node_client, .. } in reached {
+        let backups = node_client.backups();
+        let fetch = async |page_token| {
+            let request = ListBackupsRequest { page_size: PAGE_SIZE, page_token, ..ListBackupsRequest::default() };
+            backups.list(request).await.map(|page| {
+                let next = page.next_page_token.clone();
+                (vec![page], next)
+            })
+        };
+        match fetch_all_pages(fetch).await {
+            Ok(pages) => view.add_node(pages),
+            Err(error) if crate::failure::is_request_error(&error) => return Err(error.into()),
+            Err(error) => view.add_node_error(&address.to_string(), crate::failure::node_error_message(&error)),
+        }
+    }
+    context.print(&view)?;
+    view.check_complete()
+}
+
+fn list_local(dir: &Path, context: &Context) -> Result<(), Failure> {
+    let mut view = ListView::default();
+    backup::list(dir)?.into_iter().for_each(|stored| view.add_file(dir, stored));
+    context.print(&view)
+}
+
+async fn verify(
+    path: PathBuf,
+    decryption: DecryptionArgs,
+    signer: SignerArgs,
+    context: &Context,
+) -> Result<(), Failure> {
+    crate::process::private_memory::protect()?;
+    let pinned = signer.pinned_key(context)?;
+    let bytes = std::fs::metadata(&path).map(|metadata| metadata.len());
+    let progress = Progress::new(bytes.ok());
+    let identities = decryption.identities().await?;
+    let view = run_blocking(move || {
+        let mut on_progress = |bytes| progress.set(bytes);
+        let Some(identities) = identities else {
+            let inspected = backup::inspect(&path, &mut on_progress)?;
+            pinned.map_or(Ok(()), |pinned| inspected.check_pinned(pinned))?;
+            return Ok(VerifiedView::from_inspected(&inspected, pinned.is_some()));
+        };
+        let verified = backup::verify(&path, &identities, pinned, &mut on_progress)?;
+        Ok(VerifiedView::from_verified(&verified, pinned.is_some()))
+    })
+    .await?;
+    context.print(&view)
+}
+
+impl DecryptionArgs {
+    /// Reads the age identities, if `--age-identity` was given.
+    async fn identities(&self) -> Result<Option<Vec<Identity>>, Failure> {
+        match &self.age_identity {
+            Some(file) => read_identities(file).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Reads the age identities, and fails if `--age-identity` was not given.
+    pub(crate) async fn require_identities(&self) -> Result<Vec<Identity>, Failure> {
+        let missing = || Failure::new(Exit::Usage, "cannot decrypt the backup: pass `--age-identity FILE`");
+        self.identities().await?.ok_or_else(missing)
+    }
+}
+
+impl SignerArgs {
+    /// Returns the hash of the cluster key that must have signed the file, or `None` if any signer is accepted.
+    pub(crate) fn pinned_key(&self, context: &Context) -> Result<Option<SpkiHash>, Failure> {
+        if self.other_cluster || self.cluster_key.is_some() {
+            return Ok(self.cluster_key);
+        }
+        let path = context.credentials_dir()?;
+        let profile = match CredentialsDir::open(&path) {
+            Ok(credentials) => credentials.profile()?,
+            Err(error) if error.is_missing() => None,
+            Err(error) => return Err(error.into()),
+        };
+        let Some(profile) = profile else {
+            let text =
+                "cannot verify the signer: no cluster key was given, and there are no local credentials for a cluster";
+            return Err(Failure::new(Exit::Usage, text)
+                .hint("--cluster-key with the hash that `chancery init` printed, or --other-cluster"));
+        };
+        Ok(Some(profile.cluster_key_hash))
+    }
+}
+
+/// Reads age identities from a file of mode 0600, or from stdin if `path` is `-`.
+pub(crate) async fn read_identities(path: &Path) -> Result<Vec<Identity>, Failure> {
+    let denied = |error: &dyn std::fmt::Display| Failure::new(Exit::Denied, error.to_string());
+    let content = if path == Path::new("-") {
+        let mut content = Vec::new();
+        let read_result = tokio::io::stdin().take(1 << 16).read_to_end(&mut content).await;
+        read_result.map_err(|error| denied(&error).with_prefix("stdin"))?;
+        SecretBytes::from_vec(content)
+    } else {
+        SecretBytes::from_vec(private_file::read_secret(path).map_err(|error| denied(&error))?)
+    };
+    let text = std::str::from_utf8(content.expose()).unwrap_or_default();
+    Identity::parse_all(text).map_err(|reason| {
+        let hint = "if the identity is encrypted with `age -p`: `age -d FILE | chancery … --age-identity -`";
+        Failure::new(Exit::Invalid, format!("`{}`: {reason}", path.display())).hint(hint)
+    })
+}
+
+/// Runs slow file I/O on tokio's blocking thread pool.
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        let exit = match &error {
+            _ if error.is_damage() => Exit::Unverified,
+            BackupError::OtherCluster { .. }
+            | BackupError::Journal { source: JournalError::WrongClusterKey { .. }, .. } => Exit::Untrusted,
+            BackupError::Journal { .. } => Exit::Unverified,
+            BackupError::Clock { .. } => Exit::Conflict,
+            BackupError::NoIdentity { .. } => Exit::Denied,
+            BackupError::NotEmpty { .. } => Exit::Conflict,
+            BackupError::Settings(_) => Exit::Usage,
+            BackupError::Refused(refusal) => Exit::from_reason(refusal.reason),
+            _ => Exit::Failed,
+        };
+        let failure = Self::new(exit, error.to_string());
+        match &error {
+            BackupError::OtherCluster { .. } => failure.hint("pass that cluster's credentials with `--identity`, or use --other-cluster"),
+            BackupError::Journal { .. } => failure
+                .hint("pass this cluster's revocation journal; or omit it, which quarantines every namespace until it is released"),
+            BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --clock-is-right if it is correct"),
+            BackupError::Damaged(_) => failure.hint("use another backup; see `chancery backup list`"),
+            BackupError::NoIdentity { .. } => failure.hint("use the age identity for a recipient listed above"),
+            _ => failure,
+        }
+    }
+}
+
+fn parse_key_hash(text: &str) -> Result<SpkiHash, String> {
+    SpkiHash::from_hex(&text.to_ascii_lowercase()).ok_or_else(|| format!("`{text}` is not a hexadecimal SHA-256 hash"))
+}
+
+/// Formats the time since `created` for display.
+pub(crate) fn format_age(created: Time) -> String {
+    let hours = now().since(created).0 / 3_600_000;
+    match hours {
+        0 => "less than an hour ago".to_owned(),
+        1..48 => format!("{hours} h ago"),
+        _ => format!("{} days ago", hours / 24),
+    }
+}

@@ -1,0 +1,219 @@
+//! `chancery backup restore`: creates a data directory for `chancery server` from a backup.
+
+use std::path::PathBuf;
+
+use chancery_client::credentials::CredentialsDir;
+use clap::Args;
+use serde::Serialize;
+use server::backup::Reconciliation;
+use server::config::{Config, Settings};
+use server::restore::{RestoreOptions, RestoreOutcome, Step, restore};
+use types::Generation;
+
+use super::{DecryptionArgs, SignerArgs, run_blocking};
+use crate::commands::init::{ShareArgs, save_shares};
+use crate::commands::server::NodeArgs;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::values::format_minute;
+use crate::output::progress::Progress;
+use crate::output::{Show, note};
+
+/// Arguments of `backup restore`.
+#[derive(Args, Debug)]
+pub(crate) struct RestoreArgs {
+    /// Backup file to restore
+    #[arg(long, value_name = "FILE")]
+    backup: PathBuf,
+    /// Revocation journal to replay, so that anything destroyed or revoked after the backup stays that way; repeat for
+    /// every surviving journal. Nothing is quarantined if the journals are complete
+    #[arg(long, value_name = "FILE")]
+    ledger: Vec<PathBuf>,
+    /// Accept this machine's clock even if it is behind the backup or far ahead of it
+    #[arg(long)]
+    clock_is_right: bool,
+    #[command(flatten)]
+    decryption: DecryptionArgs,
+    #[command(flatten)]
+    signer: SignerArgs,
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(flatten)]
+    shares: ShareArgs,
+    /// Treat the old nodes as compromised: taint their authorities instead of draining them
+    #[arg(long)]
+    compromised: bool,
+    /// The cluster's latest generation, if it was restored or recovered after this backup [default: the latest seen by
+    /// the local credentials]
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    seen_generation: u64,
+}
+
+#[derive(Serialize)]
+struct RestoredView {
+    cluster_id: String,
+    generation: u64,
+    node: u64,
+    data_dir: PathBuf,
+    keys: u64,
+    versions_unwrapped: u64,
+    probes_decrypted: u64,
+    namespaces_quarantined: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quarantine_reason: Option<&'static str>,
+    /// Number of revocations replayed from the journals, which the backup would otherwise have undone.
+    revocations_replayed: u64,
+    #[serde(skip)]
+    journal_count: usize,
+    backup_created_time: String,
+    backup_index: u64,
+    #[serde(skip)]
+    backup_time: String,
+    has_admin: bool,
+    #[serde(skip)]
+    shares_dir: Option<PathBuf>,
+}
+
+impl Show for RestoredView {
+    fn text(&self) -> String {
+        let Self { cluster_id, generation, node, data_dir, keys, namespaces_quarantined, backup_time, .. } = self;
+        let mut lines = vec![format!(
+            "restored cluster {cluster_id} from the backup of {backup_time} as generation {generation}: {keys} keys, node-{node} → {}",
+            data_dir.display()
+        )];
+        if let Some(dir) = &self.shares_dir {
+            let dir = dir.display();
+            lines.push(format!("seal shares → {dir}: give each to a different person, then delete the directory"));
+        }
+        lines.push(format!(
+            "next: chancery server --data-dir {} …; then join the other nodes with new join tokens",
+            data_dir.display()
+        ));
+        if self.shares_dir.is_some() {
+            lines.push(
+                "then unseal it: `chancery seal unseal --addr HOST:PORT --share-file FILE`, once for each share"
+                    .to_owned(),
+            );
+        }
+        if !self.has_admin {
+            lines.push(
+                "the restored cluster has no admin: start it, then run `chancery operator recover NAME --dir DATA_DIR`"
+                    .to_owned(),
+            );
+        }
+        if self.journal_count > 0 {
+            let replayed = self.revocations_replayed;
+            lines.push(format!(
+                "replayed {replayed} destructions, revocations and removals from the revocation journal; grants made after \
+                 them must be repeated"
+            ));
+        }
+        if let Some(reason) = self.quarantine_reason.filter(|_| *namespaces_quarantined > 0) {
+            lines.push(format!(
+                "{namespaces_quarantined} namespaces are in restore quarantine: {reason}; review each, then run \
+                 `chancery namespace release NAME`"
+            ));
+        }
+        lines.join("\n")
+    }
+}
+
+/// Returns the latest generation of the cluster that the local credentials have seen, or 0. The client would reject a
+/// restored cluster that reused that number.
+fn last_seen_generation(context: &Context, cluster_key: Option<types::SpkiHash>) -> u64 {
+    let credentials_dir = context.credentials_dir().ok().and_then(|path| CredentialsDir::open(&path).ok());
+    let document = credentials_dir
+        .zip(cluster_key)
+        .and_then(|(credentials_dir, key)| credentials_dir.trust_cache().load(key).ok().flatten());
+    document.map_or(0, |document| document.statement().generation)
+}
+
+/// Runs the restore. Interrupting it leaves the data directory unchanged.
+pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Failure> {
+    crate::process::private_memory::protect()?;
+    let RestoreArgs {
+        backup,
+        ledger: journals,
+        clock_is_right,
+        decryption,
+        signer,
+        node,
+        shares,
+        compromised,
+        seen_generation,
+    } = args;
+    let pinned = signer.pinned_key(context)?;
+    let config = node.load(Settings::default())?;
+    let identities = decryption.require_identities().await?;
+    let seen = Generation::try_from(seen_generation.max(last_seen_generation(context, pinned)))
+        .map_err(|error| Failure::new(crate::exit::Exit::Invalid, error.to_string()))?;
+    shares.create_dir()?;
+    let counts = shares.seal_shares_dir.is_some().then_some((shares.seal_shares, shares.seal_threshold));
+    let progress = Progress::new(std::fs::metadata(&backup).map(|metadata| metadata.len()).ok());
+    let trusts_clock = clock_is_right;
+    let options = RestoreOptions {
+        config,
+        backup,
+        journals,
+        trusts_clock,
+        identities,
+        pinned,
+        compromised,
+        latest_generation: seen,
+        shares: counts,
+    };
+    let (options, restored) = run_blocking(move || {
+        let restored = restore(&options, &mut |step| {
+            if let Step::Reading(bytes) = step {
+                progress.set(bytes);
+            }
+            Ok(())
+        });
+        restored.map(|restored| (options, restored)).map_err(Failure::from)
+    })
+    .await?;
+    let RestoreOutcome { verified, node, generation, quarantined, reconciliation, has_admin, shares: new_shares } =
+        restored;
+    warn_about_journals(&reconciliation);
+    save_shares(shares.seal_shares_dir.as_deref(), new_shares);
+    if pinned.is_none() {
+        note("note: the backup's signer was not checked (--other-cluster)");
+    }
+    let Config { data_dir, .. } = options.config;
+    let manifest = &verified.inspected.manifest;
+    let created = types::Time(manifest.created_time_ms);
+    context.print(&RestoredView {
+        cluster_id: manifest.cluster_id.clone(),
+        generation: generation.get(),
+        node: node.0,
+        data_dir,
+        keys: verified.keys,
+        versions_unwrapped: verified.versions,
+        probes_decrypted: verified.probes,
+        namespaces_quarantined: quarantined,
+        quarantine_reason: reconciliation.quarantine.map(|reason| reason.as_str()),
+        revocations_replayed: reconciliation.applied,
+        journal_count: reconciliation.journals.len(),
+        backup_created_time: created.to_rfc3339(),
+        backup_index: manifest.index,
+        backup_time: format_minute(created),
+        has_admin,
+        shares_dir: shares.seal_shares_dir,
+    })
+}
+
+/// Prints a warning for each revocation journal that is corrupt or ends in a partial write.
+pub(crate) fn warn_about_journals(reconciliation: &Reconciliation) {
+    for journal in &reconciliation.journals {
+        let path = journal.path.display();
+        if let Some(damage) = &journal.damage {
+            note(&format!("warning: `{path}`: {damage}; only the lines before that point were replayed"));
+        }
+        if journal.torn_bytes > 0 {
+            note(&format!(
+                "note: `{path}` ends with {} bytes of an interrupted write that was never acknowledged",
+                journal.torn_bytes
+            ));
+        }
+    }
+}

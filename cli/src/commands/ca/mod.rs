@@ -1,0 +1,330 @@
+//! `chancery ca` and `chancery bundle`.
+
+mod issue;
+mod root;
+
+use std::time::{Duration, Instant};
+
+use chancery_client::api::Authorities;
+use chancery_client::proto::ca::v1::{
+    Authority, AuthorityState, Bundle, GetBundleRequest, ListAuthoritiesRequest, RotateAuthoritiesRequest,
+    TaintAuthorityRequest,
+};
+use clap::{Args, Subcommand, ValueEnum};
+use serde::Serialize;
+use types::Millis;
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::parse_duration;
+use crate::output::progress::Spinner;
+use crate::output::views::{List, Row, rfc3339, table_time};
+use crate::output::{Format, Table, print_line};
+
+/// Number of characters of an authority ID that tables show. `ID_PREFIX_MIN` is the shortest prefix accepted as an
+/// argument.
+const ID_DISPLAY_LEN: usize = 16;
+const ID_PREFIX_MIN: usize = 8;
+/// Interval between polls while waiting for a rotation or taint to finish.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Subcommands of `ca`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum CaCommand {
+    /// Show the voters' authorities, their states and what they are waiting for
+    Status,
+    /// Issue a TLS server or client certificate for a program that does not use SPIFFE
+    Issue(issue::IssueArgs),
+    /// Print the CA file that verifies the API, or rotate the API root
+    #[command(after_help = "Example:\n  chancery ca root > chancery-ca.pem")]
+    Root {
+        #[command(subcommand)]
+        command: Option<root::RootCommand>,
+    },
+    /// Rotate all active authorities now, ahead of schedule
+    Rotate(WaitArgs),
+    /// Mark an authority as compromised: replace everything it signed, then stop trusting it
+    Taint {
+        /// Authority ID from `ca status`, or a prefix of it; nodes/N selects all authorities of a node
+        authority: String,
+        /// Stop trusting the authority immediately; certificates not yet replaced stop working
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+}
+
+/// The `--wait` option.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct WaitArgs {
+    /// How long to wait for completion, or 0s to return immediately; the operation continues either way
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
+    wait: Millis,
+}
+
+/// Subcommands of `bundle`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum BundleCommand {
+    /// Print the trust bundle
+    Show {
+        /// Output format: pem for the CA certificates, spiffe for the bundle document
+        #[arg(long, value_name = "FORMAT", default_value = "pem")]
+        format: BundleFormat,
+    },
+}
+
+/// Output format of a trust bundle.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum BundleFormat {
+    /// CA certificates in PEM
+    Pem,
+    /// SPIFFE bundle document in JSON
+    Spiffe,
+}
+
+#[derive(Serialize)]
+struct AuthorityView {
+    node: String,
+    id: String,
+    state: &'static str,
+    generate_time: Option<String>,
+    state_time: Option<String>,
+    expire_time: Option<String>,
+    waits_for: String,
+    awaited_agents_count: u64,
+    awaited_agents: Vec<String>,
+    #[serde(skip)]
+    wire: Authority,
+}
+
+impl From<Authority> for AuthorityView {
+    fn from(wire: Authority) -> Self {
+        let state = match wire.state() {
+            AuthorityState::Generated => "GENERATED",
+            AuthorityState::Published => "PUBLISHED",
+            AuthorityState::Active => "ACTIVE",
+            AuthorityState::Draining => "DRAINING",
+            AuthorityState::Retired => "RETIRED",
+            AuthorityState::Tainted => "TAINTED",
+            AuthorityState::Unspecified => "UNSPECIFIED",
+        };
+        Self {
+            node: wire.node.clone(),
+            id: wire.id.clone(),
+            state,
+            generate_time: rfc3339(wire.generate_time.as_ref()),
+            state_time: rfc3339(wire.state_change_time.as_ref()),
+            expire_time: rfc3339(wire.expire_time.as_ref()),
+            waits_for: waits_for(&wire),
+            awaited_agents_count: wire.pending_agent_count,
+            awaited_agents: wire.pending_agents.clone(),
+            wire,
+        }
+    }
+}
+
+impl Row for AuthorityView {
+    fn table() -> Table {
+        Table::new(["NODE", "STATE", "SINCE", "EXPIRES", "ID", "WAITING FOR"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            self.node.clone(),
+            self.state.to_ascii_lowercase(),
+            table_time(self.wire.state_change_time.as_ref()),
+            table_time(self.wire.expire_time.as_ref()),
+            self.id.get(..ID_DISPLAY_LEN).unwrap_or(&self.id).to_owned(),
+            if self.waits_for.is_empty() { "-".to_owned() } else { self.waits_for.clone() },
+        ]);
+    }
+}
+
+/// Describes what an authority is waiting for.
+fn waits_for(authority: &Authority) -> String {
+    match (authority.state(), authority.pending_agent_count) {
+        (AuthorityState::Tainted, 0) => "removal".to_owned(),
+        (AuthorityState::Tainted, 1) => "1 agent to replace its SVIDs".to_owned(),
+        (AuthorityState::Tainted, agents) => format!("{agents} agents to replace their SVIDs"),
+        _ => authority.blocked_reason.clone(),
+    }
+}
+
+/// Runs a `ca` subcommand.
+pub(crate) async fn run(command: CaCommand, context: &Context) -> Result<(), Failure> {
+    let authorities = context.client().await?.authorities();
+    match command {
+        CaCommand::Status => {
+            context.print(&List(list_authorities(&authorities).await?.into_iter().map(AuthorityView::from).collect()))
+        }
+        CaCommand::Issue(args) => issue::run(args, context).await,
+        CaCommand::Root { command } => root::run(command, &authorities, context).await,
+        CaCommand::Rotate(wait) => rotate(&authorities, wait, context).await,
+        CaCommand::Taint { authority, force, wait } => taint(&authorities, &authority, force, wait, context).await,
+    }
+}
+
+async fn list_authorities(authorities: &Authorities) -> Result<Vec<Authority>, Failure> {
+    Ok(authorities.list(ListAuthoritiesRequest {}).await?.authorities)
+}
+
+async fn rotate(authorities: &Authorities, wait: WaitArgs, context: &Context) -> Result<(), Failure> {
+    let request = RotateAuthoritiesRequest { validate_only: context.dry_run(), ..Default::default() };
+    let outgoing = authorities.rotate(request).await?.authorities;
+    // An authority stays active until its node's next authority can take over. The blocking reason is reported on the
+    // successor.
+    let pending_reason = |current: &Authority, candidates: &[Authority]| {
+        let next =
+            candidates.iter().find(|other| other.node == current.node && other.state() == AuthorityState::Published);
+        let reason = next.map_or("generation of its key", |next| next.blocked_reason.as_str());
+        let reason = if reason.is_empty() { "activation" } else { reason };
+        (current.state() == AuthorityState::Active).then(|| format!("the next authority of {}: {reason}", current.node))
+    };
+    wait_for_completion(authorities, outgoing, wait, context, "is being rotated", pending_reason).await
+}
+
+async fn taint(
+    authorities: &Authorities,
+    selector: &str,
+    force: bool,
+    wait: WaitArgs,
+    context: &Context,
+) -> Result<(), Failure> {
+    let (already_tainted, others): (Vec<_>, Vec<_>) =
+        select_authorities(list_authorities(authorities).await?, selector)?
+            .into_iter()
+            .partition(|candidate| candidate.state() == AuthorityState::Tainted);
+    // If a match is already tainted, this is a repeated command. Do not taint the authority that replaced it.
+    let (to_taint, mut tainted) = match (already_tainted.is_empty(), force) {
+        (true, _) => (others, Vec::new()),
+        (false, true) => (already_tainted, Vec::new()),
+        (false, false) => (Vec::new(), already_tainted),
+    };
+    for authority in to_taint {
+        let (name, validate_only) = (authority.name, context.dry_run());
+        let request = TaintAuthorityRequest { name, force, validate_only, ..TaintAuthorityRequest::default() };
+        tainted.push(authorities.taint(request).await?);
+    }
+    let pending_reason =
+        |current: &Authority, _: &[Authority]| (current.state() == AuthorityState::Tainted).then(|| waits_for(current));
+    wait_for_completion(authorities, tainted, wait, context, "is tainted and no longer signs", pending_reason).await
+}
+
+/// Returns the authorities that `selector` matches, by node or by ID prefix. Retired authorities are ignored.
+fn select_authorities(authorities: Vec<Authority>, selector: &str) -> Result<Vec<Authority>, Failure> {
+    let by_node = selector.starts_with("nodes/") || selector.starts_with("node-");
+    let id = selector.strip_prefix("authorities/").unwrap_or(selector);
+    let is_match = |authority: &Authority| match by_node {
+        true => authority.node == selector.replacen("node-", "nodes/", 1),
+        false => id.len() >= ID_PREFIX_MIN && authority.id.starts_with(id),
+    };
+    let selected: Vec<Authority> = authorities
+        .into_iter()
+        .filter(|authority| is_match(authority) && authority.state() != AuthorityState::Retired)
+        .collect();
+    match selected.len() {
+        0 => Err(Failure::new(Exit::NotFound, format!("no authority that can be tainted matches `{selector}`"))
+            .hint("chancery ca status")),
+        2.. if !by_node => Err(Failure::new(
+            Exit::Invalid,
+            format!("several authority IDs start with `{selector}`: give a longer prefix"),
+        )),
+        _ => Ok(selected),
+    }
+}
+
+/// Prints the affected authorities, then polls until the operation completes or `wait` expires.
+///
+/// `pending_reason` receives one affected authority and the full list, and returns `None` once that authority is done.
+async fn wait_for_completion(
+    authorities: &Authorities,
+    affected: Vec<Authority>,
+    wait: WaitArgs,
+    context: &Context,
+    status: &str,
+    pending_reason: impl Fn(&Authority, &[Authority]) -> Option<String>,
+) -> Result<(), Failure> {
+    let is_table = context.format() == Format::Table;
+    if is_table {
+        for authority in &affected {
+            print_line(&format!("{} of {} {status}", authority.name, authority.node))?;
+        }
+    }
+    let started = Instant::now();
+    let mut latest = affected.clone();
+    let mut waiting = Spinner::new();
+    while !context.dry_run() && wait.wait > Millis::ZERO {
+        latest = list_authorities(authorities).await?;
+        let tracked = latest.iter().filter(|candidate| affected.iter().any(|target| target.name == candidate.name));
+        let pending: Vec<String> = tracked.filter_map(|candidate| pending_reason(candidate, &latest)).collect();
+        let Some(first) = pending.first() else { break };
+        if started.elapsed() >= wait.wait.to_std() {
+            let message = format!(
+                "the operation has not finished and continues in the background; waiting for {}",
+                pending.join("; ")
+            );
+            return Err(Failure::new(Exit::Unavailable, message).hint("chancery ca status"));
+        }
+        waiting.announce(format!("waiting for {first}"));
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    drop(waiting);
+    if is_table {
+        return if wait.wait == Millis::ZERO || context.dry_run() {
+            Ok(())
+        } else {
+            print_line(&format!("done after {:.1} s", started.elapsed().as_secs_f32()))
+        };
+    }
+    let tracked = latest.into_iter().filter(|candidate| affected.iter().any(|target| target.name == candidate.name));
+    context.print(&List(tracked.map(AuthorityView::from).collect()))
+}
+
+/// Runs a `bundle` subcommand.
+pub(crate) async fn run_bundle(command: BundleCommand, context: &Context) -> Result<(), Failure> {
+    let BundleCommand::Show { format } = command;
+    let bundle = context.client().await?.bundles().get(GetBundleRequest {}).await?;
+    print_line(&render(&bundle, format))
+}
+
+fn render(bundle: &Bundle, format: BundleFormat) -> String {
+    match format {
+        BundleFormat::Spiffe => bundle.document.clone(),
+        BundleFormat::Pem => {
+            let pem = |der: &Vec<u8>| pem::encode(&pem::Pem::new("CERTIFICATE", der.as_slice()));
+            bundle.x509_authorities.iter().map(pem).collect::<String>().trim_end().to_owned()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn authority(node: u64, id: &str, state: AuthorityState) -> Authority {
+        Authority { node: format!("nodes/{node}"), id: id.to_owned(), state: state.into(), ..Authority::default() }
+    }
+
+    #[test]
+    fn selects_authority_by_node_or_id_prefix() {
+        use AuthorityState as S;
+        let authorities = || {
+            let active = [
+                authority(1, "aaaaaaaa1", S::Active),
+                authority(1, "aaaaaaaa2", S::Published),
+                authority(2, "bbbbbbbb1", S::Active),
+            ];
+            active.into_iter().chain([authority(2, "cccccccc1", S::Retired)]).collect::<Vec<_>>()
+        };
+        let count = |selector: &str| {
+            select_authorities(authorities(), selector).map(|selected| selected.len()).map_err(|failure| failure.exit())
+        };
+        assert_eq!((count("nodes/1"), count("node-2"), count("bbbbbbbb")), (Ok(2), Ok(1), Ok(1)));
+        assert_eq!((count("aaaaaaaa"), count("aaaaaaaa1")), (Err(Exit::Invalid), Ok(1)));
+        for unmatched in ["", "b", "cccccccc1", "nodes/3"] {
+            assert_eq!(count(unmatched), Err(Exit::NotFound), "{unmatched}");
+        }
+    }
+}

@@ -1,0 +1,508 @@
+//! `chancery cluster`: cluster status, join tokens and node management.
+
+pub(crate) mod join_tokens;
+pub(crate) mod nodes;
+pub(crate) mod offline;
+pub(crate) mod settings;
+
+use std::path::PathBuf;
+
+use chancery_client::private_file;
+use chancery_client::proto::cluster::v1::{
+    ClusterStatus, CreateJoinTokenRequest, GetStatusRequest, JoinTokenKind, NodeRole, NodeStatus,
+};
+use clap::{Args, Subcommand, ValueEnum};
+use serde::Serialize;
+use types::{AgentName, Millis, NamespaceName, NodeId};
+use zeroize::Zeroizing;
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::{format_minute, from_wire_time, now, parse_duration, parse_node_id, to_wire_duration};
+use crate::output::views::{or_dash, rfc3339};
+use crate::output::{Show, Table, printable};
+
+/// Subcommands of `cluster`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum ClusterCommand {
+    /// Show the status of every node
+    ///
+    /// Exits with 8 unless the cluster has a leader and every node is healthy, that is, ready to serve requests.
+    Status,
+    /// Create a one-time join token, or list and revoke join tokens
+    Token(TokenArgs),
+    /// Promote a learner to voter and wait until the change takes effect
+    Promote {
+        /// Node to promote, for example 4 or node-4
+        #[arg(value_name = "NODE", value_parser = parse_node_id)]
+        node: NodeId,
+    },
+    /// Remove a node permanently and wait until it has left the cluster
+    ///
+    /// The node's ID, key and data directory can never be used again. A running node first stops serving and commits
+    /// the final head of its audit log.
+    Remove {
+        /// Node to remove, for example 3 or node-3
+        #[arg(value_name = "NODE", value_parser = parse_node_id)]
+        node: NodeId,
+        /// Remove the node even if it is unreachable (the end of its audit log stays unknown), or if less than a
+        /// majority of voters would be up without it
+        #[arg(long)]
+        force: bool,
+        /// Treat the node's keys as compromised: taint its authority, which leaves the bundle once every certificate it
+        /// signed has been replaced
+        ///
+        /// This does not change the cluster's keys, which the node held in memory while it was unsealed. Rotate and
+        /// destroy the keys that it could read (docs/threat-model.md).
+        #[arg(long)]
+        compromised: bool,
+    },
+    /// Create a one-time join token for a node that replaces another
+    ///
+    /// Start the new node with `chancery server --join FILE`. Once it is a voter, the old node is removed, whether or
+    /// not it is reachable.
+    Replace(ReplaceArgs),
+    /// Update a stopped node's peer addresses after all nodes have moved
+    ///
+    /// Run this on each node, as the node's user, then start the nodes with their new `--peer-advertise`. It is not
+    /// needed if at least one node keeps its address, because a moved node announces its new address automatically.
+    SetAddresses(offline::SetAddressesArgs),
+    /// Turn a stopped, surviving node into a single-node cluster after quorum is permanently lost
+    ///
+    /// Run this as the node's user. It starts a new generation from the node's own log; the node keeps its seals and
+    /// gets a new ID. Changes that the node had not received are lost. Never start the other nodes with their old data:
+    /// empty their data directories and join them as new nodes.
+    Recover(offline::RecoverArgs),
+    /// Upgrade the state machine to the newest version that all nodes support
+    Upgrade,
+    /// Transfer leadership to another voter
+    TransferLeader {
+        /// New leader, for example 2 or node-2 [default: the most up-to-date voter]
+        #[arg(value_name = "NODE", value_parser = parse_node_id)]
+        node: Option<NodeId>,
+    },
+    /// Show or set how long a node may serve without contact with the leader
+    #[command(subcommand)]
+    Lease(settings::LeaseCommand),
+    /// Reset cluster time to the majority of the nodes' clocks, after clocks ran ahead
+    TimeReset,
+    /// Confirm that a jump in cluster time of more than an hour was correct
+    ///
+    /// Cluster time jumps after the cluster was down for a while, or when most clocks run ahead. Scheduled destructions
+    /// are paused until an admin runs this command (the jump was correct) or `time-reset` (the clocks were wrong).
+    /// `cluster status` shows whether a confirmation is needed.
+    TimeConfirm,
+    /// Move clients and leadership away from a node before stopping it
+    Drain {
+        /// Node to drain, for example 2 or node-2
+        #[arg(value_name = "NODE", value_parser = parse_node_id)]
+        node: NodeId,
+        /// Stop draining, so that the node serves requests again; a restart has the same effect
+        #[arg(long)]
+        undo: bool,
+    },
+}
+
+/// Arguments of `cluster token`.
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct TokenArgs {
+    #[command(subcommand)]
+    command: Option<join_tokens::TokenCommand>,
+    /// Whether the token is for a node or an agent
+    #[arg(long = "for", value_name = "KIND", required = true)]
+    kind: Option<TokenKind>,
+    /// Name of the agent that will join
+    #[arg(long, value_name = "NAME", required_if_eq("kind", "agent"))]
+    agent: Option<AgentName>,
+    /// Namespace whose identities the agent may serve; may be repeated [default: the agent's current namespaces, or
+    /// `default`]
+    #[arg(long, value_name = "NAMESPACE", requires = "agent")]
+    delivers: Vec<NamespaceName>,
+    /// Lifetime of the token, at most 24h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
+    ttl: Millis,
+    /// Write the token to this file (mode 0600) instead of stdout
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// Arguments of `cluster replace`.
+#[derive(Args, Debug)]
+pub(crate) struct ReplaceArgs {
+    /// Node to replace, for example 3 or node-3
+    #[arg(value_name = "OLD", value_parser = parse_node_id)]
+    old: NodeId,
+    /// Lifetime of the token, at most 24h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
+    ttl: Millis,
+    /// Write the token to this file (mode 0600) instead of stdout
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// The kind of client that a join token admits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum TokenKind {
+    /// A cluster node
+    Node,
+    /// A workload agent
+    Agent,
+}
+
+#[derive(Serialize)]
+struct TokenView {
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    expire_time: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    written_to: Option<PathBuf>,
+    #[serde(skip)]
+    expires: String,
+}
+
+impl Show for TokenView {
+    fn text(&self) -> String {
+        match (&self.token, &self.written_to) {
+            (_, Some(path)) => {
+                format!("join token → {} (0600), valid for one use until {}", path.display(), self.expires)
+            }
+            (Some(token), None) => token.clone(),
+            (None, None) => String::new(),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct StatusView {
+    cluster_id: String,
+    trust_domain: String,
+    leader: u64,
+    term: u64,
+    answered_by: u64,
+    commit_index: u64,
+    state_time: Option<String>,
+    failures_tolerated: u32,
+    state_version: u32,
+    state_version_supported: u32,
+    #[serde(flatten)]
+    settings: settings::SettingsView,
+    nodes: Vec<NodeView>,
+}
+
+#[derive(Serialize)]
+struct NodeView {
+    node: u64,
+    role: &'static str,
+    healthy: bool,
+    unhealthy_reason: Option<String>,
+    reachable: bool,
+    sealed: bool,
+    draining: bool,
+    voter: bool,
+    votes: bool,
+    replaces: Option<u64>,
+    applied_index: u64,
+    lag: u64,
+    authority_state: String,
+    authority_expire_time: Option<String>,
+    api_address: String,
+    peer_address: String,
+    spki_sha256: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    journal: Option<JournalStatusView>,
+    #[serde(skip)]
+    authority: String,
+}
+
+#[derive(Serialize)]
+struct JournalStatusView {
+    index: u64,
+    behind_since: Option<String>,
+    reason: Option<String>,
+}
+
+/// Runs a `cluster` subcommand.
+pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        ClusterCommand::Status => {
+            let response = context.client().await?.cluster().status(GetStatusRequest {}).await?;
+            let status = StatusView::from(response);
+            context.print(&status)?;
+            status.check_healthy()
+        }
+        ClusterCommand::Token(TokenArgs { command: Some(command), .. }) => join_tokens::run(command, context).await,
+        ClusterCommand::Token(args) => {
+            if args.kind == Some(TokenKind::Node) && args.agent.is_some() {
+                return Err(Failure::new(crate::exit::Exit::Usage, "`--agent` applies only to `--for agent`"));
+            }
+            let kind = match args.kind {
+                Some(TokenKind::Node) => JoinTokenKind::Node,
+                Some(TokenKind::Agent) => JoinTokenKind::Agent,
+                None => JoinTokenKind::Unspecified,
+            };
+            let request = CreateJoinTokenRequest {
+                kind: kind.into(),
+                agent_id: args.agent.map(|name| name.to_string()).unwrap_or_default(),
+                allowed_namespaces: args.delivers.iter().map(|name| format!("namespaces/{name}")).collect(),
+                ttl: Some(to_wire_duration(args.ttl)),
+                ..CreateJoinTokenRequest::default()
+            };
+            token(request, args.out, context).await
+        }
+        ClusterCommand::Replace(args) => {
+            let request = CreateJoinTokenRequest {
+                kind: JoinTokenKind::Node.into(),
+                replaces: args.old.0,
+                ttl: Some(to_wire_duration(args.ttl)),
+                ..CreateJoinTokenRequest::default()
+            };
+            token(request, args.out, context).await
+        }
+        ClusterCommand::Promote { node } => nodes::promote(node, context).await,
+        ClusterCommand::Remove { node, force, compromised } => nodes::remove(node, force, compromised, context).await,
+        ClusterCommand::SetAddresses(args) => offline::set_addresses(args, context),
+        ClusterCommand::Recover(args) => offline::recover(args, context).await,
+        ClusterCommand::Upgrade => nodes::upgrade(context).await,
+        ClusterCommand::Lease(command) => settings::lease(command, context).await,
+        ClusterCommand::TimeReset => settings::time_reset(context).await,
+        ClusterCommand::TimeConfirm => settings::time_confirm(context).await,
+        ClusterCommand::TransferLeader { node } => nodes::transfer_leader(node, context).await,
+        ClusterCommand::Drain { node, undo } => nodes::drain(node, undo, context).await,
+    }
+}
+
+async fn token(request: CreateJoinTokenRequest, out: Option<PathBuf>, context: &Context) -> Result<(), Failure> {
+    if let Some(path) = &out {
+        private_file::check_replaceable(path)?; // fail before creating a token that could not be saved
+    }
+    let response = context.client().await?.cluster().create_join_token(request).await?;
+    let token = Zeroizing::new(response.token);
+    if let Some(path) = &out {
+        private_file::write(path, format!("{}\n", token.as_str()).as_bytes())?;
+    }
+    context.print(&TokenView {
+        name: response.name,
+        token: out.is_none().then(|| token.as_str().to_owned()),
+        expire_time: rfc3339(response.expire_time.as_ref()),
+        written_to: out,
+        expires: response.expire_time.as_ref().map(|time| format_minute(from_wire_time(time))).unwrap_or_default(),
+    })
+}
+
+impl From<ClusterStatus> for StatusView {
+    fn from(wire: ClusterStatus) -> Self {
+        Self {
+            settings: settings::SettingsView::from_status(&wire),
+            cluster_id: wire.cluster_id,
+            trust_domain: wire.trust_domain,
+            leader: wire.leader,
+            term: wire.term,
+            answered_by: wire.responding_node,
+            commit_index: wire.commit_index,
+            state_time: rfc3339(wire.cluster_time.as_ref()),
+            failures_tolerated: wire.failures_tolerated,
+            state_version: wire.state_version,
+            state_version_supported: wire.state_version_supported,
+            nodes: wire.nodes.into_iter().map(NodeView::from).collect(),
+        }
+    }
+}
+
+impl From<NodeStatus> for NodeView {
+    fn from(wire: NodeStatus) -> Self {
+        let role = match wire.role() {
+            NodeRole::Leader => "leader",
+            NodeRole::Follower => "follower",
+            NodeRole::Learner => "learner",
+            NodeRole::Candidate => "candidate",
+            NodeRole::Leaving => "leaving",
+            NodeRole::Unspecified => "unknown",
+        };
+        let remaining = wire.authority_expire_time.as_ref().map(|end| from_wire_time(end).since(now()));
+        let authority = match remaining {
+            Some(remaining) if !wire.authority_state.is_empty() => {
+                format!("{}, {}h left", wire.authority_state, remaining.0 / 3_600_000)
+            }
+            _ => or_dash(&wire.authority_state),
+        };
+        Self {
+            node: wire.node,
+            role,
+            healthy: wire.healthy,
+            unhealthy_reason: (!wire.healthy).then_some(wire.unhealthy_reason),
+            reachable: wire.reachable,
+            sealed: wire.sealed,
+            draining: wire.draining,
+            voter: wire.voter,
+            votes: wire.voting,
+            replaces: Some(wire.replaces).filter(|old| *old != 0),
+            applied_index: wire.applied_index,
+            lag: wire.lag,
+            authority_expire_time: rfc3339(wire.authority_expire_time.as_ref()),
+            authority_state: wire.authority_state,
+            api_address: wire.api_address,
+            peer_address: wire.peer_address,
+            spki_sha256: wire.spki_sha256,
+            journal: wire.journal.map(|journal| JournalStatusView {
+                index: journal.index,
+                behind_since: rfc3339(journal.failure_start_time.as_ref()),
+                reason: Some(journal.failure_reason).filter(|reason| !reason.is_empty()),
+            }),
+            authority,
+        }
+    }
+}
+
+impl StatusView {
+    /// Fails unless every node is healthy and the cluster has a leader.
+    fn check_healthy(&self) -> Result<(), Failure> {
+        let unhealthy = self.nodes.iter().filter(|node| !node.healthy);
+        let unhealthy: Vec<String> = unhealthy.map(|node| NodeId(node.node).to_string()).collect();
+        if !unhealthy.is_empty() {
+            let failure = Failure::new(Exit::Unavailable, format!("unhealthy nodes: {}", unhealthy.join(", ")));
+            let voters = || self.nodes.iter().filter(|node| node.votes);
+            let has_quorum = voters().filter(|node| node.reachable).count() * 2 > voters().count();
+            let hint =
+                "start the missing nodes; if a majority is permanently lost, see `chancery cluster recover --help`";
+            return Err(if has_quorum { failure } else { failure.hint(hint) });
+        }
+        if self.leader == 0 {
+            return Err(Failure::new(Exit::Unavailable, "the cluster has no leader").hint("repeat the command"));
+        }
+        Ok(())
+    }
+}
+
+impl Show for StatusView {
+    fn text(&self) -> String {
+        let mut table = Table::new(["NODE", "ROLE", "APPLIED", "LAG", "SEAL", "AUTHORITY", "HEALTH"]);
+        for node in &self.nodes {
+            let seal = match (node.reachable, node.sealed) {
+                (false, _) => "unreachable",
+                (true, true) => "sealed",
+                (true, false) if node.draining => "draining",
+                (true, false) => "unsealed",
+            };
+            let format_if_reachable = |number: u64| if node.reachable { number.to_string() } else { or_dash("") };
+            table.row([
+                format!("node-{}", node.node),
+                node.role.to_owned(),
+                format_if_reachable(node.applied_index),
+                format_if_reachable(node.lag),
+                seal.to_owned(),
+                node.authority.clone(),
+                node.unhealthy_reason.as_deref().map_or_else(
+                    || "healthy".to_owned(),
+                    |explanation| format!("unhealthy: {}", printable(explanation)),
+                ),
+            ]);
+        }
+        let healthy = self.nodes.iter().filter(|node| node.healthy).count();
+        let voters = self.nodes.iter().filter(|node| node.votes);
+        let (total, up) =
+            voters.fold((0, 0), |(total, up), node| (total + 1, up + usize::from(node.reachable && !node.sealed)));
+        let needed = total / 2 + 1;
+        if up < needed {
+            return format!("{}\nno quorum: {up} of {total} voters up, {needed} needed", table.text());
+        }
+        let tolerance = match (self.leader, self.failures_tolerated) {
+            (0, _) => "no leader, so writes are unavailable".to_owned(),
+            (_, 0) => "cannot survive a node failure".to_owned(),
+            (_, 1) => "survives 1 failure".to_owned(),
+            (_, n) => format!("survives {n} failures"),
+        };
+        let mut text = format!("{}\n{healthy} of {} healthy: {tolerance}", table.text(), self.nodes.len());
+        for node in &self.nodes {
+            let Some(JournalStatusView { behind_since: Some(since), reason, .. }) = &node.journal else { continue };
+            let consequence = if node.node == self.leader { ", so revocations are blocked" } else { "" };
+            let explanation = reason.as_deref().unwrap_or("no reason reported");
+            text.push_str(&format!(
+                "\nrevocation journal of node-{} behind since {since}{consequence}: {explanation}",
+                node.node
+            ));
+        }
+        for warning in self.settings.warnings() {
+            text.push('\n');
+            text.push_str(&warning);
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_client::proto::cluster::v1::JournalStatus;
+
+    use super::*;
+
+    #[test]
+    fn status_reports_lost_quorum() {
+        let node = |node, reachable| NodeStatus { node, reachable, voting: true, ..NodeStatus::default() };
+        let status = ClusterStatus {
+            leader: 1,
+            nodes: vec![node(1, true), node(2, false), node(3, false)],
+            ..ClusterStatus::default()
+        };
+        let text = StatusView::from(status).text();
+        assert!(text.ends_with("\nno quorum: 1 of 3 voters up, 2 needed"), "{text}");
+    }
+
+    #[test]
+    fn status_reports_lagging_journal() {
+        let ledger = |since: Option<i64>| JournalStatus {
+            index: 7,
+            failure_start_time: since.map(|seconds| prost_types::Timestamp { seconds, nanos: 0 }),
+            failure_reason: since.map(|_| "`/l`: no space left".to_owned()).unwrap_or_default(),
+        };
+        let node = |node, since| NodeStatus {
+            node,
+            reachable: true,
+            voting: true,
+            journal: Some(ledger(since)),
+            ..NodeStatus::default()
+        };
+        let status = |since| ClusterStatus { leader: 1, nodes: vec![node(1, since)], ..ClusterStatus::default() };
+        assert!(!StatusView::from(status(None)).text().contains("ledger"));
+        let text = StatusView::from(status(Some(1_795_305_600))).text();
+        let line = text.lines().last().unwrap_or_default();
+        assert!(
+            line.starts_with("ledger of node-1 behind since 20") && line.contains("waits: `/l`: no space"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn formats_three_node_status() {
+        let node = |node, role: NodeRole, reachable| NodeStatus {
+            node,
+            role: role.into(),
+            applied_index: 412,
+            reachable,
+            healthy: reachable,
+            unhealthy_reason: "no answer".to_owned(),
+            voting: true,
+            authority_state: "active".to_owned(),
+            ..NodeStatus::default()
+        };
+        let status = ClusterStatus {
+            leader: 3,
+            failures_tolerated: 1,
+            nodes: vec![
+                node(1, NodeRole::Follower, true),
+                node(2, NodeRole::Follower, false),
+                node(3, NodeRole::Leader, true),
+            ],
+            ..ClusterStatus::default()
+        };
+        expect_test::expect![[r#"
+            NODE    ROLE      APPLIED  LAG  SEAL         AUTHORITY  HEALTH
+            node-1  follower  412      0    unsealed     active     healthy
+            node-2  follower  -        -    unreachable  active     unhealthy: no answer
+            node-3  leader    412      0    unsealed     active     healthy
+            2 of 3 healthy: survives 1 failure"#]]
+        .assert_eq(&StatusView::from(status).text());
+    }
+}

@@ -1,0 +1,165 @@
+//! The `chancery cluster` subcommands that manage nodes: promote, remove, drain, transfer-leader and upgrade.
+
+use std::time::Duration;
+
+use chancery_client::Client;
+use chancery_client::proto::cluster::v1::{
+    ClusterStatus, DrainNodeRequest, GetStatusRequest, NodeRole, PromoteNodeRequest, RemoveNodeRequest,
+    TransferLeaderRequest, UpgradeRequest,
+};
+use serde::Serialize;
+use tokio::time::Instant;
+use types::{NodeId, Reason};
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::{Show, note};
+
+/// Maximum time to wait for the Raft membership to reflect a committed promotion or removal.
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval between status polls during that wait.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Serialize)]
+struct LeaderView {
+    leader: u64,
+}
+
+impl Show for LeaderView {
+    fn text(&self) -> String {
+        format!("{} is the leader", NodeId(self.leader))
+    }
+}
+
+#[derive(Serialize)]
+struct DrainView {
+    node: u64,
+    draining: bool,
+    leader: u64,
+}
+
+impl Show for DrainView {
+    fn text(&self) -> String {
+        let node = NodeId(self.node);
+        if self.draining {
+            let undo_command = format!("`chancery cluster drain {} --undo`", self.node);
+            format!("{node} is drained: clients use other nodes until it restarts or you run {undo_command}")
+        } else {
+            format!("{node} is serving requests again")
+        }
+    }
+}
+
+/// Runs `cluster transfer-leader`.
+pub(crate) async fn transfer_leader(node: Option<NodeId>, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let from = match node {
+        Some(_) => 0,
+        // With no target, send the current leader, so that a retry does not transfer leadership a second time.
+        None => client.cluster().status(GetStatusRequest {}).await?.leader,
+    };
+    let request = TransferLeaderRequest {
+        node: node.map_or(0, |node| node.0),
+        expected_leader: from,
+        ..TransferLeaderRequest::default()
+    };
+    let response = client.cluster().transfer_leader(request).await?;
+    context.print(&LeaderView { leader: response.leader })
+}
+
+/// Runs `cluster drain`.
+pub(crate) async fn drain(node: NodeId, undo: bool, context: &Context) -> Result<(), Failure> {
+    let request = DrainNodeRequest { node: node.0, undo, ..DrainNodeRequest::default() };
+    let response = context.client().await?.cluster().drain_node(request).await?;
+    context.print(&DrainView { node: node.0, draining: !undo, leader: response.leader })
+}
+
+#[derive(Serialize)]
+struct MembershipView {
+    node: u64,
+    /// The node's new state: voter or removed.
+    state: &'static str,
+}
+
+impl Show for MembershipView {
+    fn text(&self) -> String {
+        let node = NodeId(self.node);
+        match self.state {
+            "voter" => format!("{node} is now a voter"),
+            _ => format!("{node} was removed: stop it and delete its data directory, which cannot be reused"),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct VersionView {
+    state_version: u32,
+}
+
+impl Show for VersionView {
+    fn text(&self) -> String {
+        format!("the state machine is at version {}", self.state_version)
+    }
+}
+
+/// Runs `cluster promote`.
+pub(crate) async fn promote(node: NodeId, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    client.cluster().promote_node(PromoteNodeRequest { node: node.0, ..PromoteNodeRequest::default() }).await?;
+    let is_voter = |status: &ClusterStatus| {
+        let entry = status.nodes.iter().find(|other| other.node == node.0);
+        entry.is_some_and(|entry| matches!(entry.role(), NodeRole::Leader | NodeRole::Follower))
+    };
+    wait_for_membership(&client, is_voter, &format!("{node} is being promoted but has not caught up yet")).await?;
+    context.print(&MembershipView { node: node.0, state: "voter" })
+}
+
+/// Runs `cluster remove`.
+pub(crate) async fn remove(node: NodeId, force: bool, compromised: bool, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let request = RemoveNodeRequest { node: node.0, force, compromised, ..RemoveNodeRequest::default() };
+    let fenced = match client.cluster().remove_node(request).await {
+        Ok(_) => true,
+        // The removal is committed, but the node may keep serving until its lease expires.
+        Err(error) if error.reason() == Some(Reason::PropagationPending) => false,
+        Err(error) => return Err(error.into()),
+    };
+    let is_removed = |status: &ClusterStatus| status.nodes.iter().all(|other| other.node != node.0);
+    wait_for_membership(&client, is_removed, &format!("{node} was removed but is still in the Raft membership"))
+        .await?;
+    if compromised {
+        note(
+            "the node's authority is tainted, and other nodes are reissuing its certificates; the node had the root key and \
+             all keys that are not destroyed: run `chancery seal rekey`, then rotate sensitive keys",
+        );
+    }
+    let state = if fenced { "removed" } else { "removed; if partitioned, it may serve until its lease expires" };
+    context.print(&MembershipView { node: node.0, state })
+}
+
+/// Runs `cluster upgrade`.
+pub(crate) async fn upgrade(context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let response = client.cluster().upgrade(UpgradeRequest::default()).await?;
+    context.print(&VersionView { state_version: response.version })
+}
+
+/// Polls the cluster status until `is_done` returns true, or fails with `timeout_message` after `MEMBERSHIP_TIMEOUT`.
+async fn wait_for_membership(
+    client: &Client,
+    is_done: impl Fn(&ClusterStatus) -> bool,
+    timeout_message: &str,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + MEMBERSHIP_TIMEOUT;
+    loop {
+        let status = client.cluster().status(GetStatusRequest {}).await?;
+        if is_done(&status) {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return Err(Failure::new(Exit::Unavailable, timeout_message.to_owned()).hint("chancery cluster status"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,161 @@
+//! The `cluster` commands that work on the data directory of a stopped node: `set-addresses` and `recover`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde::Serialize;
+use server::config::{Config, SealKind, SealSettings, Settings};
+use server::quorum_recovery::{RecoverOptions, RecoverOutcome};
+use types::{Generation, NodeId};
+
+use crate::commands::backup::restore::warn_about_journals;
+use crate::commands::backup::run_blocking;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::{passphrase, values};
+use crate::output::views::{List, Row};
+use crate::output::{Show, Table};
+use crate::process::private_memory;
+
+/// Arguments of `cluster set-addresses`.
+#[derive(Args, Debug)]
+pub(crate) struct SetAddressesArgs {
+    #[command(flatten)]
+    node: StoppedNodeArgs,
+    /// New peer address of a node, for example 2=10.0.1.2:7444; repeat for each node
+    #[arg(long, value_name = "NODE=HOST:PORT", required = true, value_parser = parse_node_address)]
+    peer: Vec<(NodeId, String)>,
+}
+
+/// Arguments of `cluster recover`.
+#[derive(Args, Debug)]
+pub(crate) struct RecoverArgs {
+    #[command(flatten)]
+    node: StoppedNodeArgs,
+    /// File (mode 0600) with the node's seal passphrase
+    #[arg(long, value_name = "FILE")]
+    seal_passphrase_file: Option<PathBuf>,
+    /// File (mode 0600) with one share of the node's Shamir seal; repeat for each share
+    #[arg(long, value_name = "FILE", conflicts_with = "seal_passphrase_file")]
+    share_file: Vec<PathBuf>,
+    /// Revocation journal of a lost node, to be replayed; may be repeated
+    #[arg(long, value_name = "FILE")]
+    ledger: Vec<PathBuf>,
+    /// Do not quarantine the namespaces. Use this only if the node was connected until the others were lost: otherwise
+    /// it may have missed a disabled key or a revoked operator
+    #[arg(long)]
+    no_quarantine: bool,
+    /// Treat the lost nodes as compromised: taint the old authorities instead of draining them
+    #[arg(long)]
+    compromised: bool,
+    /// Accept this machine's clock even if it is behind the node's log or far ahead of it
+    #[arg(long)]
+    clock_is_right: bool,
+    /// The latest generation of the cluster, if it was restored or recovered elsewhere since this node last ran
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    seen_generation: u64,
+}
+
+/// Options that locate a stopped node's data directory.
+#[derive(Args, Debug)]
+struct StoppedNodeArgs {
+    /// The node's configuration file (TOML)
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// The node's data directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct AddressView {
+    node: u64,
+    peer_address: String,
+}
+
+#[derive(Serialize)]
+struct RecoveredView {
+    generation: u64,
+    node: u64,
+    state_time: String,
+    namespaces_quarantined: u64,
+    revocations_replayed: u64,
+}
+
+/// Runs `cluster set-addresses`.
+pub(crate) fn set_addresses(args: SetAddressesArgs, context: &Context) -> Result<(), Failure> {
+    let config = args.node.load(None)?;
+    let addresses = server::set_peer_addresses(&config.data_dir, &args.peer)
+        .map_err(|refusal| Failure::new(Exit::from_reason(refusal.reason), refusal.message))?;
+    let rows = addresses.into_iter().map(|(node, peer_address)| AddressView { node: node.0, peer_address });
+    context.print(&List(rows.collect()))
+}
+
+/// Runs `cluster recover`.
+pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), Failure> {
+    private_memory::protect()?;
+    let shares = args.share_file.iter().map(|file| passphrase::read_existing(Some(file), ""));
+    let options = RecoverOptions {
+        shares: shares.collect::<Result<_, _>>().map_err(|reason| Failure::new(Exit::Denied, reason))?,
+        config: args.node.load(args.seal_passphrase_file)?,
+        journals: args.ledger,
+        up_to_date: args.no_quarantine,
+        trusts_clock: args.clock_is_right,
+        compromised: args.compromised,
+        latest_generation: Generation::try_from(args.seen_generation)
+            .map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?,
+    };
+    let RecoverOutcome { node, generation, as_of, quarantined, reconciliation: accounting } =
+        run_blocking(move || server::quorum_recovery::recover(options).map_err(Failure::from)).await?;
+    warn_about_journals(&accounting);
+    context.print(&RecoveredView {
+        generation: generation.get(),
+        node: node.0,
+        state_time: as_of.to_rfc3339(),
+        namespaces_quarantined: quarantined,
+        revocations_replayed: accounting.applied,
+    })
+}
+
+impl StoppedNodeArgs {
+    fn load(self, passphrase_file: Option<PathBuf>) -> Result<Config, Failure> {
+        let kind = passphrase_file.as_ref().map(|_| SealKind::Passphrase);
+        let seal = SealSettings { kind, passphrase_file, ..SealSettings::default() };
+        let flags = Settings { data_dir: self.data_dir, seal, ..Settings::default() };
+        Config::load(self.config.as_deref(), flags).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
+    }
+}
+
+impl Row for AddressView {
+    fn table() -> Table {
+        Table::new(["NODE", "PEER ADDRESS"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([NodeId(self.node).to_string(), self.peer_address.clone()]);
+    }
+}
+
+impl Show for RecoveredView {
+    fn text(&self) -> String {
+        let Self { generation, node, state_time, namespaces_quarantined, .. } = self;
+        let mut text = format!(
+            "recovered the cluster as of {state_time}: generation {generation}, with node-{node} as its only node\n\
+             next: start and unseal this node as usual, then join new nodes with `chancery cluster token --for node`\n\
+             never start the other old nodes again"
+        );
+        if *namespaces_quarantined > 0 {
+            text.push_str(&format!(
+                "\n{namespaces_quarantined} namespaces are quarantined, because revocations after that time are unknown: \
+                 review each, then run `chancery namespace release NAME`"
+            ));
+        }
+        text
+    }
+}
+
+fn parse_node_address(text: &str) -> Result<(NodeId, String), String> {
+    let (node, address) = text.split_once('=').ok_or("expected NODE=HOST:PORT, for example 2=10.0.1.2:7444")?;
+    Ok((values::parse_node_id(node)?, address.to_owned()))
+}

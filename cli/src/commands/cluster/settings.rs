@@ -1,0 +1,275 @@
+//! `chancery cluster lease`, `cluster time-reset` and `cluster time-confirm`, and the related warnings in `cluster
+//! status`.
+
+use chancery_client::proto::cluster::v1::{
+    ClockJump, ClusterStatus, ConfirmTimeRequest, GetStatusRequest, PendingClockJump as WireHeld, ResetTimeRequest,
+    SetLeaseRequest,
+};
+use clap::Subcommand;
+use serde::Serialize;
+use types::{Millis, Reason};
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::values::{from_wire_duration, parse_duration, to_wire_duration};
+use crate::output::Show;
+use crate::output::views::{EnrolledView, json_duration, rfc3339, table_duration, table_time};
+
+/// Subcommands of `cluster lease`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum LeaseCommand {
+    /// Show how long a node may serve without contact with the leader
+    Show,
+    /// Set the lease duration; raise it before an expected outage if stale state is preferable to downtime
+    ///
+    /// Disabling or revoking then waits up to this long for an unreachable node. A node that is already partitioned
+    /// keeps its current lease.
+    Set {
+        /// Lease duration, from 5s to 24h; a new cluster uses 30s
+        #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
+        length: Millis,
+    },
+}
+
+/// Cluster settings as printed by `cluster status` and `cluster lease`.
+#[derive(Serialize, Debug)]
+pub(crate) struct SettingsView {
+    lease: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease_before: Option<String>,
+    #[serde(skip)]
+    summary: String,
+    #[serde(skip)]
+    is_default_lease: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pending_clock_jump: Option<ClockJumpView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_unconfirmed: Option<TimeStepView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    recovered_operators: Vec<EnrolledView>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    peer_unseal: bool,
+}
+
+#[derive(Serialize, Debug)]
+struct ClockJumpView {
+    from: Option<String>,
+    to: Option<String>,
+    agreed: Option<String>,
+    needed: Option<String>,
+    #[serde(skip)]
+    text: String,
+}
+
+#[derive(Serialize, Debug)]
+struct TimeStepView {
+    from: Option<String>,
+    to: Option<String>,
+    #[serde(skip)]
+    text: String,
+}
+
+impl SettingsView {
+    pub(crate) fn from_status(wire: &ClusterStatus) -> Self {
+        let (lease, previous_lease) = (wire.lease_duration.as_ref(), wire.previous_lease_duration.as_ref());
+        let summary = match previous_lease {
+            None => format!("node lease: {}", table_duration(lease)),
+            Some(_) => {
+                format!(
+                    "node lease: {} (an unreachable node may still hold a lease of {})",
+                    table_duration(lease),
+                    table_duration(previous_lease)
+                )
+            }
+        };
+        Self {
+            lease: json_duration(lease),
+            lease_before: json_duration(previous_lease),
+            summary,
+            is_default_lease: previous_lease.is_none()
+                && lease.map(from_wire_duration) == Some(types::limits::NODE_LEASE_DEFAULT),
+            pending_clock_jump: wire.pending_clock_jump.as_ref().map(ClockJumpView::from_wire),
+            time_unconfirmed: wire.unconfirmed_clock_jump.as_ref().map(TimeStepView::from_wire),
+            peer_unseal: wire.peer_unseal_enabled,
+            recovered_operators: wire.recovered_operators.iter().cloned().map(EnrolledView::from).collect(),
+        }
+    }
+
+    /// Returns one line for each non-default setting or condition that needs attention.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let lease = Some(self.summary.clone()).filter(|_| !self.is_default_lease && self.lease.is_some());
+        let clock_jump = self.pending_clock_jump.iter().map(|clock_jump| clock_jump.text.clone());
+        let step = self.time_unconfirmed.iter().map(|step| step.text.clone());
+        let peers =
+            self.peer_unseal.then(|| "peer unseal: on (a restarted voter is unsealed automatically)".to_owned());
+        lease
+            .into_iter()
+            .chain(clock_jump)
+            .chain(step)
+            .chain(peers)
+            .chain(self.recovered_operators.iter().filter_map(recovered_admin_warning))
+            .collect()
+    }
+}
+
+/// Returns the warning for an admin that was created by `operator recover` and has not been reviewed.
+fn recovered_admin_warning(operator: &EnrolledView) -> Option<String> {
+    let recovery = operator.recovery.as_ref()?;
+    let name = &operator.name;
+    Some(format!(
+        "{name} became admin through {}: if this is unexpected, run `chancery operator revoke`; otherwise an admin that \
+         was not itself recovered must re-enroll it with `chancery operator enroll`",
+        recovery.summary()
+    ))
+}
+
+impl Show for SettingsView {
+    fn text(&self) -> String {
+        self.summary.clone()
+    }
+}
+
+impl ClockJumpView {
+    fn from_wire(wire: &WireHeld) -> Self {
+        let text = format!(
+            "clock jump pending: time jumped from {} to {}; scheduled rotation, destruction and cleanup are paused until \
+             a majority of clocks has agreed for {} ({} so far)",
+            table_time(wire.from_time.as_ref()),
+            table_time(wire.to_time.as_ref()),
+            table_duration(wire.required_duration.as_ref()),
+            table_duration(wire.agreed_duration.as_ref()),
+        );
+        Self {
+            from: rfc3339(wire.from_time.as_ref()),
+            to: rfc3339(wire.to_time.as_ref()),
+            agreed: json_duration(wire.agreed_duration.as_ref()),
+            needed: json_duration(wire.required_duration.as_ref()),
+            text,
+        }
+    }
+}
+
+impl TimeStepView {
+    fn from_wire(wire: &ClockJump) -> Self {
+        let text = format!(
+            "cluster time advanced from {} to {} in steps of more than an hour: scheduled destructions are paused until \
+             `chancery cluster time-confirm`, or `time-reset` if the clocks were wrong",
+            table_time(wire.from_time.as_ref()),
+            table_time(wire.to_time.as_ref()),
+        );
+        Self { from: rfc3339(wire.from_time.as_ref()), to: rfc3339(wire.to_time.as_ref()), text }
+    }
+}
+
+/// Runs a `cluster lease` subcommand.
+pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<(), Failure> {
+    let cluster = context.client().await?.cluster();
+    let view = match command {
+        LeaseCommand::Show => SettingsView::from_status(&cluster.status(GetStatusRequest {}).await?),
+        LeaseCommand::Set { length } => {
+            let request =
+                SetLeaseRequest { lease_duration: Some(to_wire_duration(length)), ..SetLeaseRequest::default() };
+            let response = cluster.set_lease(request).await?;
+            let (lease, lease_before) = (response.lease_duration, response.previous_lease_duration);
+            SettingsView::from_status(&ClusterStatus {
+                lease_duration: lease,
+                previous_lease_duration: lease_before,
+                ..ClusterStatus::default()
+            })
+        }
+    };
+    context.print(&view)
+}
+
+#[derive(Serialize)]
+struct ResetView {
+    state_time: Option<String>,
+}
+
+impl Show for ResetView {
+    fn text(&self) -> String {
+        format!("cluster time was reset: {}", self.state_time.as_deref().unwrap_or("set"))
+    }
+}
+
+/// Runs `cluster time-reset`.
+pub(crate) async fn time_reset(context: &Context) -> Result<(), Failure> {
+    let response = context.client().await?.cluster().reset_time(ResetTimeRequest::default()).await;
+    let response = response
+        .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;
+    context.print(&ResetView { state_time: rfc3339(response.cluster_time.as_ref()) })
+}
+
+#[derive(Serialize)]
+struct ConfirmView {
+    state_time: Option<String>,
+}
+
+impl Show for ConfirmView {
+    fn text(&self) -> String {
+        match &self.state_time {
+            Some(time) => format!("confirmed cluster time {time}"),
+            None => "there is nothing to confirm".to_owned(),
+        }
+    }
+}
+
+/// Runs `cluster time-confirm`.
+pub(crate) async fn time_confirm(context: &Context) -> Result<(), Failure> {
+    let cluster = context.client().await?.cluster();
+    let Some(step) = cluster.status(GetStatusRequest {}).await?.unconfirmed_clock_jump else {
+        return context.print(&ConfirmView { state_time: None });
+    };
+    let request = ConfirmTimeRequest { to_time: step.to_time, ..ConfirmTimeRequest::default() };
+    let response = cluster.confirm_time(request).await;
+    let response = response
+        .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;
+    context.print(&ConfirmView { state_time: rfc3339(response.cluster_time.as_ref()) })
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_client::proto::cluster::v1::{Operator, Recovery};
+
+    use super::*;
+
+    #[test]
+    fn warns_only_about_unusual_conditions() {
+        let seconds = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
+        let normal = ClusterStatus { lease_duration: seconds(30), ..ClusterStatus::default() };
+        assert_eq!(SettingsView::from_status(&normal).warnings(), Vec::<String>::new());
+        let time = |seconds| Some(prost_types::Timestamp { seconds, nanos: 0 });
+        let clock_jump = WireHeld {
+            from_time: time(0),
+            to_time: time(172_800),
+            agreed_duration: seconds(60),
+            required_duration: seconds(600),
+        };
+        let recovered = |name: &str, through: &str| Operator {
+            name: name.to_owned(),
+            recovery: Some(Recovery {
+                recover_time: time(0),
+                node: 1,
+                slot: 2,
+                unseal_method: "shamir, shares 1, 3".to_owned(),
+                granted_by: through.to_owned(),
+            }),
+            ..Operator::default()
+        };
+        let degraded = ClusterStatus {
+            lease_duration: seconds(30),
+            previous_lease_duration: seconds(86_400),
+            pending_clock_jump: Some(clock_jump),
+            unconfirmed_clock_jump: Some(ClockJump { from_time: time(0), to_time: time(172_800) }),
+            recovered_operators: vec![recovered("operators/eve", ""), recovered("operators/mal", "operators/eve")],
+            ..normal
+        };
+        expect_test::expect![[r#"
+            node lease: 30s (a node that is away may still hold one of 1d)
+            time is held: it went from 1970-01-01T00:00Z to 1970-01-03T00:00Z at once, nothing is rotated by schedule, destroyed or cleaned up until a majority of the clocks has agreed for 10m (1m so far)
+            state time went from 1970-01-01T00:00Z to 1970-01-03T00:00Z in steps of more than an hour: nothing that waits for its destruction is destroyed until `chancery cluster time-confirm`, or `time-reset` if the clocks were wrong
+            operators/eve is admin by seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: `chancery operator revoke` it if nobody knows why; if all do, an admin who is none by a seal enrols it again, `chancery operator enroll`
+            operators/mal is admin by operators/eve, who is one by seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: `chancery operator revoke` it if nobody knows why; if all do, an admin who is none by a seal enrols it again, `chancery operator enroll`"#]]
+        .assert_eq(&SettingsView::from_status(&degraded).warnings().join("\n"));
+    }
+}

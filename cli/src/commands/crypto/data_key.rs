@@ -1,0 +1,85 @@
+//! `chancery data-key`: generates a data key for envelope encryption.
+
+use std::path::PathBuf;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chancery_client::private_file;
+use chancery_client::proto::kms::v1::GenerateDataKeyRequest;
+use clap::Args;
+use crypto::SecretBytes;
+use serde::Serialize;
+
+use super::sign::add_key_hints;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::encryption_context::EncryptionContextArgs;
+use crate::input::values::namespace_of;
+use crate::output::Show;
+
+/// Arguments of `data-key`.
+#[derive(Args, Debug)]
+pub(crate) struct DataKeyArgs {
+    /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
+    key: String,
+    #[command(flatten)]
+    binding: EncryptionContextArgs,
+    /// Length of the data key in bytes
+    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=64))]
+    bytes: u32,
+    /// Write the plaintext data key to this new file (mode 0600); if omitted, only the wrapped key is returned
+    #[arg(long, value_name = "FILE")]
+    plaintext_out: Option<PathBuf>,
+    /// Write the wrapped data key to this file instead of printing it in base64
+    #[arg(long, value_name = "FILE")]
+    wrapped_out: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct DataKeyView {
+    key: String,
+    version: u32,
+    /// The wrapped data key in base64.
+    wrapped: String,
+    #[serde(skip)]
+    summary: String,
+}
+
+impl Show for DataKeyView {
+    fn text(&self) -> String {
+        self.summary.clone()
+    }
+}
+
+/// Generates a data key, and writes or prints it.
+pub(crate) async fn run(args: DataKeyArgs, context: &Context) -> Result<(), Failure> {
+    let key = context.key_or_alias_name(&args.key)?;
+    let binding = args.binding.to_binding(namespace_of(&key).unwrap_or_else(|| context.namespace().clone()))?;
+    let request = GenerateDataKeyRequest {
+        name: key.clone(),
+        context: EncryptionContextArgs::wire_context(&binding),
+        additional_authenticated_data: binding.aad,
+        length_bytes: args.bytes,
+        without_plaintext: args.plaintext_out.is_none(),
+        ..Default::default()
+    };
+    if let Some(path) = &args.wrapped_out {
+        private_file::check_replaceable(path)?;
+    }
+    let client = context.client().await?;
+    let response = client.crypto().generate_data_key(request).await;
+    let response = response.map_err(|error| add_key_hints(Failure::from(error), &args.key))?;
+    let plaintext = SecretBytes::from_vec(response.plaintext);
+    if let Some(path) = &args.plaintext_out {
+        private_file::write_new(path, plaintext.expose())?;
+    }
+    let wrapped = STANDARD.encode(&response.ciphertext);
+    let summary = match &args.wrapped_out {
+        Some(path) => {
+            private_file::write(path, &response.ciphertext)?;
+            format!("generated a {}-byte data key, wrapped with {} v{}", args.bytes, args.key, response.version)
+        }
+        None => wrapped.clone(),
+    };
+    context.print(&DataKeyView { key, version: response.version, wrapped, summary })
+}

@@ -1,0 +1,131 @@
+//! `chancery encrypt`: encrypts a file or stdin.
+
+use std::path::{Path, PathBuf};
+
+use chancery_client::envelope::{EncryptSummary, EnvelopeError, KmsKeyProvider, encrypt, encrypt_to_file};
+use chancery_client::private_file;
+use clap::Args;
+use serde::Serialize;
+use tokio::io::AsyncRead;
+
+use super::sign::add_key_hints;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::encryption_context::EncryptionContextArgs;
+use crate::input::values::{format_size, namespace_of};
+use crate::output::progress::Progress;
+use crate::output::{Format, Show, note};
+
+/// Arguments of `encrypt`.
+#[derive(Args, Debug)]
+pub(crate) struct EncryptArgs {
+    /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
+    key: String,
+    #[command(flatten)]
+    binding: EncryptionContextArgs,
+    #[command(flatten)]
+    files: IoArgs,
+}
+
+/// The `--in` and `--out` options.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct IoArgs {
+    /// Read this file instead of stdin
+    #[arg(id = "in", long = "in", value_name = "FILE")]
+    pub(crate) input: Option<PathBuf>,
+    /// Write to this file, atomically, instead of stdout
+    #[arg(id = "out", long = "out", value_name = "FILE")]
+    pub(crate) output: Option<PathBuf>,
+}
+
+/// Output of `encrypt`, `decrypt` and `rewrap`.
+#[derive(Serialize)]
+pub(crate) struct CipherResultView {
+    /// The key name (`namespaces/{ns}/keys/{key}`), or the alias that was given.
+    pub(crate) key: String,
+    pub(crate) version: u32,
+    pub(crate) plaintext_bytes: u64,
+    #[serde(skip)]
+    pub(crate) summary: String,
+}
+
+impl Show for CipherResultView {
+    fn text(&self) -> String {
+        self.summary.clone()
+    }
+}
+
+/// Encrypts a file or stdin.
+pub(crate) async fn run(args: EncryptArgs, context: &Context) -> Result<(), Failure> {
+    let key = context.key_or_alias_name(&args.key)?;
+    let binding = args.binding.to_binding(namespace_of(&key).unwrap_or_else(|| context.namespace().clone()))?;
+    let (input, total) = args.files.open_input().await?;
+    let keys = KmsKeyProvider::new(context.client().await?, key.clone());
+    let progress = Progress::new(total);
+    let encrypted = match &args.files.output {
+        Some(path) => encrypt_to_file(&keys, &binding, input, path, |bytes| progress.set(bytes)).await,
+        None => encrypt(&keys, &binding, input, tokio::io::stdout(), |bytes| progress.set(bytes)).await,
+    };
+    progress.clear();
+    let EncryptSummary { version, bytes } =
+        encrypted.map_err(|error| add_key_hints(args.files.to_failure(error), &args.key))?;
+    let summary = format!("{} encrypted with v{version}", format_size(bytes));
+    args.files.print_result(context, CipherResultView { key, version, plaintext_bytes: bytes, summary })
+}
+
+impl IoArgs {
+    /// Opens the input and returns it with its size, if known. Fails first if the output file must not be replaced.
+    pub(crate) async fn open_input(&self) -> Result<(Box<dyn AsyncRead + Unpin + Send>, Option<u64>), Failure> {
+        if let Some(output) = &self.output {
+            private_file::check_replaceable(output)?;
+        }
+        let Some(path) = &self.input else { return Ok((Box::new(tokio::io::stdin()), None)) };
+        let (file, size) = open_file(path).await?;
+        Ok((Box::new(file), Some(size)))
+    }
+
+    /// Converts an envelope error to a failure, adding the file name to input and output errors.
+    pub(crate) fn to_failure(&self, mut error: EnvelopeError) -> Failure {
+        if let EnvelopeError::Io { context: description, .. } = &mut error {
+            for (stream, path) in [("the input", &self.input), ("the output", &self.output)] {
+                if let (Some(rest), Some(path)) = (description.strip_prefix(stream), path) {
+                    *description = format!("`{}`{rest}", path.display());
+                }
+            }
+        }
+        error.into()
+    }
+
+    /// Prints the result to stdout if the data went to a file. Otherwise prints a summary to stderr, in table format
+    /// only.
+    pub(crate) fn print_result(&self, context: &Context, view: CipherResultView) -> Result<(), Failure> {
+        match (&self.output, context.format()) {
+            (Some(_), _) => context.print(&view),
+            (None, Format::Table) => {
+                note(&view.summary);
+                Ok(())
+            }
+            (None, _) => Ok(()),
+        }
+    }
+}
+
+/// Returns the failure for an error reading `path`, or stdin if `path` is `None`.
+pub(crate) fn read_failure(path: Option<&Path>, error: &std::io::Error) -> Failure {
+    let input = path.map_or_else(|| "stdin".to_owned(), |path| format!("`{}`", path.display()));
+    Failure::new(Exit::Failed, format!("cannot read {input}: {error}"))
+}
+
+/// Opens a file for reading with a large buffer, and returns it with its size.
+pub(crate) async fn open_file(path: &Path) -> Result<(tokio::fs::File, u64), Failure> {
+    let failed =
+        |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display()));
+    let mut file = tokio::fs::File::open(path).await.map_err(failed)?;
+    file.set_max_buf_size(1_024 * 1_024);
+    let metadata = file.metadata().await.map_err(failed)?;
+    if metadata.is_dir() {
+        return Err(Failure::new(Exit::Failed, format!("`{}` is a directory", path.display())));
+    }
+    Ok((file, metadata.len()))
+}

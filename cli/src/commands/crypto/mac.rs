@@ -1,0 +1,149 @@
+//! `chancery mac`: generates and verifies message authentication codes.
+
+use std::path::PathBuf;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chancery_client::private_file;
+use chancery_client::proto::kms::v1::{GenerateMacRequest, VerifyMacRequest};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use tokio::io::AsyncReadExt as _;
+use types::limits;
+
+use super::encrypt::{open_file, read_failure};
+use super::sign::{add_key_hints, read_file_or_base64, write_output};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::{key_display_name, short_name};
+use crate::output::{Show, note};
+
+/// Subcommands of `mac`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum MacCommand {
+    /// Generate the MAC of a file or stdin
+    Generate(GenerateArgs),
+    /// Verify the MAC of a file or stdin
+    Verify(VerifyArgs),
+}
+
+/// Arguments of `mac generate`.
+#[derive(Args, Debug)]
+pub(crate) struct GenerateArgs {
+    /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
+    key: String,
+    /// Use this version instead of the primary
+    #[arg(id = "only", long = "version", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    version: Option<u32>,
+    /// Read this file (at most 64 KiB) instead of stdin
+    #[arg(id = "in", long = "in", value_name = "FILE")]
+    input: Option<PathBuf>,
+    /// Write the raw MAC to this file instead of printing it in base64
+    #[arg(id = "out", long = "out", value_name = "FILE")]
+    output: Option<PathBuf>,
+}
+
+/// Arguments of `mac verify`.
+#[derive(Args, Debug)]
+pub(crate) struct VerifyArgs {
+    /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
+    key: String,
+    /// Key version that generated the MAC, as reported by `mac generate`
+    #[arg(id = "only", long = "version", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    version: u32,
+    /// Read this file (at most 64 KiB) instead of stdin
+    #[arg(id = "in", long = "in", value_name = "FILE")]
+    input: Option<PathBuf>,
+    #[command(flatten)]
+    mac: MacInputArgs,
+}
+
+/// Options that supply the MAC to verify.
+#[derive(Args, Debug)]
+#[group(required = true, multiple = false)]
+struct MacInputArgs {
+    /// File with the raw MAC
+    #[arg(long = "mac", value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// The MAC in base64
+    #[arg(long = "mac-base64", value_name = "BASE64")]
+    base64: Option<String>,
+}
+
+#[derive(Serialize)]
+struct MacView {
+    key: String,
+    version: u32,
+    /// The MAC in base64, or `None` if it was verified or written to a file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mac: Option<String>,
+    #[serde(skip)]
+    summary: String,
+}
+
+impl Show for MacView {
+    fn text(&self) -> String {
+        self.summary.clone()
+    }
+}
+
+/// Runs a `mac` subcommand.
+pub(crate) async fn run(command: MacCommand, context: &Context) -> Result<(), Failure> {
+    let (result, key) = match command {
+        MacCommand::Generate(args) => (generate(&args, context).await, args.key),
+        MacCommand::Verify(args) => (verify(&args, context).await, args.key),
+    };
+    result.map_err(|failure| add_key_hints(failure, &key))
+}
+
+async fn generate(args: &GenerateArgs, context: &Context) -> Result<(), Failure> {
+    let name = context.key_or_alias_name(&args.key)?;
+    if let Some(path) = &args.output {
+        private_file::check_replaceable(path)?;
+    }
+    let message = read_message(args.input.as_ref()).await?;
+    let request = GenerateMacRequest { name, version: args.version.unwrap_or(0), message, ..Default::default() };
+    let response = context.client().await?.crypto().generate_mac(request).await?;
+    let encoded = STANDARD.encode(&response.mac);
+    // Report the resolved key name, not an alias: the version number belongs to that key.
+    let key = response.key;
+    let (mac, summary) = match &args.output {
+        Some(path) => {
+            write_output(path, &response.mac)?;
+            (None, format!("MAC generated with {} v{}", short_name(&key), response.version))
+        }
+        None => {
+            // The verifier needs the key and version, so print them to stderr.
+            note(&format!("MAC generated with {} v{}", short_name(&key), response.version));
+            (Some(encoded.clone()), encoded)
+        }
+    };
+    context.print(&MacView { key, version: response.version, mac, summary })
+}
+
+async fn verify(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
+    let (key, version) = (context.key_or_alias_name(&args.key)?, args.version);
+    let mac = read_file_or_base64(args.mac.file.as_deref(), args.mac.base64.as_deref(), "--mac-base64")?;
+    let message = read_message(args.input.as_ref()).await?;
+    let request = VerifyMacRequest { name: key.clone(), version, message, mac, ..Default::default() };
+    context.client().await?.crypto().verify_mac(request).await?;
+    let summary = format!("good MAC by {} v{version}", key_display_name(&key));
+    context.print(&MacView { key, version, mac: None, summary })
+}
+
+/// Reads the message, and rejects it locally if it is too large for a single request.
+async fn read_message(path: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
+    let max_bytes = limits::UNARY_PLAINTEXT_BYTES_MAX;
+    let mut message = Vec::new();
+    let read_result = match path {
+        Some(path) => open_file(path).await?.0.take(max_bytes as u64 + 1).read_to_end(&mut message).await,
+        None => tokio::io::stdin().take(max_bytes as u64 + 1).read_to_end(&mut message).await,
+    };
+    read_result.map_err(|error| read_failure(path.map(PathBuf::as_path), &error))?;
+    if message.len() > max_bytes {
+        let text = format!("the message is longer than {max_bytes} bytes: compute the MAC of its digest instead");
+        return Err(Failure::new(Exit::Invalid, text));
+    }
+    Ok(message)
+}

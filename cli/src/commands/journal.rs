@@ -1,0 +1,147 @@
+//! `chancery ledger`: verifies a revocation journal offline. The journal lists the revocations that a restore must
+//! replay.
+
+use std::path::{Path, PathBuf};
+
+use ::audit::{JournalError, JournalEvent, VerifiedJournal, verify_journal};
+use clap::Subcommand;
+use serde::Serialize;
+use types::SpkiHash;
+
+use super::backup::SignerArgs;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::Show;
+
+/// Subcommands of `ledger`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum LedgerCommand {
+    /// Verify a revocation journal offline
+    ///
+    /// Truncation cannot be detected from the file alone: compare the hash of the last line with one that you recorded
+    /// earlier.
+    Verify {
+        /// Revocation journal file, as set in the node configuration
+        file: PathBuf,
+        #[command(flatten)]
+        origin: SignerArgs,
+    },
+}
+
+#[derive(Serialize)]
+struct JournalView {
+    cluster_id: String,
+    cluster_key_hash: String,
+    lines: usize,
+    generation: u64,
+    /// The journal is complete up to this Raft log index.
+    index: u64,
+    last_line_sha256: String,
+    torn_bytes: u64,
+    /// Number of gap markers, each of which means that earlier revocations may be missing.
+    gaps: usize,
+    destroyed_versions: usize,
+    destroyed_keys: usize,
+    disabled: usize,
+    revoked_operators: usize,
+    banned_agents: usize,
+    revoked_roles: usize,
+    withdrawn_entries: usize,
+    withdrawn_suffixes: usize,
+    required_selectors: usize,
+    denied_profiles: usize,
+    raised_minimums: usize,
+    closed_namespaces: usize,
+}
+
+impl Show for JournalView {
+    fn text(&self) -> String {
+        let mut text = format!(
+            "verified the revocation journal of cluster {}: {} lines, up to log index {} of generation {}\n\
+             destroyed: {} versions, {} whole keys; disabled: {}; revoked: {} operator keys, {} agents, {} roles; \
+             removed: {} entries, {} DNS suffixes; minimum versions raised: {}; namespaces restricted: {}, closed or \
+             destroyed: {}\n\
+             last line: sha256 {}",
+            self.cluster_id,
+            self.lines,
+            self.index,
+            self.generation,
+            self.destroyed_versions,
+            self.destroyed_keys,
+            self.disabled,
+            self.revoked_operators,
+            self.banned_agents,
+            self.revoked_roles,
+            self.withdrawn_entries,
+            self.withdrawn_suffixes,
+            self.raised_minimums,
+            self.required_selectors.saturating_add(self.denied_profiles),
+            self.closed_namespaces,
+            self.last_line_sha256,
+        );
+        if self.gaps > 0 {
+            text.push_str("\nthe journal has gaps: restoring a backup from before a gap quarantines the namespaces");
+        }
+        if self.torn_bytes > 0 {
+            let bytes = self.torn_bytes;
+            text.push_str(&format!(
+                "\nthe journal ends with {bytes} bytes of an unacknowledged write that was interrupted by a crash"
+            ));
+        }
+        text
+    }
+}
+
+/// Runs a `ledger` subcommand.
+pub(crate) fn run(command: LedgerCommand, context: &Context) -> Result<(), Failure> {
+    let LedgerCommand::Verify { file, origin } = command;
+    let pinned = origin.pinned_key(context)?;
+    context.print(&verify(&file, pinned)?)
+}
+
+fn verify(file: &Path, pinned: Option<SpkiHash>) -> Result<JournalView, Failure> {
+    let bytes = std::fs::read(file)
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", file.display())))?;
+    let journal = verify_journal(&bytes, pinned).map_err(|error| {
+        let exit =
+            if matches!(error, JournalError::WrongClusterKey { .. }) { Exit::Untrusted } else { Exit::Unverified };
+        Failure::new(exit, format!("`{}`: {error}", file.display()))
+    })?;
+    Ok(summarize(&journal))
+}
+
+fn summarize(journal: &VerifiedJournal) -> JournalView {
+    let count =
+        |predicate: fn(&JournalEvent) -> bool| journal.lines.iter().filter(|line| predicate(&line.event)).count();
+    let key = journal.lines.iter().find_map(|line| match &line.event {
+        JournalEvent::Start(spki) => Some(SpkiHash(crypto::hash::sha256(spki)).to_hex()),
+        _ => None,
+    });
+    let versions = journal.lines.iter().map(|line| match &line.event {
+        JournalEvent::Destroyed { versions, .. } => versions.len(),
+        _ => 0,
+    });
+    JournalView {
+        cluster_id: journal.lines.first().map(|line| line.cluster.to_hex()).unwrap_or_default(),
+        cluster_key_hash: key.unwrap_or_default(),
+        lines: journal.lines.len(),
+        generation: journal.end.last_mark.0.get(),
+        index: journal.end.last_mark.1,
+        last_line_sha256: SpkiHash(journal.end.previous).to_hex(),
+        torn_bytes: journal.torn_bytes,
+        gaps: count(|fact| *fact == JournalEvent::Gap),
+        destroyed_versions: versions.sum(),
+        destroyed_keys: count(|fact| matches!(fact, JournalEvent::Destroyed { whole: true, .. })),
+        disabled: count(|fact| matches!(fact, JournalEvent::Disabled { .. })),
+        revoked_operators: count(|fact| matches!(fact, JournalEvent::OperatorRevoked { .. })),
+        banned_agents: count(|fact| matches!(fact, JournalEvent::AgentRevoked { .. })),
+        revoked_roles: count(|fact| matches!(fact, JournalEvent::RoleRevoked(_))),
+        withdrawn_entries: count(|fact| matches!(fact, JournalEvent::EntryWithdrawn { .. })),
+        raised_minimums: count(|fact| matches!(fact, JournalEvent::MinVersionRaised { .. })),
+        closed_namespaces: count(|fact| matches!(fact, JournalEvent::NamespaceClosed { .. })),
+        withdrawn_suffixes: count(|fact| matches!(fact, JournalEvent::SuffixWithdrawn { .. })),
+        required_selectors: count(|fact| matches!(fact, JournalEvent::SelectorRequired { .. })),
+        denied_profiles: count(|fact| matches!(fact, JournalEvent::ProfileDenied { .. })),
+    }
+}

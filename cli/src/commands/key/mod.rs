@@ -1,0 +1,604 @@
+//! `chancery key`: manages the key lifecycle.
+//!
+//! Cryptographic operations are separate commands: `encrypt`, `decrypt`, `rewrap`, `data-key`, `sign`, `verify` and
+//! `mac`.
+
+pub(crate) mod apply;
+mod forecast;
+mod identify;
+mod import_export;
+mod public_key;
+pub(crate) mod rewrap_status;
+pub(crate) mod views;
+
+use chancery_client::Error;
+use chancery_client::api::Keys;
+use chancery_client::proto::kms::v1::{
+    ActivateKeyVersionRequest, CreateKeyRequest, DestroyKeyRequest, DisableKeyRequest, EnableKeyRequest, GetKeyRequest,
+    Key, KeyVersion, ListKeyVersionsRequest, ListKeysRequest, RestoreKeyRequest, RotateKeyRequest, UpdateKeyRequest,
+};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use types::{KeyName, Millis, Reason};
+
+use super::key::apply::ApplyArgs;
+use super::key::rewrap_status::CampaignArgs;
+use crate::commands::key::views::{KeyView, VersionView};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::algorithms::{algorithm_parser, is_rsa, parse_algorithm};
+use crate::input::encryption_context::parse_key_value;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::usage_limits::UsageArgs;
+use crate::input::values::{
+    format_minute, from_wire_time, parse_duration, parse_version, short_name, to_wire_duration,
+};
+use crate::output::Show;
+use crate::output::views::List;
+
+/// Subcommands of `key`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum KeyCommand {
+    /// Create a key with its first version
+    Create(CreateArgs),
+    /// List the keys in the namespace
+    List(FilterArgs),
+    /// Describe a key
+    Describe(KeyOrAliasArgs),
+    /// List the versions of a key, newest first
+    Versions(KeyNameArgs),
+    /// Create a new primary version; older versions still decrypt and verify
+    Rotate(RotateArgs),
+    /// Make a pre-active version primary
+    Activate(KeyVersionArgs),
+    /// Enable a key or one of its versions
+    Enable(KeyOrVersionArgs),
+    /// Disable a key or one of its versions
+    Disable(KeyOrVersionArgs),
+    /// Schedule the permanent destruction of a disabled version, or of a key with no enabled version
+    ///
+    /// When the command returns, no node serves the key or version. `key restore` cancels the destruction until the
+    /// waiting period ends (`key describe` shows when). After that, its ciphertexts can never be decrypted. The public
+    /// key of a key pair is kept, so its signatures can still be verified. The wrapped, encrypted key material is
+    /// erased from the nodes' disks within 24 hours of destruction, or immediately with --now. The receipt in `key
+    /// describe` tracks which nodes have erased it and which backups may still contain it.
+    Destroy(DestroyArgs),
+    /// Cancel the scheduled destruction of a key or version, leaving it disabled
+    Restore(KeyOrVersionArgs),
+    /// Update a key's rotation schedule, labels, minimum version or deletion settings
+    Update(UpdateArgs),
+    /// Show the next automatic rotation of one key or of all keys in the namespace, soonest first
+    Forecast(forecast::ForecastArgs),
+    /// Create and update the namespace's keys to match a file
+    ///
+    /// Settings that the file omits keep their values, and applying the same file again changes nothing. All changes
+    /// are validated before any is applied.
+    Apply(ApplyArgs),
+    /// Show which old versions are still in use, and the recommended next step for each
+    ///
+    /// The counts cover all nodes and lag by several seconds. A version unused for a week is considered safe to retire.
+    /// This cannot detect data that is read less often, such as archives.
+    Campaign(CampaignArgs),
+    /// Show which key and version encrypted a ciphertext, and whether it can still be decrypted
+    Identify(identify::IdentifyArgs),
+    /// Print a version's public key, for verifying or encrypting offline
+    PublicKey(public_key::PublicKeyArgs),
+    /// Import key material as a new key or as the next version of a key
+    ///
+    /// The material is wrapped locally with a wrapping key in the namespace (`key create NAME --algorithm
+    /// rsa-aes-key-wrap-3072-sha-256`), and never leaves this machine as plaintext. The cluster cannot know whether
+    /// other copies of an imported key exist.
+    Import(import_export::ImportArgs),
+    /// Export a version of a key created with --exportable, wrapped with a recipient's public key
+    Export(import_export::ExportArgs),
+}
+
+/// Arguments of `key create`.
+#[derive(Args, Debug)]
+pub(crate) struct CreateArgs {
+    /// Name of the key: lowercase letters, digits and hyphens
+    name: KeyName,
+    /// Algorithm, which determines the key's purpose: encryption, MACs, signatures or asymmetric decryption
+    #[arg(long, value_name = "ALGORITHM", default_value = "aes-256-gcm", value_parser = algorithm_parser())]
+    algorithm: String,
+    /// Rotate automatically at this interval, for example 90d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    rotation_period: Option<Millis>,
+    /// Rotate up to this much earlier, by a different amount for each version, so that keys created together do not
+    /// rotate together
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "rotation_period")]
+    rotation_jitter: Option<Millis>,
+    #[command(flatten)]
+    usage: UsageArgs,
+    /// Label for organizing and filtering keys; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    labels: Vec<(String, String)>,
+    /// Prevent destruction of the key and its versions until `key update --deletion-protection off`
+    #[arg(long)]
+    deletion_protection: bool,
+    /// Delay between `key destroy` and the destruction, for example 7d [default: 30d, or the namespace's minimum]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    waiting_period: Option<Millis>,
+    /// Allow versions to be exported in wrapped form (`key export`); cannot be changed later
+    #[arg(long)]
+    exportable: bool,
+}
+
+/// Arguments of `key rotate`.
+#[derive(Args, Debug)]
+pub(crate) struct RotateArgs {
+    #[command(flatten)]
+    target: KeyNameArgs,
+    /// Leave the new version unused until `key activate`, so that its public key can be distributed first
+    #[arg(long)]
+    pre_active: bool,
+}
+
+/// Arguments that name a key and one of its versions.
+#[derive(Args, Debug)]
+pub(crate) struct KeyVersionArgs {
+    /// Short name, or namespaces/NAMESPACE/keys/NAME
+    key: String,
+    /// Version number
+    #[arg(id = "only", long = "version", value_name = "N", value_parser = parse_version)]
+    version: u32,
+}
+
+/// Arguments that name a key.
+#[derive(Args, Debug)]
+pub(crate) struct KeyNameArgs {
+    /// Short name, or namespaces/NAMESPACE/keys/NAME
+    key: String,
+}
+
+/// Arguments that name a key directly or by alias.
+#[derive(Args, Debug)]
+pub(crate) struct KeyOrAliasArgs {
+    /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
+    key: String,
+}
+
+/// Arguments that name a whole key or one of its versions.
+#[derive(Args, Debug)]
+pub(crate) struct KeyOrVersionArgs {
+    /// Short name, or namespaces/NAMESPACE/keys/NAME
+    key: String,
+    /// Apply to this version only, instead of the whole key
+    #[arg(id = "only", long = "version", value_name = "N", value_parser = parse_version)]
+    version: Option<u32>,
+}
+
+/// Arguments of `key destroy`.
+#[derive(Args, Debug)]
+pub(crate) struct DestroyArgs {
+    #[command(flatten)]
+    target: KeyOrVersionArgs,
+    /// Erase the key material from all nodes' disks immediately after destruction, instead of within 24 hours
+    #[arg(long)]
+    now: bool,
+    /// Destroy even if it was, or may have been, used in the last 7 days (see `chancery key campaign`)
+    #[arg(long)]
+    force: bool,
+}
+
+/// Arguments of `key update`.
+#[derive(Args, Debug)]
+pub(crate) struct UpdateArgs {
+    /// Short name, or namespaces/NAMESPACE/keys/NAME
+    key: String,
+    #[command(flatten)]
+    changes: KeyChangeArgs,
+    /// Raise --min-version even if a lower version was, or may have been, used in the last 7 days
+    #[arg(long, requires = "min_version")]
+    force: bool,
+}
+
+/// IDs of all arguments in [`KeyChangeArgs`]. Clap does not add flattened arguments to a group automatically.
+const CHANGE_ARG_IDS: [&str; 12] = [
+    "rotation_period",
+    "no_rotation",
+    "rotation_jitter",
+    "rotate_after_uses",
+    "rotate_after_bytes",
+    "max_uses",
+    "max_bytes",
+    "labels",
+    "removed",
+    "deletion_protection",
+    "waiting_period",
+    "min_version",
+];
+
+/// Options of `key update`. At least one is required.
+#[derive(Args, Debug)]
+#[group(required = true, multiple = true, args = CHANGE_ARG_IDS)]
+pub(crate) struct KeyChangeArgs {
+    /// Rotate automatically at this interval, for example 90d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    rotation_period: Option<Millis>,
+    /// Turn off time-based rotation
+    #[arg(long, conflicts_with_all = ["rotation_period", "rotation_jitter"])]
+    no_rotation: bool,
+    /// Rotate up to this much earlier than the rotation period; 0s turns jitter off
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    rotation_jitter: Option<Millis>,
+    #[command(flatten)]
+    usage: UsageArgs,
+    /// Add or replace a label; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
+    labels: Vec<(String, String)>,
+    /// Remove this label; may be repeated
+    #[arg(long = "remove-label", value_name = "KEY")]
+    removed: Vec<String>,
+    /// Whether to prevent destruction of the key and its versions
+    #[arg(long, value_name = "on|off", value_parser = parse_on_off)]
+    deletion_protection: Option<bool>,
+    /// Delay between `key destroy` and the destruction; does not affect destructions that are already scheduled
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    waiting_period: Option<Millis>,
+    /// Lowest usable version; ciphertexts and signatures of lower versions are rejected
+    #[arg(long, value_name = "N", value_parser = parse_version)]
+    min_version: Option<u32>,
+}
+
+/// Output of a command that changes a key: the updated key, or a summary in table format.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct KeyChangeView {
+    key: KeyView,
+    #[serde(skip)]
+    summary: String,
+}
+
+impl Show for KeyChangeView {
+    fn text(&self) -> String {
+        self.summary.clone()
+    }
+}
+
+/// Runs a `key` subcommand.
+pub(crate) async fn run(command: KeyCommand, context: &Context) -> Result<(), Failure> {
+    let result = match command {
+        KeyCommand::Create(args) => create(args, context).await,
+        KeyCommand::List(args) => list(&args, context).await,
+        KeyCommand::Describe(args) => describe(&args.key, context).await,
+        KeyCommand::Versions(args) => versions(&args.key, context).await,
+        KeyCommand::Rotate(args) => rotate(args, context).await,
+        KeyCommand::Activate(args) => activate(args, context).await,
+        KeyCommand::Restore(args) => restore(args, context).await,
+        KeyCommand::Enable(args) => set_enabled(args, context, Toggle::Enable).await,
+        KeyCommand::Disable(args) => set_enabled(args, context, Toggle::Disable).await,
+        KeyCommand::Destroy(args) => destroy(args, context).await,
+        KeyCommand::Update(args) => update(args, context).await,
+        KeyCommand::Forecast(args) => forecast::run(args, context).await,
+        KeyCommand::Identify(args) => identify::run(args, context).await,
+        KeyCommand::PublicKey(args) => public_key::run(args, context).await,
+        KeyCommand::Campaign(args) => rewrap_status::run(args, context).await,
+        KeyCommand::Apply(args) => apply::run(args, context).await,
+        KeyCommand::Import(args) => import_export::import(args, context).await,
+        KeyCommand::Export(args) => import_export::export(args, context).await,
+    };
+    result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery key list"))
+}
+
+async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
+    let name = args.name.clone();
+    let request = CreateKeyRequest { validate_only: context.dry_run(), ..args.into_request(context) };
+    let mut client = context.client().await?;
+    if is_rsa(request.algorithm()) {
+        client = client.with_timeout(context.rsa_timeout());
+    }
+    let key = KeyView::from(client.keys().create(request).await?);
+    let summary = format!(
+        "created {}/keys/{name} v{}{}",
+        context.parent(),
+        key.primary_version.max(1),
+        key.next_rotation_suffix()
+    );
+    context.print(&KeyChangeView { summary, key })
+}
+
+impl CreateArgs {
+    /// Builds the create request from the arguments.
+    fn into_request(self, context: &Context) -> CreateKeyRequest {
+        CreateKeyRequest {
+            parent: context.parent(),
+            key_id: self.name.to_string(),
+            algorithm: parse_algorithm(&self.algorithm).into(),
+            labels: self.labels.into_iter().collect(),
+            deletion_protection: self.deletion_protection,
+            rotation_period: self.rotation_period.map(to_wire_duration),
+            rotation_jitter: self.rotation_jitter.map(to_wire_duration),
+            rotate_after: self.usage.rotate_after(),
+            usage_limit: self.usage.usage_limit(),
+            waiting_period: self.waiting_period.map(to_wire_duration),
+            exportable: self.exportable,
+            ..CreateKeyRequest::default()
+        }
+    }
+}
+
+async fn list(args: &FilterArgs, context: &Context) -> Result<(), Failure> {
+    context.print(&List(fetch_keys(args, context).await?.into_iter().map(KeyView::from).collect()))
+}
+
+pub(crate) async fn fetch_keys(args: &FilterArgs, context: &Context) -> Result<Vec<Key>, Failure> {
+    let keys = context.client().await?.keys();
+    let fetch = async |page_token| {
+        let request =
+            ListKeysRequest { parent: context.parent(), page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
+        keys.list(request).await.map(|page| (page.keys, page.next_page_token))
+    };
+    let keys = fetch_all_pages(fetch).await?;
+    if keys.is_empty() && args.filter.is_empty() {
+        context.warn_if_namespace_missing().await?;
+    }
+    Ok(keys)
+}
+
+async fn describe(key: &str, context: &Context) -> Result<(), Failure> {
+    let request = GetKeyRequest { name: context.key_or_alias_name(key)? };
+    context.print(&KeyView::from(context.client().await?.keys().get(request).await?))
+}
+
+async fn versions(key: &str, context: &Context) -> Result<(), Failure> {
+    let (parent, keys) = (context.key_name(key)?, context.client().await?.keys());
+    let fetch = async |page_token| {
+        let request = ListKeyVersionsRequest {
+            parent: parent.clone(),
+            page_size: PAGE_SIZE,
+            page_token,
+            ..ListKeyVersionsRequest::default()
+        };
+        keys.list_versions(request).await.map(|page| (page.versions, page.next_page_token))
+    };
+    let key = keys.get(GetKeyRequest { name: parent.clone() }).await?;
+    let versions = fetch_all_pages(fetch).await?.into_iter().map(|version| VersionView::new(version, &key));
+    context.print(&List(versions.collect()))
+}
+
+async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {
+    let RotateArgs { target, pre_active } = args;
+    let (client, name) = (context.client().await?, context.key_name(&target.key)?);
+    // RSA key generation needs a longer timeout. If the caller cannot read the key's algorithm, use the default
+    // timeout.
+    let is_slow =
+        client.keys().get(GetKeyRequest { name: name.clone() }).await.is_ok_and(|key| is_rsa(key.algorithm()));
+    let keys = if is_slow { client.with_timeout(context.rsa_timeout()) } else { client }.keys();
+    let request = RotateKeyRequest {
+        name: name.clone(),
+        pre_active,
+        validate_only: context.dry_run(),
+        ..RotateKeyRequest::default()
+    };
+    let key = KeyView::from(keys.rotate(request).await?);
+    let (primary, short) = (key.primary_version, short_name(&key.name));
+    let summary = if pre_active && context.dry_run() {
+        format!("{short} would get a pre-active version; v{primary} remains primary")
+    } else if pre_active {
+        let newest = newest_version(&keys, name).await?.version;
+        format!(
+            "{short} v{newest} created as pre-active; v{primary} remains primary until `chancery key activate {} --version {newest}`",
+            target.key
+        )
+    } else if primary % types::limits::KEY_VERSION_STEP == 0 {
+        format!("{short} → v{primary} primary, the first version since a restore; older versions are unchanged")
+    } else {
+        format!("{short} → v{primary} primary; older versions are unchanged")
+    };
+    context.print(&KeyChangeView { summary, key })
+}
+
+/// Returns the key's most recently created version.
+async fn newest_version(keys: &Keys, parent: String) -> Result<KeyVersion, Failure> {
+    let request = ListKeyVersionsRequest { parent, page_size: 1, ..ListKeyVersionsRequest::default() };
+    Ok(keys.list_versions(request).await?.versions.into_iter().next().unwrap_or_default())
+}
+
+async fn activate(args: KeyVersionArgs, context: &Context) -> Result<(), Failure> {
+    let KeyVersionArgs { key, version } = args;
+    let (name, keys) = (context.key_name(&key)?, context.client().await?.keys());
+    let request = ActivateKeyVersionRequest {
+        name,
+        version,
+        validate_only: context.dry_run(),
+        ..ActivateKeyVersionRequest::default()
+    };
+    let response = keys.activate(request).await.map_err(|error| failure_with_versions_hint(error, &key))?;
+    let key = KeyView::from(response);
+    context.print(&KeyChangeView {
+        summary: format!("{} → v{version} primary; older versions are unchanged", short_name(&key.name)),
+        key,
+    })
+}
+
+async fn restore(args: KeyOrVersionArgs, context: &Context) -> Result<(), Failure> {
+    let (name, keys) = (context.key_name(&args.key)?, context.client().await?.keys());
+    let (version, version_suffix) = (args.version.unwrap_or(0), format_version_suffix(args.version));
+    let request = RestoreKeyRequest { name, version, validate_only: context.dry_run(), ..RestoreKeyRequest::default() };
+    let response = keys.restore(request).await.map_err(|error| failure_with_versions_hint(error, &args.key))?;
+    let key = KeyView::from(response);
+    let version_flag = args.version.map(|version| format!(" --version {version}")).unwrap_or_default();
+    let summary = format!(
+        "{}{version_suffix} restored but disabled; to use it, run `chancery key enable {}{version_flag}`",
+        short_name(&key.name),
+        args.key
+    );
+    context.print(&KeyChangeView { summary, key })
+}
+
+/// Converts an error to a failure, suggesting `key versions` if a version is missing or in the wrong state.
+fn failure_with_versions_hint(error: Error, key: &str) -> Failure {
+    let versions = format!("chancery key versions {key}");
+    let failure = Failure::from(error).hint_for(Reason::PreconditionFailed, versions.clone());
+    failure.hint_if_mentions(Reason::NotFound, "key version", versions)
+}
+
+fn format_version_suffix(version: Option<u32>) -> String {
+    version.map(|version| format!(" v{version}")).unwrap_or_default()
+}
+
+#[derive(Clone, Copy)]
+enum Toggle {
+    Enable,
+    Disable,
+}
+
+async fn set_enabled(args: KeyOrVersionArgs, context: &Context, toggle: Toggle) -> Result<(), Failure> {
+    let (name, version) = (context.key_name(&args.key)?, args.version.unwrap_or(0));
+    let keys = context.client().await?.keys();
+    let (response, action) = match toggle {
+        Toggle::Enable => {
+            let request =
+                EnableKeyRequest { name, version, validate_only: context.dry_run(), ..EnableKeyRequest::default() };
+            (keys.enable(request).await, "enabled")
+        }
+        Toggle::Disable => {
+            let request =
+                DisableKeyRequest { name, version, validate_only: context.dry_run(), ..DisableKeyRequest::default() };
+            (keys.disable(request).await, "disabled")
+        }
+    };
+    let key = response.map_err(|error| {
+        let hint = format!("chancery key versions {}", args.key);
+        Failure::from(error).hint_if_mentions(Reason::NotFound, "key version", hint)
+    })?;
+    let key = KeyView::from(key);
+    let version_suffix = format_version_suffix(args.version);
+    let primary_note = match toggle {
+        Toggle::Disable if args.version == Some(key.primary_version) => {
+            format!(
+                "; this is the primary version, so the key cannot encrypt or sign until `chancery key rotate {}`",
+                args.key
+            )
+        }
+        _ => String::new(),
+    };
+    context.print(&KeyChangeView {
+        summary: format!("{}{version_suffix} {action}{primary_note}", short_name(&key.name)),
+        key,
+    })
+}
+
+async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
+    let DestroyArgs { target, now, force } = args;
+    let validate_only = context.dry_run();
+    let (name, keys) = (context.key_name(&target.key)?, context.client().await?.keys());
+    let version = target.version.unwrap_or(0);
+    let request =
+        DestroyKeyRequest { name, version, erase_now: now, force, validate_only, ..DestroyKeyRequest::default() };
+    let response = keys.destroy(request).await.map_err(|error| {
+        let disable = target.version.map_or_else(
+            || format!("chancery key disable {}", target.key),
+            |version| format!("chancery key disable {} --version {version}", target.key),
+        );
+        Failure::from(error)
+            .hint_if_mentions(Reason::NotFound, "key version", format!("chancery key versions {}", target.key))
+            .hint_for(Reason::PreconditionFailed, disable)
+            .hint_for(Reason::VersionInUse, version_usage_hint(&target.key))
+            .hint_for(
+                Reason::PropagationPending,
+                format!("chancery key describe {}; the change is committed and still propagating", target.key),
+            )
+            .hint_if_mentions(
+                Reason::PreconditionFailed,
+                "protected from deletion",
+                format!("chancery key update {} --deletion-protection off", target.key),
+            )
+    })?;
+    let due = match target.version {
+        Some(number) => {
+            let mut scheduled = response.destroy_scheduled_versions.iter();
+            scheduled.find(|version| version.version == number).and_then(|version| version.scheduled_destroy_time)
+        }
+        None => response.scheduled_destroy_time,
+    };
+    let key = KeyView::from(response);
+    let version = format_version_suffix(target.version);
+    let summary = match due {
+        Some(due) => format!(
+            "{}{version} is no longer usable and will be destroyed at {}; to cancel before then, run `chancery key restore {}{}`",
+            short_name(&key.name),
+            format_minute(from_wire_time(&due)),
+            target.key,
+            target.version.map(|version| format!(" --version {version}")).unwrap_or_default(),
+        ),
+        None => {
+            let receipt = key.receipts.first().map(|receipt| format!("\n{}", receipt.text())).unwrap_or_default();
+            format!("{}{version} destroyed{receipt}", short_name(&key.name))
+        }
+    };
+    context.print(&KeyChangeView { summary, key })
+}
+
+async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
+    let (name, keys) = (context.key_name(&args.key)?, context.client().await?.keys());
+    // Send the etag, so that a concurrent change makes the update fail instead of being overwritten.
+    let current = keys.get(GetKeyRequest { name: name.clone() }).await?;
+    let KeyChangeArgs {
+        rotation_period,
+        no_rotation,
+        rotation_jitter,
+        usage,
+        labels,
+        removed,
+        deletion_protection,
+        waiting_period,
+        min_version,
+    } = args.changes;
+    let mut paths: Vec<String> = usage.paths().map(str::to_owned).collect();
+    let mut changes = |path: &str, changes: bool| paths.extend(changes.then(|| path.to_owned()));
+    changes("rotation_period", rotation_period.is_some() || no_rotation);
+    changes("rotation_jitter", rotation_jitter.is_some());
+    changes("labels", !labels.is_empty() || !removed.is_empty());
+    changes("deletion_protection", deletion_protection.is_some());
+    changes("waiting_period", waiting_period.is_some());
+    changes("min_version", min_version.is_some());
+    let mut merged_labels = current.labels;
+    for label in &removed {
+        if merged_labels.remove(label).is_none() {
+            return Err(Failure::new(Exit::NotFound, format!("the key has no label `{label}`; nothing was changed")));
+        }
+    }
+    merged_labels.extend(labels);
+    let request = UpdateKeyRequest {
+        name,
+        rotation_period: rotation_period.map(to_wire_duration),
+        rotation_jitter: rotation_jitter.map(to_wire_duration),
+        rotate_after: usage.rotate_after(),
+        usage_limit: usage.usage_limit(),
+        labels: merged_labels,
+        deletion_protection: deletion_protection.unwrap_or_default(),
+        waiting_period: waiting_period.map(to_wire_duration),
+        min_version: min_version.unwrap_or_default(),
+        force: args.force,
+        update_mask: Some(Failure::require_update_mask(paths.clone(), "key update")?),
+        etag: current.etag,
+        validate_only: context.dry_run(),
+        ..UpdateKeyRequest::default()
+    };
+    let response = keys.update(request).await;
+    let key =
+        response.map_err(|error| Failure::from(error).hint_for(Reason::VersionInUse, version_usage_hint(&args.key)))?;
+    let key = KeyView::from(key);
+    let rotation_note = match key.rotation_period {
+        _ if !paths.iter().any(|path| path.starts_with("rotat")) => String::new(),
+        None if key.next_rotation_suffix().is_empty() => "; automatic rotation is off".to_owned(),
+        _ => key.next_rotation_suffix(),
+    };
+    context.print(&KeyChangeView { summary: format!("{} updated{rotation_note}", short_name(&key.name)), key })
+}
+
+/// Returns the hint for a version that is still in use: the command that shows what to rewrap first.
+fn version_usage_hint(key: &str) -> String {
+    format!("chancery key campaign {key}")
+}
+
+fn parse_on_off(text: &str) -> Result<bool, String> {
+    match text {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        _ => Err("expected `on` or `off`".to_owned()),
+    }
+}

@@ -1,0 +1,239 @@
+//! `chancery key campaign`: reports which old key versions are still in use and recommends the next step for each.
+
+use chancery_client::Error;
+use chancery_client::api::Keys;
+use chancery_client::proto::kms::v1::{
+    GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, Purpose, VersionActivity, VersionState,
+};
+use clap::Args;
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde::Serialize;
+use types::{Millis, Time, limits};
+
+use super::fetch_keys;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{KeyFilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{format_minute, from_wire_time, parse_duration, short_name};
+use crate::output::Table;
+use crate::output::views::{List, Row, rfc3339};
+
+/// Shorter idle times are not shown, because the usage counts lag by several seconds.
+const IDLE_DISPLAY_MIN: Millis = Millis::from_secs(60);
+/// Maximum number of keys whose versions are fetched concurrently.
+const CONCURRENT_KEYS_MAX: usize = 16;
+
+/// Arguments of `key campaign`.
+#[derive(Args, Debug)]
+pub(crate) struct CampaignArgs {
+    /// Short name, or namespaces/NAMESPACE/keys/NAME; if omitted, shows the old versions of all keys in the namespace
+    key: Option<String>,
+    /// Only versions that have not been used on any node for this long, for example 30d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    idle_for: Option<Millis>,
+    #[command(flatten)]
+    filtered: KeyFilterArgs,
+}
+
+/// Usage of one key version, with the recommended next step.
+#[derive(Serialize, Debug)]
+struct VersionUsageView {
+    key: String,
+    version: u32,
+    state: String,
+    primary: bool,
+    /// If false, no version of the key can be used, regardless of its own state.
+    key_enabled: bool,
+    protect_count: u64,
+    process_count: u64,
+    rewrapped: u64,
+    refused: u64,
+    last_use_time: Option<String>,
+    /// Start of the period in which the version is known to be unused. `idle_end_time` is its end.
+    idle_start_time: Option<String>,
+    idle_end_time: Option<String>,
+    next: &'static str,
+    #[serde(skip)]
+    times: UsageTimes,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct UsageTimes {
+    last_use: Option<Time>,
+    idle: Millis,
+}
+
+pub(crate) async fn run(args: CampaignArgs, context: &Context) -> Result<(), Failure> {
+    let keys = context.client().await?.keys();
+    let (selected, old_only) = match &args.key {
+        Some(key) => (vec![keys.get(GetKeyRequest { name: context.key_name(key)? }).await?], false),
+        None => (fetch_keys(&(&args.filtered).into(), context).await?, true),
+    };
+    // Skip keys that were never rotated: they have no old versions.
+    let selected = selected.into_iter().filter(|key| !old_only || key.primary_version > 1);
+    let rows = futures::stream::iter(selected).map(|key| fetch_version_usage(&keys, key)).buffered(CONCURRENT_KEYS_MAX);
+    let rows: Vec<_> = rows.try_concat().await?;
+    let min_idle = args.idle_for.unwrap_or(Millis::ZERO);
+    let rows = rows.into_iter().filter(|row| !(old_only && row.primary) && row.times.idle >= min_idle);
+    context.print(&List(rows.collect()))
+}
+
+async fn fetch_version_usage(keys: &Keys, key: Key) -> Result<Vec<VersionUsageView>, Error> {
+    let fetch = async |page_token| {
+        let request = ListKeyVersionsRequest {
+            parent: key.name.clone(),
+            page_size: PAGE_SIZE,
+            page_token,
+            ..ListKeyVersionsRequest::default()
+        };
+        keys.list_versions(request).await.map(|page| (page.versions, page.next_page_token))
+    };
+    let versions =
+        fetch_all_pages(fetch).await?.into_iter().filter(|version| version.state() != VersionState::Destroyed);
+    Ok(versions.map(|version| VersionUsageView::new(&version, &key)).collect())
+}
+
+impl VersionUsageView {
+    fn new(version: &KeyVersion, key: &Key) -> Self {
+        let activity = version.activity.unwrap_or_default();
+        let VersionActivity {
+            protect_count: made_count,
+            process_count: opened_count,
+            rewrap_count: rewrapped_count,
+            refused_count,
+            ..
+        } = activity;
+        let time = |time: Option<&prost_types::Timestamp>| time.map(from_wire_time);
+        let last_use = time(activity.last_protect_time.as_ref()).max(time(activity.last_process_time.as_ref()));
+        let (start, end) = (activity.idle_start_time.as_ref(), activity.idle_end_time.as_ref());
+        let idle = time(start).zip(time(end)).map_or(Millis::ZERO, |(start, end)| end.since(start));
+        let primary = version.version == key.primary_version;
+        Self {
+            key: key.name.clone(),
+            version: version.version,
+            state: version.state().as_str_name().trim_start_matches("VERSION_STATE_").to_owned(),
+            primary,
+            key_enabled: key.enabled,
+            protect_count: made_count,
+            process_count: opened_count,
+            rewrapped: rewrapped_count,
+            refused: refused_count,
+            last_use_time: last_use.map(Time::to_rfc3339),
+            idle_start_time: rfc3339(start),
+            idle_end_time: rfc3339(end),
+            next: match version.state() {
+                _ if primary => "-",
+                // The primary version number never decreases, so this version can no longer be activated.
+                VersionState::PreActive if version.version < key.primary_version => {
+                    "destroy it: a later version is primary"
+                }
+                state => {
+                    let history_complete = start == version.create_time.as_ref();
+                    next(state, key.purpose() == Purpose::EncryptDecrypt, &activity, idle, history_complete)
+                }
+            },
+            times: UsageTimes { last_use, idle },
+        }
+    }
+}
+
+/// Returns the recommended next step for a non-primary version.
+///
+/// `can_rewrap` is true for keys whose ciphertexts can be re-encrypted. `history_complete` is true if the usage data
+/// covers the version's whole lifetime.
+fn next(
+    state: VersionState,
+    can_rewrap: bool,
+    activity: &VersionActivity,
+    idle: Millis,
+    history_complete: bool,
+) -> &'static str {
+    let used = activity.protect_count + activity.process_count + activity.rewrap_count + activity.refused_count > 0;
+    match state {
+        VersionState::PreActive => "activate it",
+        VersionState::DestroyScheduled if activity.refused_count > 0 && idle < limits::IDLE_PERIOD => {
+            "still needed: restore and enable it"
+        }
+        VersionState::DestroyScheduled => "-",
+        VersionState::Disabled if activity.refused_count > 0 && idle < limits::IDLE_PERIOD => "still needed: enable it",
+        VersionState::Enabled if can_rewrap && used && idle < limits::IDLE_PERIOD => {
+            "rewrap its ciphertexts, then wait"
+        }
+        _ if used && idle < limits::IDLE_PERIOD => "wait: used in the last 7 days",
+        _ if !history_complete && idle < limits::IDLE_PERIOD => "wait: usage history is incomplete",
+        VersionState::Disabled => "destroy it",
+        _ => "disable it",
+    }
+}
+
+impl Row for VersionUsageView {
+    fn table() -> Table {
+        Table::new(["KEY", "VERSION", "STATE", "MADE", "OPENED", "REWRAPPED", "REFUSED", "LAST USED", "IDLE", "NEXT"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let state = self.state.to_ascii_lowercase().replace('_', "-");
+        table.row([
+            short_name(&self.key).to_owned(),
+            format!("v{}", self.version),
+            [
+                state.as_str(),
+                if self.primary { ", primary" } else { "" },
+                if self.key_enabled { "" } else { ", key disabled" },
+            ]
+            .concat(),
+            self.protect_count.to_string(),
+            self.process_count.to_string(),
+            self.rewrapped.to_string(),
+            self.refused.to_string(),
+            self.times.last_use.map_or_else(|| "-".to_owned(), format_minute),
+            if self.times.idle < IDLE_DISPLAY_MIN { "-".to_owned() } else { self.times.idle.to_string() },
+            self.next.to_owned(),
+        ]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recommends_next_step_for_old_versions() {
+        use VersionState as S;
+        let (used, refused) = (
+            VersionActivity { process_count: 1, ..VersionActivity::default() },
+            VersionActivity { refused_count: 1, ..VersionActivity::default() },
+        );
+        let (day, week, unused) = (Millis::from_days(1), Millis::from_days(7), VersionActivity::default());
+        for (state, activity, idle, expected) in [
+            (S::Enabled, &used, day, "rewrap what it made, and wait"),
+            (S::Enabled, &used, week, "disable it"),
+            (S::Disabled, &refused, day, "somebody needs it: enable it"),
+            (S::Disabled, &used, day, "wait: it was used this week"),
+            (S::Disabled, &refused, week, "destroy it"),
+            (S::DestroyScheduled, &refused, day, "somebody needs it: restore and enable it"),
+            (S::DestroyScheduled, &used, day, "-"),
+            (S::PreActive, &unused, day, "activate it"),
+            (S::Enabled, &unused, day, "disable it"),
+            (S::Disabled, &unused, day, "destroy it"),
+        ] {
+            assert_eq!(next(state, true, activity, idle, true), expected, "{state:?} {activity:?} {idle}");
+        }
+        assert_eq!(next(S::Disabled, true, &unused, day, false), "wait: not all of its uses are known");
+        assert_eq!(
+            next(S::Enabled, false, &used, day, true),
+            "wait: it was used this week",
+            "signatures cannot be rewrapped"
+        );
+    }
+
+    #[test]
+    fn superseded_pre_active_version_should_be_destroyed() {
+        let key = Key { primary_version: 2, ..Key::default() };
+        let next = |version| {
+            let state = VersionState::PreActive.into();
+            VersionUsageView::new(&KeyVersion { version, state, ..KeyVersion::default() }, &key).next
+        };
+        assert_eq!((next(1), next(3)), ("destroy it: a later one is in use", "activate it"));
+    }
+}

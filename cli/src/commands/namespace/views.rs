@@ -1,0 +1,143 @@
+//! Output view of a namespace.
+
+use chancery_client::proto::cluster::v1 as cluster;
+use serde::Serialize;
+
+use crate::input::values::{format_minute, from_wire_time, short_name};
+use crate::output::receipts::ReceiptView;
+use crate::output::views::{Row, format_fields, json_duration, or_dash, rfc3339, table_duration, table_time};
+use crate::output::{Show, Table};
+
+/// The fields of a namespace, as printed in every output format.
+#[derive(Serialize, Debug)]
+pub(crate) struct NamespaceView {
+    pub(crate) name: String,
+    pub(crate) min_rotation_period: Option<String>,
+    pub(crate) dns_suffixes: Vec<String>,
+    pub(crate) selectors: Vec<String>,
+    pub(crate) denied_profiles: Vec<String>,
+    pub(crate) create_time: Option<String>,
+    pub(crate) etag: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) restore_quarantine: Option<QuarantineView>,
+    pub(crate) min_waiting_period: Option<String>,
+    pub(crate) keys: u64,
+    pub(crate) entries: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) max_keys: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) max_entries: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) scheduled_destroy_time: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) destroy_time: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) receipt: Option<ReceiptView>,
+    #[serde(skip)]
+    wire: cluster::Namespace,
+}
+
+/// Output view of a namespace's restore quarantine.
+#[derive(Serialize, Debug)]
+pub(crate) struct QuarantineView {
+    since: Option<String>,
+    reason: String,
+}
+
+impl From<cluster::Namespace> for NamespaceView {
+    fn from(wire: cluster::Namespace) -> Self {
+        Self {
+            name: wire.name.clone(),
+            min_rotation_period: json_duration(wire.min_rotation_period.as_ref()),
+            create_time: rfc3339(wire.create_time.as_ref()),
+            dns_suffixes: wire.dns_suffixes.clone(),
+            selectors: wire.selectors.clone(),
+            denied_profiles: wire.denied_profiles.clone(),
+            etag: wire.etag.clone(),
+            restore_quarantine: wire.restore_quarantine.as_ref().map(|quarantine| QuarantineView {
+                since: rfc3339(quarantine.start_time.as_ref()),
+                reason: quarantine.reason.clone(),
+            }),
+            min_waiting_period: json_duration(wire.min_waiting_period.as_ref()),
+            keys: wire.key_count,
+            entries: wire.entry_count,
+            max_keys: wire.max_keys,
+            max_entries: wire.max_entries,
+            scheduled_destroy_time: rfc3339(wire.scheduled_destroy_time.as_ref()),
+            destroy_time: rfc3339(wire.destroy_time.as_ref()),
+            receipt: wire.receipt.as_ref().map(ReceiptView::from),
+            wire,
+        }
+    }
+}
+
+impl Row for NamespaceView {
+    fn table() -> Table {
+        Table::new(["NAMESPACE", "STATE", "KEYS", "ENTRIES", "MIN ROTATION PERIOD", "DNS SUFFIXES", "CREATED"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            short_name(&self.name).to_owned(),
+            self.state(),
+            format_quota(self.keys, self.max_keys),
+            format_quota(self.entries, self.max_entries),
+            table_duration(self.wire.min_rotation_period.as_ref()),
+            or_dash(&self.dns_suffixes.join(",")),
+            table_time(self.wire.create_time.as_ref()),
+        ]);
+    }
+}
+
+impl Show for NamespaceView {
+    fn text(&self) -> String {
+        let quarantine = self.restore_quarantine.as_ref().map_or_else(|| "-".to_owned(), QuarantineView::text);
+        let text = format_fields(&[
+            ("name", self.name.clone()),
+            ("state", self.state()),
+            ("keys", format_quota(self.keys, self.max_keys)),
+            ("entries", format_quota(self.entries, self.max_entries)),
+            ("min rotation period", table_duration(self.wire.min_rotation_period.as_ref())),
+            ("min waiting period", table_duration(self.wire.min_waiting_period.as_ref())),
+            ("dns suffixes", or_dash(&self.dns_suffixes.join(", "))),
+            ("selectors", or_dash(&self.selectors.join(", "))),
+            ("denied profiles", or_dash(&self.denied_profiles.join(", "))),
+            ("created", table_time(self.wire.create_time.as_ref())),
+            ("restore quarantine", quarantine),
+            ("etag", self.etag.clone()),
+        ]);
+        let receipt = self.receipt.as_ref().map(|receipt| format!("\n{}", receipt.text()));
+        format!("{text}{}", receipt.unwrap_or_default())
+    }
+}
+
+impl NamespaceView {
+    fn state(&self) -> String {
+        if self.destroy_time.is_some() {
+            return "destroyed".to_owned();
+        }
+        match &self.wire.scheduled_destroy_time {
+            Some(due) => format!("closed, to be destroyed {}", format_minute(from_wire_time(due))),
+            None if self.restore_quarantine.is_some() => "restore quarantine".to_owned(),
+            None => "in use".to_owned(),
+        }
+    }
+
+    /// Formats the state after a destroy request: the scheduled destruction time, or "destroyed".
+    pub(crate) fn destruction_status(&self) -> String {
+        match &self.wire.scheduled_destroy_time {
+            Some(due) => format!("closed; will be destroyed {}", format_minute(from_wire_time(due))),
+            None => "destroyed".to_owned(),
+        }
+    }
+}
+
+fn format_quota(count: u64, max: Option<u32>) -> String {
+    max.map_or_else(|| count.to_string(), |max| format!("{count} of {max}"))
+}
+
+impl QuarantineView {
+    fn text(&self) -> String {
+        format!("since {}: {}", self.since.as_deref().unwrap_or("-"), self.reason)
+    }
+}

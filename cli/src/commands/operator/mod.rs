@@ -1,0 +1,452 @@
+//! `chancery operator`: manages operators, their keys and role bindings.
+
+pub(crate) mod recover;
+
+use std::path::PathBuf;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chancery_client::credentials::{CredentialsDir, Profile};
+use chancery_client::proto::cluster::v1::{
+    Binding, EnrollOperatorRequest, GrantRoleRequest, ListBindingsRequest, ListOperatorsRequest, Operator,
+    RenewOperatorRequest, ResumeOperatorRequest, RevokeOperatorRequest, RevokeRoleRequest, SuspendOperatorRequest,
+    WhoAmIRequest,
+};
+use chancery_client::tls::Identity;
+use chancery_client::{Client, Config};
+use clap::{Args, Subcommand};
+use crypto::sign::P256Signer;
+use serde::Serialize;
+use types::{ClusterId, Millis, NamespaceName, OperatorName, Principal, Reason, Role, SpkiHash};
+
+use super::init::KeyProtectionArgs;
+use super::operator::recover::RecoverArgs;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{
+    from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, parse_key_hash, to_wire_duration,
+};
+use crate::output::views::{BindingView, EnrolledView, List};
+use crate::output::{Format, Show, note, print_line};
+
+/// Subcommands of `operator`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum OperatorCommand {
+    /// Generate an operator key, or associate it with a cluster
+    #[command(subcommand)]
+    Key(KeyCommand),
+    /// Enroll an operator's public key
+    Enroll(EnrollArgs),
+    /// Enroll a new admin using a node's seal, when no admin is left
+    ///
+    /// Run this on the machine of an unsealed node. It needs a threshold of shares or the passphrase; for the `file`
+    /// and `pkcs11` seals, local access is enough. Existing operators are not changed. The recovery is recorded in
+    /// every node's log and in the audit log.
+    Recover(RecoverArgs),
+    /// List the operators
+    List(FilterArgs),
+    /// Revoke an operator, so that its key is no longer accepted
+    Revoke {
+        /// Short name, or operators/NAME
+        operator: String,
+    },
+    /// Block an operator for 72 hours; it keeps its key and roles
+    ///
+    /// The first suspension needs no approval, so use it when an admin's key may be stolen. Then revoke the operator.
+    Suspend {
+        /// Short name, or operators/NAME
+        operator: String,
+    },
+    /// End a suspension early
+    Resume {
+        /// Short name, or operators/NAME
+        operator: String,
+    },
+    /// Extend an operator's credential before it expires; the key stays the same
+    Renew {
+        /// Short name, or operators/NAME [default: the caller]
+        operator: Option<String>,
+        /// New lifetime, counted from now, at most 365d [default: 365d]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        ttl: Option<Millis>,
+    },
+    /// Grant a role
+    Grant(RoleArgs),
+    /// Revoke a role
+    Ungrant(RoleArgs),
+    /// List the role bindings
+    Roles(FilterArgs),
+}
+
+/// Subcommands of `operator key`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum KeyCommand {
+    /// Generate a key in the credentials directory and print its public key for enrollment
+    New(KeyProtectionArgs),
+    /// Associate the key in the credentials directory with the cluster that enrolled it
+    Join(JoinArgs),
+}
+
+/// Arguments of `operator key join`; `operator enroll` prints them.
+#[derive(Args, Debug)]
+pub(crate) struct JoinArgs {
+    /// The name under which the key was enrolled
+    operator: String,
+    /// Cluster ID, in hexadecimal
+    #[arg(long, value_name = "HEX", value_parser = parse_cluster_id)]
+    cluster: ClusterId,
+    /// Hash of the cluster key, in hexadecimal
+    #[arg(long, value_name = "HEX", value_parser = parse_key_hash)]
+    cluster_key: SpkiHash,
+}
+
+/// Arguments of `operator enroll`.
+#[derive(Args, Debug)]
+pub(crate) struct EnrollArgs {
+    /// Name of the operator: lowercase letters, digits and hyphens
+    name: OperatorName,
+    /// File with the public key printed by `operator key new` [default: stdin]
+    #[arg(long, value_name = "FILE")]
+    public_key_file: Option<PathBuf>,
+    /// Lifetime of the enrollment, at most 365d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    ttl: Option<Millis>,
+    /// Also grant this role, in the namespace of --namespace
+    #[arg(long, value_name = "ROLE", value_parser = role)]
+    role: Option<Role>,
+    /// Grant the role in the whole cluster; required for admin
+    #[arg(long, requires = "role")]
+    cluster_wide: bool,
+}
+
+/// Arguments of `operator grant` and `operator ungrant`.
+#[derive(Args, Debug)]
+pub(crate) struct RoleArgs {
+    /// operators/NAME, agents/NAME, or the SPIFFE ID of a workload
+    #[arg(value_parser = principal)]
+    principal: Principal,
+    /// admin, key-admin, key-user, key-encrypter, key-signer, key-verifier, entry-admin or auditor; deliverer for an
+    /// agent
+    #[arg(value_parser = role)]
+    role: Role,
+    /// The namespace in which the role applies [default: that of --namespace]
+    #[arg(long = "in", value_name = "NAMESPACE")]
+    scope: Option<NamespaceName>,
+    /// The role applies in the whole cluster; required for admin
+    #[arg(long, conflicts_with = "scope")]
+    cluster_wide: bool,
+}
+
+#[derive(Serialize)]
+struct PublicKeyView {
+    /// Base64 of the DER SubjectPublicKeyInfo.
+    public_key: String,
+    spki_sha256: String,
+    identity: PathBuf,
+}
+
+impl Show for PublicKeyView {
+    fn text(&self) -> String {
+        self.public_key.clone()
+    }
+}
+
+/// Runs an `operator` subcommand.
+pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(), Failure> {
+    let result = match command {
+        OperatorCommand::Key(KeyCommand::New(protection)) => key_new(&protection, context),
+        OperatorCommand::Key(KeyCommand::Join(args)) => key_join(args, context).await,
+        OperatorCommand::Enroll(args) => enroll(args, context).await,
+        OperatorCommand::Recover(args) => return recover::run(args, context).await,
+        OperatorCommand::List(args) => list(args, context).await,
+        OperatorCommand::Revoke { operator } => revoke(&operator, context).await,
+        OperatorCommand::Suspend { operator } => suspend(&operator, context).await,
+        OperatorCommand::Resume { operator } => resume(&operator, context).await,
+        OperatorCommand::Renew { operator, ttl } => renew(operator.as_deref(), ttl, context).await,
+        OperatorCommand::Grant(args) => grant(args, context).await,
+        OperatorCommand::Ungrant(args) => ungrant(args, context).await,
+        OperatorCommand::Roles(args) => roles(args, context).await,
+    };
+    result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery operator list"))
+}
+
+fn key_new(protection: &KeyProtectionArgs, context: &Context) -> Result<(), Failure> {
+    let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
+    let signer = protection.load_or_generate_key(&credentials_dir, context)?;
+    let spki = signer.spki_der();
+    let public_key = STANDARD.encode(&spki);
+    if context.format() == Format::Table {
+        note(&format!(
+            "key stored in {}; public key for `chancery operator enroll`:",
+            credentials_dir.path().display()
+        ));
+    }
+    let spki_sha256 = SpkiHash(crypto::hash::sha256(&spki)).to_hex();
+    context.print(&PublicKeyView { public_key, spki_sha256, identity: credentials_dir.path().to_owned() })
+}
+
+async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
+    let credentials_dir = CredentialsDir::open(context.credentials_dir()?)?;
+    if !credentials_dir.has_key() {
+        let message = format!("there is no key in `{}`", credentials_dir.path().display());
+        return Err(Failure::new(Exit::Usage, message).hint("chancery operator key new"));
+    }
+    if context.addresses().is_empty() {
+        return Err(Failure::new(Exit::Usage, "no cluster address was given").hint("--addr HOST:PORT"));
+    }
+    let name = operator_name(&args.operator)?;
+    let endpoints = context.addresses().to_vec();
+    let (cluster_id, cluster_key_hash) = (args.cluster, args.cluster_key);
+    credentials_dir.write_profile(&Profile {
+        name: name.clone(),
+        cluster_id,
+        cluster_key_hash,
+        endpoints: endpoints.clone(),
+    })?;
+    print_line(&format!("configured {} as {name} of cluster {cluster_id}", credentials_dir.path().display()))?;
+    // Cache the trust document now: a sealed cluster cannot serve it, and unsealing needs it. Any client key may fetch
+    // it.
+    let identity = Identity::self_signed(&P256Signer::generate(), &name, now())
+        .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let (trust_cache, deadline) = (Some(credentials_dir.trust_cache()), context.timeout());
+    let config = Config { endpoints, identity, cluster_key_hash, trust_cache, timeout: deadline };
+    match Client::connect(config).await {
+        // Ignore errors: a cached document also works, although it may lack the newest nodes.
+        Ok(client) => drop(client.refresh_trust().await),
+        Err(error) => note(&format!(
+            "cannot fetch the cluster's node list ({error}): these credentials cannot unseal a node until you have run a \
+             command with them while the cluster is unsealed"
+        )),
+    }
+    Ok(())
+}
+
+async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
+    let scope = args.role.map(|role| role_scope(role, None, args.cluster_wide, context)).transpose()?.flatten();
+    let spki = public_key(args.public_key_file.as_ref())?;
+    let client = context.client().await?;
+    let request = EnrollOperatorRequest {
+        operator_id: args.name.to_string(),
+        spki,
+        ttl: args.ttl.map(to_wire_duration),
+        ..EnrollOperatorRequest::default()
+    };
+    let operator = match find_existing_enrollment(&client, &request, args.role.is_some()).await? {
+        Some(operator) => operator,
+        None => client.operators().enroll(request).await?,
+    };
+    if let Some(role) = args.role {
+        let binding = binding(operator.name.clone(), role, scope);
+        let request = GrantRoleRequest { binding: Some(binding.clone()), ..GrantRoleRequest::default() };
+        match client.operators().grant_role(request).await {
+            // A re-enrolled operator keeps its roles.
+            Err(error) if error.reason() == Some(Reason::AlreadyExists) => {}
+            granted => drop(granted?),
+        }
+        if context.format() == Format::Table {
+            note(&format!("granted {role} in {} to {}", binding.scope, binding.principal));
+        }
+    }
+    if context.format() != Format::Table {
+        return context.print(&EnrolledView::from(operator));
+    }
+    let trust = client.trust_document();
+    let addresses: Vec<String> = client.addresses().map(ToString::to_string).collect();
+    let (view, statement) = (EnrolledView::from(operator), trust.statement());
+    print_line(&format!("enrolled {} until {}", view.name, view.expiry_date()))?;
+    note(&format!(
+        "on the operator's machine, run: chancery operator key join {} --cluster {} --cluster-key {} --addr {}",
+        view.name,
+        statement.cluster_id,
+        SpkiHash(crypto::hash::sha256(&trust.wire().cluster_spki)),
+        addresses.join(",")
+    ));
+    Ok(())
+}
+
+/// Returns the operator if it is already enrolled with this key and only the role grant remains.
+///
+/// An approval of the grant is tied to the enrollment that existed when it was given, so enrolling again would
+/// invalidate it.
+async fn find_existing_enrollment(
+    client: &Client,
+    request: &EnrollOperatorRequest,
+    grants_role: bool,
+) -> Result<Option<Operator>, Failure> {
+    if !grants_role || request.ttl.is_some() {
+        return Ok(None);
+    }
+    let filter = format!("name = \"operators/{}\"", request.operator_id);
+    let page = client.operators().list(ListOperatorsRequest { filter, ..ListOperatorsRequest::default() }).await?;
+    let key = SpkiHash(crypto::hash::sha256(&request.spki)).to_hex();
+    let is_current = |operator: &Operator| {
+        let expires = operator.expire_time.as_ref().map(from_wire_time);
+        !operator.revoked && operator.spki_sha256 == key && expires.is_some_and(|expires| now() < expires)
+    };
+    Ok(page.operators.into_iter().find(is_current))
+}
+
+async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
+    let operators = context.client().await?.operators();
+    let fetch = async |page_token| {
+        let request = ListOperatorsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
+        operators.list(request).await.map(|page| (page.operators, page.next_page_token))
+    };
+    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(EnrolledView::from).collect()))
+}
+
+async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
+    let request = RevokeOperatorRequest { name: operator_name(operator)?, ..RevokeOperatorRequest::default() };
+    let revoked: Operator = context.client().await?.operators().revoke(request).await.map_err(|error| {
+        let hint = format!("chancery operator suspend {operator}, to block the operator in the meantime");
+        Failure::from(error).hint_for(Reason::ApprovalRequired, hint)
+    })?;
+    match context.format() {
+        Format::Table => {
+            print_line(&format!("revoked {}", revoked.name))?;
+            crate::output::note(&format!(
+                "note: operators, roles, entries and attestors that it created remain; review them with \
+                 `chancery audit search --principal {}`",
+                revoked.name
+            ));
+            Ok(())
+        }
+        _ => context.print(&EnrolledView::from(revoked)),
+    }
+}
+
+async fn suspend(operator: &str, context: &Context) -> Result<(), Failure> {
+    let request = SuspendOperatorRequest { name: operator_name(operator)?, ..SuspendOperatorRequest::default() };
+    let view = EnrolledView::from(context.client().await?.operators().suspend(request).await?);
+    let end = view.suspension_end_time.as_deref().unwrap_or("-");
+    let text = format!("suspended {} until {end}; `chancery operator revoke` removes it permanently", view.name);
+    print_operator(context, &view, &text)
+}
+
+async fn resume(operator: &str, context: &Context) -> Result<(), Failure> {
+    let request = ResumeOperatorRequest { name: operator_name(operator)?, ..ResumeOperatorRequest::default() };
+    let view = EnrolledView::from(context.client().await?.operators().resume(request).await?);
+    print_operator(context, &view, &format!("resumed {}", view.name))
+}
+
+async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let name = match operator {
+        Some(operator) => operator_name(operator)?,
+        None => client.cluster().who_am_i(WhoAmIRequest {}).await?.principal,
+    };
+    let hint =
+        format!("only an admin can renew: check the name, or ask an admin to run `chancery operator renew {name}`");
+    let request = RenewOperatorRequest { name, ttl: ttl.map(to_wire_duration), ..RenewOperatorRequest::default() };
+    let renewed = client.operators().renew(request).await;
+    let view = EnrolledView::from(renewed.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?);
+    print_operator(context, &view, &format!("renewed {} until {}", view.name, view.expiry_date()))
+}
+
+fn print_operator(context: &Context, view: &EnrolledView, text: &str) -> Result<(), Failure> {
+    if context.format() == Format::Table { print_line(text) } else { context.print(view) }
+}
+
+/// Returns the namespace in which a role applies, or `None` for the whole cluster, which is never the default.
+fn role_scope(
+    role: Role,
+    namespace: Option<NamespaceName>,
+    cluster_wide: bool,
+    context: &Context,
+) -> Result<Option<NamespaceName>, Failure> {
+    if cluster_wide {
+        return Ok(None);
+    }
+    if role == Role::Admin {
+        let message = "the role `admin` applies to the whole cluster, not to a namespace";
+        return Err(Failure::new(Exit::Usage, message).hint("--cluster-wide"));
+    }
+    Ok(Some(namespace.unwrap_or_else(|| context.namespace().clone())))
+}
+
+async fn grant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
+    let scope = role_scope(args.role, args.scope, args.cluster_wide, context)?;
+    let binding = binding(args.principal.to_string(), args.role, scope.clone());
+    let request = GrantRoleRequest { binding: Some(binding), ..GrantRoleRequest::default() };
+    let granted = context.client().await?.operators().grant_role(request).await?;
+    if let Principal::Workload(id) = &args.principal
+        && let Some(workload_namespace) =
+            id.namespace().filter(|workload_namespace| Some(workload_namespace) != scope.as_ref())
+    {
+        note(&format!(
+            "warning: any principal that can write entries in `{workload_namespace}` can impersonate this workload and gain access outside `{workload_namespace}`"
+        ));
+    }
+    print_binding(context, "granted", "to", granted)
+}
+
+async fn ungrant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
+    let scope = role_scope(args.role, args.scope, args.cluster_wide, context)?;
+    let binding = binding(args.principal.to_string(), args.role, scope);
+    let request = RevokeRoleRequest { binding: Some(binding.clone()), ..RevokeRoleRequest::default() };
+    let result = context.client().await?.operators().revoke_role(request).await;
+    let hint = format!(
+        "chancery operator roles; no role was revoked in {}; for another scope, pass --namespace NAME or --cluster-wide",
+        binding.scope
+    );
+    result.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
+    print_binding(context, "took", "from", binding)
+}
+
+async fn roles(args: FilterArgs, context: &Context) -> Result<(), Failure> {
+    let operators = context.client().await?.operators();
+    let fetch = async |page_token| {
+        let request = ListBindingsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
+        operators.list_bindings(request).await.map(|page| (page.bindings, page.next_page_token))
+    };
+    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(BindingView::from).collect()))
+}
+
+fn print_binding(context: &Context, action: &str, preposition: &str, binding: Binding) -> Result<(), Failure> {
+    match context.format() {
+        Format::Table => {
+            print_line(&format!("{action} {} in {} {preposition} {}", binding.role, binding.scope, binding.principal))
+        }
+        _ => context.print(&BindingView::from(binding)),
+    }
+}
+
+fn binding(principal: String, role: Role, scope: Option<NamespaceName>) -> Binding {
+    let scope = scope.map_or_else(|| "cluster".to_owned(), |ns| format!("namespaces/{ns}"));
+    Binding { principal, role: role.to_string(), scope }
+}
+
+fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
+    let file = chancery_client::pki_file::PkiFile::open_or_stdin(file.map(PathBuf::as_path))?;
+    let der = if crypto::pki_file::is_pem_or_der(file.bytes()) {
+        Some(file.parse(crypto::pki_file::public_key)?)
+    } else {
+        file.text().ok().and_then(|text| STANDARD.decode(text.split_whitespace().collect::<String>()).ok())
+    };
+    let der = der.filter(|der| crypto::sign::point_from_spki(der).is_some());
+    der.ok_or_else(|| {
+        Failure::new(Exit::Invalid, "the input is not a valid operator public key").hint("chancery operator key new")
+    })
+}
+
+fn operator_name(text: &str) -> Result<String, Failure> {
+    parse_cluster_scoped_name(text, "operators", OperatorName::parse)
+        .map_err(|reason| Failure::new(Exit::Invalid, reason))
+}
+
+fn principal(text: &str) -> Result<Principal, String> {
+    let can_hold_role =
+        |parsed: &Principal| matches!(parsed, Principal::Operator(_) | Principal::Workload(_) | Principal::Agent(_));
+    Principal::parse(text).filter(can_hold_role).ok_or_else(|| {
+        format!(
+            "`{text}` cannot hold a role: use operators/NAME, agents/NAME or a SPIFFE ID from `chancery entry list`"
+        )
+    })
+}
+
+fn role(text: &str) -> Result<Role, String> {
+    let names: Vec<&str> = Role::ALL.into_iter().map(Role::as_str).collect();
+    Role::parse(text).ok_or_else(|| format!("unknown role `{text}`: use one of {}", names.join(", ")))
+}

@@ -1,0 +1,129 @@
+//! `chancery operator recover`: enrolls a new admin when none is left.
+//!
+//! The caller connects to a node's admin socket and proves that it can unlock the node's seal.
+
+use std::path::PathBuf;
+
+use chancery_client::Error;
+use chancery_client::credentials::CredentialsDir;
+use chancery_client::proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use chancery_client::proto::cluster::v1::seal_service_client::SealServiceClient;
+use chancery_client::proto::cluster::v1::{RecoverOperatorRequest, SealServiceGetStatusRequest, SealStatus};
+use clap::Args;
+use crypto::SecretBytes;
+use types::{Millis, OperatorName, Reason};
+
+use crate::commands::init::{Enrollment, KeyProtectionArgs, admin_channel, save_profile};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::passphrase;
+use crate::input::values::{parse_duration, to_wire_duration};
+use crate::output::views::EnrolledView;
+use crate::output::{Format, note, print_line};
+
+/// Arguments of `operator recover`.
+#[derive(Args, Debug)]
+pub(crate) struct RecoverArgs {
+    /// Operator name that has never been used: lowercase letters, digits and hyphens
+    name: OperatorName,
+    /// Data directory of an unsealed node on this machine, which contains its admin.sock
+    #[arg(long, value_name = "DIR", required_unless_present = "socket")]
+    dir: Option<PathBuf>,
+    /// Path of the admin socket, instead of --dir
+    #[arg(long, value_name = "PATH", conflicts_with = "dir")]
+    socket: Option<PathBuf>,
+    /// File (mode 0600) whose first line is the node's seal passphrase; prompts if omitted
+    #[arg(long, value_name = "FILE")]
+    seal_passphrase_file: Option<PathBuf>,
+    /// File (mode 0600) whose first line is one share of the node's seal; repeat for each share; prompts if omitted
+    #[arg(long, value_name = "FILE", conflicts_with = "seal_passphrase_file")]
+    share_file: Vec<PathBuf>,
+    /// Lifetime of the enrollment, at most 365d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    ttl: Option<Millis>,
+    #[command(flatten)]
+    key: KeyProtectionArgs,
+}
+
+/// Generates a key in the credentials directory and enrolls its public key as an admin.
+pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Failure> {
+    let socket = args.socket.clone().or_else(|| args.dir.as_ref().map(|dir| dir.join("admin.sock")));
+    let channel = admin_channel(&socket.unwrap_or_default()).await?;
+    let mut seal = SealServiceClient::new(channel.clone());
+    let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
+    if let Some(profile) = credentials_dir.profile()? {
+        let message =
+            format!("`{}` already holds the credentials of {}", credentials_dir.path().display(), profile.name);
+        return Err(Failure::new(Exit::Conflict, message).hint("pass a new directory with --identity"));
+    }
+    let status =
+        seal.get_status(SealServiceGetStatusRequest {}).await.map_err(|status| recovery_failure(&status))?.into_inner();
+    if status.sealed {
+        let message = "cannot recover an operator: this node is sealed";
+        return Err(Failure::new(Exit::Unavailable, message).hint("chancery seal unseal"));
+    }
+    let (passphrase, shares) = read_seal_secrets(&args, &status)?;
+    let signer = args.key.load_or_generate_key(&credentials_dir, context)?;
+    let request = RecoverOperatorRequest {
+        operator_id: args.name.to_string(),
+        spki: signer.spki_der(),
+        ttl: args.ttl.map(to_wire_duration),
+        passphrase: passphrase.expose().to_vec(),
+        shares: shares.iter().map(|share| String::from_utf8_lossy(share.expose()).into_owned()).collect(),
+        request_id: chancery_client::api::request_id(),
+    };
+    let response = seal.recover_operator(request).await.map_err(|status| recovery_failure(&status))?.into_inner();
+    let operator = response.operator.unwrap_or_default();
+    let enrollment = Enrollment {
+        cluster_id: response.cluster_id,
+        cluster_key_hash: response.cluster_key_hash,
+        operator: operator.name.clone(),
+    };
+    save_profile(&credentials_dir, &enrollment, context, &mut ClusterServiceClient::new(channel)).await?;
+    let view = EnrolledView::from(operator);
+    if context.format() != Format::Table {
+        return context.print(&view);
+    }
+    print_line(&format!(
+        "enrolled {} as admin until {} → {}",
+        view.name,
+        view.expiry_date(),
+        credentials_dir.path().display()
+    ))?;
+    note(
+        "every node has logged this recovery; `chancery cluster status` warns about it until the operator is revoked, or re-enrolled by an admin that was not itself recovered",
+    );
+    note(
+        "a person who saw the shares used for this recovery can unseal a node: replace them with `chancery seal reshare`",
+    );
+    Ok(())
+}
+
+/// Reads the passphrase or shares that the node's seal requires. Both are empty for `file` and `pkcs11` seals.
+fn read_seal_secrets(args: &RecoverArgs, status: &SealStatus) -> Result<(SecretBytes, Vec<SecretBytes>), Failure> {
+    let read_secret = |file: Option<&std::path::Path>, prompt: &str| {
+        passphrase::read_existing(file, prompt).map_err(|reason| Failure::new(Exit::Denied, reason))
+    };
+    let empty = || SecretBytes::from_vec(Vec::new());
+    if !args.share_file.is_empty() {
+        let shares = args.share_file.iter().map(|file| read_secret(Some(file), ""));
+        return Ok((empty(), shares.collect::<Result<_, _>>()?));
+    }
+    let has_seal = |kind: &str| status.slots.iter().any(|slot| slot.seal_type == kind);
+    if args.seal_passphrase_file.is_none() && (has_seal("file") || has_seal("pkcs11")) {
+        return Ok((empty(), Vec::new()));
+    }
+    if args.seal_passphrase_file.is_some() || has_seal("passphrase") {
+        return Ok((read_secret(args.seal_passphrase_file.as_deref(), "seal passphrase: ")?, Vec::new()));
+    }
+    let needed = status.slots.iter().map(|slot| slot.threshold).find(|needed| *needed > 0).unwrap_or(0);
+    let shares = (1..=needed).map(|number| read_secret(None, &format!("share {number} of {needed}: ")));
+    Ok((empty(), shares.collect::<Result<_, _>>()?))
+}
+
+fn recovery_failure(status: &tonic::Status) -> Failure {
+    Failure::from(Error::from_status(status))
+        .hint_for(Reason::AlreadyExists, "choose another name, or pass a new directory for the key with --identity")
+        .hint_for(Reason::Sealed, "chancery seal unseal")
+}

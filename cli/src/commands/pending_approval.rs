@@ -1,0 +1,36 @@
+//! Keeps the randomly generated part of a request while the request waits for approval.
+//!
+//! An approval is for one exact request. A command that generates shares or wraps a key would send a different one each
+//! time, so it saves what it generated and sends that again when it is repeated.
+
+use std::path::PathBuf;
+
+use chancery_client::{Error, private_file};
+use types::Reason;
+
+use crate::failure::Failure;
+
+/// The file that holds the saved part of one request.
+pub(crate) struct PendingFile(pub(crate) PathBuf);
+
+impl PendingFile {
+    /// Returns what an earlier run saved, if anything.
+    pub(crate) fn load(&self) -> Result<Option<Vec<u8>>, Failure> {
+        match private_file::read(&self.0) {
+            Ok(content) => Ok(Some(content)),
+            Err(error) if error.is_missing() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Saves `content` if a call needs approval, and removes the file once every call has succeeded.
+    pub(crate) fn update<T>(&self, content: &[u8], results: &[Result<T, Error>]) -> Result<(), Failure> {
+        let needs_approval = |error: &Error| error.reason() == Some(Reason::ApprovalRequired);
+        if results.iter().any(|result| result.as_ref().is_err_and(needs_approval)) {
+            private_file::write(&self.0, content)?;
+        } else if results.iter().all(Result::is_ok) && self.0.exists() {
+            private_file::remove(&self.0)?;
+        }
+        Ok(())
+    }
+}

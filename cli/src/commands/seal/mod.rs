@@ -1,0 +1,364 @@
+//! `chancery seal`: shows and changes the seal state of each node. Seals are per node, so nodes are contacted
+//! individually.
+//!
+//! Root key rotation is in `root_key.rs`; adding and dropping seals is in `slots.rs`.
+
+pub(crate) mod peer_unseal;
+pub(crate) mod root_key;
+pub(crate) mod slots;
+
+use std::path::PathBuf;
+
+use chancery_client::proto::cluster::v1::seal_service_client::SealServiceClient;
+use chancery_client::proto::cluster::v1::{
+    SealRequest, SealServiceGetStatusRequest, SealSlot, SealStatus, UnsealRequest,
+};
+use chancery_client::{Address, Client, Error};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use types::{NodeId, Reason};
+
+use super::init::admin_channel;
+use super::seal::root_key::{RekeyArgs, ReshareArgs};
+use super::seal::slots::{AddArgs, DropArgs};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::{Failure, node_error_message};
+use crate::input::passphrase;
+use crate::output::views::List;
+use crate::output::views::Row;
+use crate::output::{Format, Show as _, Table, note};
+
+/// The error for a sealed node that is missing from the cached trust document, and so cannot be unsealed remotely.
+const UNVERIFIED_NODE_ERROR: &str = "sealed, and its key is not in the locally cached trust document: unseal another node first, or run \
+                          `chancery seal unseal --socket DATA_DIR/admin.sock` on its machine";
+
+/// Subcommands of `seal`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum SealCommand {
+    /// Show each node's seal state and seals, and the active root key
+    Status(TargetArgs),
+    /// Unseal all sealed nodes
+    Unseal(UnsealArgs),
+    /// Seal one node, which erases its keys from memory and takes it out of service
+    Seal(TargetArgs),
+    /// Add a seal to each node; any one of a node's seals can unseal it
+    Add(AddArgs),
+    /// Remove a seal from one node; the last seal cannot be removed
+    Drop(DropArgs),
+    /// Let a restarted voter get the root key from the leader automatically; off by default
+    ///
+    /// When this is on, a node's disk that is brought back online at the node's address within an hour unseals
+    /// automatically, even if an attacker controls it. Nodes with a seal that unseals automatically do not need this.
+    #[command(subcommand)]
+    PeerUnseal(peer_unseal::PeerUnsealCommand),
+    /// Allow a sealed voter to get the root key from the leader once within the next hour
+    ///
+    /// Use this for a voter that was offline for more than an hour or connects from a different address. Peer unseal
+    /// must be on.
+    Approve(peer_unseal::ApproveArgs),
+    /// Rotate the cluster's root key without downtime
+    Rekey(RekeyArgs),
+    /// Generate new shares and rotate the root key; the old shares cannot unlock the new key
+    Reshare(ReshareArgs),
+}
+
+/// Options that select how to reach the nodes.
+#[derive(Args, Debug)]
+pub(crate) struct TargetArgs {
+    /// Connect to this admin socket instead of the API
+    #[arg(long, value_name = "PATH")]
+    socket: Option<PathBuf>,
+}
+
+/// Arguments of `seal unseal`.
+#[derive(Args, Debug)]
+pub(crate) struct UnsealArgs {
+    #[command(flatten)]
+    target: TargetArgs,
+    /// File (mode 0600) whose first line is the seal passphrase; prompts if omitted
+    #[arg(long, value_name = "FILE")]
+    seal_passphrase_file: Option<PathBuf>,
+    /// File (mode 0600) whose first line is one Shamir share; prompts if omitted. Run the command once for each share
+    #[arg(long, value_name = "FILE", conflicts_with = "seal_passphrase_file")]
+    share_file: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+pub(crate) struct NodeSealView {
+    address: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sealed: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    initialized: Option<bool>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    seal_type: String,
+    /// Number of shares submitted so far, and the threshold.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shares: Option<[u32; 2]>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    slots: Vec<SlotView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+    #[serde(skip)]
+    exit: Option<Exit>,
+}
+
+/// One of a node's seals.
+#[derive(Serialize)]
+struct SlotView {
+    slot: u32,
+    seal_type: String,
+    /// The threshold and the total number of shares.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shares: Option<[u32; 2]>,
+}
+
+impl SlotView {
+    fn text(&self) -> String {
+        let Self { slot, seal_type, shares } = self;
+        match shares {
+            Some([needed, total]) => format!("{slot} {seal_type} ({needed} of {total})"),
+            None => format!("{slot} {seal_type}"),
+        }
+    }
+}
+
+impl Row for NodeSealView {
+    fn table() -> Table {
+        Table::new(["ADDRESS", "NODE", "STATE", "SEALS"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let state = match (&self.error, self.sealed, self.initialized) {
+            (Some(error), _, _) => error.clone(),
+            (None, _, Some(false)) => "not initialized".to_owned(),
+            (None, Some(true), _) => match self.shares {
+                Some([submitted, needed]) => format!("sealed, {submitted} of {needed} shares"),
+                None => "sealed".to_owned(),
+            },
+            (None, _, _) => "unsealed".to_owned(),
+        };
+        let node = self.node.map_or_else(|| "-".to_owned(), |node| format!("node-{node}"));
+        let seals: Vec<String> = self.slots.iter().map(SlotView::text).collect();
+        // A node without a seal yet reports its configured seal type.
+        let seals = if seals.is_empty() { self.seal_type.clone() } else { seals.join(", ") };
+        table.row([self.address.clone(), node, state, seals]);
+    }
+}
+
+/// A connection to one node, through its API or its admin socket.
+enum NodeConnection {
+    Api(Address, Client),
+    Socket(PathBuf, SealServiceClient<tonic::transport::Channel>),
+}
+
+/// Runs a `seal` subcommand.
+pub(crate) async fn run(command: SealCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        SealCommand::Status(target) => {
+            let mut rows = Vec::new();
+            for node in &mut connect_nodes(&target, context).await? {
+                let status = node.status().await;
+                rows.push(NodeSealView::new(node.name(), status));
+            }
+            if target.socket.is_none()
+                && context.format() == Format::Table
+                && let Ok(client) = context.client().await
+                && let Some(key) = root_key::fetch_status(&client).await
+            {
+                note(&key.text());
+            }
+            note_other_nodes(&rows, context);
+            print_results(context, rows)
+        }
+        SealCommand::Add(args) => slots::add(args, context).await,
+        SealCommand::PeerUnseal(switch) => peer_unseal::peer_unseal(switch, context).await,
+        SealCommand::Approve(args) => peer_unseal::approve(args, context).await,
+        SealCommand::Drop(args) => slots::drop(args, context).await,
+        SealCommand::Rekey(args) => root_key::rotate_root_key(args, context).await,
+        SealCommand::Reshare(args) => root_key::reshare(args, context).await,
+        SealCommand::Unseal(args) => unseal(args, context).await,
+        SealCommand::Seal(target) => seal(&target, context).await,
+    }
+}
+
+async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
+    let (mut rows, mut passphrase, mut share) = (Vec::new(), None, None);
+    let hint = "run `chancery seal unseal --socket DATA_DIR/admin.sock` on the node's machine: these credentials cannot verify a sealed node";
+    for node in
+        &mut connect_nodes(&args.target, context).await.map_err(|failure| failure.hint_for(Reason::Sealed, hint))?
+    {
+        let status = match node.status().await {
+            Ok(status) if status.sealed => status,
+            // A sealed node does serve this call, so the client failed earlier: it could not fetch a newer trust
+            // document.
+            Err(Error::AllSealed { .. }) => {
+                let error = Some(UNVERIFIED_NODE_ERROR.to_owned());
+                rows.push(NodeSealView { error, ..NodeSealView::new(node.name(), Err(Error::AllSealed { nodes: 1 })) });
+                continue;
+            }
+            other => {
+                rows.push(NodeSealView::new(node.name(), other));
+                continue;
+            }
+        };
+        // Always send a secret that was given as a file, because a node without a seal yet may not know its seal type.
+        // If the node has both kinds of seal, prefer the passphrase unless `--share-file` was given.
+        let has_seal = |kind: &str| status.seal_type.split(", ").any(|seal_type| seal_type == kind);
+        let use_passphrase =
+            args.seal_passphrase_file.is_some() || (args.share_file.is_none() && has_seal("passphrase"));
+        if use_passphrase && passphrase.is_none() {
+            let secret = passphrase::read_existing(args.seal_passphrase_file.as_deref(), "seal passphrase: ");
+            passphrase = Some(secret.map_err(|reason| Failure::new(Exit::Denied, reason))?);
+        }
+        if (args.share_file.is_some() || (has_seal("shamir") && !use_passphrase)) && share.is_none() {
+            let secret = passphrase::read_existing(args.share_file.as_deref(), "seal share: ");
+            share = Some(secret.map_err(|reason| Failure::new(Exit::Denied, reason))?);
+        }
+        // Send only the secret that this node's seals use. The other one may have been read for an earlier node.
+        let passphrase_bytes = passphrase
+            .as_ref()
+            .filter(|_| use_passphrase)
+            .map(|passphrase_bytes| passphrase_bytes.expose().to_vec())
+            .unwrap_or_default();
+        let share_text =
+            share.as_ref().filter(|_| !use_passphrase && (args.share_file.is_some() || has_seal("shamir")));
+        let share_text =
+            share_text.map(|share_text| String::from_utf8_lossy(share_text.expose()).into_owned()).unwrap_or_default();
+        rows.push(NodeSealView::new(node.name(), node.unseal(passphrase_bytes, share_text).await));
+    }
+    note_other_nodes(&rows, context);
+    print_results(context, rows)
+}
+
+/// Prints the nodes that `--addr` left out, so that the rows are not mistaken for the whole cluster.
+fn note_other_nodes(rows: &[NodeSealView], context: &Context) {
+    let is_shown = |id: &NodeId| rows.iter().any(|row| row.node == Some(id.0));
+    let others: Vec<String> =
+        context.known_nodes().iter().filter(|id| !is_shown(id)).map(ToString::to_string).collect();
+    if !context.addresses().is_empty() && !others.is_empty() {
+        note(&format!("note: not reached through the addresses of --addr: {}", others.join(", ")));
+    }
+}
+
+async fn seal(target: &TargetArgs, context: &Context) -> Result<(), Failure> {
+    let mut connections = connect_nodes(target, context).await?;
+    let [node] = connections.as_mut_slice() else {
+        let message = "only one node can be sealed at a time, but several addresses are configured";
+        return Err(Failure::new(Exit::Usage, message).hint("--addr HOST:PORT of the node"));
+    };
+    let sealed = node.seal().await?;
+    print_results(context, vec![NodeSealView::new(node.name(), Ok(sealed))])
+}
+
+async fn connect_nodes(target: &TargetArgs, context: &Context) -> Result<Vec<NodeConnection>, Failure> {
+    if let Some(socket) = &target.socket {
+        return Ok(vec![NodeConnection::Socket(socket.clone(), SealServiceClient::new(admin_channel(socket).await?))]);
+    }
+    let client = context.client().await?;
+    let clients = context.node_clients(&client).await;
+    Ok(clients.into_iter().map(|(address, client)| NodeConnection::Api(address, client)).collect())
+}
+
+/// Prints the rows, and fails if the request to any node failed.
+pub(crate) fn print_results(context: &Context, rows: Vec<NodeSealView>) -> Result<(), Failure> {
+    let total = rows.len();
+    let exits: Vec<Exit> = rows.iter().filter_map(|row| row.exit).collect();
+    context.print(&List(rows))?;
+    let Some(exit) = combined_exit(&exits) else { return Ok(()) };
+    note("");
+    Err(Failure::new(exit, format!("the command failed on {} of {total} nodes", exits.len())))
+}
+
+/// Returns `Unavailable` if any node failed with it, since a retry may help, or else the first exit code. Returns
+/// `None` if no node failed.
+fn combined_exit(failed: &[Exit]) -> Option<Exit> {
+    failed.iter().find(|exit| **exit == Exit::Unavailable).or(failed.first()).copied()
+}
+
+impl NodeSealView {
+    pub(crate) fn new(address: String, status: Result<SealStatus, Error>) -> Self {
+        match status {
+            Ok(status) => Self {
+                address,
+                node: (status.node != 0).then_some(status.node),
+                sealed: Some(status.sealed),
+                initialized: Some(status.initialized),
+                shares: (status.threshold > 0).then_some([status.progress, status.threshold]),
+                seal_type: status.seal_type,
+                slots: status.slots.into_iter().map(SlotView::from).collect(),
+                error: None,
+                exit: None,
+            },
+            Err(error) => Self {
+                address,
+                node: None,
+                sealed: None,
+                initialized: None,
+                seal_type: String::new(),
+                shares: None,
+                slots: Vec::new(),
+                error: Some(node_error_message(&error)),
+                exit: Some(Failure::from(error).exit()),
+            },
+        }
+    }
+}
+
+impl From<SealSlot> for SlotView {
+    fn from(slot: SealSlot) -> Self {
+        let shares = (slot.share_count > 0).then_some([slot.threshold, slot.share_count]);
+        Self { slot: slot.slot, seal_type: slot.seal_type, shares }
+    }
+}
+
+impl NodeConnection {
+    fn name(&self) -> String {
+        match self {
+            Self::Api(address, _) => address.to_string(),
+            Self::Socket(path, _) => path.display().to_string(),
+        }
+    }
+
+    async fn status(&mut self) -> Result<SealStatus, Error> {
+        match self {
+            Self::Api(_, client) => client.seal().status(SealServiceGetStatusRequest {}).await,
+            Self::Socket(_, node) => unwrap_response(node.get_status(SealServiceGetStatusRequest {}).await),
+        }
+    }
+
+    async fn unseal(&mut self, passphrase: Vec<u8>, share: String) -> Result<SealStatus, Error> {
+        let request = UnsealRequest { passphrase, share };
+        match self {
+            Self::Api(_, client) => client.seal().unseal(request).await,
+            Self::Socket(_, node) => unwrap_response(node.unseal(request).await),
+        }
+    }
+
+    async fn seal(&mut self) -> Result<SealStatus, Error> {
+        match self {
+            Self::Api(_, client) => client.seal().seal(SealRequest::default()).await,
+            Self::Socket(_, node) => unwrap_response(node.seal(SealRequest::default()).await),
+        }
+    }
+}
+
+fn unwrap_response<A>(response: Result<tonic::Response<A>, tonic::Status>) -> Result<A, Error> {
+    response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unavailable_exit_code_takes_precedence() {
+        assert_eq!(combined_exit(&[]), None);
+        assert_eq!(combined_exit(&[Exit::Denied, Exit::Denied]), Some(Exit::Denied));
+        assert_eq!(combined_exit(&[Exit::Denied, Exit::Invalid]), Some(Exit::Denied));
+        assert_eq!(combined_exit(&[Exit::Denied, Exit::Unavailable]), Some(Exit::Unavailable));
+    }
+}

@@ -1,0 +1,111 @@
+//! `chancery seal peer-unseal` and `chancery seal approve`: control whether the leader may unseal other nodes.
+
+use chancery_client::proto::cluster::v1::{
+    ApproveUnsealRequest, CancelUnsealGrantRequest, GetStatusRequest, SetPeerUnsealRequest,
+};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use types::Reason;
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::Show;
+use crate::output::views::rfc3339;
+
+/// Subcommands of `seal peer-unseal`.
+#[derive(Subcommand, Clone, Copy, Debug)]
+pub(crate) enum PeerUnsealCommand {
+    /// Show whether peer unseal is on
+    Show,
+    /// Turn peer unseal on
+    On,
+    /// Turn peer unseal off, so that a restarted voter is no longer unsealed by the leader
+    Off,
+}
+
+/// Arguments of `seal approve`.
+#[derive(Args, Debug)]
+pub(crate) struct ApproveArgs {
+    /// Node ID of the voter
+    node: u64,
+    /// Cancel an approval that the voter has not used yet
+    #[arg(long)]
+    cancel: bool,
+}
+
+#[derive(Serialize)]
+struct PeerUnsealView {
+    peer_unseal: bool,
+}
+
+impl Show for PeerUnsealView {
+    fn text(&self) -> String {
+        format!("peer unseal: {}", if self.peer_unseal { "on" } else { "off" })
+    }
+}
+
+#[derive(Serialize)]
+struct ApprovedView {
+    node: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expire_time: Option<String>,
+}
+
+impl Show for ApprovedView {
+    fn text(&self) -> String {
+        let Self { node, expire_time } = self;
+        match expire_time {
+            Some(expires) => format!("node-{node} may fetch the root key once before {expires}"),
+            None => format!("node-{node} has already used its approval"),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct CanceledView {
+    node: u64,
+    approved: bool,
+}
+
+impl Show for CanceledView {
+    fn text(&self) -> String {
+        format!("node-{} has no unseal approval and must be unsealed manually", self.node)
+    }
+}
+
+/// Runs a `seal peer-unseal` subcommand.
+pub(crate) async fn peer_unseal(command: PeerUnsealCommand, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let set = async |on| {
+        let request = SetPeerUnsealRequest { enabled: on, ..SetPeerUnsealRequest::default() };
+        client.seal().set_peer_unseal(request).await.map(|set| set.enabled)
+    };
+    let enabled = match command {
+        PeerUnsealCommand::Show => client.cluster().status(GetStatusRequest {}).await?.peer_unseal_enabled,
+        PeerUnsealCommand::On => set(true).await?,
+        PeerUnsealCommand::Off => set(false).await?,
+    };
+    context.print(&PeerUnsealView { peer_unseal: enabled })
+}
+
+/// Runs `seal approve`.
+pub(crate) async fn approve(args: ApproveArgs, context: &Context) -> Result<(), Failure> {
+    if args.cancel {
+        return cancel(args.node, context).await;
+    }
+    let request = ApproveUnsealRequest { node: args.node, ..ApproveUnsealRequest::default() };
+    let approved = context
+        .client()
+        .await?
+        .seal()
+        .approve_unseal(request)
+        .await
+        .map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery cluster status"))?;
+    context.print(&ApprovedView { node: args.node, expire_time: rfc3339(approved.expire_time.as_ref()) })
+}
+
+async fn cancel(node: u64, context: &Context) -> Result<(), Failure> {
+    let request = CancelUnsealGrantRequest { node, ..CancelUnsealGrantRequest::default() };
+    context.client().await?.seal().cancel_unseal_grant(request).await?;
+    context.print(&CanceledView { node, approved: false })
+}

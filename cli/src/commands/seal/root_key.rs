@@ -1,0 +1,314 @@
+//! `chancery seal rekey` and `chancery seal reshare`: rotate the cluster's root key, optionally with new Shamir shares.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use chancery_client::proto::cluster::v1::{
+    CancelRootKeyRotationRequest, GetRootKeyRequest, RootKey, RotateRootKeyRequest, ShamirSeal,
+};
+use chancery_client::{Client, private_file};
+use clap::Args;
+use crypto::SecretBytes;
+use prost::Message as _;
+use serde::Serialize;
+use types::{ClusterId, Reason};
+
+use crate::commands::pending_approval::PendingFile;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::views::rfc3339;
+use crate::output::{Format, Show, note};
+
+/// Interval between polls of the rotation's progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum time to wait for the new root key to become active.
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Arguments of `seal rekey`.
+#[derive(Args, Debug)]
+pub(crate) struct RekeyArgs {
+    /// Cancel the root key rotation in progress
+    #[arg(long, conflicts_with = "no_wait")]
+    cancel: bool,
+    /// Return once the rotation has started; `seal status` shows its progress
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// Arguments of `seal reshare`.
+#[derive(Args, Debug)]
+pub(crate) struct ReshareArgs {
+    /// New directory for the shares, one per file; give each file to a different person, then delete the directory
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// Number of shares to generate
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(2..=i64::from(types::limits::SEAL_SHARES_MAX)))]
+    shares: u8,
+    /// Number of shares needed to unseal a node
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=i64::from(types::limits::SEAL_SHARES_MAX)))]
+    threshold: u8,
+    /// Return once the root key rotation has started
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// Output form of the active root key and of any rotation in progress.
+#[derive(Serialize)]
+pub(crate) struct RootKeyView {
+    epoch: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    active_time: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    staged: Option<StagedView>,
+}
+
+#[derive(Serialize)]
+struct StagedView {
+    epoch: u32,
+    requested_by: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_time: Option<String>,
+    new_shares: bool,
+    confirmed: Vec<u64>,
+    waiting_for: Vec<u64>,
+}
+
+impl From<RootKey> for RootKeyView {
+    fn from(key: RootKey) -> Self {
+        let staged = key.staged.map(|staged| StagedView {
+            epoch: staged.epoch,
+            requested_by: staged.requested_by,
+            request_time: rfc3339(staged.request_time.as_ref()),
+            new_shares: staged.new_shares,
+            confirmed: staged.confirmed_nodes,
+            waiting_for: staged.pending_nodes,
+        });
+        Self { epoch: key.epoch, active_time: rfc3339(key.activate_time.as_ref()), staged }
+    }
+}
+
+impl Show for RootKeyView {
+    fn text(&self) -> String {
+        let active = match &self.active_time {
+            Some(since) => format!("root key {} has been active since {since}", self.epoch),
+            None => format!("root key {} is active", self.epoch),
+        };
+        match &self.staged {
+            None => active,
+            Some(staged) => format!("{active}\n{}", staged.text()),
+        }
+    }
+}
+
+impl StagedView {
+    fn text(&self) -> String {
+        let shares = if self.new_shares { " with new shares" } else { "" };
+        let progress = match format_nodes(&self.waiting_for).as_str() {
+            "" => "all nodes have it".to_owned(),
+            names => format!("waiting for {names}"),
+        };
+        format!(
+            "rotation to root key {}{shares} is in progress, requested by {}: {progress}",
+            self.epoch, self.requested_by
+        )
+    }
+}
+
+/// Runs `seal rekey`.
+pub(crate) async fn rotate_root_key(args: RekeyArgs, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    if args.cancel {
+        let canceled = client.seal().cancel_root_key_rotation(CancelRootKeyRotationRequest::default()).await?;
+        return context.print(&RootKeyView::from(canceled));
+    }
+    let root_key = client.seal().rotate_root_key(RotateRootKeyRequest::default()).await?;
+    if args.no_wait {
+        return context.print(&RootKeyView::from(root_key));
+    }
+    context.print(&RootKeyView::from(wait_until_active(&client, root_key).await?))
+}
+
+/// Runs `seal reshare`.
+///
+/// The shares are generated locally and written to disk before the request is sent, so a lost response cannot lose
+/// them. The shares themselves are never sent.
+pub(crate) async fn reshare(args: ReshareArgs, context: &Context) -> Result<(), Failure> {
+    if args.threshold > args.shares {
+        let message = format!("the threshold ({}) exceeds the number of shares ({})", args.threshold, args.shares);
+        return Err(Failure::new(Exit::Usage, message).hint("--threshold no larger than --shares"));
+    }
+    let client = context.client().await?;
+    let cluster = client.trust_document().statement().cluster_id;
+    let (shamir, pending) = generate_shares(&args.dir, cluster, args.threshold, args.shares)?;
+    let saved = shamir.encode_to_vec();
+    let request = RotateRootKeyRequest { shamir: Some(shamir), ..RotateRootKeyRequest::default() };
+    let result = client.seal().rotate_root_key(request).await;
+    pending.update(&saved, std::slice::from_ref(&result))?;
+    let root_key = result.map_err(|error| {
+        let hint = new_shares_hint(error.reason());
+        Failure::from(error).hint(hint)
+    })?;
+    if context.format() == Format::Table {
+        note(&format!(
+            "new shares → {}: give each to a different person, then delete the directory; the old shares remain valid \
+             until root key {} is active",
+            args.dir.display(),
+            root_key.staged.as_ref().map_or(root_key.epoch, |staged| staged.epoch)
+        ));
+    }
+    if args.no_wait {
+        return context.print(&RootKeyView::from(root_key));
+    }
+    context.print(&RootKeyView::from(wait_until_active(&client, root_key).await?))
+}
+
+/// Returns a hint on what to do with the new shares after the request failed for `reason`.
+///
+/// The shares may be deleted only after a definite refusal. After any other error, the rotation may have started.
+const fn new_shares_hint(reason: Option<Reason>) -> &'static str {
+    match reason {
+        Some(Reason::ApprovalRequired) => "keep the new shares in place, and repeat the command once it is approved",
+        Some(
+            Reason::InvalidArgument
+            | Reason::PermissionDenied
+            | Reason::CredentialRejected
+            | Reason::PreconditionFailed
+            | Reason::LimitExceeded,
+        ) => "the new shares were not accepted and cannot unseal a node: delete them before you retry",
+        _ => {
+            "the rotation may have started: keep the old shares and the new ones until `chancery seal status` shows which are valid"
+        }
+    }
+}
+
+/// Returns the root key status for `seal status`, or `None` if the request fails, as it does on a sealed cluster.
+pub(crate) async fn fetch_status(client: &Client) -> Option<RootKeyView> {
+    client.seal().get_root_key(GetRootKeyRequest {}).await.ok().map(RootKeyView::from)
+}
+
+/// Generates shares in `dir` and returns the seal's public parameters. Reuses the shares in `dir` if they are waiting
+/// for approval.
+pub(crate) fn generate_shares(
+    dir: &Path,
+    cluster: ClusterId,
+    threshold: u8,
+    count: u8,
+) -> Result<(ShamirSeal, PendingFile), Failure> {
+    let pending = PendingFile(dir.join("pending-approval"));
+    if let Some(saved) = pending.load()? {
+        let matches =
+            |seal: &ShamirSeal| seal.threshold == u32::from(threshold) && seal.share_hashes.len() == usize::from(count);
+        let public = ShamirSeal::decode(saved.as_slice()).ok().filter(matches).ok_or_else(|| {
+            Failure::new(Exit::Conflict, format!("`{}` holds shares of a different request", dir.display()))
+                .hint("repeat the first command unchanged, or use a new directory")
+        })?;
+        // Check that all shares still exist: a seal whose shares are lost could never be unsealed.
+        for path in (1..=count).map(|number| dir.join(format!("share-{number}.txt"))) {
+            let share = std::fs::read(&path).map(SecretBytes::from_vec);
+            if !share.is_ok_and(|share| server::is_share_of(&public, cluster, share.expose())) {
+                let message = format!("`{}` is missing or is not a share of the pending request", path.display());
+                return Err(Failure::new(Exit::Conflict, message).hint("put the share back, or use a new directory"));
+            }
+        }
+        return Ok((public, pending));
+    }
+    let (public, texts) = server::new_shares(cluster, threshold, count)
+        .map_err(|fault| Failure::new(Exit::Invalid, fault.to_string()))?;
+    write_shares(dir, &texts)?;
+    Ok((public, pending))
+}
+
+/// Writes each share to its own file in `dir`, which must be absent or empty.
+pub(crate) fn write_shares(dir: &Path, texts: &[SecretBytes]) -> Result<(), Failure> {
+    let denied = |error: &dyn std::fmt::Display| Failure::new(Exit::Denied, error.to_string());
+    private_file::create_dir(dir).map_err(|error| denied(&error))?;
+    if dir.read_dir().map_err(|error| denied(&error))?.next().is_some() {
+        let message = format!("`{}` is not empty", dir.display());
+        return Err(Failure::new(Exit::Conflict, message).hint("use a new directory"));
+    }
+    for (number, text) in (1..).zip(texts) {
+        let line = SecretBytes::from_vec([text.expose(), b"\n"].concat());
+        let path = dir.join(format!("share-{number}.txt"));
+        private_file::write_new(&path, line.expose()).map_err(|error| denied(&error))?;
+    }
+    Ok(())
+}
+
+/// Waits until the staged root key is active, and reports which nodes the rotation is waiting for.
+async fn wait_until_active(client: &Client, root_key: RootKey) -> Result<RootKey, Failure> {
+    let Some(staged) = root_key.staged.as_ref() else { return Ok(root_key) };
+    let (epoch, started) = (staged.epoch, Instant::now());
+    let mut last_reported = Vec::new();
+    loop {
+        let latest = client.seal().get_root_key(GetRootKeyRequest {}).await?;
+        let Some(staged) = latest.staged.as_ref().filter(|staged| staged.epoch == epoch) else {
+            if latest.epoch >= epoch {
+                return Ok(latest);
+            }
+            return Err(Failure::new(Exit::Conflict, format!("the rotation to root key {epoch} was canceled")));
+        };
+        if staged.pending_nodes != last_reported
+            && !staged.pending_nodes.is_empty()
+            && started.elapsed() > Duration::from_secs(2)
+        {
+            last_reported.clone_from(&staged.pending_nodes);
+            note(&format!("waiting for {}", format_nodes(&last_reported)));
+        }
+        if started.elapsed() >= ROTATION_TIMEOUT {
+            let names = format_nodes(&staged.pending_nodes);
+            let message = format!(
+                "the rotation to root key {epoch} is still waiting for {names}; root key {} remains active",
+                latest.epoch
+            );
+            return Err(Failure::new(Exit::Unavailable, message).hint(
+                "start and unseal those nodes or remove them from the cluster, and the rotation continues automatically; \
+                 to cancel it, run `chancery seal rekey --cancel`",
+            ));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn format_nodes(numbers: &[u64]) -> String {
+    let names: Vec<String> = numbers.iter().map(|number| format!("node-{number}")).collect();
+    names.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggests_deleting_shares_only_after_refusal() {
+        for refused in [Reason::InvalidArgument, Reason::PermissionDenied, Reason::PreconditionFailed] {
+            assert!(new_shares_hint(Some(refused)).contains("delete them"), "{refused:?}");
+        }
+        // No response, or an error that does not tell whether the request was committed.
+        for unknown in [None, Some(Reason::NoQuorum), Some(Reason::Sealed), Some(Reason::Internal)] {
+            assert!(new_shares_hint(unknown).contains("keep the old shares and the new ones"), "{unknown:?}");
+        }
+    }
+
+    #[test]
+    fn rotation_status_names_pending_nodes() {
+        let view = |waiting_for: Vec<u64>| RootKeyView {
+            epoch: 1,
+            active_time: None,
+            staged: Some(StagedView {
+                epoch: 2,
+                requested_by: "operators/root".to_owned(),
+                request_time: None,
+                new_shares: true,
+                confirmed: vec![1],
+                waiting_for,
+            }),
+        };
+        assert_eq!(
+            view(vec![2, 3]).text(),
+            "root key 1 is the active one\n\
+             root key 2 with new shares is on its way, wanted by operators/root: waits for node-2, node-3"
+        );
+        assert!(view(Vec::new()).text().ends_with("every member has it"));
+    }
+}

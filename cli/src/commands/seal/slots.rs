@@ -1,0 +1,153 @@
+//! `chancery seal add` and `chancery seal drop`: manage a node's seals, any one of which can unseal it.
+
+use std::path::PathBuf;
+
+use chancery_client::Client;
+use chancery_client::api::request_id;
+use chancery_client::proto::cluster::v1::add_seal_request::Seal;
+use chancery_client::proto::cluster::v1::{AddSealRequest, DeleteSealRequest, FileSeal, PassphraseSeal, Pkcs11Seal};
+use clap::{Args, ValueEnum};
+use prost::Message as _;
+use types::NodeId;
+use types::limits::SEAL_SHARES_MAX;
+
+use super::root_key::generate_shares;
+use super::{NodeSealView, print_results};
+use crate::context::Context;
+use crate::context::all_nodes::{Nodes, ReachedNode};
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::{passphrase, values};
+use crate::output::{Format, note};
+
+/// Arguments of `seal add`.
+#[derive(Args, Debug)]
+pub(crate) struct AddArgs {
+    /// Type of seal to add
+    #[arg(long = "type", value_name = "TYPE")]
+    kind: SealTypeArg,
+    /// File (mode 0600) whose first line is the new passphrase; prompts if omitted
+    #[arg(long, value_name = "FILE")]
+    seal_passphrase_file: Option<PathBuf>,
+    /// New directory for the shares, one per file; give each file to a different person, then delete the directory
+    #[arg(long, value_name = "DIR", required_if_eq("kind", "shamir"))]
+    dir: Option<PathBuf>,
+    /// Number of shares to generate [default: 5]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
+    shares: Option<u8>,
+    /// Number of shares needed to unseal a node [default: 3]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
+    threshold: Option<u8>,
+    /// Add the seal only to this node, for example 2 or node-2; may be repeated [default: every node]
+    #[arg(long, value_name = "NODE", value_parser = values::parse_node_id)]
+    node: Vec<NodeId>,
+}
+
+/// Types of seal that can be added.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+enum SealTypeArg {
+    /// Shamir shares, a threshold of which is needed to unseal
+    Shamir,
+    /// A passphrase of at least 12 characters
+    Passphrase,
+    /// A key in the HSM that each node configures under `[seal.pkcs11]`
+    Pkcs11,
+    /// A key file stored with the data; for development only
+    File,
+}
+
+/// Arguments of `seal drop`.
+#[derive(Args, Debug)]
+pub(crate) struct DropArgs {
+    /// Slot number of the seal on that node, as shown by `seal status`
+    slot: u32,
+}
+
+/// Adds a seal to every node, or only to those named with `--node`.
+pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure> {
+    if args.kind != SealTypeArg::Shamir && (args.dir.is_some() || args.shares.is_some() || args.threshold.is_some()) {
+        return Err(Failure::new(Exit::Usage, "`--dir`, `--shares` and `--threshold` apply only to `--type shamir`"));
+    }
+    if args.kind != SealTypeArg::Passphrase && args.seal_passphrase_file.is_some() {
+        return Err(Failure::new(Exit::Usage, "`--seal-passphrase-file` applies only to `--type passphrase`"));
+    }
+    let client = context.client().await?;
+    let nodes = nodes_to_change(&args.node, &client, context).await?;
+    let mut pending = None;
+    let seal = match args.kind {
+        SealTypeArg::File => Seal::File(FileSeal {}),
+        SealTypeArg::Pkcs11 => Seal::Pkcs11(Pkcs11Seal {}),
+        SealTypeArg::Passphrase => {
+            let secret = passphrase::read_new(args.seal_passphrase_file.as_deref(), "new seal passphrase: ");
+            let secret = secret.map_err(|reason| Failure::new(Exit::Denied, reason))?;
+            Seal::Passphrase(PassphraseSeal { passphrase: secret.expose().to_vec() })
+        }
+        SealTypeArg::Shamir => {
+            let (threshold, shares) = (args.threshold.unwrap_or(3), args.shares.unwrap_or(5));
+            if threshold > shares {
+                let message = format!("the threshold ({threshold}) exceeds the number of shares ({shares})");
+                return Err(Failure::new(Exit::Usage, message).hint("--threshold no larger than --shares"));
+            }
+            let cluster = client.trust_document().statement().cluster_id;
+            let dir = args.dir.unwrap_or_default();
+            let (public, file) = generate_shares(&dir, cluster, threshold, shares)?;
+            pending = Some((file, public.encode_to_vec()));
+            if context.format() == Format::Table {
+                note(&format!(
+                    "shares → {}: once the seal is added, give each to a different person and delete the directory",
+                    dir.display()
+                ));
+            }
+            Seal::Shamir(public)
+        }
+    };
+    let request = AddSealRequest { seal: Some(seal), request_id: request_id(), ..AddSealRequest::default() };
+    let (mut addresses, mut results) = (Vec::new(), Vec::new());
+    for ReachedNode { address, client: node, .. } in nodes {
+        addresses.push(address.to_string());
+        results.push(node.seal().add(request.clone()).await);
+    }
+    if let Some((file, public)) = pending {
+        file.update(&public, &results)?;
+    }
+    print_results(
+        context,
+        addresses.into_iter().zip(results).map(|(address, result)| NodeSealView::new(address, result)).collect(),
+    )
+}
+
+/// Returns the nodes in `selected`, or all nodes if it is empty. Fails before any change if one is unreachable or
+/// sealed.
+async fn nodes_to_change(selected: &[NodeId], client: &Client, context: &Context) -> Result<Vec<ReachedNode>, Failure> {
+    let Nodes { mut reached, mut missing } = Nodes::connect(client, context).await;
+    let exists = |id: &NodeId| reached.iter().any(|node| node.id == *id) || missing.iter().any(|node| node.id == *id);
+    if let Some(unknown) = selected.iter().find(|id| !exists(id)) {
+        let message = format!("{unknown} is not a node of this cluster");
+        return Err(Failure::new(Exit::NotFound, message).hint("chancery cluster status"));
+    }
+    if !selected.is_empty() {
+        reached.retain(|node| selected.contains(&node.id));
+        missing.retain(|node| selected.contains(&node.id));
+    }
+    let sealed = reached.iter().filter(|node| node.sealed).map(|node| format!("{} is sealed", node.id));
+    let unavailable: Vec<String> = missing.iter().map(ToString::to_string).chain(sealed).collect();
+    if unavailable.is_empty() {
+        return Ok(reached);
+    }
+    let message = format!("no seal was added, because not every node is available: {}", unavailable.join("; "));
+    let hint = "pass one address per node with --addr HOST:PORT,HOST:PORT, or choose nodes with --node";
+    Err(Failure::new(Exit::Unavailable, message).hint(hint))
+}
+
+/// Removes a seal from one node.
+pub(crate) async fn drop(args: DropArgs, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let clients = context.node_clients(&client).await;
+    let [(address, node)] = clients.as_slice() else {
+        let message = "seal slots are numbered per node, but several addresses are configured";
+        return Err(Failure::new(Exit::Usage, message).hint("--addr HOST:PORT of the node"));
+    };
+    let request = DeleteSealRequest { slot: args.slot, request_id: request_id(), ..DeleteSealRequest::default() };
+    let status = node.seal().remove(request).await?;
+    print_results(context, vec![NodeSealView::new(address.to_string(), Ok(status))])
+}

@@ -1,0 +1,108 @@
+//! Connects to every node of the cluster, for commands that are only complete if they reach all of them.
+//!
+//! `--addr` may name fewer addresses than there are nodes, and a forwarded port differs from the address that a node
+//! advertises. So each address is asked which node it leads to, and the nodes that were not found are reported.
+
+use std::collections::BTreeMap;
+
+use chancery_client::proto::cluster::v1::SealServiceGetStatusRequest;
+use chancery_client::{Address, Client};
+use futures::future::join_all;
+use types::NodeId;
+
+use crate::context::Context;
+use crate::failure::node_error_message;
+
+/// Hint shown when a node is missing.
+pub(crate) const MISSING_HINT: &str =
+    "`chancery cluster status`; behind port forwards, pass one address per node: --addr HOST:PORT,HOST:PORT";
+
+/// The nodes of the cluster, each either reached or missing, ordered by ID.
+#[derive(Default)]
+pub(crate) struct Nodes {
+    pub(crate) reached: Vec<ReachedNode>,
+    pub(crate) missing: Vec<MissingNode>,
+}
+
+/// A node that responded.
+pub(crate) struct ReachedNode {
+    pub(crate) id: NodeId,
+    pub(crate) address: Address,
+    /// A client that uses only this node.
+    pub(crate) client: Client,
+    pub(crate) sealed: bool,
+}
+
+/// A node that was not found at any address.
+pub(crate) struct MissingNode {
+    pub(crate) id: NodeId,
+    /// The address that the node advertises.
+    pub(crate) address: Address,
+    /// The reason the node was not found at that address.
+    pub(crate) reason: String,
+}
+
+impl Nodes {
+    /// Looks for every node: first at the addresses of `--addr`, then at the address that the node advertises.
+    pub(crate) async fn connect(client: &Client, context: &Context) -> Self {
+        let addresses = context.addresses();
+        let (results, ()) = tokio::join!(
+            join_all(addresses.iter().map(|address| identify(client, address))),
+            context.refresh_nodes(client)
+        );
+        let (mut identified, mut failed) = (BTreeMap::new(), Vec::new());
+        for (address, result) in addresses.iter().zip(results) {
+            match result {
+                Ok(node) => drop(identified.insert(node.id, node)),
+                Err(reason) => failed.push((address, reason)),
+            }
+        }
+        let (trust, failed) = (client.trust_document(), &failed);
+        let searches = trust.statement().nodes.iter().map(|trusted_node| {
+            let (id, address, identified) =
+                (trusted_node.node, &trusted_node.api_address, identified.remove(&trusted_node.node));
+            async move {
+                let result = match (identified, failed.iter().find(|(tried, _)| *tried == address)) {
+                    (Some(node), _) => Ok(node),
+                    (None, Some((_, reason))) => Err(reason.clone()),
+                    (None, None) => identify(client, address).await,
+                };
+                let reason = match result {
+                    Ok(node) if node.id == id => return Ok(node),
+                    Ok(other) => format!("{} responded at this address", other.id),
+                    Err(reason) => reason,
+                };
+                Err(MissingNode { id, address: address.clone(), reason })
+            }
+        });
+        let mut nodes = Self::default();
+        for search in join_all(searches).await {
+            match search {
+                Ok(node) => nodes.reached.push(node),
+                Err(node) => nodes.missing.push(node),
+            }
+        }
+        nodes
+    }
+}
+
+impl MissingNode {
+    /// Returns the node's ID and address, such as `node-2 (10.0.0.2:7443)`.
+    pub(crate) fn name(&self) -> String {
+        format!("{} ({})", self.id, self.address)
+    }
+}
+
+impl std::fmt::Display for MissingNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.name(), self.reason)
+    }
+}
+
+/// Asks which node is at `address`. Sealed and draining nodes also respond to this request.
+async fn identify(client: &Client, address: &Address) -> Result<ReachedNode, String> {
+    let client = client.for_address(address).map_err(|error| error.to_string())?;
+    let status =
+        client.seal().status(SealServiceGetStatusRequest {}).await.map_err(|error| node_error_message(&error))?;
+    Ok(ReachedNode { id: NodeId(status.node), address: address.clone(), client, sealed: status.sealed })
+}

@@ -1,0 +1,286 @@
+//! Turns the global options into what a command needs: credentials, a client and an output format.
+
+pub(crate) mod all_nodes;
+
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use chancery_client::credentials::{CredentialsDir, Profile};
+use chancery_client::proto::cluster::v1::GetNamespaceRequest;
+use chancery_client::tls::Identity;
+use chancery_client::{Address, Client, Config};
+use crypto::SecretBytes;
+use crypto::sign::P256Signer;
+use etcetera::BaseStrategy as _;
+use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason};
+
+use crate::args::GlobalArgs;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::{passphrase, values};
+use crate::output::{self, Format, Show};
+
+/// Default for `--timeout`.
+const DEFAULT_TIMEOUT: Millis = Millis::from_secs(10);
+const RSA_TIMEOUT: Millis = Millis::from_secs(60);
+/// How long a command waits for a fresh node list before it falls back to the cached one.
+const REFRESH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+
+/// The global options and the API client of one command.
+#[derive(Debug)]
+pub(crate) struct Context {
+    globals: GlobalArgs,
+    /// Whether changes are only validated, not applied.
+    dry_run: bool,
+    /// The command's client, once created. It tracks how fresh the responses were.
+    client: OnceLock<Client>,
+}
+
+impl Context {
+    pub(crate) fn new(globals: GlobalArgs, dry_run: bool) -> Self {
+        Self { globals, dry_run, client: OnceLock::new() }
+    }
+
+    /// Returns the value for the `validate_only` field of mutating requests.
+    pub(crate) fn dry_run(&self) -> bool {
+        self.dry_run
+    }
+
+    /// Returns the output format.
+    pub(crate) fn format(&self) -> Format {
+        self.globals.output
+    }
+
+    /// Returns the namespace in which short names are resolved.
+    pub(crate) fn namespace(&self) -> &NamespaceName {
+        &self.globals.namespace
+    }
+
+    /// Returns the namespace's resource name, `namespaces/{ns}`.
+    pub(crate) fn parent(&self) -> String {
+        format!("namespaces/{}", self.globals.namespace)
+    }
+
+    /// Returns the time limit for a request.
+    pub(crate) fn timeout(&self) -> std::time::Duration {
+        self.globals.timeout.unwrap_or(DEFAULT_TIMEOUT).to_std()
+    }
+
+    /// Returns the time limit for generating an RSA key, which usually takes seconds but sometimes several times as
+    /// long.
+    pub(crate) fn rsa_timeout(&self) -> std::time::Duration {
+        self.globals.timeout.unwrap_or(RSA_TIMEOUT).to_std()
+    }
+
+    /// Returns the addresses from `--addr` or `CHANCERY_ADDR`.
+    pub(crate) fn addresses(&self) -> &[Address] {
+        &self.globals.addr
+    }
+
+    /// Returns the passphrase file, if one was given.
+    pub(crate) fn passphrase_file(&self) -> Option<&Path> {
+        self.globals.passphrase_file.as_deref()
+    }
+
+    /// Prints a result in the selected output format.
+    pub(crate) fn print(&self, value: &impl Show) -> Result<(), Failure> {
+        output::print(self.format(), value)
+    }
+
+    /// Parses a key name into its full resource name.
+    pub(crate) fn key_name(&self, text: &str) -> Result<String, Failure> {
+        self.namespaced_name(text, "keys", KeyName::parse)
+    }
+
+    /// Parses a key name or an alias into its full resource name.
+    pub(crate) fn key_or_alias_name(&self, text: &str) -> Result<String, Failure> {
+        self.check_namespace(values::parse_key_or_alias(text, self.namespace()))
+    }
+
+    /// Parses an alias into its full resource name.
+    pub(crate) fn alias_name(&self, text: &str) -> Result<String, Failure> {
+        self.check_namespace(values::parse_alias(text, self.namespace()))
+    }
+
+    /// Parses an entry name into its full resource name.
+    pub(crate) fn entry_name(&self, text: &str) -> Result<String, Failure> {
+        self.namespaced_name(text, "entries", EntryName::parse)
+    }
+
+    /// Parses an agent name into its full resource name.
+    pub(crate) fn agent_name(text: &str) -> Result<String, Failure> {
+        values::parse_cluster_scoped_name(text, "agents", AgentName::parse)
+            .map_err(|message| Failure::new(Exit::Invalid, message))
+    }
+
+    /// Parses an entry's parent agent into its full resource name. `agents/-` means every agent that serves the
+    /// namespace.
+    pub(crate) fn parent_agent_name(text: &str) -> Result<String, Failure> {
+        values::parse_parent_agent(text).map_err(|message| Failure::new(Exit::Invalid, message))
+    }
+
+    /// Returns the credentials directory: `--identity`, `CHANCERY_IDENTITY` or the default.
+    pub(crate) fn credentials_dir(&self) -> Result<PathBuf, Failure> {
+        if let Some(dir) = &self.globals.identity {
+            return Ok(dir.clone());
+        }
+        let base = etcetera::choose_base_strategy().map_err(|error| {
+            Failure::new(Exit::Usage, format!("cannot determine the home directory ({error})")).hint("--identity DIR")
+        })?;
+        Ok(base.config_dir().join("chancery").join("default"))
+    }
+
+    /// Connects to the cluster that the credentials belong to.
+    pub(crate) async fn client(&self) -> Result<Client, Failure> {
+        self.client_and_key().await.map(|(client, _)| client)
+    }
+
+    /// Like [`Self::client`], but also returns the credentials' private key.
+    pub(crate) async fn client_and_key(&self) -> Result<(Client, P256Signer), Failure> {
+        let path = self.credentials_dir()?;
+        let dir = CredentialsDir::open(&path).map_err(|error| {
+            if error.is_missing() {
+                Failure::new(Exit::Usage, format!("no credentials found in `{}`", path.display()))
+                    .hint("set CHANCERY_IDENTITY, or create credentials with `chancery operator key new`")
+            } else {
+                error.into()
+            }
+        })?;
+        let Some(profile) = dir.profile()? else {
+            let message = format!("the credentials in `{}` are not associated with a cluster yet", path.display());
+            return Err(Failure::new(Exit::Usage, message).hint("chancery operator key join"));
+        };
+        let signer = dir.read_key(&|| self.key_passphrase())?;
+        let identity = Identity::self_signed(&signer, &profile.name, values::now())
+            .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+        let config = Config {
+            endpoints: self.endpoints(&dir, &profile),
+            identity,
+            cluster_key_hash: profile.cluster_key_hash,
+            trust_cache: Some(dir.trust_cache()),
+            timeout: self.timeout(),
+        };
+        let mut client = Client::connect(config).await?;
+        if self.globals.stale {
+            client = client.with_stale_reads();
+        }
+        if let Some(token) = self.globals.after {
+            client = client.with_min_index(token);
+        }
+        // If a command creates several clients, only the first is remembered.
+        let _ = self.client.set(client.clone());
+        Ok((client, signer))
+    }
+
+    /// Refreshes the cached trust document if it is out of date. The next command needs the current node list, because
+    /// the nodes in the old one may all have been replaced.
+    pub(crate) async fn update_trust_cache(&self) {
+        let Some(client) = self.client.get().filter(|client| client.is_trust_outdated()) else { return };
+        // The command has already finished, so ignore a failure. The next command tries again.
+        let _ = tokio::time::timeout(REFRESH_TIMEOUT, client.refresh_trust()).await;
+    }
+
+    /// Prints trailing notes to stderr: dry run, staleness, credential expiry, missing revocation journal and log
+    /// index.
+    pub(crate) fn print_notes(&self) {
+        let Some(client) = self.client.get() else { return };
+        if self.dry_run {
+            output::note("note: dry run: nothing was changed");
+        }
+        if let Some(age) = client.staleness().filter(|_| self.globals.stale) {
+            output::note(&format!("note: the response may be up to {:.1} s old", age.as_secs_f32()));
+        }
+        if let Some(expiry) = client.credential_expiry() {
+            output::note(&format!(
+                "warning: your credential expires at {expiry}: extend it with `chancery operator renew`, which needs the \
+                 admin role"
+            ));
+        }
+        if client.has_unjournaled_revocation() {
+            output::note(
+                "note: this change is not in a revocation journal, so restoring an older backup would undo it: set \
+                 `ledger.file` (docs/operate/ledger.md)",
+            );
+        }
+        if let Some(index) = client.last_index().filter(|_| self.globals.show_index) {
+            output::note(&format!("index: {index}"));
+        }
+    }
+
+    /// Returns a separate client for each node. Uses the `--addr` addresses if there are any. Otherwise refreshes the
+    /// trust document first, so that a node added since the last command is included.
+    pub(crate) async fn node_clients(&self, client: &Client) -> Vec<(Address, Client)> {
+        let mut addresses: Vec<Address> = self.addresses().to_vec();
+        if addresses.is_empty() {
+            self.refresh_nodes(client).await;
+            let trust = client.trust_document();
+            addresses = trust.statement().nodes.iter().map(|node| node.api_address.clone()).collect();
+        }
+        let connect = |address: Address| client.for_address(&address).ok().map(|client| (address, client));
+        addresses.into_iter().filter_map(connect).collect()
+    }
+
+    /// Returns the nodes in the trust document of this command's client. Empty if the command has not created a client.
+    pub(crate) fn known_nodes(&self) -> Vec<NodeId> {
+        let trust = self.client.get().map(Client::trust_document);
+        trust.iter().flat_map(|trust| &trust.statement().nodes).map(|node| node.node).collect()
+    }
+
+    /// Updates the client's list of nodes, and prints a note if that fails.
+    pub(crate) async fn refresh_nodes(&self, client: &Client) {
+        // Fall back to the cached trust document: sealing and verifying must also work on an unhealthy cluster.
+        let refreshed = tokio::time::timeout(REFRESH_TIMEOUT, client.refresh_trust()).await;
+        if !matches!(refreshed, Ok(Ok(()))) {
+            output::note("note: cannot refresh the node list; recently added nodes may be missing");
+        }
+    }
+
+    /// Prints a note if the namespace does not exist, which an empty list would not reveal.
+    pub(crate) async fn warn_if_namespace_missing(&self) -> Result<(), Failure> {
+        let request = GetNamespaceRequest { name: self.parent() };
+        if self
+            .client()
+            .await?
+            .namespaces()
+            .get(request)
+            .await
+            .is_err_and(|error| error.reason() == Some(Reason::NotFound))
+        {
+            let name = self.namespace();
+            output::note(&format!(
+                "note: namespace `{name}` does not exist, or you have no access to it: chancery namespace list"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Reads or prompts for the passphrase of the credentials' private key.
+    pub(crate) fn key_passphrase(&self) -> Result<SecretBytes, String> {
+        passphrase::read_existing(self.passphrase_file(), "private key passphrase: ")
+    }
+
+    /// Returns the `--addr` addresses if there are any. Otherwise returns the nodes in the cached trust document,
+    /// followed by the addresses in the profile.
+    fn endpoints(&self, dir: &CredentialsDir, profile: &Profile) -> Vec<Address> {
+        if self.globals.addr.is_empty() { dir.endpoints(profile) } else { self.globals.addr.clone() }
+    }
+
+    fn namespaced_name<N: std::fmt::Display>(
+        &self,
+        text: &str,
+        collection: &'static str,
+        parse: impl Fn(&str) -> Result<N, NameError>,
+    ) -> Result<String, Failure> {
+        self.check_namespace(values::parse_namespaced_name(text, self.namespace(), collection, parse))
+    }
+
+    /// Rejects a full resource name that contradicts an explicit `--namespace`.
+    fn check_namespace(&self, parsed: Result<String, String>) -> Result<String, Failure> {
+        let name = parsed.map_err(|reason| Failure::new(Exit::Invalid, reason))?;
+        if self.globals.namespace_is_explicit && values::namespace_of(&name).as_ref() != Some(self.namespace()) {
+            let message = format!("`{name}` is not in namespace `{}`", self.namespace());
+            return Err(Failure::new(Exit::Usage, message).hint("remove `--namespace`, or use a short name"));
+        }
+        Ok(name)
+    }
+}

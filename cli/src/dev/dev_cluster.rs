@@ -1,0 +1,206 @@
+//! The running development cluster: its directory, its processes, and clients for the operator and the agent.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use chancery_client::credentials::{CredentialsDir, Profile};
+use chancery_client::tls::Identity;
+use chancery_client::{Address, Client, Config};
+
+use super::layout::{Layout, SavedState};
+use super::ports::Ports;
+use super::process::Process;
+use super::sample::Sample;
+use super::step_error::StepError;
+use crate::input::values;
+
+/// Time limit for each request of the tour, including failover.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A development cluster and the state that the tour's steps share.
+#[derive(Debug)]
+pub(crate) struct DevCluster {
+    pub(crate) layout: Layout,
+    pub(crate) saved_state: SavedState,
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) agent: Option<Process>,
+    /// The encrypted sample, once the `encrypt` step has run.
+    pub(crate) sample: Option<Sample>,
+    program: PathBuf,
+    client: Option<Client>,
+}
+
+/// A node of the cluster. Its directory and ports stay the same when its process is killed and restarted.
+#[derive(Debug)]
+pub(crate) struct Node {
+    /// A name such as `node-1`, also used for the node's directory and log file.
+    pub(crate) name: String,
+    pub(crate) ports: Ports,
+    pub(crate) process: Option<Process>,
+}
+
+/// Selects the credentials that a client uses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DevPrincipal {
+    Operator,
+    Agent,
+}
+
+impl DevCluster {
+    pub(crate) fn new(layout: Layout, saved_state: SavedState, program: PathBuf) -> Self {
+        let node = |(n, ports): (usize, &Ports)| Node { name: format!("node-{}", n + 1), ports: *ports, process: None };
+        let nodes = saved_state.ports.iter().enumerate().map(node).collect();
+        Self { layout, saved_state, nodes, agent: None, sample: None, program, client: None }
+    }
+
+    /// Returns the path of the current executable, which every child process runs.
+    pub(crate) fn program(&self) -> &PathBuf {
+        &self.program
+    }
+
+    pub(crate) fn agent_socket(&self) -> PathBuf {
+        self.layout.path("agent.sock")
+    }
+
+    /// Returns the operator's client.
+    pub(crate) fn client(&self) -> Result<&Client, StepError> {
+        self.client.as_ref().ok_or_else(|| StepError::new("not connected to a cluster"))
+    }
+
+    /// Returns the encrypted sample.
+    pub(crate) fn sample(&self) -> Result<&Sample, StepError> {
+        self.sample.as_ref().ok_or_else(|| StepError::new("the sample file has not been encrypted yet"))
+    }
+
+    /// Returns an operator client that uses only the given node.
+    pub(crate) fn node_client(&self, node: &Node) -> Result<Client, StepError> {
+        let address = node.api_address()?;
+        self.client()?.for_endpoint(&address).ok_or_else(|| StepError::new(format!("{} has no address", node.name)))
+    }
+
+    /// Returns a client for the first node, for reads that each node serves from its local state.
+    pub(crate) fn first_node_client(&self) -> Result<Client, StepError> {
+        let node = self.nodes.first().ok_or_else(|| StepError::new("the cluster has no nodes"))?;
+        self.node_client(node)
+    }
+
+    /// Replaces the operator's client with one that uses these addresses.
+    pub(crate) async fn connect(&mut self, endpoints: Vec<Address>) -> Result<(), StepError> {
+        self.client = Some(self.connect_as(DevPrincipal::Operator, endpoints).await?);
+        Ok(())
+    }
+
+    /// Creates a separate client that tries these addresses in order.
+    pub(crate) async fn connect_as(
+        &self,
+        principal: DevPrincipal,
+        endpoints: Vec<Address>,
+    ) -> Result<Client, StepError> {
+        let dir = CredentialsDir::open(self.layout.path(principal.dir_name()))?;
+        let not_enrolled =
+            || StepError::new(format!("`{}` does not contain enrolled credentials", dir.path().display()));
+        let profile: Profile = dir.profile()?.ok_or_else(not_enrolled)?;
+        let signer = dir.read_key(&|| Err("`chancery dev` does not support encrypted keys".to_owned()))?;
+        let config = Config {
+            endpoints,
+            identity: Identity::self_signed(&signer, &profile.name, values::now())?,
+            cluster_key_hash: profile.cluster_key_hash,
+            // Only the agent itself may write the agent's trust cache.
+            trust_cache: matches!(principal, DevPrincipal::Operator).then(|| dir.trust_cache()),
+            timeout: REQUEST_TIMEOUT,
+        };
+        Ok(Client::connect(config).await?)
+    }
+
+    /// Returns the API addresses of all nodes.
+    pub(crate) fn endpoints(&self) -> Result<Vec<Address>, StepError> {
+        self.nodes.iter().map(Node::api_address).collect()
+    }
+
+    /// Starts a node. A node that has not joined the cluster yet needs a join token.
+    pub(crate) fn start_node(&mut self, index: usize, join_token_file: Option<PathBuf>) -> Result<(), StepError> {
+        let (layout, program) = (&self.layout, &self.program);
+        // All nodes share one issuer URL, which points relying parties to the first node.
+        let issuer =
+            self.nodes.first().and_then(|first| Some(format!("https://localhost:{}", first.ports.web?.port())));
+        let node =
+            self.nodes.get_mut(index).ok_or_else(|| StepError::new(format!("node {} does not exist", index + 1)))?;
+        let mut arguments: Vec<OsString> = vec![
+            "server".into(),
+            "--seal".into(),
+            "file".into(),
+            "--until-stdin-closes".into(),
+            "--data-dir".into(),
+            layout.path(&node.name).into(),
+            "--api-listen".into(),
+            node.ports.api.to_string().into(),
+            "--peer-listen".into(),
+            node.ports.peer.to_string().into(),
+            "--health-listen".into(),
+            node.ports.health.to_string().into(),
+        ];
+        if let (Some(web), Some(issuer)) = (node.ports.web, issuer) {
+            let web = web.to_string();
+            arguments.extend(["--web-listen".into(), web.into(), "--web-issuer".into(), issuer.into()]);
+        }
+        if let Some(file) = join_token_file {
+            arguments.extend(["--join".into(), file.into()]);
+        }
+        let log = layout.path("logs").join(format!("{}.log", node.name));
+        node.process = Some(Process::start(&node.name, program, &arguments, &log)?);
+        Ok(())
+    }
+
+    /// Starts the agent. An agent that is not enrolled yet needs a join token.
+    pub(crate) fn start_agent(&mut self, join_token_file: Option<PathBuf>) -> Result<(), StepError> {
+        let endpoints: Vec<_> = self.nodes.iter().map(|node| node.ports.api.to_string()).collect();
+        let mut arguments: Vec<OsString> = vec![
+            "agent".into(),
+            "--until-stdin-closes".into(),
+            "--data-dir".into(),
+            self.layout.path(DevPrincipal::Agent.dir_name()).into(),
+            "--socket".into(),
+            self.agent_socket().into(),
+            "--addr".into(),
+            endpoints.join(",").into(),
+        ];
+        if let Some(file) = join_token_file {
+            arguments.extend(["--join-token-file".into(), file.into()]);
+        }
+        let log = self.layout.path("logs").join("agent.log");
+        self.agent = Some(Process::start("agent", &self.program, &arguments, &log)?);
+        Ok(())
+    }
+
+    /// Fails if any child process has exited unexpectedly.
+    pub(crate) fn check_running(&mut self) -> Result<(), StepError> {
+        let nodes = self.nodes.iter_mut().filter_map(|node| node.process.as_mut());
+        nodes.chain(self.agent.as_mut()).try_for_each(Process::check_running)
+    }
+
+    /// Stops every process. The agent stops first, because it depends on the nodes.
+    pub(crate) async fn stop(&mut self) {
+        if let Some(agent) = self.agent.take() {
+            agent.stop().await;
+        }
+        let nodes = self.nodes.iter_mut().filter_map(|node| node.process.take());
+        futures::future::join_all(nodes.map(Process::stop)).await;
+    }
+}
+
+impl Node {
+    /// Returns the node's API address.
+    pub(crate) fn api_address(&self) -> Result<Address, StepError> {
+        Ok(Address::parse(&self.ports.api.to_string())?)
+    }
+}
+
+impl DevPrincipal {
+    pub(crate) fn dir_name(self) -> &'static str {
+        match self {
+            Self::Operator => "admin",
+            Self::Agent => "agent",
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Parses and formats key algorithms and purposes.
+
+use std::sync::LazyLock;
+
+use chancery_client::proto::kms::v1 as kms;
+use clap::builder::PossibleValuesParser;
+use serde::Serialize;
+
+use crate::output::Show;
+
+/// Returns the algorithm's name as it appears in JSON, such as `AES_256_GCM`.
+pub(crate) fn algorithm_name(algorithm: kms::Algorithm) -> String {
+    algorithm.as_str_name().trim_start_matches("ALGORITHM_").to_owned()
+}
+
+/// Returns a clap parser that accepts algorithm names such as `aes-256-gcm`.
+pub(crate) fn algorithm_parser() -> PossibleValuesParser {
+    static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
+        let to_cli_name = |algorithm| algorithm_name(algorithm).to_lowercase().replace('_', "-");
+        (1..).map_while(|number| kms::Algorithm::try_from(number).ok()).map(to_cli_name).collect()
+    });
+    PossibleValuesParser::new(NAMES.iter().map(String::as_str))
+}
+
+/// Parses a name such as `aes-256-gcm`. Returns `Unspecified` if the name is unknown.
+pub(crate) fn parse_algorithm(text: &str) -> kms::Algorithm {
+    let name = format!("ALGORITHM_{}", text.to_uppercase().replace('-', "_"));
+    kms::Algorithm::from_str_name(&name).unwrap_or_default()
+}
+
+/// Returns true for RSA algorithms, whose keys are slow to generate.
+pub(crate) fn is_rsa(algorithm: kms::Algorithm) -> bool {
+    algorithm.as_str_name().starts_with("ALGORITHM_RSA_")
+}
+
+/// Returns a human-readable description of a key purpose.
+pub(crate) const fn purpose_description(purpose: kms::Purpose) -> &'static str {
+    match purpose {
+        kms::Purpose::EncryptDecrypt => "encrypt and decrypt",
+        kms::Purpose::Mac => "compute and verify MACs",
+        kms::Purpose::SignVerify => "sign and verify",
+        kms::Purpose::AsymmetricDecrypt => "decrypt data encrypted with its public key",
+        kms::Purpose::Import => "unwrap imported keys",
+        kms::Purpose::Unspecified => "-",
+    }
+}
+
+/// Output view of a key version's public key.
+#[derive(Serialize)]
+pub(crate) struct PublicKeyView {
+    name: String,
+    version: u32,
+    state: String,
+    algorithm: String,
+    pem: String,
+    /// The public key as a JSON Web Key.
+    jwk: serde_json::Value,
+    #[serde(skip)]
+    text: String,
+}
+
+impl PublicKeyView {
+    pub(crate) fn new(wire: &kms::PublicKey, text: String) -> Self {
+        let algorithm = algorithm_name(wire.algorithm());
+        let (pem, jwk) = (wire.pem.clone(), serde_json::from_str(&wire.jwk).unwrap_or_default());
+        let state = wire.state().as_str_name().trim_start_matches("VERSION_STATE_").to_owned();
+        Self { name: wire.name.clone(), version: wire.version, state, algorithm, pem, jwk, text }
+    }
+}
+
+impl Show for PublicKeyView {
+    fn text(&self) -> String {
+        self.text.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_algorithm_name_round_trips() {
+        let all: Vec<_> = (1..).map_while(|number| kms::Algorithm::try_from(number).ok()).collect();
+        assert_eq!(all.len(), 21);
+        for algorithm in all {
+            let printed = algorithm_name(algorithm).replace('_', "-");
+            assert_eq!(parse_algorithm(&printed.to_lowercase()), algorithm);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! Pagination and filter options for list commands.
+
+use std::future::Future;
+
+use chancery_client::Error;
+use clap::Args;
+
+/// Number of items requested per page, which is the server's maximum.
+pub(crate) const PAGE_SIZE: i32 = 1_000;
+
+/// The `--filter` option of list commands.
+#[derive(Args, Debug, Default)]
+pub(crate) struct FilterArgs {
+    /// Only list items that match, for example 'labels.env = prod AND enabled = true'; the fields are those of `-o
+    /// json`
+    #[arg(long, value_name = "FILTER", default_value = "", hide_default_value = true)]
+    pub(crate) filter: String,
+}
+
+/// The `--filter` option of commands that select keys but print different fields than `key list`.
+#[derive(Args, Debug)]
+pub(crate) struct KeyFilterArgs {
+    /// Only include keys that match, for example 'labels.env = prod'; the fields are those of `key list -o json`
+    #[arg(long, value_name = "FILTER", default_value = "", hide_default_value = true)]
+    filter: String,
+}
+
+impl From<&KeyFilterArgs> for FilterArgs {
+    fn from(KeyFilterArgs { filter }: &KeyFilterArgs) -> Self {
+        Self { filter: filter.clone() }
+    }
+}
+
+/// Fetches all pages of a list. `fetch` takes a page token, initially empty, and returns the items and the next token.
+///
+/// # Errors
+/// Returns the first error from `fetch`.
+pub(crate) async fn fetch_all_pages<T, F, U>(fetch: F) -> Result<Vec<T>, Error>
+where
+    F: Fn(String) -> U,
+    U: Future<Output = Result<(Vec<T>, String), Error>>,
+{
+    let (mut items, mut token) = (Vec::new(), String::new());
+    loop {
+        let (page, next) = fetch(token.clone()).await?;
+        items.extend(page);
+        // Also stop on a repeated token, which would otherwise loop forever.
+        if next.is_empty() || next == token {
+            return Ok(items);
+        }
+        token = next;
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use chancery_client::proto::{FILE_DESCRIPTOR_SET, ca::v1 as ca, cluster::v1 as cluster, kms::v1 as kms};
+    use prost_reflect::DescriptorPool;
+    use serde::Serialize;
+
+    use crate::commands::attestor::AttestorView;
+    use crate::commands::cluster::join_tokens::JoinTokenView;
+    use crate::commands::federation::RelationshipView;
+    use crate::commands::identity::RevocationView;
+    use crate::commands::key::views::KeyView;
+    use crate::commands::namespace::views::NamespaceView;
+    use crate::output::views::{BindingView, EnrolledView, EntryView};
+
+    /// Asserts that every field of `view` exists in the protobuf `message`, and so can be used in a filter.
+    pub(crate) fn assert_fields_filterable(message: &str, view: &impl Serialize) {
+        let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("descriptors");
+        let message = pool.get_message_by_name(message).expect("message type exists");
+        let view = serde_json::to_value(view).expect("json");
+        let unknown = |field: &&String| message.get_field_by_name(field).is_none();
+        let unknown: Vec<_> = view.as_object().expect("fields").keys().filter(unknown).collect();
+        assert!(unknown.is_empty(), "{} has no {unknown:?}", message.full_name());
+    }
+
+    #[test]
+    fn output_fields_are_filterable() {
+        let recovery = Some(cluster::Recovery::default());
+        let operator = cluster::Operator { recovery, ..cluster::Operator::default() };
+        assert_fields_filterable("chancery.cluster.v1.Operator", &EnrolledView::from(operator));
+        assert_fields_filterable("chancery.ca.v1.Agent", &EnrolledView::from(ca::Agent::default()));
+        assert_fields_filterable("chancery.ca.v1.Entry", &EntryView::from(ca::Entry::default()));
+        assert_fields_filterable("chancery.ca.v1.Attestor", &AttestorView::from(ca::Attestor::default()));
+        assert_fields_filterable("chancery.ca.v1.Relationship", &RelationshipView::from(ca::Relationship::default()));
+        assert_fields_filterable("chancery.ca.v1.Revocation", &RevocationView::from(ca::Revocation::default()));
+        assert_fields_filterable("chancery.cluster.v1.JoinToken", &JoinTokenView::from(cluster::JoinToken::default()));
+        assert_fields_filterable("chancery.cluster.v1.Binding", &BindingView::from(cluster::Binding::default()));
+        assert_fields_filterable("chancery.cluster.v1.Namespace", &NamespaceView::from(cluster::Namespace::default()));
+        assert_fields_filterable("chancery.kms.v1.Key", &KeyView::from(kms::Key::default()));
+    }
+}

@@ -1,0 +1,74 @@
+//! Reads passphrases from a file or a prompt. Arguments and environment variables are not used, because other processes
+//! can read them.
+
+use std::io::IsTerminal as _;
+use std::path::Path;
+
+use chancery_client::private_file;
+use crypto::SecretBytes;
+
+/// Maximum length of a passphrase in a file.
+const PASSPHRASE_BYTES_MAX: usize = 1_024;
+
+/// Reads an existing passphrase from `file`, or prompts for it.
+///
+/// # Errors
+/// Returns a message for the user if the file cannot be read, or if there is neither a file nor a terminal.
+pub(crate) fn read_existing(file: Option<&Path>, prompt: &str) -> Result<SecretBytes, String> {
+    match file {
+        Some(path) => from_file(path),
+        None => from_prompt(prompt),
+    }
+}
+
+/// Reads a new passphrase from `file`, or prompts for it twice.
+///
+/// # Errors
+/// Fails if the passphrase cannot be read, is empty, or does not match its confirmation.
+pub(crate) fn read_new(file: Option<&Path>, prompt: &str) -> Result<SecretBytes, String> {
+    let passphrase = read_existing(file, prompt)?;
+    if passphrase.is_empty() {
+        return Err("the passphrase is empty".to_owned());
+    }
+    if file.is_none() && from_prompt("again: ")?.expose() != passphrase.expose() {
+        return Err("the passphrases do not match".to_owned());
+    }
+    Ok(passphrase)
+}
+
+/// Reads the first line of a file, which must not be readable by other users.
+fn from_file(path: &Path) -> Result<SecretBytes, String> {
+    let content = SecretBytes::from_vec(private_file::read_secret(path).map_err(|error| error.to_string())?);
+    let line = content.expose().split(|byte| *byte == b'\n').next().unwrap_or_default();
+    let line = line.strip_suffix(b"\r").unwrap_or(line);
+    if line.len() > PASSPHRASE_BYTES_MAX {
+        return Err(format!("the passphrase in `{}` is longer than {PASSPHRASE_BYTES_MAX} bytes", path.display()));
+    }
+    Ok(SecretBytes::from_vec(line.to_vec()))
+}
+
+fn from_prompt(prompt: &str) -> Result<SecretBytes, String> {
+    if !std::io::stdin().is_terminal() {
+        return Err("no terminal to prompt on: set CHANCERY_PASSPHRASE_FILE to a file of mode 0600".to_owned());
+    }
+    let text = rpassword::prompt_password(prompt).map_err(|error| format!("cannot read the passphrase: {error}"))?;
+    Ok(SecretBytes::from_vec(text.into_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_first_line_of_private_file() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let path = dir.path().join("passphrase");
+        private_file::write(&path, b"correct horse\r\nbattery\n").expect("writes");
+        assert_eq!(read_existing(Some(&path), "").expect("reads").expose(), b"correct horse");
+        private_file::write(&path, b"\n").expect("writes");
+        assert!(read_new(Some(&path), "").is_err(), "a new passphrase must not be empty");
+        use std::os::unix::fs::PermissionsExt as _;
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("chmod");
+        assert!(read_existing(Some(&path), "").expect_err("loose").contains("chmod"));
+    }
+}

@@ -1,0 +1,119 @@
+//! Options that limit how much each key version is used.
+
+use chancery_client::proto::kms::v1::UsageLimits;
+use clap::Args;
+
+/// The value of a limit option: a positive number, or `none`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct LimitArg(Option<u64>);
+
+impl LimitArg {
+    /// Returns the limit, or `None` for unlimited.
+    pub(crate) fn value(self) -> Option<u64> {
+        self.0
+    }
+}
+
+/// Rotation thresholds and usage limits for each key version.
+#[derive(Args, Debug)]
+#[group(skip)]
+pub(crate) struct UsageArgs {
+    /// Rotate the key after a version has been used this many times (at least 1000), or `none`
+    #[arg(long, value_name = "N", value_parser = parse_uses)]
+    rotate_after_uses: Option<LimitArg>,
+    /// Rotate the key after a version has processed this many bytes (at least 1MiB), for example 64GiB, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    rotate_after_bytes: Option<LimitArg>,
+    /// Hard limit on encrypt, sign and MAC operations per version, or `none`; it holds across crashes, and the key must
+    /// be rotated once it is reached
+    #[arg(long, value_name = "N", value_parser = parse_uses)]
+    max_uses: Option<LimitArg>,
+    /// Hard limit on bytes per version, for example 1TiB, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    max_bytes: Option<LimitArg>,
+}
+
+impl UsageArgs {
+    /// Returns the thresholds that trigger a rotation. Zero means no threshold.
+    pub(crate) fn rotate_after(&self) -> Option<UsageLimits> {
+        Some(to_usage_limits(self.rotate_after_uses, self.rotate_after_bytes))
+    }
+
+    /// Returns the hard usage limits. Zero means unlimited.
+    pub(crate) fn usage_limit(&self) -> Option<UsageLimits> {
+        Some(to_usage_limits(self.max_uses, self.max_bytes))
+    }
+
+    /// Returns the update mask paths of the options that were given.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &'static str> {
+        let options = [
+            ("rotate_after.uses", self.rotate_after_uses),
+            ("rotate_after.bytes", self.rotate_after_bytes),
+            ("usage_limit.uses", self.max_uses),
+            ("usage_limit.bytes", self.max_bytes),
+        ];
+        options.into_iter().filter(|(_, limit)| limit.is_some()).map(|(path, _)| path)
+    }
+}
+
+fn to_usage_limits(uses_limit: Option<LimitArg>, bytes_limit: Option<LimitArg>) -> UsageLimits {
+    let limit = |limit: Option<LimitArg>| limit.and_then(LimitArg::value).unwrap_or_default();
+    UsageLimits { uses: limit(uses_limit), bytes: limit(bytes_limit) }
+}
+
+pub(crate) fn parse_uses(text: &str) -> Result<LimitArg, String> {
+    parse_limit(text, |text| text.parse().ok()).ok_or_else(|| "expected a positive number, or `none`".to_owned())
+}
+
+pub(crate) fn parse_bytes(text: &str) -> Result<LimitArg, String> {
+    parse_limit(text, parse_size).ok_or_else(|| {
+        "expected a positive number of bytes, optionally with KiB, MiB, GiB or TiB, or `none`".to_owned()
+    })
+}
+
+fn parse_limit(text: &str, parse: impl Fn(&str) -> Option<u64>) -> Option<LimitArg> {
+    match text {
+        "none" => Some(LimitArg(None)),
+        text => parse(text).filter(|limit| *limit > 0).map(|limit| LimitArg(Some(limit))),
+    }
+}
+
+fn parse_size(text: &str) -> Option<u64> {
+    let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
+    let (number, unit) = text.split_at(digits);
+    let unit: u64 = match unit {
+        "" | "B" => 1,
+        "KiB" => 1 << 10,
+        "MiB" => 1 << 20,
+        "GiB" => 1 << 30,
+        "TiB" => 1 << 40,
+        _ => return None,
+    };
+    number.parse::<u64>().ok()?.checked_mul(unit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_use_and_byte_limits() {
+        for (text, expected) in [
+            ("none", None),
+            ("1", Some(1)),
+            ("512B", Some(512)),
+            ("64KiB", Some(65_536)),
+            ("3GiB", Some(3 << 30)),
+            ("1TiB", Some(1 << 40)),
+        ] {
+            assert_eq!(parse_bytes(text), Ok(LimitArg(expected)), "{text}");
+        }
+        for invalid in ["", "0", "0GiB", "GiB", "-1", "1.5GiB", "1 GiB", "1GB", "1g", "99999999999TiB", "None"] {
+            assert!(parse_bytes(invalid).is_err(), "{invalid}");
+        }
+        assert_eq!((parse_uses("10000"), parse_uses("none")), (Ok(LimitArg(Some(10_000))), Ok(LimitArg(None))));
+        for invalid in ["", "0", "1k", "1KiB", "-1", "1_000"] {
+            assert!(parse_uses(invalid).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! Parses and formats command-line values: durations, resource names, times and sizes.
+
+use std::fmt::Display;
+
+use prost_types::{Duration, Timestamp};
+use types::{AgentName, AliasName, ClusterId, KeyName, Millis, NameError, NamespaceName, NodeId, SpkiHash, Time};
+
+/// Parses a duration such as `90d`, `1h`, `30s`, `1h30m` or `500ms`.
+///
+/// # Errors
+/// Fails if a unit is missing or unknown, or if the total overflows.
+pub(crate) fn parse_duration(text: &str) -> Result<Millis, String> {
+    let invalid = || format!("`{text}` is not a duration: use numbers with d, h, m, s or ms, for example 90d or 1h30m");
+    let (mut rest, mut total) = (text, 0_u64);
+    while !rest.is_empty() {
+        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
+        let (number, tail) = rest.split_at(digits);
+        let unit_len = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
+        let (unit, tail) = tail.split_at(unit_len);
+        let unit_ms = match unit {
+            "d" => 86_400_000,
+            "h" => 3_600_000,
+            "m" => 60_000,
+            "s" => 1_000,
+            "ms" => 1,
+            _ => return Err(invalid()),
+        };
+        let part = number.parse::<u64>().ok().and_then(|n| n.checked_mul(unit_ms)).ok_or_else(invalid)?;
+        total = total.checked_add(part).ok_or_else(invalid)?;
+        rest = tail;
+    }
+    if text.is_empty() { Err(invalid()) } else { Ok(Millis(total)) }
+}
+
+/// Parses a node ID: `2`, `node-2` or `nodes/2`.
+///
+/// # Errors
+/// Fails if the text has none of these forms, or the number is zero.
+pub(crate) fn parse_node_id(text: &str) -> Result<NodeId, String> {
+    let number = text.strip_prefix("node-").or_else(|| text.strip_prefix("nodes/")).unwrap_or(text);
+    let number = number.parse().ok().filter(|number| *number != 0);
+    number.map(NodeId).ok_or_else(|| format!("`{text}` is not a node: use its number, for example 2 or node-2"))
+}
+
+/// Converts a duration to its protobuf form.
+pub(crate) fn to_wire_duration(duration: Millis) -> Duration {
+    let seconds = i64::try_from(duration.0 / 1_000).unwrap_or(i64::MAX);
+    let nanos = i32::try_from(duration.0 % 1_000 * 1_000_000).unwrap_or(0);
+    Duration { seconds, nanos }
+}
+
+/// Converts a protobuf duration. Negative values become zero.
+pub(crate) fn from_wire_duration(wire: &Duration) -> Millis {
+    let seconds = u64::try_from(wire.seconds).unwrap_or(0);
+    let millis = u64::try_from(wire.nanos).unwrap_or(0) / 1_000_000;
+    Millis(seconds.saturating_mul(1_000).saturating_add(millis))
+}
+
+/// Converts a protobuf timestamp. Times before the Unix epoch become the epoch.
+pub(crate) fn from_wire_time(wire: &Timestamp) -> Time {
+    let seconds = u64::try_from(wire.seconds).unwrap_or(0);
+    let millis = u64::try_from(wire.nanos).unwrap_or(0) / 1_000_000;
+    Time(seconds.saturating_mul(1_000).saturating_add(millis))
+}
+
+/// Converts a time to a protobuf timestamp.
+pub(crate) fn to_wire_time(time: Time) -> Timestamp {
+    let seconds = i64::try_from(time.as_unix_seconds()).unwrap_or(i64::MAX);
+    let nanos = i32::try_from(time.0 % 1_000 * 1_000_000).unwrap_or(0);
+    Timestamp { seconds, nanos }
+}
+
+/// Formats a time as RFC 3339 truncated to the minute: `2027-02-20T14:52Z`.
+pub(crate) fn format_minute(time: Time) -> String {
+    let text = time.to_rfc3339();
+    match text.get(..16) {
+        Some(to_the_minute) if text.ends_with('Z') => format!("{to_the_minute}Z"),
+        _ => text,
+    }
+}
+
+/// Formats the date of a time: `2027-11-22`.
+pub(crate) fn format_date(time: Time) -> String {
+    let text = time.to_rfc3339();
+    text.get(..10).map_or_else(|| text.clone(), str::to_owned)
+}
+
+/// Parses an RFC 3339 time, or a duration before `now`: `1h` means an hour ago.
+///
+/// # Errors
+/// Fails if the text is neither a time nor a duration.
+pub(crate) fn parse_past_time(text: &str, now: Time) -> Result<Time, String> {
+    match parse_duration(text) {
+        Ok(ago) => Ok(now.before(ago)),
+        Err(_) => parse_rfc3339(text).map_err(|error| format!("{error}, or a duration before now, for example 1h")),
+    }
+}
+
+/// Parses an RFC 3339 time, or a duration from now: `30d` means in thirty days.
+///
+/// # Errors
+/// Fails if the text is neither a time nor a duration.
+pub(crate) fn parse_future_time(text: &str) -> Result<Time, String> {
+    match parse_duration(text) {
+        Ok(ahead) => Ok(now().after(ahead)),
+        Err(_) => parse_rfc3339(text).map_err(|error| format!("{error}, or a duration from now, for example 30d")),
+    }
+}
+
+/// Parses an RFC 3339 time.
+///
+/// # Errors
+/// Fails if the text is malformed or the time is before 1970.
+pub(crate) fn parse_rfc3339(text: &str) -> Result<Time, String> {
+    use time::OffsetDateTime;
+    use time::format_description::well_known::Rfc3339;
+    let parsed = OffsetDateTime::parse(text, &Rfc3339).ok();
+    let millis = parsed.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
+    millis.map(Time).ok_or_else(|| format!("`{text}` is not a time: use RFC 3339, for example 2026-11-22T14:00:00Z"))
+}
+
+/// Returns the current time from the local system clock.
+pub(crate) fn now() -> Time {
+    let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Parses the short or full name of a namespaced resource, and returns the full name. In the default namespace,
+/// `invoices` and `namespaces/default/keys/invoices` are equivalent.
+///
+/// # Errors
+/// Fails if the name is invalid or belongs to another collection.
+pub(crate) fn parse_namespaced_name<N: Display>(
+    text: &str,
+    namespace: &NamespaceName,
+    collection: &'static str,
+    parse: impl Fn(&str) -> Result<N, NameError>,
+) -> Result<String, String> {
+    let Some(rest) = text.strip_prefix("namespaces/") else {
+        let name = parse(text).map_err(|error| error.to_string())?;
+        return Ok(format!("namespaces/{namespace}/{collection}/{name}"));
+    };
+    let invalid = || format!("`{text}` is not of the form namespaces/NAMESPACE/{collection}/NAME");
+    let (ns, rest) = rest.split_once('/').ok_or_else(invalid)?;
+    let name = rest.strip_prefix(collection).and_then(|rest| rest.strip_prefix('/')).ok_or_else(invalid)?;
+    let ns = NamespaceName::parse(ns).map_err(|error| error.to_string())?;
+    let name = parse(name).map_err(|error| error.to_string())?;
+    Ok(format!("namespaces/{ns}/{collection}/{name}"))
+}
+
+/// Prefix that marks a short name as an alias.
+const ALIAS_PREFIX: &str = "alias/";
+
+/// Parses a key name or an alias, and returns the full name. An alias is written as `alias/current` or
+/// `namespaces/default/aliases/current`.
+///
+/// # Errors
+/// Fails in the same cases as [`parse_namespaced_name`].
+pub(crate) fn parse_key_or_alias(text: &str, namespace: &NamespaceName) -> Result<String, String> {
+    if is_alias(text) {
+        parse_alias(text, namespace)
+    } else {
+        parse_namespaced_name(text, namespace, "keys", KeyName::parse)
+    }
+}
+
+/// Parses an alias, and returns its full name. Accepts `current`, `alias/current` and
+/// `namespaces/default/aliases/current`.
+///
+/// # Errors
+/// Fails in the same cases as [`parse_namespaced_name`].
+pub(crate) fn parse_alias(text: &str, namespace: &NamespaceName) -> Result<String, String> {
+    let text = text.strip_prefix(ALIAS_PREFIX).unwrap_or(text);
+    parse_namespaced_name(text, namespace, "aliases", AliasName::parse)
+}
+
+/// Returns true if the text names an alias and not a key.
+pub(crate) fn is_alias(text: &str) -> bool {
+    text.starts_with(ALIAS_PREFIX) || text.split('/').nth(2) == Some("aliases")
+}
+
+/// Returns the short form of a key or alias name for messages, such as `orders` or `alias/current`.
+pub(crate) fn key_display_name(full_name: &str) -> String {
+    if is_alias(full_name) {
+        format!("{ALIAS_PREFIX}{}", short_name(full_name))
+    } else {
+        short_name(full_name).to_owned()
+    }
+}
+
+/// Parses the short or full name of a cluster-scoped resource, such as `root` or `operators/root`, and returns the full
+/// name.
+///
+/// # Errors
+/// Fails if the name is invalid.
+pub(crate) fn parse_cluster_scoped_name<N: Display>(
+    text: &str,
+    collection: &'static str,
+    parse: impl Fn(&str) -> Result<N, NameError>,
+) -> Result<String, String> {
+    let short_name = text.strip_prefix(collection).and_then(|rest| rest.strip_prefix('/')).unwrap_or(text);
+    parse(short_name).map(|name| format!("{collection}/{name}")).map_err(|error| error.to_string())
+}
+
+/// Parses an entry's parent agent, and returns its full name. `-` means every agent that serves the namespace.
+pub(crate) fn parse_parent_agent(text: &str) -> Result<String, String> {
+    if matches!(text, "-" | "agents/-") {
+        Ok("agents/-".to_owned())
+    } else {
+        parse_cluster_scoped_name(text, "agents", AgentName::parse)
+    }
+}
+
+/// Converts a case-insensitive value, such as a DNS name, to the lowercase form that the cluster stores.
+pub(crate) fn parse_lowercase(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(text.to_ascii_lowercase())
+}
+
+/// Parses a hexadecimal cluster ID.
+pub(crate) fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
+    ClusterId::from_hex(&text.to_ascii_lowercase()).ok_or_else(|| "a cluster id is 32 hexadecimal digits".to_owned())
+}
+
+/// Parses the hexadecimal hash of a cluster's public key.
+pub(crate) fn parse_key_hash(text: &str) -> Result<SpkiHash, String> {
+    SpkiHash::from_hex(&text.to_ascii_lowercase()).ok_or_else(|| "a key hash is 64 hexadecimal digits".to_owned())
+}
+
+/// Returns the last segment of a resource name.
+pub(crate) fn short_name(name: &str) -> &str {
+    name.rsplit('/').next().unwrap_or(name)
+}
+
+/// Returns the namespace of a full resource name.
+pub(crate) fn namespace_of(name: &str) -> Option<NamespaceName> {
+    let (ns, _) = name.strip_prefix("namespaces/")?.split_once('/')?;
+    NamespaceName::parse(ns).ok()
+}
+
+/// Formats a byte count for display: `11.20 KiB`.
+pub(crate) fn format_size(bytes: u64) -> String {
+    indicatif::HumanBytes(bytes).to_string().replace(".00 ", " ")
+}
+
+/// Parses a key version number: `2` or `v2`.
+pub(crate) fn parse_version(text: &str) -> Result<u32, String> {
+    let number = text.strip_prefix('v').unwrap_or(text).parse().ok().filter(|number| *number > 0);
+    number
+        .ok_or_else(|| "invalid version: use a number such as 2 or v2, as listed by `chancery key versions`".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_durations() {
+        let table = [
+            ("90d", 90 * 86_400_000),
+            ("1h", 3_600_000),
+            ("30s", 30_000),
+            ("1h30m", 5_400_000),
+            ("500ms", 500),
+            ("0s", 0),
+        ];
+        for (text, ms) in table {
+            assert_eq!(parse_duration(text), Ok(Millis(ms)), "{text}");
+        }
+        for invalid in ["", "90", "d", "1y", "-1h", "1.5h", "1 h", "18446744073709551615d", "h1"] {
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
+        }
+        assert_eq!(from_wire_duration(&to_wire_duration(Millis(1_500))), Millis(1_500));
+        assert_eq!(from_wire_time(&to_wire_time(Time(1_500))), Time(1_500));
+    }
+
+    #[test]
+    fn parses_short_and_full_names() {
+        let ns = NamespaceName::default_namespace();
+        let key = |text: &str| parse_namespaced_name(text, &ns, "keys", KeyName::parse);
+        assert_eq!(key("invoices"), Ok("namespaces/default/keys/invoices".to_owned()));
+        assert_eq!(key("namespaces/pay/keys/a"), Ok("namespaces/pay/keys/a".to_owned()));
+        for invalid in
+            ["", "Invoices", "keys/a", "namespaces/pay", "namespaces/pay/entries/a", "namespaces/pay/keys/a/b"]
+        {
+            assert!(key(invalid).is_err(), "{invalid}");
+        }
+        let operator = |text: &str| parse_cluster_scoped_name(text, "operators", types::OperatorName::parse);
+        assert_eq!(operator("root"), operator("operators/root"));
+        assert!(operator("agents/root").is_err());
+        assert_eq!(short_name("namespaces/pay/keys/a"), "a");
+        assert_eq!(namespace_of("namespaces/pay/keys/a").map(|ns| ns.to_string()).as_deref(), Some("pay"));
+    }
+
+    #[test]
+    fn parses_key_names_and_aliases() {
+        let ns = NamespaceName::default_namespace();
+        let key = |text: &str| parse_key_or_alias(text, &ns).ok();
+        for text in ["alias/current", "namespaces/default/aliases/current"] {
+            assert_eq!(key(text).as_deref(), Some("namespaces/default/aliases/current"), "{text}");
+        }
+        assert_eq!(key("namespaces/pay/aliases/a").as_deref(), Some("namespaces/pay/aliases/a"));
+        assert_eq!(key("current").as_deref(), Some("namespaces/default/keys/current"));
+        for invalid in
+            ["alias/", "alias/A", "alias/a/b", "aliases/a", "namespaces/pay/aliases/", "namespaces/pay/entries/a"]
+        {
+            assert_eq!(key(invalid), None, "{invalid}");
+        }
+        for text in ["current", "alias/current"] {
+            assert_eq!(parse_alias(text, &ns).as_deref(), Ok("namespaces/default/aliases/current"), "{text}");
+        }
+        assert_eq!(key_display_name("namespaces/pay/aliases/a"), "alias/a");
+        assert_eq!(key_display_name("namespaces/pay/keys/a"), "a");
+    }
+
+    #[test]
+    fn parses_and_formats_times() {
+        let now = Time(1_795_358_000_000);
+        assert_eq!(format_minute(now), "2026-11-22T14:33Z");
+        assert_eq!(format_date(now), "2026-11-22");
+        assert_eq!(parse_past_time("1h", now), Ok(now.before(Millis::from_hours(1))));
+        assert_eq!(parse_past_time("2026-11-22T14:33:20Z", now), Ok(now));
+        assert_eq!(parse_past_time("2026-11-22T15:33:20+01:00", now), Ok(now));
+        assert!(parse_past_time("yesterday", now).is_err());
+        assert_eq!(parse_future_time("2026-11-22T14:33:20Z"), Ok(now));
+        assert!(parse_future_time("1h").is_ok_and(|time| time > super::now()));
+    }
+
+    #[test]
+    fn formats_sizes() {
+        assert_eq!(format_size(11_469), "11.20 KiB");
+        assert_eq!(format_size(512), "512 B");
+        assert_eq!(format_size(1_024), "1 KiB");
+    }
+}

@@ -1,0 +1,157 @@
+//! Prints results: human-readable tables, or JSON and YAML with stable field names. Results go to stdout and everything
+//! else to stderr.
+
+pub(crate) mod progress;
+pub(crate) mod receipts;
+pub(crate) mod views;
+
+use std::io::Write as _;
+
+use serde::Serialize;
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// Output format.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
+pub(crate) enum Format {
+    /// Human-readable text; may change between versions.
+    #[default]
+    Table,
+    /// One JSON document; for audit records and streams, one document per line.
+    Json,
+    /// One YAML document.
+    Yaml,
+}
+
+/// A result that can be printed in every format. JSON and YAML come from `Serialize`, and the table format from `text`.
+pub(crate) trait Show: Serialize {
+    /// Returns human-readable text without a trailing newline. If it is empty, nothing is printed.
+    fn text(&self) -> String;
+}
+
+/// Prints a result in the given format.
+///
+/// # Errors
+/// Fails if the result cannot be serialized or stdout cannot be written.
+pub(crate) fn print(format: Format, value: &impl Show) -> Result<(), Failure> {
+    let text = match format {
+        Format::Table => value.text(),
+        Format::Json => serde_json::to_string_pretty(value).map_err(|error| serialization_error(&error))?,
+        Format::Yaml => serde_saphyr::to_string(value).map_err(|error| serialization_error(&error))?,
+    };
+    print_line(text.trim_end_matches('\n'))
+}
+
+/// Prints one item of a stream, on a single line if the format allows it.
+///
+/// # Errors
+/// Fails if the item cannot be serialized or stdout cannot be written.
+pub(crate) fn print_item(format: Format, value: &impl Show) -> Result<(), Failure> {
+    match format {
+        Format::Json => print_line(&serde_json::to_string(value).map_err(|error| serialization_error(&error))?),
+        Format::Table => print_line(&value.text()),
+        Format::Yaml => print_line("---").and_then(|()| print(format, value)),
+    }
+}
+
+/// Prints text followed by a newline. Prints nothing if the text is empty.
+///
+/// # Errors
+/// Fails if stdout cannot be written.
+pub(crate) fn print_line(text: &str) -> Result<(), Failure> {
+    if text.is_empty() {
+        return Ok(());
+    }
+    let mut stdout = std::io::stdout().lock();
+    let written =
+        stdout.write_all(text.as_bytes()).and_then(|()| stdout.write_all(b"\n")).and_then(|()| stdout.flush());
+    written.map_err(|error| Failure::from_output_error(&error))
+}
+
+/// Writes raw bytes to stdout.
+///
+/// # Errors
+/// Fails if stdout cannot be written.
+pub(crate) fn write_bytes(data: &[u8]) -> Result<(), Failure> {
+    let mut stdout = std::io::stdout().lock();
+    stdout.write_all(data).and_then(|()| stdout.flush()).map_err(|error| Failure::from_output_error(&error))
+}
+
+/// Prints a message to stderr, separate from the command's result.
+pub(crate) fn note(text: &str) {
+    // If stderr is closed, there is nowhere to report the error.
+    let _ignored = writeln!(std::io::stderr().lock(), "{text}");
+}
+
+fn serialization_error(error: &dyn std::fmt::Display) -> Failure {
+    Failure::new(Exit::Failed, format!("cannot serialize the output: {error}"))
+}
+
+/// A text table with a header row. Columns are two spaces apart, and cells are never truncated.
+#[derive(Debug)]
+pub(crate) struct Table {
+    rows: Vec<Vec<String>>,
+}
+
+impl Table {
+    /// Creates a table with the given headings.
+    pub(crate) fn new<const N: usize>(headings: [&str; N]) -> Self {
+        Self { rows: vec![headings.map(str::to_owned).to_vec()] }
+    }
+
+    /// Adds a row. Control characters are replaced, so that stored text cannot inject terminal escape sequences.
+    pub(crate) fn row<const N: usize>(&mut self, cells: [String; N]) {
+        self.rows.push(cells.map(|cell| printable(&cell)).to_vec());
+    }
+
+    /// Renders the table, or "none" if it has no rows.
+    #[must_use]
+    pub(crate) fn text(&self) -> String {
+        if self.rows.len() == 1 {
+            return "none".to_owned();
+        }
+        let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
+        let width = |column: usize| {
+            self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count()).max().unwrap_or(0)
+        };
+        let widths: Vec<usize> = (0..columns).map(width).collect();
+        let lines = self.rows.iter().map(|row| {
+            let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:<width$}"));
+            cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+        });
+        lines.collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Replaces control characters with U+FFFD.
+#[must_use]
+pub(crate) fn printable(text: &str) -> String {
+    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_aligns_columns_and_replaces_control_characters() {
+        let mut table = Table::new(["NODE", "ROLE"]);
+        assert_eq!(table.text(), "none");
+        table.row(["node-1".to_owned(), "follower".to_owned()]);
+        table.row(["node-10".to_owned(), "\u{1b}[31mleader".to_owned()]);
+        assert_eq!(table.text(), "NODE     ROLE\nnode-1   follower\nnode-10  \u{fffd}[31mleader");
+    }
+
+    #[test]
+    fn yaml_uses_json_field_names() {
+        #[derive(Serialize)]
+        struct Example {
+            next_rotation_time: Option<String>,
+            names: Vec<String>,
+        }
+        let value = Example { next_rotation_time: None, names: vec!["a: b".to_owned()] };
+        let yaml = serde_saphyr::to_string(&value).expect("yaml");
+        assert!(yaml.contains("next_rotation_time: null") && yaml.contains("names:"), "{yaml}");
+    }
+}

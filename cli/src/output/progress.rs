@@ -1,0 +1,90 @@
+//! Progress bar and spinner, shown on stderr only if it is a terminal.
+
+use std::io::IsTerminal as _;
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+
+use crate::output::note;
+
+/// A progress bar for the bytes that a command has processed.
+#[derive(Debug)]
+pub(crate) struct Progress(ProgressBar);
+
+impl Progress {
+    /// Creates a bar for `total` bytes, or a running count if the total is unknown. Hidden if stderr is not a terminal.
+    #[must_use]
+    pub(crate) fn new(total: Option<u64>) -> Self {
+        let bar = match total {
+            Some(total) => ProgressBar::new(total),
+            None => ProgressBar::no_length(),
+        };
+        if !std::io::stderr().is_terminal() {
+            bar.set_draw_target(ProgressDrawTarget::hidden());
+        }
+        let template = if total.is_some() {
+            "{bytes}  {bar:16.green}  {binary_bytes_per_sec}"
+        } else {
+            "{bytes}  {binary_bytes_per_sec}"
+        };
+        // Fall back to the default style if the template does not parse.
+        bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()));
+        Self(bar)
+    }
+
+    /// Sets the number of bytes processed.
+    pub(crate) fn set(&self, bytes: u64) {
+        self.0.set_position(bytes);
+    }
+
+    /// Removes the bar.
+    pub(crate) fn clear(&self) {
+        self.0.finish_and_clear();
+    }
+}
+
+/// A spinner with a message that says what a command is waiting for.
+#[derive(Debug)]
+pub(crate) struct Spinner {
+    spinner: ProgressBar,
+    last_printed: String,
+}
+
+impl Spinner {
+    /// Creates a spinner. Hidden if stderr is not a terminal.
+    #[must_use]
+    pub(crate) fn new() -> Self {
+        let spinner = ProgressBar::new_spinner();
+        if !std::io::stderr().is_terminal() {
+            spinner.set_draw_target(ProgressDrawTarget::hidden());
+        }
+        spinner.enable_steady_tick(std::time::Duration::from_millis(100));
+        Self { spinner, last_printed: String::new() }
+    }
+
+    /// Updates the spinner's message.
+    pub(crate) fn set_message(&self, message: String) {
+        self.spinner.set_message(message);
+    }
+
+    /// Updates the message for a wait that may be long. If stderr is not a terminal, prints each new message on its own
+    /// line.
+    pub(crate) fn announce(&mut self, message: String) {
+        if self.spinner.is_hidden() && message != self.last_printed {
+            note(&message);
+            self.last_printed.clone_from(&message);
+        }
+        self.set_message(message);
+    }
+}
+
+impl Drop for Spinner {
+    fn drop(&mut self) {
+        self.spinner.finish_and_clear();
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}

@@ -1,0 +1,67 @@
+//! Reloads the log level on SIGHUP, for `chancery server` and `chancery agent`.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::{EnvFilter, Registry, reload};
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// Replaces the filter of the running logger.
+pub(crate) type FilterHandle = reload::Handle<EnvFilter, Registry>;
+
+/// Parses a log level such as `info` or `warn,raft=debug`.
+pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, Failure> {
+    let invalid =
+        |reason: &dyn std::fmt::Display| Failure::new(Exit::Usage, format!("`{filter}` is not a log filter: {reason}"));
+    let parsed = EnvFilter::try_new(filter).map_err(|error| invalid(&error))?;
+    // `EnvFilter` treats a bare word as a module name, so a mistyped level would turn logging off.
+    match filter.split(',').find(|word| !word.contains('=') && word.parse::<LevelFilter>().is_err()) {
+        Some(word) => Err(invalid(&format!("`{word}` is not one of off, error, warn, info, debug, trace"))),
+        None => Ok(parsed),
+    }
+}
+
+/// Installs the SIGHUP handler. On each signal, the returned future applies the level that `read_level` returns.
+pub(crate) fn log_level_on_sighup(
+    handle: FilterHandle,
+    read_level: impl Fn() -> Result<String, Failure> + Send + Sync + 'static,
+) -> Result<impl Future<Output = Infallible>, Failure> {
+    let mut hangups = signal(SignalKind::hangup())
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot install the SIGHUP handler: {error}")))?;
+    let apply = Arc::new(move || -> Result<String, Failure> {
+        let level = read_level()?;
+        handle.reload(parse_filter(&level)?).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+        Ok(level)
+    });
+    Ok(async move {
+        while hangups.recv().await.is_some() {
+            let apply = Arc::clone(&apply);
+            let applied = tokio::task::spawn_blocking(move || apply()).await;
+            match applied.unwrap_or_else(|error| Err(Failure::new(Exit::Failed, error.to_string()))) {
+                Ok(filter) => tracing::info!(filter, "reloaded the log level"),
+                Err(failure) => {
+                    let error = failure.message();
+                    tracing::error!(error, "cannot reload the configuration; keeping the current log level");
+                }
+            }
+        }
+        std::future::pending().await
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mistyped_level_is_rejected() {
+        assert!(parse_filter("warn,raft=debug").is_ok());
+        for filter in ["warning", "info,inof", "raft=loud"] {
+            assert!(parse_filter(filter).is_err(), "{filter}");
+        }
+    }
+}

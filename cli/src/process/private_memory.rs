@@ -1,0 +1,30 @@
+//! Protects the memory of a process that holds keys: it is not written to core dumps, and other processes of the same
+//! user cannot read it or attach to it.
+
+use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// Disables core dumps and tracing for this process, so that a crash cannot write keys to disk.
+pub(crate) fn protect() -> Result<(), Failure> {
+    let failed = |error| Failure::new(Exit::Failed, format!("cannot disable core dumps: {error}"));
+    setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).map_err(failed)?;
+    // The limit is ignored when dumps are piped to a program (core(5)), but the dumpable flag is not. Clearing it also
+    // blocks debuggers and `/proc/PID/mem` for all users except root (ptrace(2)).
+    set_dumpable_behavior(DumpableBehavior::NotDumpable).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::process::{dumpable_behavior, getrlimit};
+
+    use super::*;
+
+    #[test]
+    fn protect_disables_core_dumps() {
+        protect().expect("takes");
+        assert_eq!(dumpable_behavior().expect("tells"), DumpableBehavior::NotDumpable);
+        assert_eq!(getrlimit(Resource::Core), Rlimit { current: Some(0), maximum: Some(0) });
+    }
+}

@@ -1,0 +1,211 @@
+//! Reads and writes a credentials directory.
+
+use std::path::{Path, PathBuf};
+
+use crypto::sign::P256Signer;
+use serde::{Deserialize, Serialize};
+use types::{ClusterId, SpkiHash};
+
+use super::CredentialsError;
+use super::key_file::{PassphraseSource, Protection, decode_key, encode_key};
+use crate::Address;
+use crate::private_file::{self, FileError};
+use crate::trust::TrustCache;
+
+const KEY_FILE: &str = "operator.key";
+const PROFILE_FILE: &str = "identity.json";
+const TRUST_FILE: &str = "trust.json";
+
+/// A credentials directory whose owner and permissions have been checked.
+#[derive(Clone, Debug)]
+pub struct CredentialsDir(PathBuf);
+
+/// The contents of `identity.json`: the principal's name and its cluster. It is not secret, but it determines which
+/// cluster the client trusts.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Profile {
+    /// The principal's name, for example `operators/root` or `agents/dev`.
+    pub name: String,
+    /// The cluster's ID.
+    pub cluster_id: ClusterId,
+    /// SHA-256 hash of the cluster key's SubjectPublicKeyInfo. This is the client's only trust anchor.
+    pub cluster_key_hash: SpkiHash,
+    /// Default API addresses.
+    pub endpoints: Vec<Address>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredProfile {
+    name: String,
+    cluster_id: String,
+    cluster_key_hash: String,
+    endpoints: Vec<Address>,
+}
+
+impl CredentialsDir {
+    /// Opens an existing directory.
+    ///
+    /// # Errors
+    /// Fails if the directory is missing, owned by another user, or accessible to other users.
+    pub fn open(path: impl Into<PathBuf>) -> Result<Self, FileError> {
+        let path = path.into();
+        private_file::check_dir(&path)?;
+        Ok(Self(path))
+    }
+
+    /// Creates the directory with mode 0700, or opens it if it exists.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be created, or in the same cases as [`CredentialsDir::open`].
+    pub fn create(path: impl Into<PathBuf>) -> Result<Self, FileError> {
+        let path = path.into();
+        private_file::create_dir(&path)?;
+        Ok(Self(path))
+    }
+
+    /// Returns the directory's path.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Returns whether the key file exists.
+    #[must_use]
+    pub fn has_key(&self) -> bool {
+        self.0.join(KEY_FILE).exists()
+    }
+
+    /// Generates and stores a key. An existing key is never overwritten.
+    ///
+    /// # Errors
+    /// Fails if a key already exists or the file cannot be written.
+    pub fn create_key(&self, protection: &Protection<'_>) -> Result<P256Signer, CredentialsError> {
+        let signer = P256Signer::generate();
+        let text = encode_key(&signer, protection)?;
+        private_file::write_new(&self.0.join(KEY_FILE), text.as_bytes())?;
+        Ok(signer)
+    }
+
+    /// Generates a key and atomically replaces the stored one with it.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written. The old key is then unchanged.
+    pub fn replace_key(&self, protection: &Protection<'_>) -> Result<P256Signer, CredentialsError> {
+        let signer = P256Signer::generate();
+        private_file::write(&self.0.join(KEY_FILE), encode_key(&signer, protection)?.as_bytes())?;
+        Ok(signer)
+    }
+
+    /// Reads the private key, decrypting it if necessary.
+    ///
+    /// # Errors
+    /// Fails if the file is missing, is accessible to other users, or cannot be decoded or decrypted.
+    pub fn read_key(&self, passphrase: &dyn PassphraseSource) -> Result<P256Signer, CredentialsError> {
+        let text = zeroize::Zeroizing::new(private_file::read(&self.0.join(KEY_FILE))?);
+        Ok(decode_key(&text, passphrase)?)
+    }
+
+    /// Reads `identity.json`. Returns `None` if the key has not been enrolled yet.
+    ///
+    /// # Errors
+    /// Fails if the file is corrupt or accessible to other users.
+    pub fn profile(&self) -> Result<Option<Profile>, FileError> {
+        let path = self.0.join(PROFILE_FILE);
+        let content = match private_file::read(&path) {
+            Ok(content) => content,
+            Err(error) if error.is_missing() => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let stored: StoredProfile =
+            serde_json::from_slice(&content).map_err(|error| FileError::damaged(&path, error))?;
+        let invalid_hex = |field: &str| FileError::damaged(&path, format!("`{field}` is not lowercase hexadecimal"));
+        Ok(Some(Profile {
+            name: stored.name,
+            cluster_id: ClusterId::from_hex(&stored.cluster_id).ok_or_else(|| invalid_hex("cluster_id"))?,
+            cluster_key_hash: SpkiHash::from_hex(&stored.cluster_key_hash)
+                .ok_or_else(|| invalid_hex("cluster_key_hash"))?,
+            endpoints: stored.endpoints,
+        }))
+    }
+
+    /// Writes `identity.json`.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn write_profile(&self, profile: &Profile) -> Result<(), FileError> {
+        let path = self.0.join(PROFILE_FILE);
+        let stored = StoredProfile {
+            name: profile.name.clone(),
+            cluster_id: profile.cluster_id.to_hex(),
+            cluster_key_hash: profile.cluster_key_hash.to_hex(),
+            endpoints: profile.endpoints.clone(),
+        };
+        let text = serde_json::to_vec_pretty(&stored).map_err(|error| FileError::damaged(&path, error))?;
+        private_file::write(&path, &text)
+    }
+
+    /// Returns the trust document cache in this directory.
+    #[must_use]
+    pub fn trust_cache(&self) -> TrustCache {
+        TrustCache::new(self.0.join(TRUST_FILE))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    fn chmod(path: &Path, mode: u32) {
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).expect("chmod");
+    }
+
+    fn no_passphrase() -> Result<crypto::SecretBytes, String> {
+        Err("none".to_owned())
+    }
+
+    #[test]
+    fn key_and_profile_round_trip() {
+        let base = tempfile::tempdir().expect("create temp dir");
+        let dir = CredentialsDir::create(base.path().join("admin")).expect("creates");
+        assert!(!dir.has_key());
+        assert_eq!(dir.profile().expect("a missing profile is not an error"), None);
+        let signer = dir.create_key(&Protection::DangerousUnencrypted).expect("creates");
+        assert!(dir.create_key(&Protection::DangerousUnencrypted).is_err(), "an existing key must not be overwritten");
+        let profile = Profile {
+            name: "operators/root".to_owned(),
+            cluster_id: ClusterId([1; 16]),
+            cluster_key_hash: SpkiHash([2; 32]),
+            endpoints: vec![Address::parse("127.0.0.1:7443").expect("valid address")],
+        };
+        dir.write_profile(&profile).expect("writes");
+
+        let reopened = CredentialsDir::open(dir.path()).expect("opens");
+        assert_eq!(reopened.read_key(&no_passphrase).expect("reads").spki_der(), signer.spki_der());
+        assert_eq!(reopened.profile().expect("reads"), Some(profile));
+    }
+
+    #[test]
+    fn insecure_permissions_are_rejected() {
+        let base = tempfile::tempdir().expect("create temp dir");
+        let dir = CredentialsDir::create(base.path().join("admin")).expect("creates");
+        dir.create_key(&Protection::DangerousUnencrypted).expect("creates");
+        chmod(&dir.path().join(KEY_FILE), 0o644);
+        let error = dir.read_key(&no_passphrase).expect_err("the key is readable by others");
+        assert!(matches!(error, CredentialsError::File(FileError::InsecurePermissions { .. })), "{error}");
+        chmod(dir.path(), 0o755);
+        assert!(matches!(CredentialsDir::open(dir.path()), Err(FileError::InsecurePermissions { .. })));
+        assert!(matches!(CredentialsDir::create(dir.path()), Err(FileError::InsecurePermissions { .. })));
+    }
+
+    #[test]
+    fn corrupt_profile_error_names_file() {
+        let base = tempfile::tempdir().expect("create temp dir");
+        let dir = CredentialsDir::create(base.path().join("admin")).expect("creates");
+        private_file::write(&dir.path().join(PROFILE_FILE), b"{\"name\": 1}").expect("writes");
+        let error = dir.profile().expect_err("damaged").to_string();
+        assert!(error.contains("identity.json") && error.contains("damaged"), "{error}");
+    }
+}

@@ -1,0 +1,31 @@
+//! Credentials directories, which hold an operator's or agent's private key, its cluster, and that cluster's trust
+//! document.
+//!
+//! ```text
+//! operator.key    the private key, encrypted with a passphrase unless that was explicitly disabled
+//! identity.json   name, cluster ID, cluster key hash, endpoints
+//! trust.json      the newest trust document seen
+//! ```
+//!
+//! The directory has mode 0700 and the files 0600; wider permissions are rejected. The key is generated locally and is
+//! never sent anywhere.
+
+mod config;
+mod dir;
+mod key_file;
+
+pub use dir::{CredentialsDir, Profile};
+pub use key_file::{KeyFileError, PassphraseSource, Protection, decode_key, encode_key};
+
+use crate::private_file::FileError;
+
+/// An error from using a credentials directory.
+#[derive(Debug, thiserror::Error)]
+pub enum CredentialsError {
+    /// A file could not be read or written.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// The private key could not be encoded or decoded.
+    #[error(transparent)]
+    Key(#[from] KeyFileError),
+}

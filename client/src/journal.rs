@@ -1,0 +1,8 @@
+//! The response header about the revocation journal, the external file that keeps a restore from undoing revocations
+//! (docs/spec/ledger.md §3).
+
+/// Response header that reports whether a revocation journal recorded the change.
+pub const JOURNAL_HEADER: &str = "x-chancery-journal";
+/// The only value of [`JOURNAL_HEADER`]: the change revoked something, and the node that made it recorded it in no
+/// journal.
+pub const JOURNAL_NONE: &str = "none";

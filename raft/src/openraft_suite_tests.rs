@@ -1,0 +1,85 @@
+//! Runs openraft's storage test suite against our log and applier. It checks the API contract, not durability.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use openraft::StorageError;
+use openraft::testing::log::{StoreBuilder, Suite};
+use tokio::sync::watch;
+use types::{ClusterId, NodeId};
+
+use crate::apply::Applier;
+use crate::cipher::{FileKind, LocalNode, RecordAuthError, RecordCipher};
+use crate::config::Config;
+use crate::log::{self, LogStore};
+use crate::machine::Machine;
+use crate::member::Members;
+use crate::snapshot::{SnapshotCipher, SnapshotStore};
+use crate::type_config::TypeConfig;
+
+/// A cipher that does not encrypt, for tests that do not depend on encryption.
+pub(crate) struct PlaintextCipher;
+
+impl RecordCipher for PlaintextCipher {
+    fn encrypt(&self, _: FileKind, _: &[u8], plaintext: &[u8]) -> Vec<u8> {
+        plaintext.to_vec()
+    }
+
+    fn decrypt(&self, _: FileKind, _: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, RecordAuthError> {
+        Ok(ciphertext.to_vec())
+    }
+}
+
+/// A state machine that stores the last payload.
+#[derive(Default)]
+struct LastPayloadMachine(Arc<Vec<u8>>);
+
+impl Machine for LastPayloadMachine {
+    type Snapshot = Arc<Vec<u8>>;
+
+    fn apply(&mut self, _: u64, payload: &[u8]) -> Vec<u8> {
+        self.0 = Arc::new(payload.to_vec());
+        Vec::new()
+    }
+
+    fn on_membership_applied(&mut self, _: u64, _: &Members) {}
+
+    fn snapshot(&self) -> Arc<Vec<u8>> {
+        Arc::clone(&self.0)
+    }
+
+    fn write_snapshot(snapshot: &Arc<Vec<u8>>, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+        out(snapshot)
+    }
+
+    fn read_snapshot(&mut self, input: &mut dyn Read) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        input.read_to_end(&mut bytes)?;
+        self.0 = Arc::new(bytes);
+        Ok(())
+    }
+}
+
+struct TestStoreBuilder;
+
+impl StoreBuilder<TypeConfig, LogStore, Applier<LastPayloadMachine>, tempfile::TempDir> for TestStoreBuilder {
+    async fn build(
+        &self,
+    ) -> Result<(tempfile::TempDir, LogStore, Applier<LastPayloadMachine>), StorageError<TypeConfig>> {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config::new(ClusterId([1; 16]), NodeId(1), dir.path());
+        let cipher: Arc<dyn RecordCipher> = Arc::new(PlaintextCipher);
+        let log = log::open(&config, Arc::clone(&cipher)).unwrap();
+        let local_node = LocalNode { cluster: config.cluster, node: config.node };
+        let snapshots =
+            SnapshotStore::open(config.snapshot_dir(), SnapshotCipher { local_node, inner: cipher }).unwrap();
+        let (members, _) = watch::channel(Arc::new(Members::default()));
+        let applier = Applier::start(LastPayloadMachine::default(), snapshots, None, members).unwrap();
+        Ok((dir, log, applier))
+    }
+}
+
+#[tokio::test]
+async fn passes_openraft_storage_suite() {
+    Suite::test_all(TestStoreBuilder).await.unwrap();
+}

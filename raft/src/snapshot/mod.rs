@@ -1,0 +1,23 @@
+//! Snapshot files. They consist of encrypted records, are written off the apply task, and are verified before the log
+//! is purged.
+//!
+//! - `file` defines the format.
+//! - `store` manages the directory and keeps the two newest snapshots.
+//! - `incoming` stores a snapshot that is being received.
+//! - `summary` computes the totals that sender and receiver compare.
+//! - `durable` provides crash-safe file operations.
+//!
+//! The [`crate::Machine`] defines a snapshot's contents, and the maintenance task decides when to take one.
+
+pub(crate) mod durable;
+mod file;
+mod incoming;
+mod store;
+mod summary;
+
+#[cfg(fuzzing)]
+pub(crate) use file::SnapshotWriter;
+pub(crate) use file::{SnapshotCipher, SnapshotReader};
+pub(crate) use incoming::IncomingSnapshot;
+pub(crate) use store::{SnapshotFile, SnapshotStore};
+pub(crate) use summary::{ChunkSummary, ChunkSummaryBuilder, checksum};

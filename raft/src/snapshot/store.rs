@@ -1,0 +1,291 @@
+//! The snapshot directory. It contains at most two complete snapshots, named by log position, and at most one partially
+//! received snapshot.
+//!
+//! An unreadable snapshot is quarantined: it is renamed to `.damaged` instead of being deleted, and is then ignored.
+//! The log is only purged up to snapshots that have been verified.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use super::durable;
+use super::file::{SnapshotCipher, SnapshotReader, SnapshotWriter, aad_position};
+use super::incoming::IncomingSnapshot;
+use crate::system::fs;
+use crate::type_config::SnapshotMeta;
+
+/// Number of snapshots to keep.
+const RETAINED_SNAPSHOTS: usize = 2;
+/// File extension of complete snapshots.
+const COMPLETE_EXTENSION: &str = "snapshot";
+/// File extension of partially received snapshots.
+const INCOMING_EXTENSION: &str = "incoming";
+
+/// This node's snapshots. Clones share the same state. All methods block.
+#[derive(Clone)]
+pub(crate) struct SnapshotStore {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    dir: PathBuf,
+    cipher: SnapshotCipher,
+    temp_counter: AtomicU64,
+    /// Positions of the snapshots that this process has verified.
+    verified: Mutex<BTreeSet<SnapshotPosition>>,
+    /// Set when a snapshot is quarantined, to request a replacement.
+    needs_replacement: AtomicBool,
+}
+
+/// A complete and synced snapshot file, either in the store or received but not yet installed.
+#[derive(Clone, Debug)]
+pub(crate) struct SnapshotFile {
+    path: PathBuf,
+    meta: SnapshotMeta,
+}
+
+/// Position of a snapshot, which determines its order and its file name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct SnapshotPosition {
+    next_index: u64,
+    term: u64,
+}
+
+impl SnapshotFile {
+    pub(super) fn new(path: PathBuf, meta: SnapshotMeta) -> Self {
+        Self { path, meta }
+    }
+
+    pub(crate) fn meta(&self) -> &SnapshotMeta {
+        &self.meta
+    }
+
+    /// Returns the file size in bytes.
+    pub(crate) fn size(&self) -> io::Result<u64> {
+        Ok(fs::metadata(&self.path)?.len())
+    }
+}
+
+impl SnapshotStore {
+    /// Opens the directory, creating it if necessary, and removes temporary files left by a crash.
+    pub(crate) fn open(dir: PathBuf, cipher: SnapshotCipher) -> io::Result<Self> {
+        fs::create_dir_all(&dir)?;
+        for entry in fs::read_dir(&dir)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "tmp") {
+                fs::remove_file(&path)?;
+            }
+        }
+        let (temp_counter, verified, needs_replacement) = (AtomicU64::new(0), Mutex::default(), AtomicBool::new(false));
+        Ok(Self { shared: Arc::new(Shared { dir, cipher, temp_counter, verified, needs_replacement }) })
+    }
+
+    /// Returns the newest snapshot that passes full verification. Quarantines newer ones that do not.
+    pub(crate) fn newest_verified(&self) -> io::Result<Option<SnapshotFile>> {
+        for position in self.positions()?.into_iter().rev() {
+            match self.verify(position) {
+                Ok(file) => return Ok(Some(file)),
+                Err(error) => self.quarantine(position, &error)?,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the newest snapshot with a readable header, without verifying the rest. Quarantines newer ones whose
+    /// header is unreadable.
+    pub(crate) fn newest(&self) -> io::Result<Option<SnapshotFile>> {
+        for position in self.positions()?.into_iter().rev() {
+            match self.reader_at(position) {
+                Ok((_, meta)) => return Ok(Some(SnapshotFile { path: self.path(position), meta })),
+                Err(error) => self.quarantine(position, &error)?,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Starts or resumes receiving the given snapshot. Removes any other partial snapshot, which is now obsolete.
+    pub(crate) fn open_incoming(&self, meta: &SnapshotMeta) -> io::Result<IncomingSnapshot> {
+        let path = self.path(SnapshotPosition::from_meta(meta)).with_extension(INCOMING_EXTENSION);
+        for (other, _) in self.list_incoming()? {
+            if other != path {
+                durable::remove(&other)?;
+            }
+        }
+        IncomingSnapshot::open(path, self.shared.cipher.clone(), meta)
+    }
+
+    /// Returns the partial snapshot left by an earlier transfer, if it is readable.
+    pub(crate) fn resume_incoming(&self) -> io::Result<Option<IncomingSnapshot>> {
+        let Some((path, position)) = self.list_incoming()?.pop() else { return Ok(None) };
+        let header_position = [position.term, position.next_index];
+        Ok(IncomingSnapshot::resume(path, self.shared.cipher.clone(), header_position).ok())
+    }
+
+    /// Returns whether a snapshot was quarantined since the previous call.
+    pub(crate) fn take_needs_replacement(&self) -> bool {
+        self.shared.needs_replacement.swap(false, Ordering::Relaxed)
+    }
+
+    /// Removes all quarantined snapshots.
+    pub(crate) fn remove_quarantined(&self) -> io::Result<()> {
+        for entry in fs::read_dir(&self.shared.dir)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "damaged") {
+                durable::remove(&path)?;
+            }
+        }
+        durable::sync_parent_dir(&self.shared.dir.join("any"))
+    }
+
+    /// Quarantines an unreadable snapshot. Does nothing if the file is not in the store.
+    pub(crate) fn quarantine_file(&self, file: &SnapshotFile, error: &io::Error) -> io::Result<()> {
+        let position = SnapshotPosition::from_meta(&file.meta);
+        if self.path(position) == file.path && fs::metadata(&file.path).is_ok() {
+            self.quarantine(position, error)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Creates a new snapshot file with a temporary name.
+    pub(crate) fn create_temporary(&self, meta: &SnapshotMeta) -> io::Result<(SnapshotWriter, SnapshotFile)> {
+        let number = self.shared.temp_counter.fetch_add(1, Ordering::Relaxed);
+        let path = self.shared.dir.join(format!("{number}.tmp"));
+        let writer = SnapshotWriter::create(&path, self.shared.cipher.clone(), meta)?;
+        Ok((writer, SnapshotFile { path, meta: meta.clone() }))
+    }
+
+    /// Verifies a finished snapshot, moves it into the store, and removes all but the newest two.
+    pub(crate) fn insert(&self, file: &SnapshotFile) -> io::Result<SnapshotFile> {
+        let position = SnapshotPosition::from_meta(&file.meta);
+        self.reader(file)?.verify()?;
+        let path = self.path(position);
+        if let Err(error) = durable::publish(&file.path, &path) {
+            // The rename may have happened without being durable. Remove the file, so that no purge relies on it.
+            let _ = fs::remove_file(&path);
+            return Err(error);
+        }
+        self.mark_verified(position);
+        self.remove_obsolete()?;
+        Ok(SnapshotFile { path, meta: file.meta.clone() })
+    }
+
+    /// Removes a temporary snapshot that will not be stored.
+    pub(crate) fn discard(file: &SnapshotFile) {
+        if let Err(error) = durable::remove(&file.path) {
+            tracing::debug!(%error, path = %file.path.display(), "failed to remove a temporary snapshot; it will be removed at the next startup");
+        }
+    }
+
+    /// Opens a snapshot for reading.
+    pub(crate) fn reader(&self, file: &SnapshotFile) -> io::Result<SnapshotReader> {
+        Ok(SnapshotReader::open(&file.path, self.shared.cipher.clone(), aad_position(&file.meta))?.0)
+    }
+
+    /// Returns the index up to which the log can be purged: the last entry of the older snapshot. Returns `None` unless
+    /// there are two verified snapshots. Quarantines a snapshot that fails verification.
+    pub(crate) fn purgeable_index(&self) -> io::Result<Option<u64>> {
+        let positions = self.positions()?;
+        for position in &positions {
+            if !self.is_verified(*position)
+                && let Err(error) = self.verify(*position)
+            {
+                self.quarantine(*position, &error)?;
+                return Ok(None);
+            }
+        }
+        let [older, _] = positions.as_slice() else { return Ok(None) };
+        Ok(older.next_index.checked_sub(1))
+    }
+
+    /// Checks that every record of every stored snapshot can be decrypted.
+    pub(crate) fn verify_all(&self) -> io::Result<()> {
+        self.positions()?.into_iter().try_for_each(|position| self.reader_at(position)?.0.verify().map(drop))
+    }
+
+    fn verify(&self, position: SnapshotPosition) -> io::Result<SnapshotFile> {
+        let (reader, meta) = self.reader_at(position)?;
+        reader.verify()?;
+        self.mark_verified(position);
+        Ok(SnapshotFile { path: self.path(position), meta })
+    }
+
+    fn reader_at(&self, position: SnapshotPosition) -> io::Result<(SnapshotReader, SnapshotMeta)> {
+        let header_position = [position.term, position.next_index];
+        SnapshotReader::open(&self.path(position), self.shared.cipher.clone(), header_position)
+    }
+
+    fn quarantine(&self, position: SnapshotPosition, error: &io::Error) -> io::Result<()> {
+        let path = self.path(position);
+        tracing::error!(%error, path = %path.display(), "a snapshot is unreadable; renaming it to .damaged");
+        self.shared.needs_replacement.store(true, Ordering::Relaxed);
+        self.shared.verified.lock().unwrap_or_else(PoisonError::into_inner).remove(&position);
+        durable::publish(&path, &path.with_extension("damaged"))
+    }
+
+    fn remove_obsolete(&self) -> io::Result<()> {
+        let positions = self.positions()?;
+        let surplus = positions.len().saturating_sub(RETAINED_SNAPSHOTS);
+        for position in positions.into_iter().take(surplus) {
+            // Removal truncates the file in steps, so first give it a temporary name that is cleaned up after a crash.
+            let number = self.shared.temp_counter.fetch_add(1, Ordering::Relaxed);
+            let path = self.shared.dir.join(format!("{number}.tmp"));
+            durable::publish(&self.path(position), &path)?;
+            durable::remove(&path)?;
+        }
+        let newest = self.positions()?.last().copied();
+        for (path, position) in self.list_incoming()? {
+            if Some(position) <= newest {
+                durable::remove(&path)?;
+            }
+        }
+        durable::sync_parent_dir(&self.shared.dir.join("any"))
+    }
+
+    fn positions(&self) -> io::Result<Vec<SnapshotPosition>> {
+        let mut positions = Vec::new();
+        for entry in fs::read_dir(&self.shared.dir)? {
+            positions.extend(SnapshotPosition::parse(&entry?.path(), COMPLETE_EXTENSION));
+        }
+        positions.sort_unstable();
+        Ok(positions)
+    }
+
+    /// Lists partial snapshots, oldest first. There is more than one only after a crash.
+    fn list_incoming(&self) -> io::Result<Vec<(PathBuf, SnapshotPosition)>> {
+        let mut files = Vec::new();
+        for entry in fs::read_dir(&self.shared.dir)? {
+            let path = entry?.path();
+            files.extend(SnapshotPosition::parse(&path, INCOMING_EXTENSION).map(|position| (path, position)));
+        }
+        files.sort_unstable_by_key(|(_, position)| *position);
+        Ok(files)
+    }
+
+    fn path(&self, position: SnapshotPosition) -> PathBuf {
+        self.shared.dir.join(format!("{:020}-{:020}.{COMPLETE_EXTENSION}", position.next_index, position.term))
+    }
+
+    fn mark_verified(&self, position: SnapshotPosition) {
+        self.shared.verified.lock().unwrap_or_else(PoisonError::into_inner).insert(position);
+    }
+
+    fn is_verified(&self, position: SnapshotPosition) -> bool {
+        self.shared.verified.lock().unwrap_or_else(PoisonError::into_inner).contains(&position)
+    }
+}
+
+impl SnapshotPosition {
+    fn from_meta(meta: &SnapshotMeta) -> Self {
+        let [term, next_index] = aad_position(meta);
+        Self { next_index, term }
+    }
+
+    fn parse(path: &Path, extension: &str) -> Option<Self> {
+        let name = path.file_name()?.to_str()?.strip_suffix(extension)?.strip_suffix('.')?;
+        let (next_index, term) = name.split_once('-')?;
+        Some(Self { next_index: next_index.parse().ok()?, term: term.parse().ok()? })
+    }
+}

@@ -1,0 +1,106 @@
+//! Opens a node's log and snapshots at startup, and loads the newest valid snapshot.
+//!
+//! If all local snapshots are corrupt, the node fetches one from a peer. The log is never repaired: a log that has lost
+//! data is rejected.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::apply::Applier;
+use crate::cipher::{LocalNode, RecordCipher};
+use crate::config::Config;
+use crate::disk_monitor::DiskMonitor;
+use crate::error::OpenError;
+use crate::log::{self, LogStore};
+use crate::machine::Machine;
+use crate::member::Members;
+use crate::peer::{self, ConnectionPool};
+use crate::snapshot::{SnapshotCipher, SnapshotFile, SnapshotStore};
+use crate::system::blocking;
+use crate::type_config::LogId;
+
+/// The storage components of a node after startup.
+pub(crate) struct NodeStorage<M: Machine> {
+    pub(crate) log: LogStore,
+    pub(crate) snapshots: SnapshotStore,
+    pub(crate) disk_monitor: DiskMonitor,
+    pub(crate) applier: Applier<M>,
+}
+
+/// Opens the log and the snapshots and loads the newest valid snapshot. Fetches one from a peer if no local snapshot
+/// covers the purged entries.
+pub(crate) async fn open<M: Machine>(
+    config: &Config,
+    machine: M,
+    cipher: Arc<dyn RecordCipher>,
+    members: watch::Sender<Arc<Members>>,
+    pool: &ConnectionPool,
+    known_members: &Members,
+) -> Result<NodeStorage<M>, OpenError> {
+    let settings = config.clone();
+    let (mut log, snapshots, newest) = run_blocking(move || open_files(&settings, cipher)).await?;
+    let newest = match log.purged() {
+        Some(purged) if last_log_id(newest.as_ref()) < Some(purged) => {
+            Some(repair(config, &mut log, &snapshots, purged, pool, known_members).await?)
+        }
+        _ => newest,
+    };
+    let (dir, applier_snapshots) = (config.snapshot_dir(), snapshots.clone());
+    let applier = run_blocking(move || {
+        Applier::start(machine, applier_snapshots, newest.as_ref(), members)
+            .map_err(OpenError::io(format!("cannot load the newest snapshot in `{}`", dir.display())))
+    })
+    .await?;
+    let (settings, dir) = (config.clone(), config.dir.display().to_string());
+    let disk_monitor = run_blocking(move || {
+        DiskMonitor::open(&settings)
+            .map_err(OpenError::io(format!("cannot check free space on the disk that contains `{dir}`")))
+    })
+    .await?;
+    Ok(NodeStorage { log, snapshots, disk_monitor, applier })
+}
+
+pub(crate) fn open_files(
+    config: &Config,
+    cipher: Arc<dyn RecordCipher>,
+) -> Result<(LogStore, SnapshotStore, Option<SnapshotFile>), OpenError> {
+    let dir = config.snapshot_dir();
+    let log = log::open(config, Arc::clone(&cipher))?;
+    let local_node = LocalNode { cluster: config.cluster, node: config.node };
+    let io_error = |context: &'static str| OpenError::io(format!("{context} `{}`", dir.display()));
+    let snapshots = SnapshotStore::open(dir.clone(), SnapshotCipher { local_node, inner: cipher })
+        .map_err(io_error("cannot open the snapshots in"))?;
+    let newest = snapshots.newest_verified().map_err(io_error("cannot read the snapshots in"))?;
+    Ok((log, snapshots, newest))
+}
+
+/// Fetches a snapshot from a peer that covers the log up to `purged`.
+async fn repair(
+    config: &Config,
+    log: &mut LogStore,
+    snapshots: &SnapshotStore,
+    purged: LogId,
+    pool: &ConnectionPool,
+    known_members: &Members,
+) -> Result<SnapshotFile, OpenError> {
+    let no_snapshot_error = |reason| OpenError::NoSnapshot { dir: config.snapshot_dir(), purged: purged.index, reason };
+    tracing::error!(purged = purged.index, "no usable local snapshot; fetching one from another node");
+    let file = peer::fetch_snapshot(pool, snapshots, known_members, purged, config.repair_timeout)
+        .await
+        .map_err(no_snapshot_error)?;
+    if let Some(upto) = file.meta().last_log_id {
+        log.truncate_conflicting(upto).await.map_err(|error| no_snapshot_error(error.to_string()))?;
+    }
+    Ok(file)
+}
+
+fn last_log_id(newest: Option<&SnapshotFile>) -> Option<LogId> {
+    newest.and_then(|file| file.meta().last_log_id)
+}
+
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, OpenError> + Send + 'static,
+) -> Result<T, OpenError> {
+    blocking(move || Ok(work())).await.map_err(|error| OpenError::Fatal(error.to_string()))?
+}

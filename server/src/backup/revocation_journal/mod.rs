@@ -1,0 +1,254 @@
+//! The revocation journal file (docs/spec/ledger.md §2). An append locks the file, verifies everything after the last
+//! known line, truncates a torn tail, writes, and syncs the file and its directory. All operations block.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
+
+use audit::{JournalError, JournalEvent, JournalLine, JournalPosition, JournalReader};
+use crypto::sign::P256Signer;
+use state::{PendingJournalRecord, State};
+use types::{Generation, Millis, SpkiHash, Time};
+
+/// How often a mark is written even without revocations. Until the next mark, a new backup is newer than the journal.
+const MARK_INTERVAL: Millis = Millis::from_hours(1);
+
+/// When to write a mark even though there are no new facts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum MarkPolicy {
+    /// Only write a mark after new facts.
+    WithFacts,
+    /// Also write one if the last line is older than the mark interval.
+    WhenOld,
+    /// Always bring the mark up to the current log index.
+    Always,
+}
+
+/// An error writing the revocation journal.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JournalWriteError {
+    #[error("`{}`: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error("`{}`: {source}; move the file away and restart the node to start a new journal with all revocations that the cluster still retains", path.display())]
+    Corrupt { path: PathBuf, source: JournalError },
+    #[error("`{}` was removed, truncated or replaced by an older copy since this node wrote to it: restore the file, or restart the node", path.display())]
+    Truncated { path: PathBuf },
+    #[error("`{}` contains cluster generation {found}, but this node is in generation {own}: a restore has superseded this node", path.display())]
+    NewerGeneration { path: PathBuf, found: Generation, own: Generation },
+    #[error("`{}` contains entry {found} of this generation, but this node has applied only {own}: if this lasts more than a few seconds, the cluster was rolled back by a disk copy or a repeated restore; move the file away, keep it, and restart the node", path.display())]
+    Ahead { path: PathBuf, found: u64, own: u64 },
+    #[error("timed out writing `{}`", path.display())]
+    Timeout { path: PathBuf },
+    #[error("cannot load the cluster key")]
+    ClusterKey,
+}
+
+/// A journal file and this node's verified position in it.
+#[derive(Debug)]
+pub(crate) struct JournalFile {
+    path: PathBuf,
+    verified: Option<VerifiedTail>,
+    /// True if the file's contents may never reach the disk even if the next sync succeeds. This is the case after a
+    /// failed sync, and is assumed at startup because a sync may have failed in the previous process.
+    unsynced: bool,
+    /// The log index up to which there were more revocations than the state retains. The journal records that gap, but
+    /// not its contents.
+    incomplete_through: u64,
+}
+
+/// The end of the verified part of the file. Later appends check that its last line is still present.
+#[derive(Clone, Debug)]
+struct VerifiedTail {
+    reader: JournalReader,
+    /// Length of the last line in bytes, including the newline.
+    last_line_len: u64,
+    /// The timestamp of the last line.
+    last_line_time: Time,
+}
+
+impl JournalFile {
+    pub(crate) const fn new(path: PathBuf) -> Self {
+        Self { path, verified: None, unsynced: true, incomplete_through: 0 }
+    }
+
+    /// Returns the log index up to which the journal may be missing revocations.
+    pub(crate) const fn incomplete_through(&self) -> u64 {
+        self.incomplete_through
+    }
+
+    /// Appends all revocations in `state` that the journal lacks, and returns the journal's end. Does no I/O if this
+    /// node has already written all of them and no mark is due.
+    pub(crate) fn append(
+        &mut self,
+        state: &State,
+        signer: &P256Signer,
+        mark: MarkPolicy,
+    ) -> Result<JournalPosition, JournalWriteError> {
+        let applied = (state.generation(), state.index());
+        if let Some(verified) = &self.verified
+            && !self.unsynced
+            && verified.reader.end().last <= applied
+            && mark != MarkPolicy::Always
+            && !(mark == MarkPolicy::WhenOld && verified.is_old(state))
+            && state.pending_journal_records(verified.reader.end().last_mark).is_empty()
+        {
+            return Ok(verified.reader.end());
+        }
+        let mut file = self.open()?;
+        file.lock().map_err(|source| self.io(source))?;
+        let mut verified = self.verify_tail(&mut file, signer)?;
+        let (own, found) = (state.generation(), verified.reader.end().last.0);
+        if found > own {
+            return Err(JournalWriteError::NewerGeneration { path: self.path.clone(), found, own });
+        }
+        if verified.reader.end().last > applied {
+            // Another node shares the file and has applied more entries. This node will catch up and write then. A
+            // waiting request must fail until that happens, because later marks do not prove that this node's entries
+            // are recorded.
+            let path = self.path.clone();
+            let ahead = JournalWriteError::Ahead { path, found: verified.reader.end().last.1, own: applied.1 };
+            return if mark == MarkPolicy::WhenOld { Ok(verified.reader.end()) } else { Err(ahead) };
+        }
+        let is_mark_due = mark == MarkPolicy::Always || (mark == MarkPolicy::WhenOld && verified.is_old(state));
+        let facts = state.pending_journal_records(verified.reader.end().last_mark);
+        let gap = facts.iter().filter(|pending| pending.fact == JournalEvent::Gap).map(|pending| pending.index).max();
+        let text = encode_lines(state, signer, verified.reader.end(), facts, is_mark_due);
+        // Verify the new lines as a reader would before writing them.
+        verified
+            .advance(text.as_bytes())
+            .map_err(|source| JournalWriteError::Corrupt { path: self.path.clone(), source })?;
+        let written = file.seek(SeekFrom::End(0)).and_then(|_| file.write_all(text.as_bytes()));
+        let synced = written.and_then(|()| file.sync_all()).and_then(|()| sync_parent_dir(&self.path));
+        if let Err(source) = synced {
+            // The next attempt rereads whatever part was written.
+            self.unsynced = true;
+            return Err(self.io(source));
+        }
+        (self.unsynced, self.verified) = (false, Some(verified.clone()));
+        self.incomplete_through = self.incomplete_through.max(gap.unwrap_or(0));
+        Ok(verified.reader.end())
+    }
+
+    /// Opens the file. Creates it only if this node has not written to it before.
+    fn open(&self) -> Result<File, JournalWriteError> {
+        let was_written = self.verified.is_some();
+        let result = OpenOptions::new().read(true).write(true).create(!was_written).truncate(false).open(&self.path);
+        result.map_err(|source| match source.kind() {
+            io::ErrorKind::NotFound if was_written => JournalWriteError::Truncated { path: self.path.clone() },
+            _ => self.io(source),
+        })
+    }
+
+    /// Checks that the last verified line is still present, verifies the lines after it, and truncates a torn tail.
+    fn verify_tail(&self, file: &mut File, signer: &P256Signer) -> Result<VerifiedTail, JournalWriteError> {
+        let initial = || VerifiedTail {
+            reader: JournalReader::new(SpkiHash(crypto::hash::sha256(&signer.spki_der()))),
+            last_line_len: 0,
+            last_line_time: Time::EPOCH,
+        };
+        let mut verified = self.verified.clone().unwrap_or_else(initial);
+        let end = verified.reader.end();
+        let from = end.bytes.saturating_sub(verified.last_line_len);
+        let mut bytes = Vec::new();
+        let read = file.seek(SeekFrom::Start(from)).and_then(|_| file.read_to_end(&mut bytes));
+        read.map_err(|source| self.io(source))?;
+        let split = usize::try_from(verified.last_line_len).ok().and_then(|last| bytes.split_at_checked(last));
+        let (last, tail) = split.ok_or_else(|| JournalWriteError::Truncated { path: self.path.clone() })?;
+        let last = last.strip_suffix(b"\n").unwrap_or(last);
+        if end.next_line > 0 && crypto::hash::sha256(last) != end.previous {
+            return Err(JournalWriteError::Truncated { path: self.path.clone() });
+        }
+        let torn = verified.advance(tail);
+        let torn = torn.map_err(|source| JournalWriteError::Corrupt { path: self.path.clone(), source })?;
+        let complete = verified.reader.end().bytes;
+        if torn > 0 {
+            tracing::warn!(path = %self.path.display(), bytes = torn, "found a torn write at the end of the revocation journal; rewriting it");
+            file.set_len(complete).map_err(|source| self.io(source))?;
+        }
+        if self.unsynced {
+            // Rewrite the bytes to dirty their pages again, so that the next sync includes them.
+            let valid_len = tail.len().saturating_sub(usize::try_from(torn).unwrap_or(usize::MAX));
+            let rewrite = file.seek(SeekFrom::Start(end.bytes));
+            let rewrite = rewrite.and_then(|_| file.write_all(tail.get(..valid_len).unwrap_or_default()));
+            rewrite.map_err(|source| self.io(source))?;
+        }
+        Ok(verified)
+    }
+
+    pub(crate) fn io(&self, source: io::Error) -> JournalWriteError {
+        JournalWriteError::Io { path: self.path.clone(), source }
+    }
+}
+
+impl VerifiedTail {
+    /// Verifies further lines and advances past them. Returns the length of a trailing torn write.
+    fn advance(&mut self, bytes: &[u8]) -> Result<u64, JournalError> {
+        let before = self.reader.end();
+        let (journal, error) = self.reader.read(bytes);
+        if let Some(error) = error {
+            return Err(error);
+        }
+        if let Some(last) = journal.lines.last() {
+            let complete = bytes.strip_suffix(b"\n").unwrap_or(bytes);
+            let complete =
+                complete.get(..complete.len().saturating_sub(usize::try_from(journal.torn_bytes).unwrap_or(0)));
+            let complete = complete.unwrap_or_default();
+            let complete = complete.strip_suffix(b"\n").unwrap_or(complete);
+            let line = complete.rsplit(|byte| *byte == b'\n').next().map_or(0, <[u8]>::len);
+            self.last_line_len = (line as u64).saturating_add(1).min(journal.end.bytes.saturating_sub(before.bytes));
+            self.last_line_time = last.at;
+        }
+        Ok(journal.torn_bytes)
+    }
+
+    fn is_old(&self, state: &State) -> bool {
+        state.time() >= self.last_line_time.after(MARK_INTERVAL)
+    }
+}
+
+/// Encodes and signs the lines for `facts`. They always end with a mark, because a reader knows that the journal is
+/// complete only up to a mark.
+fn encode_lines(
+    state: &State,
+    signer: &P256Signer,
+    mut end: JournalPosition,
+    mut facts: Vec<PendingJournalRecord>,
+    force_mark: bool,
+) -> String {
+    let mut text = String::new();
+    let Some(cluster) = state.cluster().map(|cluster| cluster.id) else { return text };
+    let current_generation = state.generation();
+    if end.next_line == 0 {
+        let fact = JournalEvent::Start(signer.spki_der());
+        facts.insert(0, PendingJournalRecord { generation: Generation::FIRST, index: 0, at: Time::EPOCH, fact });
+    }
+    if !facts.is_empty() || (force_mark && end.last_mark < (current_generation, state.index())) {
+        facts.push(PendingJournalRecord {
+            generation: current_generation,
+            index: state.index(),
+            at: state.time(),
+            fact: JournalEvent::Mark,
+        });
+    }
+    for PendingJournalRecord { generation, index, at, fact } in facts {
+        // A fact that is rewritten after a torn write must not have an earlier position than the last line.
+        let (generation, index) = (generation, index).max(end.last);
+        let line =
+            JournalLine { number: end.next_line, previous: end.previous, cluster, generation, index, at, event: fact };
+        let (body, signed) = line.to_body();
+        let encoded = JournalLine::format_line(&body, &signer.sign(&signed));
+        end = end.advance(&line, &encoded);
+        text.push_str(&encoded);
+        text.push('\n');
+    }
+    text
+}
+
+/// Syncs the parent directory, because the file may have just been created.
+fn sync_parent_dir(path: &Path) -> io::Result<()> {
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+    File::open(dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests;

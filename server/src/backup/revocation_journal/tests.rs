@@ -1,0 +1,248 @@
+//! Tests the revocation journal with crashes, tampering and multiple writers.
+
+use state::{Command, Entry, NodeInfo, Proposal};
+use types::{ClusterId, KeyId, NodeId, OperatorName, Principal, TrustDomain, limits};
+
+use super::*;
+
+const INIT_TIME: Time = Time(1_795_305_600_000);
+
+/// An in-memory cluster that produces journal facts by revoking operators.
+struct Cluster {
+    state: State,
+    signer: P256Signer,
+    operators: u8,
+}
+
+impl Cluster {
+    fn initialized() -> Self {
+        let signer = P256Signer::generate();
+        let init = Command::Init {
+            cluster: ClusterId([1; 16]),
+            trust_domain: TrustDomain::parse("example.org").expect("valid name"),
+            cluster_spki: signer.spki_der(),
+            cluster_key_wrapped: vec![3; 64],
+            node: NodeId(1),
+            info: NodeInfo {
+                spki: SpkiHash([4; 32]),
+                peer_address: "a:1".to_owned(),
+                api_address: "a:2".to_owned(),
+                seals: [state::SealKind::File].into(),
+            },
+            operator: OperatorName::parse("root").expect("valid name"),
+            operator_spki: SpkiHash([5; 32]),
+            operator_expires: INIT_TIME.after(limits::ENROLLMENT_TTL_MAX),
+            namespace_kek_wrapped: vec![6; 64],
+            namespace_id: KeyId([7; 16]),
+        };
+        let mut cluster = Self { state: State::new(), signer, operators: 0 };
+        cluster.apply(Principal::LocalAdmin, init);
+        cluster
+    }
+
+    fn apply(&mut self, actor: Principal, command: Command) {
+        let preconditions = (actor != Principal::LocalAdmin).then(|| self.state.preconditions(&command, Time::NEVER));
+        let proposal = Proposal { actor, at: INIT_TIME, request: None, preconditions, command };
+        let index = self.state.index() + 1;
+        self.state.apply(&Entry { index, proposal }).reply.expect("applied");
+    }
+
+    fn apply_as_admin(&mut self, command: Command) {
+        self.apply(Principal::Operator(OperatorName::parse("root").expect("valid name")), command);
+    }
+
+    /// Enrolls and revokes an operator that has a role, which produces two journal facts from one entry.
+    fn revoke(&mut self) {
+        self.operators += 1;
+        let name = OperatorName::parse(&format!("op-{}", self.operators)).expect("valid name");
+        let (spki, expires) = (SpkiHash([0x80 | self.operators; 32]), INIT_TIME.after(limits::ENROLLMENT_TTL_MAX));
+        self.apply_as_admin(Command::EnrollOperator { name: name.clone(), spki, expires });
+        let (principal, role) = (Principal::Operator(name.clone()), types::Role::Auditor);
+        self.apply_as_admin(Command::GrantRole(types::Binding { principal, role, scope: types::Scope::Cluster }));
+        self.apply_as_admin(Command::RevokeOperator { name });
+    }
+
+    fn append_to(&self, file: &mut JournalFile, mark: MarkPolicy) -> Result<JournalPosition, JournalWriteError> {
+        file.append(&self.state, &self.signer, mark)
+    }
+}
+
+fn facts(path: &Path) -> Vec<JournalEvent> {
+    let bytes = std::fs::read(path).expect("reads");
+    audit::verify_journal(&bytes, None).expect("verifies").lines.into_iter().map(|line| line.event).collect()
+}
+
+fn revoked_count(path: &Path) -> usize {
+    facts(path).iter().filter(|fact| matches!(fact, JournalEvent::OperatorRevoked { .. })).count()
+}
+
+#[test]
+fn facts_are_written_once_across_restarts() {
+    let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
+    let path = temp.path().join("ledger");
+    let mut file = JournalFile::new(path.clone());
+    cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("begins");
+    assert!(matches!(facts(&path).as_slice(), [JournalEvent::Start(_), JournalEvent::Mark]));
+    cluster.revoke();
+    let end = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells");
+    assert_eq!(end.last_mark, (Generation::FIRST, cluster.state.index()));
+    let length = std::fs::metadata(&path).expect("file exists").len();
+    assert_eq!(length, end.bytes);
+    for mark in [MarkPolicy::WithFacts, MarkPolicy::WhenOld, MarkPolicy::Always] {
+        assert_eq!(cluster.append_to(&mut file, mark).expect("nothing to append"), end, "{mark:?}");
+    }
+    let mut restarted = JournalFile::new(path.clone());
+    assert_eq!(cluster.append_to(&mut restarted, MarkPolicy::WithFacts).expect("nothing to append"), end);
+    cluster.revoke();
+    cluster.append_to(&mut restarted, MarkPolicy::WithFacts).expect("tells");
+    assert_eq!(revoked_count(&path), 2);
+    // The first writer, which could be another node on a shared directory, picks up the new lines.
+    let end = cluster.append_to(&mut file, MarkPolicy::Always).expect("nothing to append");
+    assert_eq!((revoked_count(&path), end.bytes), (2, std::fs::metadata(&path).expect("file exists").len()));
+}
+
+#[test]
+fn append_fails_when_journal_is_ahead() {
+    let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
+    let path = temp.path().join("ledger");
+    let mut file = JournalFile::new(path.clone());
+    let mut rolled_back = Cluster { state: cluster.state.clone(), signer: copy(&cluster.signer), operators: 8 };
+    cluster.revoke();
+    cluster.revoke();
+    let end = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells");
+    // The node's disks were rolled back and it continues from there. Its new revocation is below the mark but is not in
+    // the journal.
+    rolled_back.revoke();
+    assert!(rolled_back.state.index() < cluster.state.index());
+    for file in [&mut file, &mut JournalFile::new(path.clone())] {
+        for mark in [MarkPolicy::WithFacts, MarkPolicy::Always] {
+            let result = rolled_back.append_to(file, mark);
+            assert!(matches!(result, Err(JournalWriteError::Ahead { .. })), "{mark:?}: {result:?}");
+        }
+        // The periodic write appends nothing and reports no error, because a lagging node usually catches up.
+        assert_eq!(rolled_back.append_to(file, MarkPolicy::WhenOld).expect("waits"), end);
+    }
+    assert_eq!(revoked_count(&path), 2);
+}
+
+fn copy(signer: &P256Signer) -> P256Signer {
+    P256Signer::from_pkcs8(signer.to_pkcs8().expose()).expect("valid key")
+}
+
+#[test]
+fn torn_write_is_rewritten() {
+    let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
+    let path = temp.path().join("ledger");
+    let mut file = JournalFile::new(path.clone());
+    cluster.revoke();
+    let before = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells").bytes;
+    cluster.revoke();
+    let after = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells").bytes;
+    let complete = std::fs::read(&path).expect("reads");
+    // Also truncate at line boundaries: the second fact of an entry must not be assumed to be written.
+    let lines = complete.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at as u64 + 1);
+    let cuts = lines.filter(|at| *at > before && *at < after).chain((before + 1..after).step_by(97));
+    for cut in cuts {
+        std::fs::write(&path, complete.get(..usize::try_from(cut).expect("small")).expect("offset in range"))
+            .expect("cut");
+        let mut again = JournalFile::new(path.clone());
+        cluster.append_to(&mut again, MarkPolicy::WithFacts).expect("append succeeds");
+        let facts = facts(&path);
+        let second = SpkiHash([0x82; 32]);
+        let key = |fact: &JournalEvent| matches!(fact, JournalEvent::OperatorRevoked { spki, .. } if *spki == second);
+        assert!(facts.iter().any(key), "truncated at {cut}");
+        let name = Principal::Operator(OperatorName::parse("op-2").expect("valid name"));
+        let role =
+            |fact: &JournalEvent| matches!(fact, JournalEvent::RoleRevoked(binding) if binding.principal == name);
+        assert!(facts.iter().any(role), "truncated at {cut}");
+        assert_eq!(facts.last(), Some(&JournalEvent::Mark));
+    }
+}
+
+#[test]
+fn refuses_truncated_replaced_or_modified_journal() {
+    let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
+    let path = temp.path().join("ledger");
+    let mut file = JournalFile::new(path.clone());
+    cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("begins");
+    let copy = std::fs::read(&path).expect("reads");
+    cluster.revoke();
+    cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells");
+    let complete = std::fs::read(&path).expect("reads");
+    cluster.revoke();
+    let replace_and_append = |bytes: Option<&[u8]>, file: &mut JournalFile| {
+        match bytes {
+            Some(bytes) => std::fs::write(&path, bytes).expect("replaced"),
+            None => std::fs::remove_file(&path).expect("removed"),
+        }
+        let fault = cluster.append_to(file, MarkPolicy::WithFacts).expect_err("refused");
+        assert_eq!(std::fs::read(&path).ok().as_deref(), bytes, "the file is unchanged");
+        fault
+    };
+    let older = replace_and_append(Some(&copy), &mut file);
+    assert!(matches!(older, JournalWriteError::Truncated { .. }), "an older copy: {older}");
+    let gone = replace_and_append(None, &mut file);
+    assert!(matches!(gone, JournalWriteError::Truncated { .. }), "{gone}");
+    let mut changed = complete.clone();
+    *changed.get_mut(200).expect("offset in range") ^= 1;
+    let damaged = replace_and_append(Some(&changed), &mut JournalFile::new(path.clone()));
+    assert!(matches!(damaged, JournalWriteError::Corrupt { .. }), "{damaged}");
+    let mut other = Cluster::initialized();
+    other.state = cluster.state.clone();
+    let foreign = other.append_to(&mut JournalFile::new(path.clone()), MarkPolicy::WithFacts).expect_err("another's");
+    assert!(
+        matches!(
+            foreign,
+            JournalWriteError::Corrupt {
+                source: JournalError::Malformed(_)
+                    | JournalError::BadSignature(_)
+                    | JournalError::WrongClusterKey { .. },
+                ..
+            }
+        ),
+        "{foreign}"
+    );
+    std::fs::write(&path, &complete).expect("restores file");
+    cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append succeeds again");
+    assert_eq!(revoked_count(&path), 2);
+}
+
+#[test]
+fn superseded_generation_cannot_append() {
+    let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
+    let path = temp.path().join("ledger");
+    let mut superseded = JournalFile::new(path.clone());
+    cluster.append_to(&mut superseded, MarkPolicy::WithFacts).expect("begins");
+    let mut restored = Cluster {
+        state: cluster.state.clone(),
+        signer: P256Signer::from_pkcs8(cluster.signer.to_pkcs8().expose()).expect("valid key"),
+        operators: 9,
+    };
+    let journal = audit::verify_journal(&std::fs::read(&path).expect("reads"), None).expect("verifies");
+    let reconciled =
+        restored.state.reconcile_with_journals(&[(journal, None)]).expect("journal belongs to this cluster");
+    restored.state = reconciled.state;
+    let open = Command::OpenGeneration {
+        generation: restored.state.next_generation(reconciled.latest_generation).expect("in range"),
+        backup_hash: Some([1; 32]),
+        info: NodeInfo {
+            spki: SpkiHash([0xee; 32]),
+            peer_address: "b:1".to_owned(),
+            api_address: "b:2".to_owned(),
+            seals: [state::SealKind::File].into(),
+        },
+        compromised: false,
+        quarantine: None,
+        replayed_count: 0,
+    };
+    restored.apply(Principal::LocalAdmin, open);
+    restored.append_to(&mut JournalFile::new(path.clone()), MarkPolicy::WithFacts).expect("append succeeds");
+    assert!(matches!(
+        facts(&path).as_slice(),
+        [JournalEvent::Start(_), JournalEvent::Mark, JournalEvent::Generation(_), JournalEvent::Mark]
+    ));
+    cluster.revoke();
+    let fault = cluster.append_to(&mut superseded, MarkPolicy::WithFacts).expect_err("refused");
+    assert!(matches!(fault, JournalWriteError::NewerGeneration { .. }), "{fault}");
+    assert_eq!(revoked_count(&path), 0);
+}

@@ -1,0 +1,56 @@
+//! Settings for the revocation journal. It records revocations made after a backup, so it must be stored outside the
+//! data directory.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use super::ConfigError;
+
+/// How long startup waits for the journal's file system.
+const PATH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The location of the revocation journal.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct JournalSettings {
+    /// A file outside the data directory and the backups. If unset, no journal is written and every restore quarantines
+    /// the namespaces.
+    pub file: Option<PathBuf>,
+}
+
+impl JournalSettings {
+    /// Rejects a path inside the data directory, where the journal would be lost or rolled back together with the data.
+    pub(super) fn resolve(self, data_dir: &Path) -> Result<Option<PathBuf>, ConfigError> {
+        let Some(file) = self.file else { return Ok(None) };
+        let (path, data_dir) = (file.clone(), data_dir.to_owned());
+        // Check on another thread: the file may be on an unresponsive network mount, which must not block startup.
+        let (sender, receiver) = std::sync::mpsc::channel();
+        std::thread::spawn(move || sender.send(path_problem(&path, &data_dir)));
+        match receiver.recv_timeout(PATH_CHECK_TIMEOUT) {
+            Ok(Some(reason)) => Err(ConfigError::Journal { path: file, reason: reason.to_owned() }),
+            Ok(None) | Err(_) => Ok(Some(file)),
+        }
+    }
+}
+
+/// Returns the reason why the journal cannot be stored at `file`, if any. Hangs if the file system does.
+fn path_problem(file: &Path, data_dir: &Path) -> Option<&'static str> {
+    if file.file_name().is_none() || file.is_dir() {
+        return Some("is a directory: specify a file in it, for example `chancery.journal`");
+    }
+    resolve_path(file)
+        .starts_with(resolve_path(data_dir))
+        .then_some("is inside the data directory: store it where it survives the loss of that directory, ideally on another machine")
+}
+
+/// Makes a path absolute and resolves symbolic links in the part of it that exists.
+fn resolve_path(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let existing = path.ancestors().find_map(|part| Some((part, part.canonicalize().ok()?)));
+    existing.map_or_else(
+        || path.clone(),
+        |(part, real)| path.strip_prefix(part).map_or_else(|_| path.clone(), |rest| real.join(rest)),
+    )
+}

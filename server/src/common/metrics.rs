@@ -1,0 +1,237 @@
+//! The node's Prometheus metrics. Label values come from fixed sets, such as actions and outcomes, and never from
+//! callers.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::time::Duration;
+
+use kms::{RotationCause, UsageLevel};
+use prometheus_client::encoding::{EncodeLabelSet, text};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::{Registry, Unit};
+use types::Action;
+
+/// The node's counters and gauges.
+#[derive(Debug)]
+pub(crate) struct Metrics {
+    registry: Registry,
+    requests: Family<RequestLabels, Counter<u64, AtomicU64>>,
+    request_seconds: Family<ActionLabels, Histogram>,
+    /// 1 while sealed.
+    pub sealed: Gauge<i64, AtomicI64>,
+    /// 1 while this node is the leader.
+    pub leader: Gauge<i64, AtomicI64>,
+    /// Last applied log index.
+    pub applied: Gauge<i64, AtomicI64>,
+    /// 1 while the node may serve and sign.
+    pub lease: Gauge<i64, AtomicI64>,
+    /// Number of records in the node's own audit log.
+    pub audit_records: Gauge<i64, AtomicI64>,
+    /// Milliseconds by which the node's clock is ahead of the cluster's median clock.
+    pub clock_skew: Gauge<i64, AtomicI64>,
+    /// When the active API root expires, in Unix seconds.
+    pub api_root_expiry: Gauge<i64, AtomicI64>,
+    /// Scheduled backups that succeeded, and those that failed.
+    pub backups: Counter<u64, AtomicU64>,
+    pub backups_failed: Counter<u64, AtomicU64>,
+    /// 1 while the revocation journal cannot be written, and the number of failed writes.
+    pub journal_behind: Gauge<i64, AtomicI64>,
+    pub journal_failures: Counter<u64, AtomicU64>,
+    /// Number of keys that are overdue for rotation.
+    pub rotations_due: Gauge<i64, AtomicI64>,
+    /// Admins whose credentials expire within 30 days.
+    pub admin_credentials_expiring: Gauge<i64, AtomicI64>,
+    /// Unix time at which the last admin credential expires.
+    pub last_admin_expiry: Gauge<i64, AtomicI64>,
+    /// Number of keys whose primary version is near its usage limit.
+    near_usage_limit: Family<LevelLabels, Gauge<i64, AtomicI64>>,
+    rotations: Family<CauseLabels, Counter<u64, AtomicU64>>,
+    pub(crate) usage: UsageCounters,
+}
+
+/// Counters for the usage quota cache.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UsageCounters {
+    leased: Counter<u64, AtomicU64>,
+    refused: Counter<u64, AtomicU64>,
+}
+
+impl UsageCounters {
+    /// Counts a quota block granted to this node.
+    pub(crate) fn leased(&self) {
+        self.leased.inc();
+    }
+
+    /// Counts a use that was refused because the usage limit was reached or no quota block was available.
+    pub(crate) fn refused(&self) {
+        self.refused.inc();
+    }
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct LevelLabels {
+    level: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct CauseLabels {
+    cause: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct RequestLabels {
+    action: &'static str,
+    outcome: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct ActionLabels {
+    action: &'static str,
+}
+
+/// Creates a histogram with doubling buckets from 100 µs to 13 s. This covers both data-plane calls and writes that
+/// wait for an election.
+fn latency_histogram() -> Histogram {
+    Histogram::new(prometheus_client::metrics::histogram::exponential_buckets(0.000_1, 2.0, 18))
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        let mut registry = Registry::with_prefix("chancery");
+        let requests = Family::default();
+        registry.register("requests", "Completed requests by action and outcome", requests.clone());
+        let seconds = Family::<ActionLabels, Histogram>::new_with_constructor(latency_histogram);
+        registry.register_with_unit("request", "Request latency by action", Unit::Seconds, seconds.clone());
+        let mut counter = |name: &str, help: &str| {
+            let counter = Counter::default();
+            registry.register(name, help, counter.clone());
+            counter
+        };
+        let backups = counter("backups", "Backups written to this node's backup directory");
+        let backups_failed =
+            counter("backups_failed", "Backups that could not be written to this node's backup directory");
+        let journal_failures = counter("ledger_failures", "Failed writes to the revocation journal");
+        let usage = UsageCounters {
+            leased: counter("usage_blocks", "Usage quota blocks granted to this node"),
+            refused: counter(
+                "usage_refused",
+                "Key uses refused because of a usage limit or because no quota block was available",
+            ),
+        };
+        let rotations = Family::default();
+        registry.register("rotations", "Automatic key rotations performed by this node, by cause", rotations.clone());
+        let near_usage_limit = Family::default();
+        let help =
+            "Keys whose primary version is near its usage limit: warning from 80%, critical from 95%, or exhausted";
+        registry.register("keys_near_usage_limit", help, near_usage_limit.clone());
+        let mut gauge = |name: &str, help: &str| {
+            let gauge = Gauge::default();
+            registry.register(name, help, gauge.clone());
+            gauge
+        };
+        Self {
+            sealed: gauge("sealed", "1 while the node is sealed"),
+            leader: gauge("raft_leader", "1 while this node is the leader"),
+            applied: gauge("raft_applied_index", "Last applied log index"),
+            lease: gauge("node_lease", "1 while the node may serve and sign"),
+            audit_records: gauge("audit_records", "Records in this node's audit log"),
+            journal_behind: gauge(
+                "ledger_behind",
+                "1 while the revocation journal cannot be written and revocations are waiting for it",
+            ),
+            api_root_expiry: gauge("api_root_expiry_timestamp_seconds", "When the active API root expires"),
+            clock_skew: gauge(
+                "clock_off_milliseconds",
+                "Offset of this node's clock from the cluster's median clock; negative if behind",
+            ),
+            rotations_due: gauge("rotations_due", "Keys that are overdue for rotation"),
+            admin_credentials_expiring: gauge(
+                "admin_credentials_expiring",
+                "Admins whose credentials expire within 30 days",
+            ),
+            last_admin_expiry: gauge(
+                "last_admin_expiry_timestamp_seconds",
+                "Unix time at which the last admin credential expires; 0 if no admin is left",
+            ),
+            backups,
+            backups_failed,
+            journal_failures,
+            near_usage_limit,
+            rotations,
+            usage,
+            registry,
+            requests,
+            request_seconds: seconds,
+        }
+    }
+}
+
+impl Metrics {
+    /// Records the outcome and latency of one request.
+    pub(crate) fn record_request(&self, action: Action, outcome: &'static str, elapsed: Duration) {
+        self.requests.get_or_create(&RequestLabels { action: action.as_str(), outcome }).inc();
+        self.request_seconds.get_or_create(&ActionLabels { action: action.as_str() }).observe(elapsed.as_secs_f64());
+    }
+
+    /// Counts one automatic rotation.
+    pub(crate) fn record_rotation(&self, cause: RotationCause) {
+        self.rotations.get_or_create(&CauseLabels { cause: cause.as_str() }).inc();
+    }
+
+    /// Sets the number of keys near their usage limit. Every level is exported, even at zero, so that alerts always
+    /// find the series.
+    pub(crate) fn near_usage_limit(&self, counts: &BTreeMap<UsageLevel, u64>) {
+        for level in [UsageLevel::Warning, UsageLevel::Critical, UsageLevel::Exhausted] {
+            let count = counts.get(&level).copied().unwrap_or_default();
+            let gauge = self.near_usage_limit.get_or_create(&LevelLabels { level: level.as_str() });
+            gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
+        }
+    }
+
+    /// Renders all metrics in the OpenMetrics text format.
+    ///
+    /// # Errors
+    /// Does not fail in practice, because writing to a string cannot fail.
+    pub(crate) fn render(&self) -> Result<String, std::fmt::Error> {
+        let mut text = String::new();
+        text::encode(&mut text, &self.registry)?;
+        Ok(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_counted_by_action_and_outcome() {
+        let metrics = Metrics::default();
+        metrics.record_request(Action::Encrypt, "allow", Duration::from_micros(300));
+        metrics.record_request(Action::Encrypt, "deny", Duration::from_micros(200));
+        metrics.sealed.set(1);
+        let text = metrics.render().expect("renders");
+        for line in [
+            "chancery_requests_total{action=\"CryptoService.Encrypt\",outcome=\"allow\"} 1",
+            "chancery_requests_total{action=\"CryptoService.Encrypt\",outcome=\"deny\"} 1",
+            "chancery_request_seconds_count{action=\"CryptoService.Encrypt\"} 2",
+            "chancery_sealed 1",
+        ] {
+            assert!(text.contains(line), "{line} is missing from\n{text}");
+        }
+    }
+
+    #[test]
+    fn usage_limit_gauges_are_set_and_reset() {
+        let metrics = Metrics::default();
+        metrics.near_usage_limit(&[(UsageLevel::Exhausted, 3)].into());
+        metrics.near_usage_limit(&[(UsageLevel::Warning, 2), (UsageLevel::Critical, 1)].into());
+        let text = metrics.render().expect("renders");
+        for (level, count) in [("warning", 2), ("critical", 1), ("exhausted", 0)] {
+            let line = format!("chancery_keys_near_usage_limit{{level=\"{level}\"}} {count}\n");
+            assert!(text.contains(&line), "{line} is missing from\n{text}");
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Building blocks that every layer uses: configuration, the clock, metrics and the data directory.
+
+pub(crate) mod clock;
+pub mod config;
+pub(crate) mod data_dir;
+pub(crate) mod grpc_status;
+pub(crate) mod limiter;
+pub(crate) mod metrics;
+pub(crate) mod node_file;
+pub(crate) mod resource_name;
+pub(crate) mod wake_batch;

@@ -1,0 +1,169 @@
+//! Parses resource names (AIP-122) into validated parts.
+
+use ca::Parent;
+use types::name::NameError;
+use types::{
+    AgentName, AliasName, AttestorName, EntryName, KeyName, NamespaceName, OperatorName, Reason, Refusal, SpkiHash,
+};
+
+fn malformed(given: &str, shape: &str) -> Refusal {
+    let given: String = given.chars().take(200).collect();
+    Refusal::new(Reason::InvalidArgument, format!("`{given}` is not a resource name of the form {shape}"))
+}
+
+/// Converts a name validation error to an `InvalidArgument` refusal.
+#[must_use]
+pub(crate) fn invalid_name(error: NameError) -> Refusal {
+    Refusal::new(Reason::InvalidArgument, error.to_string())
+}
+
+/// Parses `namespaces/{ns}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn namespace(name: &str) -> Result<NamespaceName, Refusal> {
+    let ns = name.strip_prefix("namespaces/").ok_or_else(|| malformed(name, "namespaces/{namespace}"))?;
+    NamespaceName::parse(ns).map_err(invalid_name)
+}
+
+/// Parses `namespaces/{ns}/keys/{key}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn key(name: &str) -> Result<(NamespaceName, KeyName), Refusal> {
+    let (ns, key) = parse_child(name, "keys", "namespaces/{namespace}/keys/{key}")?;
+    Ok((ns, KeyName::parse(key).map_err(invalid_name)?))
+}
+
+/// Parses `namespaces/{ns}/aliases/{alias}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn alias(name: &str) -> Result<(NamespaceName, AliasName), Refusal> {
+    let (ns, alias) = parse_child(name, "aliases", "namespaces/{namespace}/aliases/{alias}")?;
+    Ok((ns, AliasName::parse(alias).map_err(invalid_name)?))
+}
+
+/// A reference to a key in a request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum KeyOrAlias {
+    /// The key's own name.
+    Key(NamespaceName, KeyName),
+    /// An alias, which can later be pointed at another key.
+    Alias(NamespaceName, AliasName),
+}
+
+/// Parses `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn key_or_alias(name: &str) -> Result<KeyOrAlias, Refusal> {
+    if name.split('/').nth(2) == Some("aliases") {
+        return alias(name).map(|(ns, alias)| KeyOrAlias::Alias(ns, alias));
+    }
+    key(name).map(|(ns, key)| KeyOrAlias::Key(ns, key))
+}
+
+/// Parses `namespaces/{ns}/entries/{entry}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn entry(name: &str) -> Result<(NamespaceName, EntryName), Refusal> {
+    let (ns, entry) = parse_child(name, "entries", "namespaces/{namespace}/entries/{entry}")?;
+    Ok((ns, EntryName::parse(entry).map_err(invalid_name)?))
+}
+
+/// Parses `agents/{id}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn agent(name: &str) -> Result<AgentName, Refusal> {
+    let id = name.strip_prefix("agents/").ok_or_else(|| malformed(name, "agents/{agent}"))?;
+    AgentName::parse(id).map_err(invalid_name)
+}
+
+/// Parses `agents/{agent}`, or `agents/-` for every agent that may serve the namespace.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn parent_agent(name: &str) -> Result<Parent, Refusal> {
+    if name == "agents/-" { Ok(Parent::AnyAgent) } else { agent(name).map(Parent::Agent) }
+}
+
+/// Parses `attestors/{id}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn attestor(name: &str) -> Result<AttestorName, Refusal> {
+    let id = name.strip_prefix("attestors/").ok_or_else(|| malformed(name, "attestors/{attestor}"))?;
+    AttestorName::parse(id).map_err(invalid_name)
+}
+
+/// Parses `authorities/{id}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn authority(name: &str) -> Result<SpkiHash, Refusal> {
+    let id = name.strip_prefix("authorities/").and_then(SpkiHash::from_hex);
+    id.ok_or_else(|| malformed(name, "authorities/{id}"))
+}
+
+/// Parses `operators/{name}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn operator(name: &str) -> Result<OperatorName, Refusal> {
+    let id = name.strip_prefix("operators/").ok_or_else(|| malformed(name, "operators/{operator}"))?;
+    OperatorName::parse(id).map_err(invalid_name)
+}
+
+fn parse_child<'a>(name: &'a str, kind: &str, shape: &str) -> Result<(NamespaceName, &'a str), Refusal> {
+    let mut parts = name.split('/');
+    match (parts.next(), parts.next(), parts.next(), parts.next(), parts.next()) {
+        (Some("namespaces"), Some(ns), Some(collection), Some(id), None) if collection == kind => {
+            Ok((NamespaceName::parse(ns).map_err(invalid_name)?, id))
+        }
+        _ => Err(malformed(name, shape)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_malformed_key_names() {
+        let (ns, name) = key("namespaces/default/keys/orders").expect("parses");
+        assert_eq!((ns.as_str(), name.as_str()), ("default", "orders"));
+        for wrong in [
+            "",
+            "orders",
+            "namespaces/default",
+            "namespaces/default/keys/",
+            "namespaces//keys/orders",
+            "namespaces/default/entries/orders",
+            "namespaces/default/keys/orders/versions/1",
+            "/namespaces/default/keys/orders",
+            "namespaces/DEFAULT/keys/orders",
+        ] {
+            assert_eq!(key(wrong).map_err(|r| r.reason), Err(Reason::InvalidArgument), "{wrong}");
+            assert!(key_or_alias(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn parses_key_names_and_aliases() {
+        let describe = |text: &str| match key_or_alias(text) {
+            Ok(KeyOrAlias::Key(ns, key)) => Some(format!("{ns} key {key}")),
+            Ok(KeyOrAlias::Alias(ns, alias)) => Some(format!("{ns} alias {alias}")),
+            Err(_) => None,
+        };
+        assert_eq!(describe("namespaces/pay/keys/orders").as_deref(), Some("pay key orders"));
+        assert_eq!(describe("namespaces/pay/aliases/orders").as_deref(), Some("pay alias orders"));
+        // A key named `aliases` is still a key.
+        assert_eq!(describe("namespaces/pay/keys/aliases").as_deref(), Some("pay key aliases"));
+        for wrong in ["namespaces/pay/aliases", "namespaces/pay/aliases/", "namespaces/pay/aliases/a/b", "aliases/a"] {
+            assert_eq!(describe(wrong), None, "{wrong}");
+        }
+    }
+}

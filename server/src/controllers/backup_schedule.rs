@@ -1,0 +1,117 @@
+//! Scheduled backups: writes a new backup whenever the newest one in the backup directory is older than the interval.
+//!
+//! The time of the last backup is read from the directory, so a restart neither skips nor repeats one. A failed backup
+//! is retried; it never stops the task or removes an existing backup.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use audit::{Detail, Event, Outcome, Text};
+use tokio_util::sync::CancellationToken;
+use types::{Action, Principal, Reason, Refusal, Time};
+
+use crate::backup::{hex, store};
+use crate::common::clock;
+use crate::node::Node;
+use crate::node::backup::PreparedBackup;
+use crate::node::unsealed::UnsealedNode;
+
+/// How often to check whether a backup is due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Delay before a failed backup is retried.
+const RETRY_INTERVAL: Duration = Duration::from_secs(300);
+
+/// The background task that writes an unsealed node's scheduled backups.
+pub(crate) struct BackupScheduler {
+    pub(crate) node: Arc<Node>,
+    pub(crate) core: Arc<UnsealedNode>,
+    pub(crate) stop: CancellationToken,
+}
+
+/// The result of a successful backup.
+struct CompletedBackup {
+    name: String,
+    bytes: u64,
+    body_sha256: [u8; 32],
+    removed: usize,
+}
+
+impl BackupScheduler {
+    /// Runs until the node is sealed or stopped. Returns immediately unless a directory and an interval are configured.
+    pub(crate) async fn run(self) {
+        let settings = &self.node.config.backup;
+        let (Some(dir), Some(interval)) = (settings.dir.clone(), settings.interval) else { return };
+        let (cluster, node) = (self.core.cluster.to_hex(), self.core.node.0);
+        let task_dir = dir.clone();
+        let lookup = tokio::task::spawn_blocking(move || store::newest_time(&task_dir, &cluster, node)).await;
+        let mut newest = lookup.ok().flatten();
+        loop {
+            let mut pause = CHECK_INTERVAL;
+            if is_due(newest, interval) {
+                match self.back_up(&dir).await {
+                    Ok(()) => newest = Some(clock::now()),
+                    Err(()) => pause = RETRY_INTERVAL,
+                }
+            }
+            tokio::select! {
+                () = self.stop.cancelled() => return,
+                () = tokio::time::sleep(pause.min(interval)) => {}
+            }
+        }
+    }
+
+    /// Creates one backup and reports the outcome in the metrics, the log and the audit log.
+    async fn back_up(&self, dir: &std::path::Path) -> Result<(), ()> {
+        let result = self.create_backup(dir.to_owned()).await;
+        let mut event = Event::allowed(clock::now(), Principal::Node(self.core.node), Action::CreateBackup);
+        event.resource = Text::sanitize(&format!("nodes/{}", self.core.node.0));
+        let outcome = match result {
+            Ok(CompletedBackup { name, bytes, body_sha256, removed }) => {
+                self.node.metrics.backups.inc();
+                tracing::info!(name, bytes, removed, "backup written");
+                event.detail = Detail::new()
+                    .text("name", &name)
+                    .count("bytes", bytes)
+                    .text("body_sha256", &hex(&body_sha256))
+                    .count("removed", removed as u64);
+                Ok(())
+            }
+            Err(refusal) => {
+                self.node.metrics.backups_failed.inc();
+                tracing::error!(%refusal, folder = %dir.display(), "backup failed; earlier backups are kept");
+                event.outcome = Outcome::Fail(refusal.reason);
+                Err(())
+            }
+        };
+        if let Err(refusal) = self.core.record_audit(event).await {
+            tracing::warn!(%refusal, "cannot write the audit record for a backup");
+        }
+        outcome
+    }
+
+    async fn create_backup(&self, dir: PathBuf) -> Result<CompletedBackup, Refusal> {
+        let internal = |error: &dyn std::fmt::Display| Refusal::new(Reason::Internal, error.to_string());
+        let backup = PreparedBackup::prepare(&self.node, &self.core).await?;
+        let keep = self.node.config.backup.keep;
+        let task = tokio::task::spawn_blocking(move || {
+            let mut written = None;
+            let name = store::save(&dir, backup.manifest(), |mut out| {
+                written = Some(backup.write(&mut out)?);
+                Ok(())
+            });
+            let name = name.map_err(|error| internal(&error))?;
+            let removed = store::prune(&dir, backup.manifest(), keep).map_err(|error| internal(&error))?;
+            let written = written.ok_or_else(|| internal(&"no backup was written"))?;
+            Ok(CompletedBackup { name, bytes: written.bytes, body_sha256: written.body_sha256, removed })
+        });
+        task.await.map_err(|error| internal(&error))?
+    }
+}
+
+/// Returns true if a backup is due. A newest backup dated in the future indicates a wrong clock, so one is due then
+/// too.
+fn is_due(newest: Option<Time>, interval: Duration) -> bool {
+    let (now, interval) = (clock::now(), u64::try_from(interval.as_millis()).unwrap_or(u64::MAX));
+    newest.is_none_or(|newest| newest > now || now.since(newest).0 >= interval)
+}

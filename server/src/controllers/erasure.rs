@@ -1,0 +1,57 @@
+//! Erases destroyed key material from this node's disk (docs/spec/destroy.md §2).
+//!
+//! The node advances its snapshots and log past the destruction, then reports the erasure to the cluster.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft::ChangeError;
+use state::Command;
+use types::Revision;
+
+use crate::node::unsealed::UnsealedNode;
+
+/// How often to check whether an erasure is due.
+const TICK_INTERVAL: Duration = Duration::from_millis(500);
+/// Delay before retrying an erasure that failed for lack of disk space.
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// Timeout for one attempt. Allows for two snapshots of a million keys on a slow disk.
+const ERASE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Performs due erasures until the node is sealed or stopped. Failed attempts are retried and keep their progress.
+pub(crate) async fn run(unsealed: Arc<UnsealedNode>) {
+    let mut delay = TICK_INTERVAL;
+    loop {
+        tokio::select! {
+            () = unsealed.stop.cancelled() => return,
+            () = tokio::time::sleep(delay) => {}
+        }
+        delay = TICK_INTERVAL;
+        let state = unsealed.state();
+        let due = state.erasure_due(unsealed.node, state.time());
+        // A removed node cannot report an erasure.
+        let Some(Revision(upto)) = due.filter(|_| state.node(unsealed.node).is_some()) else { continue };
+        drop(state);
+        tokio::select! {
+            () = unsealed.stop.cancelled() => return,
+            disk_full = erase(&unsealed, upto) => if disk_full { delay = DISK_FULL_RETRY_DELAY; }
+        }
+    }
+}
+
+/// Makes one erasure attempt. Returns true if it failed for lack of disk space.
+async fn erase(unsealed: &UnsealedNode, upto: u64) -> bool {
+    let erased = match unsealed.raft.erase(upto, ERASE_TIMEOUT).await {
+        Ok(erased) => erased,
+        Err(error) => {
+            tracing::warn!(upto, %error, "failed to erase destroyed key material from disk; retrying");
+            return matches!(error, ChangeError::DiskFull { .. });
+        }
+    };
+    let command = Command::ReportErasure { node: unsealed.node, through: Revision(erased) };
+    match unsealed.propose_own(command).await {
+        Ok(_) => tracing::info!(upto = erased, "erased destroyed key material from disk"),
+        Err(refusal) => tracing::warn!(upto = erased, %refusal, "failed to report an erasure to the cluster; retrying"),
+    }
+    false
+}

@@ -1,0 +1,316 @@
+//! Root key rotation on this node (docs/spec/seal.md).
+//!
+//! Each node stores the staged root key on disk, confirms it, and switches to it once the cluster activates it. The old
+//! key is discarded when no data needs it anymore. The leader also generates the new key and proposes each step.
+//!
+//! The task derives its work from the state on every tick, so a restart loses no progress.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use proto::member::v1::FetchStagedRootKeyRequest;
+use state::rows::StagedRoot;
+use state::{Command, State};
+use types::{NodeId, Reason, Refusal, RootId};
+
+use crate::keystore::key_transfer;
+use crate::keystore::key_transfer::StagedKeyTransfer;
+use crate::keystore::keyring::WrappedKek;
+use crate::keystore::root_key::Root;
+use crate::keystore::seal::{SealError, ShamirParams};
+use crate::lifecycle::bootstrap;
+use crate::node::Node;
+use crate::node::unsealed::{StateView, UnsealedNode, node_proposal};
+
+/// Interval between checks for pending work.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// The leader generates a new key if no node can supply the staged one for this long. The delay lets the node that
+/// generated it finish storing it.
+const STAGED_KEY_LOST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for taking a snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The background task that performs root key rotation on an unsealed node.
+#[derive(Debug)]
+pub(crate) struct RootKeyRotator {
+    pub(crate) node: Arc<Node>,
+    pub(crate) unsealed: Arc<UnsealedNode>,
+}
+
+/// Rotation state that is kept between ticks.
+#[derive(Debug, Default)]
+struct RotationProgress {
+    /// A key that this node generated as the leader, kept here until it is stored on disk.
+    generated: Option<Arc<Root>>,
+    /// The ID of a staged key that no node could supply, and when that was first noticed.
+    missing_since: Option<(RootId, Instant)>,
+    /// The active epoch, and the last log index at the time this node had switched to it.
+    switch_log_index: Option<(u32, u64)>,
+    last_snapshot_failure: Option<Instant>,
+}
+
+impl RootKeyRotator {
+    /// Runs until the node is sealed or stopped.
+    pub(crate) async fn run(self) {
+        let mut progress = RotationProgress::default();
+        loop {
+            tokio::select! {
+                () = self.unsealed.stop.cancelled() => return,
+                () = tokio::time::sleep(TICK_INTERVAL) => {}
+            }
+            tokio::select! {
+                () = self.unsealed.stop.cancelled() => return,
+                result = self.reconcile(&mut progress) => if let Err(refusal) = result {
+                    tracing::debug!(%refusal, "root key rotation step failed");
+                }
+            }
+        }
+    }
+
+    async fn reconcile(&self, progress: &mut RotationProgress) -> Result<(), Refusal> {
+        let state = self.unsealed.state();
+        if !state.is_initialized() || self.node.check_not_removed(&self.unsealed).is_err() {
+            return Ok(());
+        }
+        self.switch_to_active_key(&state).await?;
+        // A lagging node must not delete a staged key that it has already confirmed. Use a linearizable read whenever a
+        // key is staged in the state or on disk.
+        let is_staged =
+            state.staged_root().is_some() || self.unsealed.seals.read(|record| record.staged().is_some()).await;
+        let state = if is_staged { self.unsealed.fresh_state().await? } else { state };
+        self.switch_to_active_key(&state).await?;
+        let result = match state.staged_root().cloned() {
+            None => {
+                progress.generated = None;
+                self.unstage(&state).await
+            }
+            Some(staged) => {
+                let stored = self.store_and_confirm(&staged, progress).await;
+                // Do this even if the key could not be obtained, because the leader then generates another.
+                if self.unsealed.is_leader() {
+                    self.advance_as_leader(&state, &staged, progress).await?;
+                }
+                stored
+            }
+        };
+        // Do this during a rotation too, because the staged key may be waiting for an old key's slot.
+        self.discard_old_keys(&state, progress).await?;
+        result
+    }
+
+    /// Switches all local encryption to the active root key. Seals the node if it does not have that key.
+    async fn switch_to_active_key(&self, state: &StateView) -> Result<(), Refusal> {
+        let Some((epoch, id)) = state.root_keys().and_then(|row| Some((row.epoch, row.id?))) else { return Ok(()) };
+        // A node that is catching up sees past root keys as active.
+        if epoch < self.unsealed.seals.read(crate::keystore::seal::SealRecord::active_epoch).await {
+            return Ok(());
+        }
+        let Some(root) = self.unsealed.keyring.find_root_key(epoch, id) else {
+            tracing::error!(
+                epoch,
+                "sealing this node because the seal that unsealed it does not contain the active root key {epoch}; \
+                 unseal it with the new shares"
+            );
+            bootstrap::spawn_seal(&self.node);
+            return Err(Refusal::new(Reason::Sealed, "this node does not have the active root key"));
+        };
+        if self.unsealed.seals.read(|record| record.staged() == Some((epoch, id))).await {
+            self.unsealed.seals.activate(&self.node, id).await.map_err(|error| internal(&error))?;
+            tracing::info!(epoch, "this node switched to the new root key");
+        }
+        self.unsealed.storage_cipher.set_write_epoch(epoch).map_err(|error| internal(&error))?;
+        self.unsealed.ca_keys.rewrap(&self.node.data_dir, &root).map_err(|error| internal(&error))
+    }
+
+    /// Removes from disk a staged root key that was abandoned or superseded.
+    async fn unstage(&self, state: &State) -> Result<(), Refusal> {
+        let Some((epoch, _)) = self.unsealed.seals.read(crate::keystore::seal::SealRecord::staged).await else {
+            return Ok(());
+        };
+        self.unsealed.seals.unstage(&self.node).await.map_err(|error| internal(&error))?;
+        // A different key with the same epoch may have become active while this node was behind.
+        if epoch > state.root_epoch() {
+            self.unsealed.keyring.remove_root_key(epoch);
+            self.unsealed.storage_cipher.remove_epoch(epoch);
+        }
+        tracing::info!(epoch, "discarded an abandoned staged root key");
+        Ok(())
+    }
+
+    /// Stores the staged root key on disk, then confirms it to the cluster.
+    async fn store_and_confirm(&self, staged: &StagedRoot, progress: &mut RotationProgress) -> Result<(), Refusal> {
+        let active = self.unsealed.seals.read(crate::keystore::seal::SealRecord::active_epoch).await;
+        let Some(id) = staged.id.filter(|_| staged.epoch > active) else { return Ok(()) };
+        let on_disk = self.unsealed.seals.read(|record| record.staged() == Some((staged.epoch, id))).await;
+        if !on_disk || self.unsealed.keyring.find_root_key(staged.epoch, id).is_none() {
+            let Some(root) = self.obtain(staged.epoch, id, progress).await else {
+                return Err(Refusal::new(Reason::NoQuorum, format!("no node could supply root key {}", staged.epoch)));
+            };
+            if !on_disk {
+                self.store_staged_key(&root, staged).await?;
+            }
+            self.unsealed.storage_cipher.add_root_key(&root).map_err(|error| internal(&error))?;
+            self.unsealed.keyring.add_root_key(root);
+        }
+        progress.missing_since = None;
+        if !staged.confirmed.contains(&self.unsealed.node) {
+            let confirmed = Command::ConfirmRootKey { node: self.unsealed.node, epoch: staged.epoch, id };
+            self.unsealed.propose_own(confirmed).await?;
+            tracing::info!(epoch = staged.epoch, "this node stored and confirmed the new root key");
+        }
+        Ok(())
+    }
+
+    async fn store_staged_key(&self, root: &Root, staged: &StagedRoot) -> Result<(), Refusal> {
+        let quorum = staged.quorum.as_deref().map(serde_json::from_slice::<ShamirParams>).transpose();
+        let quorum = quorum.map_err(|error| internal(&error))?;
+        let current_roots = self.unsealed.keyring.roots();
+        self.unsealed.seals.stage(&self.node, root, quorum, &current_roots).await.map_err(|error| {
+            if matches!(error, SealError::TooManyEpochs) {
+                tracing::warn!(%error, epoch = staged.epoch, "this node cannot store the new root key yet");
+            }
+            internal(&error)
+        })
+    }
+
+    /// Returns the root key with this epoch and ID, from memory or from a peer.
+    async fn obtain(&self, epoch: u32, id: RootId, progress: &mut RotationProgress) -> Option<Arc<Root>> {
+        let local = self
+            .unsealed
+            .keyring
+            .find_root_key(epoch, id)
+            .or_else(|| progress.generated.clone().filter(|root| root.id == id));
+        if local.is_some() {
+            return local;
+        }
+        let others: Vec<NodeId> = self.unsealed.state().nodes().map(|(other, _)| other).collect();
+        for other in others.into_iter().filter(|other| *other != self.unsealed.node) {
+            match self.fetch(other, epoch, id).await {
+                Ok(root) => return Some(Arc::new(root)),
+                Err(refusal) => {
+                    tracing::debug!(node = %other, %refusal, "failed to fetch the new root key from a peer")
+                }
+            }
+        }
+        if progress.missing_since.is_none_or(|(missing_id, _)| missing_id != id) {
+            progress.missing_since = Some((id, Instant::now()));
+        }
+        None
+    }
+
+    async fn fetch(&self, other: NodeId, epoch: u32, id: RootId) -> Result<Root, Refusal> {
+        let recipient = key_transfer::TransferRecipient::generate()?;
+        let active = self.unsealed.keyring.root(self.unsealed.state().root_epoch())?;
+        let public = recipient.public();
+        let transfer =
+            StagedKeyTransfer { cluster: self.unsealed.cluster, to: self.unsealed.node, epoch, id, recipient: public };
+        let proof = transfer.proof(&active).to_vec();
+        let request =
+            FetchStagedRootKeyRequest { epoch, root_id: id.0.to_vec(), recipient_public_key: public.to_vec(), proof };
+        let mut request = tonic::Request::new(request);
+        request.set_timeout(Duration::from_secs(3));
+        let response = self.unsealed.peer_client(other)?.fetch_staged_root_key(request).await;
+        let response = response.map_err(|status| Refusal::new(Reason::NoQuorum, status.message()))?.into_inner();
+        recipient.decrypt(self.unsealed.cluster, epoch, id, &response.ciphertext)
+    }
+
+    /// Performs the leader's steps: generates the key, regenerates it if it was lost, and activates it once every node
+    /// has confirmed it.
+    async fn advance_as_leader(
+        &self,
+        state: &StateView,
+        staged: &StagedRoot,
+        progress: &mut RotationProgress,
+    ) -> Result<(), Refusal> {
+        let lost = progress.missing_since.is_some_and(|(_, since)| since.elapsed() >= STAGED_KEY_LOST_TIMEOUT)
+            && !state.has_staged_root_confirmation();
+        if staged.id.is_none() || lost {
+            let root = Arc::new(Root::generate(staged.epoch).map_err(|error| internal(&error))?);
+            let command = Command::StageRootKey { epoch: staged.epoch, id: root.id };
+            progress.generated = Some(root);
+            progress.missing_since = None;
+            return self.propose(command).await;
+        }
+        let Some(id) = staged.id.filter(|_| state.nodes_missing_staged_root().next().is_none()) else { return Ok(()) };
+        let (unsealed, state) = (Arc::clone(&self.unsealed), state.clone());
+        let epoch = staged.epoch;
+        // Rewrapping takes two key derivations per namespace, and there may be thousands of namespaces.
+        let command = tokio::task::spawn_blocking(move || build_activation(&unsealed, &state, epoch, id));
+        let command = command.await.map_err(|error| internal(&error))??;
+        self.propose(command).await?;
+        tracing::info!(epoch, "activated the new root key");
+        Ok(())
+    }
+
+    async fn propose(&self, command: Command) -> Result<(), Refusal> {
+        let proposed =
+            self.unsealed.propose(&node_proposal(self.unsealed.node, command)).await.map_err(Refusal::from)?;
+        proposed.reply.map(drop)
+    }
+
+    /// Discards root keys older than the active one once the log and snapshots no longer need them. This is verified
+    /// first by reading the files back.
+    async fn discard_old_keys(&self, state: &StateView, progress: &mut RotationProgress) -> Result<(), Refusal> {
+        let active = state.root_epoch();
+        let stored_epochs = self.unsealed.seals.read(crate::keystore::seal::SealRecord::epochs).await;
+        let older: Vec<u32> = stored_epochs.into_iter().filter(|epoch| *epoch < active).collect();
+        if older.is_empty() {
+            return Ok(());
+        }
+        let status = self.unsealed.raft.status();
+        let Some((_, end)) = progress.switch_log_index.filter(|(epoch, _)| *epoch == active) else {
+            // This runs a tick after the switch, so writes that were in flight under the old key are in the log by now.
+            progress.switch_log_index = status.last_log.map(|end| (active, end));
+            return Ok(());
+        };
+        if status.purged.is_none_or(|purged| purged < end) {
+            return self.take_snapshot(progress).await;
+        }
+        let before = self.unsealed.storage_cipher.old_epoch_reads();
+        self.unsealed.raft.verify_storage().await.map_err(|error| internal(&error))?;
+        if self.unsealed.storage_cipher.old_epoch_reads() != before {
+            return self.take_snapshot(progress).await;
+        }
+        for epoch in older {
+            self.unsealed.seals.retire(&self.node, epoch).await.map_err(|error| internal(&error))?;
+            self.unsealed.keyring.remove_root_key(epoch);
+            self.unsealed.storage_cipher.remove_epoch(epoch);
+            tracing::info!(epoch, "discarded an old root key that no longer protects any data");
+        }
+        Ok(())
+    }
+
+    /// Takes a snapshot. The log is purged only up to the older of two snapshots, so two are needed.
+    async fn take_snapshot(&self, progress: &mut RotationProgress) -> Result<(), Refusal> {
+        if progress.last_snapshot_failure.is_some_and(|failed| failed.elapsed() < SNAPSHOT_RETRY_DELAY) {
+            return Ok(());
+        }
+        let status = self.unsealed.raft.status();
+        if status.applied <= status.snapshot {
+            return Ok(());
+        }
+        let result = self.unsealed.raft.trigger_snapshot(SNAPSHOT_TIMEOUT).await;
+        progress.last_snapshot_failure = result.is_err().then(Instant::now);
+        result.map(drop).map_err(|error| internal(&error))
+    }
+}
+
+/// Builds the activation command, with the namespace keys and the cluster key rewrapped under the new root key.
+fn build_activation(unsealed: &UnsealedNode, state: &State, epoch: u32, id: RootId) -> Result<Command, Refusal> {
+    let active = state.root_epoch();
+    let keks_wrapped = state.undestroyed_namespaces().map(|(name, row)| {
+        let kek = WrappedKek { epoch: active, bytes: &row.kek_wrapped };
+        Ok((name.clone(), unsealed.keyring.rewrap_namespace_key(kek, name, epoch)?))
+    });
+    let keks_wrapped = keks_wrapped.collect::<Result<Vec<_>, Refusal>>()?;
+    let cluster =
+        state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let cluster_key = unsealed.keyring.cluster_key(active, &cluster.key_wrapped)?;
+    let cluster_key_wrapped = unsealed.keyring.wrap_cluster_key(epoch, &cluster_key)?;
+    Ok(Command::ActivateRootKey { epoch, id, keks_wrapped, cluster_key_wrapped })
+}
+
+fn internal(error: &dyn std::fmt::Display) -> Refusal {
+    Refusal::new(Reason::Internal, error.to_string())
+}

@@ -1,0 +1,152 @@
+//! Serves HTTP/2 on API connections, with one task for a connection and its streams (ADR 0020).
+//!
+//! Streams share their connection's state under one lock, and an Encrypt takes less time than moving that state to
+//! another core and back. So a connection task reads the available requests, runs the short ones inline, and writes all
+//! responses at once. [`Services`] knows which methods run inline.
+
+use std::convert::Infallible;
+use std::io;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, Stream, StreamExt as _};
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::Status;
+use tonic::transport::server::Connected;
+use types::limits::{RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
+
+use super::idle::{IdleAction, IdleTimer};
+use super::poll_until_idle::poll_until_idle;
+use super::{Services, request_timeout};
+use crate::common::wake_batch;
+
+/// Idle time after which a keepalive ping is sent.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+/// How long the client has to respond to a keepalive ping.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum time that a connection runs calls inline in one poll. Further calls get their own tasks, so that other
+/// connections are not starved.
+pub(crate) const INLINE_TIME_MAX: Duration = Duration::from_millis(5);
+
+/// Serves connections until `stop` is canceled, then stops accepting calls and waits for those in progress.
+pub(crate) async fn serve<Io>(incoming: impl Stream<Item = io::Result<Io>>, services: Services, stop: CancellationToken)
+where
+    Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
+    let (services, connections) = (Arc::new(services), TaskTracker::new());
+    let accepting = incoming.take_until(stop.cancelled()).for_each(|accepted| {
+        match accepted {
+            Ok(io) => drop(connections.spawn(serve_connection(io, Arc::clone(&services), stop.child_token()))),
+            Err(error) => tracing::debug!(%error, "cannot accept a connection"),
+        }
+        std::future::ready(())
+    });
+    accepting.await;
+    connections.close();
+    connections.wait().await;
+}
+
+async fn serve_connection<Io>(io: Io, services: Arc<Services>, stop: CancellationToken)
+where
+    Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
+    let (connect_info, new_streams) = (io.connect_info(), StreamCollector::default());
+    let shared = Arc::new(ConnectionState { services, poll_started: Mutex::new(Instant::now()) });
+    let service = service_fn(|mut request: http::Request<_>| {
+        request.extensions_mut().insert(connect_info.clone());
+        // Box the request, or every enclosing future would reserve space for it.
+        let (shared, timeout, request) = (Arc::clone(&shared), request_timeout(request.headers()), Box::new(request));
+        async move {
+            let response =
+                pin!(shared.services.dispatch(request, || shared.poll_started().elapsed() < INLINE_TIME_MAX));
+            let response = tokio::time::timeout(timeout, response).await;
+            let response =
+                response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request deadline was exceeded")));
+            Ok::<_, Infallible>(response.unwrap_or_else(Status::into_http))
+        }
+    });
+    let http = http2::Builder::new(new_streams.clone())
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .max_pending_accept_reset_streams(RAPID_RESETS_MAX)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .serve_connection(TokioIo::new(io), service);
+    let (mut http, mut stop, mut streams) = (pin!(http), pin!(stop.cancelled().fuse()), FuturesUnordered::new());
+    let mut idle = IdleTimer::new();
+    let result = poll_until_idle(|cx| {
+        *shared.poll_started() = Instant::now();
+        if stop.as_mut().poll(cx).is_ready() {
+            http.as_mut().graceful_shutdown();
+        }
+        if !streams.is_empty() {
+            idle.mark_busy();
+        }
+        match idle.poll(cx) {
+            Some(IdleAction::SendGoAway) => http.as_mut().graceful_shutdown(),
+            Some(IdleAction::Close) => return Poll::Ready(Ok(())),
+            None => {}
+        }
+        // Send ready responses before reading new requests.
+        poll_streams(&mut streams, cx);
+        let result = http.as_mut().poll(cx);
+        // A panic in one stream must not affect the others.
+        streams.extend(new_streams.take().into_iter().map(|stream| AssertUnwindSafe(stream).catch_unwind()));
+        if !streams.is_empty() {
+            idle.mark_busy();
+        }
+        poll_streams(&mut streams, cx);
+        result
+    });
+    if let Err(error) = result.await {
+        tracing::debug!(%error, "connection failed");
+    }
+}
+
+/// Polls all streams until none can make progress. This terminates because no I/O happens in the meantime.
+fn poll_streams(streams: &mut FuturesUnordered<impl Future>, cx: &mut Context<'_>) {
+    // Disable tokio's cooperative budget, which is sized for one task and not for many streams.
+    wake_batch::batch_wakes(|| {
+        while let Poll::Ready(Some(_)) = tokio::task::unconstrained(streams.next()).poll_unpin(cx) {}
+    });
+}
+
+/// State shared by the calls of one connection.
+struct ConnectionState {
+    services: Arc<Services>,
+    poll_started: Mutex<Instant>,
+}
+
+impl ConnectionState {
+    fn poll_started(&self) -> MutexGuard<'_, Instant> {
+        self.poll_started.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// An executor that collects the streams that hyper accepts, so that the connection task can poll them.
+#[derive(Clone, Default)]
+struct StreamCollector(Arc<Mutex<Vec<BoxFuture<'static, ()>>>>);
+
+impl StreamCollector {
+    fn take(&self) -> Vec<BoxFuture<'static, ()>> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamCollector {
+    fn execute(&self, stream: F) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::pin(stream));
+    }
+}

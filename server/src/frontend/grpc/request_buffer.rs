@@ -1,0 +1,157 @@
+//! Buffers partially received requests and limits the memory that they use.
+//!
+//! A caller is authenticated only after its message has been read, and a decoded message can be seventy times its wire
+//! size. So a message is not decoded while its sender can still stall the request, and stalled requests are charged to
+//! a memory budget.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame, Incoming};
+use tonic::Status;
+use types::limits::{REQUEST_BUFFER_BYTES_MAX, REQUEST_BYTES_MAX, UNAUTHENTICATED_BUFFER_BYTES_MAX};
+
+/// Length of the prefix of each message: a compression flag and a length (gRPC over HTTP/2, "Length-Prefixed-Message").
+pub(crate) const PREFIX_BYTES: usize = 5;
+/// Estimated memory of a call apart from its message: headers and handler state.
+const CALL_OVERHEAD_BYTES: usize = 32 * 1_024;
+
+/// How much of a request to buffer before dispatching it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BufferUntil {
+    End,
+    FirstMessage,
+}
+
+/// A request body: the bytes buffered so far, and the stream of any remaining ones.
+pub(crate) struct BufferedBody {
+    buffered: Bytes,
+    rest: Option<Incoming>,
+}
+
+/// Tracks the memory reserved by all calls on one port.
+#[derive(Clone, Default)]
+pub(crate) struct MemoryBudget(Arc<AtomicUsize>);
+
+/// The bytes reserved for one call. They are released on drop.
+pub(crate) struct Reservation {
+    budget: MemoryBudget,
+    bytes: usize,
+}
+
+impl BufferedBody {
+    /// Buffers a request body. A request that is already complete reserves no memory. An oversized one is passed on for
+    /// its service to reject.
+    ///
+    /// # Errors
+    /// Fails if [`MemoryBudget::reserve`] fails or the stream returns an error.
+    pub(crate) async fn read(
+        mut body: Incoming,
+        until: BufferUntil,
+        budget: &MemoryBudget,
+        is_known: impl Fn() -> bool,
+    ) -> Result<Self, Status> {
+        let (mut buffered, mut reservation) = (Vec::new(), None);
+        while !is_ready_to_dispatch(&buffered, until) {
+            let frame = poll_fn(|cx| {
+                let frame = Pin::new(&mut body).poll_frame(cx);
+                let bytes = CALL_OVERHEAD_BYTES + buffered.capacity();
+                if frame.is_pending()
+                    && reservation.as_ref().is_none_or(|reservation: &Reservation| reservation.bytes < bytes)
+                {
+                    reservation = None;
+                    reservation = Some(budget.reserve(bytes, &is_known)?);
+                }
+                frame.map(|frame| frame.transpose().map_err(|error| Status::from_error(error.into())))
+            });
+            match frame.await?.map(Frame::into_data) {
+                Some(Ok(data)) => buffered.extend_from_slice(&data),
+                // Trailers also end the body.
+                Some(Err(_)) | None => break,
+            }
+        }
+        Ok(Self { buffered: buffered.into(), rest: (until == BufferUntil::FirstMessage).then_some(body) })
+    }
+
+    /// Wraps a body without buffering any of it.
+    pub(crate) const fn unbuffered(body: Incoming) -> Self {
+        Self { buffered: Bytes::new(), rest: Some(body) }
+    }
+
+    /// Returns the buffered bytes.
+    pub(crate) fn buffered(&self) -> &[u8] {
+        &self.buffered
+    }
+}
+
+impl Body for BufferedBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        if !self.buffered.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.buffered)))));
+        }
+        self.rest.as_mut().map_or(Poll::Ready(None), |rest| Pin::new(rest).poll_frame(cx))
+    }
+}
+
+impl MemoryBudget {
+    /// Reserves `bytes` bytes. `is_known` is called only once the budget for unauthenticated clients is exhausted.
+    ///
+    /// # Errors
+    /// Returns `EXIT_UNAVAILABLE` if the budget for this caller is exhausted.
+    pub(crate) fn reserve(&self, bytes: usize, is_known: impl Fn() -> bool) -> Result<Reservation, Status> {
+        let total = self.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let reservation = Reservation { budget: self.clone(), bytes };
+        if total <= UNAUTHENTICATED_BUFFER_BYTES_MAX || (total <= REQUEST_BUFFER_BYTES_MAX && is_known()) {
+            return Ok(reservation);
+        }
+        Err(Status::unavailable("too many incomplete requests on this node: try another node, or retry shortly"))
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.budget.0.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+pub(crate) fn is_ready_to_dispatch(buffered: &[u8], until: BufferUntil) -> bool {
+    let Some(([_, length @ ..], message)) = buffered.split_first_chunk::<PREFIX_BYTES>() else { return false };
+    let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
+    length.max(message.len()) > REQUEST_BYTES_MAX || (until == BufferUntil::FirstMessage && message.len() >= length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn known_clients_get_larger_but_limited_budget() {
+        let budget = MemoryBudget::default();
+        let unauthenticated =
+            budget.reserve(UNAUTHENTICATED_BUFFER_BYTES_MAX, || panic!("is_known must not be called")).expect("fits");
+        assert!(budget.reserve(1, || false).is_err());
+        let known = budget.reserve(REQUEST_BUFFER_BYTES_MAX - UNAUTHENTICATED_BUFFER_BYTES_MAX, || true).expect("fits");
+        assert!(budget.reserve(1, || true).is_err());
+        drop((unauthenticated, known));
+        assert_eq!(budget.0.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn oversized_request_is_not_buffered() {
+        let is_ready = |declared: usize, sent: usize| {
+            let buffered = [&[0][..], &u32::try_from(declared).expect("small").to_be_bytes(), &vec![0; sent]].concat();
+            [BufferUntil::End, BufferUntil::FirstMessage].map(|until| is_ready_to_dispatch(&buffered, until))
+        };
+        assert_eq!(is_ready(9, 8), [false, false]);
+        assert_eq!(is_ready(REQUEST_BYTES_MAX, REQUEST_BYTES_MAX), [false, true]);
+        assert_eq!(is_ready(REQUEST_BYTES_MAX + 1, 0), [true, true]);
+        assert_eq!(is_ready(9, REQUEST_BYTES_MAX + 1), [true, true]);
+    }
+}

@@ -1,0 +1,71 @@
+//! The listeners without TLS: the health port and the admin socket.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use daemon::{ConnectionLimiter, LimitedStream, Source};
+use futures::Stream;
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A TCP listener with a connection limit, for axum.
+pub(crate) struct LimitedListener {
+    pub(crate) listener: TcpListener,
+    pub(crate) limiter: ConnectionLimiter,
+}
+
+impl axum::serve::Listener for LimitedListener {
+    type Io = LimitedStream<TcpStream>;
+    type Addr = SocketAddr;
+
+    async fn accept(&mut self) -> (Self::Io, SocketAddr) {
+        let (tcp, source) = accept_with_retry(self.limiter.name(), || self.listener.accept()).await;
+        (self.limiter.admit(Source::from_ip(source.ip()), tcp).await, source)
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+}
+
+/// Binds the admin socket with mode 0600 and yields its connections.
+///
+/// # Errors
+/// Fails if the socket cannot be created. The message names the path and the setting.
+pub(crate) fn admin_incoming(
+    path: &Path,
+    limiter: ConnectionLimiter,
+) -> io::Result<impl Stream<Item = io::Result<LimitedStream<UnixStream>>> + use<>> {
+    let failed = |error: io::Error| {
+        let text = format!("cannot create the admin socket `{}`: {error}; check `data_dir`", path.display());
+        io::Error::new(error.kind(), text)
+    };
+    let listener = UnixListener::bind(path).map_err(failed)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(failed)?;
+    let owner = Source::Uid(rustix::process::geteuid().as_raw());
+    Ok(futures::stream::unfold((listener, limiter), move |(listener, limiter)| async move {
+        let (stream, _) = accept_with_retry(limiter.name(), || listener.accept()).await;
+        let stream = limiter.admit(owner, stream).await;
+        // The file mode has authenticated the client.
+        stream.slot().protect();
+        Some((Ok(stream), (listener, limiter)))
+    }))
+}
+
+/// Accepts one connection, pausing after each error.
+pub(crate) async fn accept_with_retry<T, F>(listener: &'static str, accept: impl Fn() -> F) -> T
+where
+    F: Future<Output = io::Result<T>>,
+{
+    loop {
+        match accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => tracing::warn!(listener, %error, "cannot accept a connection; trying again shortly"),
+        }
+        tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
+    }
+}

@@ -1,0 +1,208 @@
+//! Owns the `seal.json` of an unsealed node. The file is read once at unseal; every later change goes through this
+//! module and is written atomically and synced.
+
+use std::sync::Arc;
+
+use tokio::sync::Mutex;
+use types::RootId;
+
+use super::file::FileSeal;
+use super::record::SealRecord;
+use super::shamir::ShamirParams;
+use super::slot::SealParameters;
+use super::{NewSeal, SEAL_FILE, SealError, passphrase};
+use crate::keystore::keyring::Keyring;
+use crate::keystore::root_key::Root;
+use crate::node::Node;
+
+/// The seals of an unsealed node.
+#[derive(Debug)]
+pub(crate) struct SealStore {
+    record: Mutex<SealRecord>,
+}
+
+/// A seal to add, with its secret if it has one.
+#[derive(Debug)]
+pub(crate) enum SealSpec {
+    /// A key file.
+    File,
+    /// A passphrase.
+    Passphrase(crypto::SecretBytes),
+    /// The public parameters of existing Shamir shares.
+    Shamir(ShamirParams),
+    /// A key in the node's HSM.
+    Pkcs11,
+}
+
+impl SealStore {
+    /// Creates a store from the current contents of the file.
+    pub(crate) fn new(record: SealRecord) -> Self {
+        Self { record: Mutex::new(record) }
+    }
+
+    /// Calls `f` with the current record.
+    pub(crate) async fn read<T>(&self, f: impl FnOnce(&SealRecord) -> T) -> T {
+        f(&*self.record.lock().await)
+    }
+
+    /// Stores a root key that is not active yet, replacing any other staged key.
+    ///
+    /// # Errors
+    /// Fails if the limit on epochs or seals is reached or the write fails. The file is then unchanged.
+    pub(crate) async fn stage(
+        &self,
+        node: &Arc<Node>,
+        root: &Root,
+        quorum: Option<ShamirParams>,
+        roots: &[Arc<Root>],
+    ) -> Result<(), SealError> {
+        let roots = roots.iter().map(AsRef::as_ref);
+        self.update(node, |record| record.stage(root, quorum, roots)).await
+    }
+
+    /// Activates the staged root key if it has this ID. The node encrypts with it from then on.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub(crate) async fn activate(&self, node: &Arc<Node>, id: RootId) -> Result<(), SealError> {
+        self.update(node, |record| {
+            if record.staged().is_some_and(|(_, staged)| staged == id) {
+                record.activate();
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Discards the staged root key, if any.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub(crate) async fn unstage(&self, node: &Arc<Node>) -> Result<(), SealError> {
+        self.update(node, |record| {
+            record.unstage();
+            Ok(())
+        })
+        .await
+    }
+
+    /// Removes the root key of an old epoch that is no longer in use.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub(crate) async fn retire(&self, node: &Arc<Node>, epoch: u32) -> Result<(), SealError> {
+        self.update(node, |record| {
+            record.retire(epoch);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Adds a seal and returns its slot number. Repeating a `request` returns the same slot.
+    ///
+    /// # Errors
+    /// Fails if the seal cannot be created, the seal limit is reached, or a root key is staged.
+    pub(crate) async fn add(
+        &self,
+        node: &Arc<Node>,
+        spec: SealSpec,
+        keyring: &Keyring,
+        request: [u8; 16],
+    ) -> Result<u32, SealError> {
+        if let Some(existing_slot) = self.read(|record| record.added_by(request)).await {
+            return Ok(existing_slot);
+        }
+        let parameters = self.generate(node, spec, false).await?;
+        self.update(node, |record| {
+            // Read the root keys now, because they may have been rotated while the seal was being generated.
+            let roots = keyring.roots();
+            record.add(parameters, roots.iter().map(AsRef::as_ref), Some(request))
+        })
+        .await
+    }
+
+    /// Returns the record as it would be after adding a seal, without storing it.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`SealStore::add`].
+    pub(crate) async fn preview_add(
+        &self,
+        node: &Arc<Node>,
+        spec: SealSpec,
+        keyring: &Keyring,
+    ) -> Result<SealRecord, SealError> {
+        let parameters = self.generate(node, spec, true).await?;
+        let (mut record, roots) = (self.read(SealRecord::clone).await, keyring.roots());
+        record.add(parameters, roots.iter().map(AsRef::as_ref), None)?;
+        Ok(record)
+    }
+
+    /// Generates the parameters of a new seal without adding it to the record.
+    async fn generate(&self, node: &Arc<Node>, spec: SealSpec, dry_run: bool) -> Result<SealParameters, SealError> {
+        if let SealSpec::Passphrase(secret) = &spec {
+            passphrase::check(secret.expose())?;
+        }
+        if matches!(spec, SealSpec::File) {
+            if self.read(|record| record.has_kind("file")).await {
+                return Err(SealError::DuplicateFileSeal);
+            }
+            if dry_run {
+                return FileSeal::ephemeral().map(SealParameters::File);
+            }
+        }
+        let task_node = Arc::clone(node);
+        let cluster = self.read(SealRecord::cluster).await;
+        // argon2id is slow and uses much memory, and an HSM may be slow, so run on a blocking thread.
+        let task = tokio::task::spawn_blocking(move || {
+            let new_seal = match &spec {
+                SealSpec::File => NewSeal::File,
+                SealSpec::Passphrase(secret) => NewSeal::Passphrase(secret.expose()),
+                SealSpec::Shamir(quorum) => NewSeal::Shamir(quorum.clone()),
+                SealSpec::Pkcs11 => NewSeal::Pkcs11,
+            };
+            new_seal.generate(task_node.seal_context(cluster))
+        });
+        task.await.map_err(|_| SealError::UnsealFailed)?
+    }
+
+    /// Removes a seal.
+    ///
+    /// # Errors
+    /// Fails if it is the last seal, the slot never existed, or a root key is staged.
+    pub(crate) async fn drop_slot(&self, node: &Arc<Node>, slot: u32) -> Result<(), SealError> {
+        let dropped = self.update(node, |record| record.drop_slot(slot)).await?;
+        if let Some(SealParameters::File(_)) = dropped {
+            FileSeal::delete_key(&node.data_dir)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the record as it would be after removing a seal, without storing it.
+    ///
+    /// # Errors
+    /// Fails for the same reasons as [`SealStore::drop_slot`].
+    pub(crate) async fn preview_drop(&self, slot: u32) -> Result<SealRecord, SealError> {
+        let mut record = self.read(SealRecord::clone).await;
+        record.drop_slot(slot)?;
+        Ok(record)
+    }
+
+    /// Applies `change` to a copy of the record, writes the copy, and only then makes it current.
+    async fn update<T>(
+        &self,
+        node: &Arc<Node>,
+        change: impl FnOnce(&mut SealRecord) -> Result<T, SealError>,
+    ) -> Result<T, SealError> {
+        let mut record = self.record.lock().await;
+        let mut next = record.clone();
+        let result = change(&mut next)?;
+        let (task_node, snapshot) = (Arc::clone(node), next.clone());
+        let task = tokio::task::spawn_blocking(move || task_node.data_dir.write_json(SEAL_FILE, &snapshot));
+        match task.await {
+            Ok(outcome) => outcome?,
+            Err(panic) => std::panic::resume_unwind(panic.into_panic()),
+        }
+        *record = next;
+        Ok(result)
+    }
+}

@@ -1,0 +1,290 @@
+//! Turns the data directory of one surviving node into a single-node cluster after quorum was permanently lost.
+//!
+//! This is a restore whose source is the node's own snapshot and log instead of a backup. It starts a new generation,
+//! in which the lost nodes are removed and no key version or node ID is reused. The node keeps its seals.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use audit::LogName;
+use chancery_client::tls::Identity;
+use crypto::SecretBytes;
+use crypto::sign::P256Signer;
+use futures::future::join_all;
+use proto::member::v1::HelloRequest;
+use proto::member::v1::member_service_client::MemberServiceClient;
+use raft::{Machine as _, Member, PeerHeaders};
+use state::{AuditLeaf, NodeInfo, SealKind, State};
+use tokio::runtime::Handle;
+use types::{Generation, NodeId, Reason, Refusal, Time, limits};
+
+use super::restore::{self, GenerationParams, NewGeneration, failed};
+use super::staging;
+use crate::audit_store::AuditStore;
+use crate::backup::{BackupError, Reconciliation, journals};
+use crate::common::clock;
+use crate::common::config::Config;
+use crate::common::data_dir::{DataDir, DataDirError};
+use crate::common::node_file::{Membership, belongs_to_a_cluster, check_not_removed, read_members};
+use crate::keystore::keyring::Keyring;
+use crate::keystore::root_key::Root;
+use crate::keystore::seal;
+use crate::keystore::seal::{SealContext, SealRecord};
+use crate::keystore::storage_cipher::StorageCipher;
+use crate::lifecycle::operator_recovery;
+use crate::lifecycle::operator_recovery::SealSecret;
+use crate::lifecycle::{bootstrap, join};
+use crate::node::state_machine::StateMachine;
+use crate::run::IDENTITY_FILE;
+
+/// How long to wait for another node to respond before treating it as down.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Options for [`recover`].
+#[derive(Debug)]
+pub struct RecoverOptions {
+    /// The configuration of the surviving node.
+    pub config: Config,
+    /// Shares of the node's Shamir seal. If empty, the configured passphrase file or a seal that needs no input is
+    /// used.
+    pub shares: Vec<SecretBytes>,
+    /// Revocation journals of the lost nodes.
+    pub journals: Vec<PathBuf>,
+    /// The operator confirms that the node missed no revocation, so no namespace is quarantined.
+    pub up_to_date: bool,
+    /// The operator confirms that the clock is right, although it is far from the cluster time.
+    pub trusts_clock: bool,
+    /// The lost nodes may be compromised: their authorities are tainted.
+    pub compromised: bool,
+    /// The latest generation that has existed, if that is later than this node's.
+    pub latest_generation: Generation,
+}
+
+/// The result of a recovery.
+#[derive(Debug)]
+pub struct RecoverOutcome {
+    /// The node's new ID.
+    pub node: NodeId,
+    /// The new generation.
+    pub generation: Generation,
+    /// The cluster time of the last entry that the node had. Later changes are lost.
+    pub as_of: Time,
+    /// The number of quarantined namespaces.
+    pub quarantined: u64,
+    /// The result of replaying the revocation journals.
+    pub reconciliation: Reconciliation,
+}
+
+/// Recovers the cluster from a stopped node. Must run on a blocking thread of a runtime.
+///
+/// # Errors
+/// Fails if the node is running, it cannot be unsealed, its seal is not approved, a quorum is still running, or its
+/// files are damaged. The node is then unchanged, unless the error came after the commit, in which case its next start
+/// completes the recovery.
+pub fn recover(options: RecoverOptions) -> Result<RecoverOutcome, BackupError> {
+    let path = &options.config.data_dir;
+    if !belongs_to_a_cluster(path) {
+        let text = format!("`{}` is not the data directory of a node: it has no readable node.json", path.display());
+        return Err(refused(Reason::NotFound, text));
+    }
+    let data_dir = DataDir::open(path).map_err(|error| match error {
+        DataDirError::InUse { .. } => refused(Reason::PreconditionFailed, format!("{error}: stop the node first")),
+        _ => failed(&error),
+    })?;
+    let recovered = recover_in(&data_dir, options);
+    if recovered.is_err() {
+        // Best effort: the next attempt removes any leftovers.
+        let _ = std::fs::remove_dir_all(data_dir.join(staging::INCOMPLETE));
+    }
+    recovered
+}
+
+fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<RecoverOutcome, BackupError> {
+    staging::finish(data_dir).map_err(|error| failed(&error))?;
+    check_not_removed(data_dir).map_err(|error| failed(&error))?.map_err(BackupError::Refused)?;
+    let membership = Membership::read(data_dir).map_err(|error| failed(&error))?;
+    let membership = membership.ok_or_else(|| failed(&"node.json is missing from the data directory"))?;
+    check_quorum_is_lost(data_dir, &membership)?;
+
+    let shares = std::mem::take(&mut options.shares);
+    let record = seal::read(data_dir).map_err(|error| failed(&error))?;
+    let record = record.ok_or_else(|| failed(&"seal.json is missing from the data directory"))?;
+    let (roots, kind) = unseal(data_dir, &membership, &record, &options.config, shares)?;
+    let keyring = Keyring::new(membership.cluster(), roots);
+    let active = keyring.root(record.active_epoch()).map_err(BackupError::Refused)?;
+    let (state, leaves) = read_state(data_dir, &membership, &keyring, &active)?;
+    state.check_seal_approved(membership.node(), kind).map_err(BackupError::Refused)?;
+    let (Some(cluster), Some(node)) = (state.cluster(), state.node(membership.node())) else {
+        return Err(failed(&"the node's log does not contain an initialized cluster"));
+    };
+
+    let (reconciled, mut reconciliation) =
+        journals::reconcile(&state, &options.journals, ca::spki_hash(&cluster.spki))?;
+    if options.up_to_date {
+        reconciliation.quarantine = None;
+    }
+    let now = clock::now();
+    if !options.trusts_clock {
+        journals::check_clock(now, state.time(), reconciled.state.time())?;
+    }
+    let signer = P256Signer::generate();
+    let params = GenerationParams {
+        latest_generation: reconciled.latest_generation.max(options.latest_generation),
+        backup: None,
+        info: NodeInfo { spki: ca::spki_hash(&signer.spki_der()), ..node.info.clone() },
+        compromised: options.compromised,
+        quarantine: reconciliation.quarantine,
+        replayed_revocations: reconciled.replayed_count,
+        now,
+    };
+    let generation = restore::start_generation(reconciled.state, params)?;
+
+    let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
+    staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
+    restore::write_trust_document(&staged, &generation, &keyring)?;
+    copy_audit_log((data_dir, membership.node()), &staged, &generation, leaves, options.config.audit_reserve_bytes)?;
+    restore::write_state(&staged, membership.cluster(), &active, &generation, &signer, &node.info.peer_address)?;
+    Membership::new(membership.cluster(), generation.node, membership.trust_domain)
+        .write(&staged)
+        .map_err(|error| failed(&error))?;
+    restore::sync_tree(staged.path())?;
+    staging::commit(data_dir).map_err(|error| failed(&error))?;
+    let quarantined = generation.state.quarantines().count() as u64;
+    Ok(RecoverOutcome {
+        node: generation.node,
+        generation: generation.state.generation(),
+        as_of: state.time(),
+        quarantined,
+        reconciliation,
+    })
+}
+
+/// Fails if a majority of the voters, counting this node, is still running, because recovery would split the cluster.
+fn check_quorum_is_lost(data_dir: &DataDir, membership: &Membership) -> Result<(), BackupError> {
+    let members = read_members(data_dir).map_err(|error| failed(&error))?;
+    let key = data_dir.read_private(IDENTITY_FILE).map_err(|error| failed(&error))?.map(SecretBytes::from_vec);
+    let signer = key.and_then(|key| P256Signer::from_pkcs8(key.expose()).ok());
+    let signer =
+        signer.ok_or_else(|| failed(&format!("`{}` is missing or damaged", data_dir.join(IDENTITY_FILE).display())))?;
+    let identity = Identity::self_signed(&signer, "chancery node", clock::now()).map_err(|error| failed(&error))?;
+    let voters = members.all.iter().filter(|(id, _)| members.is_voter(**id));
+    let probes = voters.map(|(id, member)| {
+        let identity = &identity;
+        async move {
+            (*id == membership.node() || is_running(identity, membership, *id, member).await).then(|| id.to_string())
+        }
+    });
+    let available: Vec<String> = Handle::current().block_on(join_all(probes)).into_iter().flatten().collect();
+    if available.len() * 2 > members.voters.len() {
+        let text = format!(
+            "the cluster has not lost its quorum: {} of {} voters are available ({}). Start and unseal them, and use \
+             `chancery cluster replace` for the lost nodes",
+            available.len(),
+            members.voters.len(),
+            available.join(", ")
+        );
+        return Err(refused(Reason::PreconditionFailed, text));
+    }
+    Ok(())
+}
+
+async fn is_running(identity: &Identity, membership: &Membership, id: NodeId, member: &Member) -> bool {
+    let Ok(channel) = join::dial_as(identity, member) else { return false };
+    let names = PeerHeaders { cluster: membership.cluster(), from: membership.node(), to: id };
+    let mut client = MemberServiceClient::with_interceptor(channel, names);
+    matches!(tokio::time::timeout(PROBE_TIMEOUT, client.hello(HelloRequest {})).await, Ok(Ok(_)))
+}
+
+/// Unseals the node's root keys. Returns them with the type of the seal that was used.
+fn unseal(
+    data_dir: &DataDir,
+    membership: &Membership,
+    record: &SealRecord,
+    config: &Config,
+    shares: Vec<SecretBytes>,
+) -> Result<(Vec<Root>, SealKind), BackupError> {
+    let input = match &config.passphrase_file {
+        _ if !shares.is_empty() => SealSecret::Shares(shares),
+        Some(path) => SealSecret::Passphrase(bootstrap::read_passphrase(path).map_err(BackupError::Refused)?),
+        None if record.has_kind("file") || record.has_kind("pkcs11") => SealSecret::None,
+        None => {
+            return Err(BackupError::Settings(format!(
+                "this node's seal ({}) needs input: pass --share-file once for each share, or --seal-passphrase-file",
+                record.kind_names()
+            )));
+        }
+    };
+    let context = SealContext { dir: data_dir, cluster: membership.cluster(), hsm: config.hsm.as_ref() };
+    let (unsealed, _) = operator_recovery::decrypt_seal(record, context, &input).map_err(BackupError::Refused)?;
+    let kind = SealKind::parse(unsealed.kind).ok_or_else(|| failed(&"seal.json names an unknown seal type"))?;
+    Ok((unsealed.roots, kind))
+}
+
+/// Replays the node's log. Returns the state, and the cluster audit records of the entries after the snapshot.
+fn read_state(
+    data_dir: &DataDir,
+    membership: &Membership,
+    keyring: &Keyring,
+    active: &Root,
+) -> Result<(State, Vec<AuditLeaf>), BackupError> {
+    let roots = keyring.roots();
+    let others: Vec<&Root> =
+        roots.iter().map(AsRef::as_ref).filter(|root: &&Root| root.epoch != active.epoch).collect();
+    let cipher = StorageCipher::new(&others, active, membership.node()).map_err(|error| failed(&error))?;
+    let (mut machine, mut receivers) = StateMachine::new(state::VERSION_NEWEST, keyring.key_cache());
+    let config = raft::Config::new(membership.cluster(), membership.node(), data_dir.path());
+    raft::replay(&config, &mut machine, Arc::new(cipher)).map_err(|error| failed(&error))?;
+    let leaves = std::iter::from_fn(|| receivers.leaves.try_recv().ok()).collect();
+    Ok((machine.snapshot().state, leaves))
+}
+
+/// Writes the cluster audit log of the new generation: the stored records, the replayed ones, and the record of the
+/// recovery.
+fn copy_audit_log(
+    (source, old_node): (&DataDir, NodeId),
+    staged: &DataDir,
+    generation: &NewGeneration,
+    replayed: Vec<AuditLeaf>,
+    reserve_bytes: u64,
+) -> Result<(), BackupError> {
+    let old = AuditStore::open(&source.join("audit"), old_node, &[], reserve_bytes).map_err(|error| failed(&error))?;
+    let new =
+        AuditStore::open(&staged.join("audit"), generation.node, &[], reserve_bytes).map_err(|error| failed(&error))?;
+    let expected = generation.state.cluster_audit_head();
+    let mut tail: Vec<Vec<u8>> = replayed.into_iter().map(|leaf| leaf.bytes).collect();
+    tail.extend(generation.record.clone());
+    let stored = expected.size.saturating_sub(tail.len() as u64);
+    let copied = Handle::current().block_on(async {
+        let mut tail = tail.chunks(limits::PAGE_SIZE_MAX);
+        let mut next = 0;
+        while next < expected.size {
+            let page = if next < stored {
+                let count = usize::try_from(stored - next).unwrap_or(usize::MAX);
+                old.leaves(LogName::Cluster, next, count).await.map_err(|error| failed(&error))?
+            } else {
+                tail.next().unwrap_or_default().to_vec()
+            };
+            if page.is_empty() {
+                break;
+            }
+            let count = page.len() as u64;
+            let receipt = new.append_cluster(next, page).await.map_err(|error| failed(&error))?;
+            receipt.recorded().await.map_err(|error| failed(&error))?;
+            next += count;
+        }
+        Ok::<(), BackupError>(())
+    });
+    let head = new.head(LogName::Cluster);
+    old.close();
+    new.close();
+    copied?;
+    if head != Some(expected) {
+        return Err(failed(&"this node's copy of the cluster audit log is incomplete: use another node, or a backup"));
+    }
+    Ok(())
+}
+
+fn refused(reason: Reason, text: String) -> BackupError {
+    BackupError::Refused(Refusal::new(reason, text))
+}

@@ -1,0 +1,111 @@
+//! Aggregates authentication failures by source and action. They are written to the audit log once a minute, so that
+//! unauthenticated clients leave a trace but cannot fill the log.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
+
+use audit::{Detail, Event, Outcome, Text};
+use types::{Action, NodeId, Principal, Reason, Time};
+
+/// Maximum number of distinct counters per minute. Further failures are counted without their source address.
+const SOURCES_MAX: usize = 1_024;
+
+/// The action, the source address, and the node whose identity key was used, if any.
+type FailureKey = (Action, Option<IpAddr>, Option<NodeId>);
+
+/// The authentication failures since the last [`AuthnFailureCounter::take`].
+#[derive(Debug, Default)]
+pub(crate) struct AuthnFailureCounter(Mutex<BTreeMap<FailureKey, u64>>);
+
+impl AuthnFailureCounter {
+    /// Counts a request whose credential was rejected.
+    pub(crate) fn count(&self, action: Action, source: Option<SocketAddr>) {
+        self.increment((action, source.map(|source| source.ip()), None));
+    }
+
+    /// Counts a refused request that proved only a node's identity key. Returns whether it is the first such request
+    /// since the last flush.
+    pub(crate) fn count_node(&self, action: Action, source: SocketAddr, node_id: NodeId) -> bool {
+        self.increment((action, Some(source.ip()), Some(node_id))) == 1
+    }
+
+    fn increment(&self, mut key: FailureKey) -> u64 {
+        let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if calls.len() >= SOURCES_MAX && !calls.contains_key(&key) {
+            // Keep the node ID. There are few nodes, and a flood from other sources must not hide them.
+            key = (key.0, None, key.2);
+        }
+        let count = calls.entry(key).or_default();
+        *count = count.saturating_add(1);
+        *count
+    }
+
+    /// Returns one audit event for each source, action and node, and resets the counts.
+    pub(crate) fn take(&self, now: Time) -> Vec<Event> {
+        let calls = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let event = |((action, source, node_id), count): (FailureKey, u64)| {
+            let mut event = Event::allowed(now, Principal::Unauthenticated, action);
+            event.outcome = Outcome::Deny(Reason::CredentialRejected);
+            let from = source.map_or_else(|| "others".to_owned(), |source| source.to_string());
+            event.detail = Detail::new().count("calls", count).text("from", &from);
+            if let Some(NodeId(number)) = node_id {
+                event.resource = Text::sanitize(&format!("nodes/{number}"));
+                event.detail = event.detail.count("node", number);
+            }
+            event
+        };
+        calls.into_iter().map(event).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn from(last: u32) -> Option<SocketAddr> {
+        Some((std::net::Ipv4Addr::from(last), 1).into())
+    }
+
+    #[test]
+    fn failures_are_summed_by_source_and_action() {
+        let counter = AuthnFailureCounter::default();
+        for _ in 0..3 {
+            counter.count(Action::Decrypt, from(1));
+        }
+        counter.count(Action::Decrypt, from(2));
+        counter.count(Action::Encrypt, from(1));
+        let events = counter.take(Time(1));
+        assert_eq!(events.len(), 3);
+        assert!(events.iter().all(|event| event.principal == Principal::Unauthenticated));
+        assert!(counter.take(Time(1)).is_empty());
+    }
+
+    #[test]
+    fn node_failures_include_node_id() {
+        let counter = AuthnFailureCounter::default();
+        let fail =
+            |node_id| counter.count_node(Action::ReleaseRoot, (std::net::Ipv4Addr::LOCALHOST, 1).into(), node_id);
+        assert_eq!([NodeId(2), NodeId(3), NodeId(2)].map(fail), [true, true, false]);
+        let events = counter.take(Time(1));
+        let summaries: Vec<_> =
+            events.iter().map(|event| (event.resource.as_str(), format!("{:?}", event.detail))).collect();
+        assert_eq!(summaries.iter().map(|(resource, _)| *resource).collect::<Vec<_>>(), ["nodes/2", "nodes/3"]);
+        assert!(summaries.iter().all(|(_, detail)| detail.contains("node")));
+    }
+
+    #[test]
+    fn source_flood_stays_within_limit() {
+        let counter = AuthnFailureCounter::default();
+        for source in 0..10_000 {
+            counter.count(Action::Decrypt, from(source));
+        }
+        counter.count_node(Action::ReleaseRoot, (std::net::Ipv4Addr::LOCALHOST, 1).into(), NodeId(2));
+        let events = counter.take(Time(1));
+        assert!(events.len() <= SOURCES_MAX + 2, "{}", events.len());
+        assert!(
+            events.iter().any(|event| event.resource.as_str() == "nodes/2"),
+            "the node is still identified during a flood"
+        );
+    }
+}

@@ -1,0 +1,58 @@
+//! Divides the limit on open files between storage and the node's listeners.
+
+use daemon::ConnectionLimiter;
+use types::limits::{
+    CONNECTION_IDLE_TIMEOUT, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX, HTTP_IDLE_TIMEOUT, LOCAL_CONNECTIONS_MAX,
+    NODE_RESERVED_FILES_MIN, PEER_CONNECTIONS_MAX,
+};
+
+/// The connection limiters of the node's listeners. The peer port has a fixed cap, which `raft` applies.
+#[derive(Debug)]
+pub(crate) struct Limiters {
+    pub(crate) api: ConnectionLimiter,
+    pub(crate) web: ConnectionLimiter,
+    pub(crate) health: ConnectionLimiter,
+    pub(crate) admin: ConnectionLimiter,
+}
+
+impl Limiters {
+    /// Creates the limiters for a process that may open `open_files` files, and logs their caps.
+    pub(crate) fn new(open_files: usize) -> Self {
+        let [api, web, health, admin] = capacities(open_files);
+        tracing::info!(open_files, api, web, health, admin, peer = PEER_CONNECTIONS_MAX, "connection limits");
+        let (grpc, http) = (CONNECTION_IDLE_TIMEOUT.to_std(), HTTP_IDLE_TIMEOUT.to_std());
+        let limiter = |name, capacity, idle| ConnectionLimiter::new(name, capacity, CONNECTIONS_PER_ADDRESS_MAX, idle);
+        Self {
+            api: limiter("api listener", api, grpc),
+            web: limiter("web listener", web, http),
+            health: limiter("health listener", health, http),
+            admin: limiter("admin socket", admin, grpc),
+        }
+    }
+}
+
+/// Returns the connection caps of the API, web, health and admin listeners.
+fn capacities(open_files: usize) -> [usize; 4] {
+    let reserved = NODE_RESERVED_FILES_MIN.max(open_files / 8);
+    let available = open_files.saturating_sub(reserved + PEER_CONNECTIONS_MAX);
+    let (web, local) = (CONNECTIONS_MAX.min(available / 8), LOCAL_CONNECTIONS_MAX.min(available / 16));
+    [CONNECTIONS_MAX.min(available - web - 2 * local), web, local, local]
+}
+
+#[cfg(test)]
+mod tests {
+    use types::limits::NODE_OPEN_FILES_MIN;
+
+    use super::*;
+
+    #[test]
+    fn connections_never_use_reserved_file_descriptors() {
+        for open_files in [NODE_OPEN_FILES_MIN, 1_024, 4_096, 16_384, 1 << 20, usize::MAX] {
+            let capacities = capacities(open_files);
+            assert!(capacities.iter().all(|capacity| *capacity >= 8), "{capacities:?}");
+            assert!(capacities.iter().sum::<usize>() + PEER_CONNECTIONS_MAX + NODE_RESERVED_FILES_MIN <= open_files);
+        }
+        assert_eq!(capacities(1_024), [480, 80, 40, 40]);
+        assert_eq!(capacities(16_384)[0], CONNECTIONS_MAX);
+    }
+}

@@ -1,0 +1,551 @@
+//! The components of an unsealed node: the in-memory keys, Raft, the audit log, the lease and the CA keys.
+//!
+//! They exist only while the node is unsealed. Unsealing restores the state and starts the background tasks. Sealing
+//! stops the tasks and wipes the keys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use audit::{Event, Head};
+use daemon::Supervisor;
+use futures::TryFutureExt as _;
+use proto::member::v1::member_service_client::MemberServiceClient;
+use proto::member::v1::{ProposeRequest, RenewLeaseRequest};
+use raft::{PeerHeaders, ProposeError, RaftHandle, Role};
+use state::{AttestorChange, Command, FederationChange, IdempotencyKey, Proposal, Reply, State, TrustChange};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tonic::service::interceptor::InterceptedService;
+use types::{ClusterId, NodeId, Principal, Reason, Refusal, Time, limits};
+
+use crate::audit_store::AuditStore;
+use crate::common::clock;
+use crate::common::grpc_status;
+use crate::keystore::ca_keys::CaKeyStore;
+use crate::keystore::keyring::Keyring;
+use crate::keystore::seal::SealStore;
+use crate::keystore::storage_cipher::StorageCipher;
+use crate::node::clock_skew::ClockMonitor;
+use crate::node::connected_agents::ConnectedAgents;
+use crate::node::fence::{GrantId, LeaseTracker};
+use crate::node::journal::RevocationJournal;
+use crate::node::key_activity::ActivityTracker;
+use crate::node::lease::{ClockReading, Lease};
+use crate::node::peer_auth::PeerAuthInterceptor;
+use crate::node::peer_discovery::DiscoveredPeers;
+use crate::node::quota::QuotaCache;
+use crate::node::state_machine::{AppliedState, StateMachine, decode_reply};
+use crate::node::trust_document::TrustDocumentCache;
+
+/// A client for another node's peer service. Each request carries both node IDs and a proof that the sender has the
+/// root key.
+pub(crate) type PeerClient = MemberServiceClient<InterceptedService<tonic::transport::Channel, PeerAuthInterceptor>>;
+
+/// Delay between two attempts to find the leader.
+const LEADER_RETRY_DELAY: Duration = Duration::from_millis(5);
+/// Maximum time to wait for background tasks to finish when the node is sealed or stopped.
+const TASK_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Timeout for returning the lease to the leader.
+const LEASE_RETURN_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Everything that a node has only while it is unsealed.
+#[derive(Debug)]
+pub(crate) struct UnsealedNode {
+    /// The cluster ID.
+    pub cluster: ClusterId,
+    /// This node's ID.
+    pub node: NodeId,
+    /// The replicated log and state machine.
+    pub raft: RaftHandle<StateMachine>,
+    /// The in-memory keys.
+    pub keyring: Arc<Keyring>,
+    /// The lease that allows this node to serve and sign.
+    pub lease: Lease,
+    /// The leases of other nodes, tracked while this node is the leader.
+    pub(crate) fences: LeaseTracker,
+    /// The private keys of this node's authorities.
+    pub ca_keys: CaKeyStore,
+    /// This node's clock skew relative to the cluster.
+    pub(crate) clock_monitor: ClockMonitor,
+    /// The cipher that encrypts the Raft files.
+    pub(crate) storage_cipher: Arc<StorageCipher>,
+    /// This node's own seals.
+    pub(crate) seals: SealStore,
+    pub(crate) trust_cache: TrustDocumentCache,
+    /// Peers learned from other nodes, used until our log catches up.
+    pub(crate) discovered_peers: Arc<DiscoveredPeers>,
+    pub(crate) journal: RevocationJournal,
+    /// This node's quota for keys with usage limits.
+    pub(crate) quotas: QuotaCache,
+    /// Key uses on this node that have not been reported yet.
+    pub(crate) activity: Arc<ActivityTracker>,
+    /// The agents with a watch stream on this node.
+    pub(crate) connected_agents: Arc<ConnectedAgents>,
+    pub(crate) audit: AuditStore,
+    pub(crate) stop: CancellationToken,
+    pub(crate) tasks: TaskTracker,
+    /// Supervises the tasks that must run until `stop`.
+    pub(crate) supervisor: Supervisor,
+}
+
+/// A log entry that the cluster has committed and the leader has applied.
+#[derive(Clone, Debug)]
+pub(crate) struct AppliedEntry {
+    /// The result of `apply`.
+    pub reply: Result<Reply, Refusal>,
+    /// The entry's log index.
+    pub index: u64,
+    /// The term of the leader that committed it.
+    pub term: u64,
+}
+
+/// The reason why a proposed entry was not acknowledged.
+#[derive(Clone, Debug)]
+pub(crate) enum ProposalError {
+    /// This node is not the leader. The entry may still have been committed.
+    NotLeader,
+    /// Any other failure.
+    Refused(Refusal),
+}
+
+impl From<Refusal> for ProposalError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl From<ProposalError> for Refusal {
+    fn from(error: ProposalError) -> Self {
+        match error {
+            ProposalError::NotLeader => no_leader(),
+            ProposalError::Refused(refusal) => refusal,
+        }
+    }
+}
+
+/// An immutable snapshot of the applied state, held for as long as a request needs it.
+#[derive(Clone, Debug)]
+pub(crate) struct StateView(Arc<raft::View<AppliedState>>);
+
+impl std::ops::Deref for StateView {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.0.state.state
+    }
+}
+
+/// Proof that this node has applied every entry that was acknowledged before it asked.
+///
+/// Starting a lease requires this proof, because a node that was offline could otherwise use a key that has since been
+/// disabled. Only [`UnsealedNode::catch_up`] and [`UnsealedNode::confirm_leader_caught_up`] create it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CaughtUp(());
+
+impl CaughtUp {
+    #[cfg(test)]
+    pub(crate) const FOR_TEST: Self = Self(());
+}
+
+impl UnsealedNode {
+    /// Waits until this node has applied every entry that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// Returns [`Reason::NoShamirSeal`] if no quorum confirms the leader in time.
+    pub(crate) async fn catch_up(&self) -> Result<CaughtUp, Refusal> {
+        self.fresh_state().await.map(|_| CaughtUp(()))
+    }
+
+    /// Waits until a quorum confirms that this node is the leader and it has applied every entry acknowledged before
+    /// the call.
+    ///
+    /// A leader needs this to grant itself a lease. An ordinary catch-up is not enough: a deposed leader would catch up
+    /// from its successor and then hold a lease that the successor does not know about.
+    ///
+    /// # Errors
+    /// Returns [`Reason::NoShamirSeal`] if this node is not confirmed as the leader.
+    pub(crate) async fn confirm_leader_caught_up(&self) -> Result<CaughtUp, Refusal> {
+        let confirmed = self.raft.confirm_leadership(limits::CALL_TIMEOUT.to_std()).await;
+        confirmed.map(|_| CaughtUp(())).map_err(|_| no_leader())
+    }
+
+    /// Returns this node's current applied state, which may be stale.
+    #[must_use]
+    pub(crate) fn state(&self) -> StateView {
+        StateView(self.raft.state())
+    }
+
+    /// Performs a linearizable read. The returned state includes every entry that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// Returns [`Reason::NoShamirSeal`] if no quorum confirms the leader in time.
+    pub(crate) async fn fresh_state(&self) -> Result<StateView, Refusal> {
+        // Rarely awaited futures are boxed. Otherwise they would enlarge the future of every request and make it
+        // costlier to move.
+        let read = Box::pin(self.raft.read_index(limits::CALL_TIMEOUT.to_std())).await;
+        read.map_err(|error| {
+            Refusal::new(Reason::NoQuorum, format!("cannot confirm the read with a quorum: {error}"))
+        })?;
+        Ok(self.state())
+    }
+
+    /// Checks that the node is not shutting down and that Raft is still running. A node whose disk has failed serves no
+    /// more requests.
+    ///
+    /// # Errors
+    /// Returns [`Reason::NodeNotReady`] with the cause.
+    pub(crate) fn check_alive(&self) -> Result<(), Refusal> {
+        match self.raft.status().role {
+            _ if self.stop.is_cancelled() => {
+                Err(Refusal::new(Reason::NodeNotReady, "this node is being sealed or stopped: try another node"))
+            }
+            // The client should retry: a disk failure on this node does not affect the others.
+            Role::Stopped => Err(Refusal::new(
+                Reason::NodeNotReady,
+                "this node's Raft log has stopped after a failed write: try another node",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the audit log accepts records. No response is sent without an audit record.
+    ///
+    /// # Errors
+    /// Returns [`Reason::AuditUnavailable`] with the cause.
+    pub(crate) fn check_audit_writable(&self) -> Result<(), Refusal> {
+        let text = if self.audit.has_failed() {
+            "this node's audit log has stopped after a disk error: check the disk, then restart the node"
+        } else if self.audit.is_out_of_space() {
+            "this node's disk is full and its audit reserve is used up: free space in its data directory"
+        } else {
+            return Ok(());
+        };
+        Err(Refusal::new(Reason::AuditUnavailable, text))
+    }
+
+    /// Checks that the data directory has enough free space to accept changes.
+    ///
+    /// # Errors
+    /// Returns [`Reason::DiskFull`] if it does not.
+    pub(crate) fn check_disk_space(&self) -> Result<(), Refusal> {
+        if self.raft.status().disk_space == raft::DiskSpace::Sufficient {
+            return Ok(());
+        }
+        let needed = limits::DISK_RESUME_BYTES / (1_024 * 1_024);
+        let text = format!("this node's disk is full or nearly full: its data directory needs {needed} MiB free");
+        Err(Refusal::new(Reason::DiskFull, text))
+    }
+
+    /// Returns whether this node is the leader according to its local Raft status.
+    #[must_use]
+    pub(crate) fn is_leader(&self) -> bool {
+        self.raft.status().role == Role::Leader
+    }
+
+    /// Returns the durable head of this node's own audit log.
+    #[must_use]
+    pub(crate) fn audit_head(&self) -> Head {
+        let log = self.audit.node_log();
+        self.audit.head(log).unwrap_or_else(|| Head::empty(log))
+    }
+
+    /// Writes an audit record. The response may be sent only after this succeeds (invariant 6).
+    ///
+    /// # Errors
+    /// Returns [`Reason::AuditUnavailable`] if the write fails. The response must then be withheld.
+    pub(crate) fn record_audit(&self, event: Event) -> impl Future<Output = Result<(), Refusal>> {
+        self.audit.append(event).map_ok(drop).map_err(|error| {
+            tracing::error!(%error, "response withheld because its audit record could not be written");
+            Refusal::new(
+                Reason::AuditUnavailable,
+                "the response was withheld because its audit record could not be written",
+            )
+        })
+    }
+
+    /// Proposes an entry on this node, which must be the leader.
+    ///
+    /// # Errors
+    /// Fails if the entry was not acknowledged. A refusal by `apply` is returned in [`AppliedEntry::reply`] instead.
+    pub(crate) async fn propose(&self, proposal: &Proposal) -> Result<AppliedEntry, ProposalError> {
+        let payload = postcard::to_stdvec(proposal)
+            .map_err(|_| Refusal::new(Reason::Internal, "the change could not be encoded"))?;
+        let deadline = limits::CALL_TIMEOUT.to_std();
+        let proposed = if needs_disk_space(&proposal.command) {
+            self.raft.propose(payload, deadline).await
+        } else {
+            self.raft.propose_critical(payload, deadline).await
+        };
+        match proposed {
+            Ok(raft::CommittedEntry { index, term, reply }) => {
+                Ok(AppliedEntry { reply: decode_reply(&reply), index, term })
+            }
+            Err(ProposeError::NotLeader { .. } | ProposeError::LeaderChanged { .. }) if !self.stop.is_cancelled() => {
+                Err(ProposalError::NotLeader)
+            }
+            Err(error) => Err(ProposalError::Refused(propose_error_to_refusal(&error, self.stop.is_cancelled()))),
+        }
+    }
+
+    /// Waits up to `timeout` for a leader to be known.
+    pub(crate) async fn await_leader(&self, timeout: Duration) {
+        let mut status = self.raft.watch_status();
+        let known = async {
+            // A leadership transfer takes tens of milliseconds, during which the status still names the old leader.
+            tokio::time::sleep(LEADER_RETRY_DELAY).await;
+            // A closed channel means that the node is stopping, which the caller's next check reports.
+            let _ = status.wait_for(|status| status.leader.is_some() || status.role == Role::Stopped).await;
+        };
+        let _ = tokio::time::timeout(timeout, known).await;
+    }
+
+    /// Proposes a command on behalf of this node, forwarding it to the leader if necessary.
+    ///
+    /// # Errors
+    /// Fails if `apply` refuses the command or no leader accepts it.
+    pub(crate) async fn propose_own(&self, command: Command) -> Result<Reply, Refusal> {
+        if self.is_leader() {
+            let proposal = node_proposal(self.node, command);
+            return self.propose(&proposal).await.map_err(Refusal::from)?.reply;
+        }
+        let encoded = postcard::to_stdvec(&command)
+            .map_err(|_| Refusal::new(Reason::Internal, "the command could not be encoded"))?;
+        let mut leader = self.leader_client()?;
+        let mut request = tonic::Request::new(ProposeRequest { command: encoded, idempotency_key: Vec::new() });
+        request.set_timeout(Duration::from_secs(3));
+        match leader.propose(request).await {
+            Ok(response) => decode_reply(&response.into_inner().reply),
+            Err(error) => Err(grpc_status::refusal(&error).unwrap_or_else(no_leader)),
+        }
+    }
+
+    /// Proposes a command for a caller that has proved it can unseal this node, forwarding it to the leader if
+    /// necessary.
+    ///
+    /// # Errors
+    /// Fails if no leader accepts the command. A refusal by `apply` is returned in [`AppliedEntry::reply`] instead.
+    pub(crate) async fn propose_for_seal(
+        &self,
+        command: Command,
+        request: IdempotencyKey,
+    ) -> Result<AppliedEntry, ProposalError> {
+        if self.is_leader() {
+            return self.propose(&seal_holder_proposal(command, request)).await;
+        }
+        let encode = |_| Refusal::new(Reason::Internal, "the command could not be encoded");
+        let command = postcard::to_stdvec(&command).map_err(encode)?;
+        let request = postcard::to_stdvec(&request).map_err(encode)?;
+        let mut leader = self.leader_client().map_err(|_| ProposalError::NotLeader)?;
+        let mut request = tonic::Request::new(ProposeRequest { command, idempotency_key: request });
+        request.set_timeout(limits::CALL_TIMEOUT.to_std());
+        let response = leader.propose(request).await.map_err(|_| ProposalError::NotLeader)?.into_inner();
+        // The response does not include the leader's term. Only fences need it, and this command has none.
+        Ok(AppliedEntry { reply: decode_reply(&response.reply), index: response.index, term: 0 })
+    }
+
+    /// Returns a client for the leader's peer service.
+    ///
+    /// # Errors
+    /// Returns [`Reason::NoShamirSeal`] if no leader is known.
+    pub(crate) fn leader_client(&self) -> Result<PeerClient, Refusal> {
+        self.peer_client(self.raft.leader().ok_or_else(no_leader)?)
+    }
+
+    /// Returns a client for the peer service of node `id`.
+    ///
+    /// # Errors
+    /// Returns [`Reason::NoShamirSeal`] if the node is unknown.
+    pub(crate) fn peer_client(&self, id: NodeId) -> Result<PeerClient, Refusal> {
+        let channel = self.raft.channel(id).ok_or_else(no_leader)?;
+        let names = PeerHeaders { cluster: self.cluster, from: self.node, to: id };
+        Ok(MemberServiceClient::with_interceptor(channel, PeerAuthInterceptor::new(names, &self.keyring))
+            .max_decoding_message_size(2 * limits::MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(2 * limits::MESSAGE_BYTES_MAX))
+    }
+
+    /// Returns the lease to the leader and accepts no new one until [`Lease::resume`] is called.
+    pub(crate) async fn suspend_lease(&self) {
+        let grant_id = self.lease.grant_id();
+        self.lease.suspend();
+        self.return_lease(grant_id).await;
+    }
+
+    /// Returns the lease to the leader and never accepts another.
+    pub(crate) async fn relinquish_lease(&self) {
+        let grant_id = self.lease.grant_id();
+        self.lease.relinquish();
+        self.return_lease(grant_id).await;
+    }
+
+    /// Tells the leader that this node no longer holds a lease, so that fences do not wait for it. The lease must
+    /// already have been dropped locally.
+    async fn return_lease(&self, grant_id: GrantId) {
+        let Ok(mut leader) = self.leader_client() else { return };
+        if self.is_leader() {
+            return;
+        }
+        let request = RenewLeaseRequest {
+            relinquish: true,
+            lease_term: grant_id.term,
+            lease_grant: grant_id.number,
+            ..RenewLeaseRequest::default()
+        };
+        // Best effort. If the message is lost, fences wait for the lease to expire.
+        let result = tokio::time::timeout(LEASE_RETURN_TIMEOUT, leader.renew_lease(request)).await;
+        tracing::debug!(?result, "returned the lease to the leader");
+    }
+
+    /// Returns whether this node knows the leader and holds a valid lease, which implies that it has caught up.
+    pub(crate) fn has_leader_and_lease(&self) -> bool {
+        self.raft.leader().is_some() && self.lease.check(ClockReading::now()).is_ok()
+    }
+
+    /// Spawns a background task that must run until [`UnsealedNode::close`]. If it panics or returns early, the node
+    /// stops.
+    pub(crate) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.supervisor.supervise(name, task));
+    }
+
+    /// Spawns a background task that may finish before [`UnsealedNode::close`]. If it panics, the node stops.
+    pub(crate) fn spawn_finite(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.supervisor.supervise_finite(name, task));
+    }
+
+    /// Stops Raft, the background tasks and the audit log, and waits for them to finish.
+    pub(crate) async fn close(&self) {
+        self.stop.cancel();
+        self.relinquish_lease().await;
+        self.tasks.close();
+        self.raft.shutdown().await;
+        if tokio::time::timeout(TASK_SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
+            tracing::error!("a background task did not stop in time; closing without it");
+        }
+        // Requests that still hold this instance must not write to the audit log after the next unseal has reopened it.
+        let audit = self.audit.clone();
+        if tokio::task::spawn_blocking(move || audit.close()).await.is_err() {
+            tracing::error!("failed to close the audit log");
+        }
+    }
+}
+
+/// Builds a proposal for a caller that has proved it can unseal a node. That proof is the authorization, so there are
+/// no preconditions.
+pub(crate) fn seal_holder_proposal(command: Command, request: IdempotencyKey) -> Proposal {
+    Proposal { actor: Principal::Seal, at: clock::now(), request: Some(request), preconditions: None, command }
+}
+
+/// Builds a proposal on behalf of a node. It has no request ID or preconditions, and only `apply` validates it.
+pub(crate) fn node_proposal(node: NodeId, command: Command) -> Proposal {
+    Proposal { actor: Principal::Node(node), at: clock::now(), request: None, preconditions: None, command }
+}
+
+/// Returns whether `command` grows the state and is therefore refused while the leader's disk is nearly full.
+///
+/// Commands that keep the cluster running or revoke access are exempt. An operator must not have to free disk space
+/// before disabling a stolen key.
+const fn needs_disk_space(command: &Command) -> bool {
+    match command {
+        // Changes that revoke access or set deletion protection are exempt.
+        Command::UpdateKey { change, .. } => !change.may_restrict_use() && change.deletion_protection.is_none(),
+        Command::WriteEntries(batch) => batch.grows_state(),
+        _ => matches!(
+            command,
+            Command::CreateNamespace { .. }
+                | Command::UpdateNamespace { .. }
+                | Command::EnrollOperator { .. }
+                | Command::GrantRole(_)
+                | Command::CreateJoinToken { .. }
+                | Command::RedeemNodeToken { .. }
+                | Command::RedeemAgentToken { .. }
+                | Command::Attestors(AttestorChange::Set { .. } | AttestorChange::Admit { .. })
+                | Command::Trust(TrustChange::Federation(FederationChange::Set { .. }))
+                | Command::CreateKey { .. }
+                | Command::AddKeyVersion { .. }
+                | Command::AddPreActiveVersion { .. }
+                | Command::ActivateVersion { .. }
+                | Command::SetKeyEnabled { enabled: true, .. }
+                | Command::CreateEntry { .. }
+                | Command::UpdateEntry { .. }
+                | Command::CreateAlias { .. }
+                | Command::UpdateAlias { .. }
+                // Affects only keys with usage limits, which become usable again once space is freed.
+                | Command::LeaseUsage { .. }
+        ),
+    }
+}
+
+pub(crate) fn no_leader() -> Refusal {
+    Refusal::new(Reason::NoQuorum, "no leader can be reached: a majority of the nodes must be up and unsealed")
+}
+
+/// Converts a failed proposal into a refusal for the caller.
+fn propose_error_to_refusal(error: &ProposeError, closing: bool) -> Refusal {
+    if closing {
+        return no_leader();
+    }
+    match error {
+        ProposeError::NotLeader { .. } => no_leader(),
+        ProposeError::NoQuorum | ProposeError::LeaderChanged { .. } => {
+            Refusal::new(Reason::NoQuorum, format!("{error}: try again with the same request ID"))
+        }
+        ProposeError::DiskFull { .. } => Refusal::new(
+            Reason::DiskFull,
+            "the leader's disk is nearly full, so changes are refused until you free space on it; reads, cryptographic \
+             operations and revocations still work",
+        ),
+        ProposeError::TooLarge { .. } => Refusal::new(Reason::LimitExceeded, error.to_string()),
+        ProposeError::Fatal(_) => {
+            tracing::error!(%error, "this node's Raft log has stopped");
+            let text = "this node's Raft log has stopped after a failed write: try again with the same request ID";
+            Refusal::new(Reason::NoQuorum, text)
+        }
+    }
+}
+
+/// Returns the later of cluster time and this node's clock. Grants and TTLs are checked against this time outside
+/// `apply`.
+pub(crate) fn effective_time(state: &State) -> Time {
+    state.time().max(clock::now())
+}
+
+#[cfg(test)]
+mod tests {
+    use kms::{KeyChange, UsageChange, UsageLimits, UsagePolicy};
+    use types::{KeyName, NamespaceName};
+
+    use super::*;
+
+    /// A full disk must not keep an operator from canceling a destruction before its waiting period expires.
+    #[test]
+    fn protective_commands_are_accepted_on_full_disk() {
+        let (namespace, name) = (NamespaceName::default_namespace(), KeyName::parse("orders").expect("valid name"));
+        let update = |change| Command::UpdateKey { namespace: namespace.clone(), name: name.clone(), change };
+        let limits = UsageLimits { uses: Some(5_000), bytes: None };
+        let usage_limit = UsageChange::from_policy(UsagePolicy { usage_limit: limits, ..UsagePolicy::default() });
+        let rotate_after = UsageChange::from_policy(UsagePolicy { rotate_after: limits, ..UsagePolicy::default() });
+        for exempt in [
+            Command::RestoreKey { namespace: namespace.clone(), name: name.clone(), version: None },
+            Command::RestoreNamespace { name: namespace.clone() },
+            update(KeyChange { deletion_protection: Some(true), ..KeyChange::default() }),
+            update(KeyChange { min_version: Some(2), ..KeyChange::default() }),
+            update(KeyChange { usage: usage_limit, ..KeyChange::default() }),
+            Command::DestroyKey {
+                namespace: namespace.clone(),
+                name: name.clone(),
+                version: None,
+                urgent: false,
+                force: false,
+            },
+        ] {
+            assert!(!needs_disk_space(&exempt), "{exempt:?}");
+        }
+        for refused in [
+            update(KeyChange::with_rotation_period(None)),
+            update(KeyChange { usage: rotate_after, ..KeyChange::default() }),
+            Command::ActivateVersion { namespace: namespace.clone(), name: name.clone(), version: 2 },
+        ] {
+            assert!(needs_disk_space(&refused), "{refused:?}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Writes the audit record and metrics of a request.
+
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use audit::{Detail, Event, Outcome, Text};
+use futures::FutureExt as _;
+use types::{Action, Reason, Refusal, RequestId};
+
+use super::authn::Caller;
+use super::denied_versions::DeniedVersions;
+use super::target::Target;
+use crate::common::clock;
+use crate::node::Node;
+
+/// The audit and metrics context of a request in progress.
+#[derive(Debug)]
+pub(crate) struct AuditScope<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) action: Action,
+    pub(crate) started: Instant,
+    /// Key versions that the request needed but was not allowed to use.
+    pub(crate) denied_versions: DeniedVersions,
+}
+
+impl AuditScope<'_> {
+    /// Writes the audit record to this node's log and updates the metrics. If the record cannot be written, an error
+    /// replaces the response.
+    pub(crate) fn finish<T>(
+        &self,
+        unsealed: &crate::node::unsealed::UnsealedNode,
+        caller: &Caller,
+        target: Option<&Target>,
+        request_id: Option<RequestId>,
+        result: Result<(T, Detail), Refusal>,
+    ) -> impl Future<Output = Result<T, Refusal>> {
+        let (result, audit_outcome) = match result {
+            Ok((result, detail)) => (Ok(result), (Outcome::Allow, detail)),
+            Err(refusal) => {
+                let audit_outcome = (outcome(refusal.reason), Detail::new());
+                (Err(refusal), audit_outcome)
+            }
+        };
+        self.record(unsealed, caller, target, request_id, audit_outcome).map(|recorded| {
+            self.record_metrics(&result);
+            recorded.and(result)
+        })
+    }
+
+    /// Writes an audit record with the given outcome to this node's log.
+    pub(crate) fn record(
+        &self,
+        unsealed: &crate::node::unsealed::UnsealedNode,
+        caller: &Caller,
+        target: Option<&Target>,
+        request_id: Option<RequestId>,
+        (outcome, detail): (Outcome, Detail),
+    ) -> impl Future<Output = Result<(), Refusal>> {
+        let mut event = Event::allowed(clock::now(), caller.principal.clone(), self.action);
+        event.resource = Text::sanitize(&target.map(ToString::to_string).unwrap_or_default());
+        event.request_id = request_id;
+        event.source = caller.source;
+        event.outcome = outcome;
+        let detail = self.denied_versions.add_to_detail(target, detail);
+        event.detail = match target.and_then(Target::alias) {
+            Some(alias) => detail.text("alias", alias.as_str()),
+            None => detail,
+        };
+        unsealed.record_audit(event)
+    }
+
+    /// Counts an authentication failure. These are aggregated and written to the audit log once a minute.
+    pub(crate) fn count_authn_failure(&self, source: Option<SocketAddr>, refusal: &Refusal) {
+        count_authn_failure(self.node, self.action, source, refusal);
+    }
+
+    /// Updates the request metrics without writing an audit record. Call it directly when `apply` writes the record or
+    /// the caller is unauthenticated.
+    pub(crate) fn record_metrics<T>(&self, result: &Result<T, Refusal>) {
+        if result.is_ok() {
+            self.node.signers.record_served(self.action);
+        }
+        let outcome = result.as_ref().map_or_else(|refusal| outcome(refusal.reason).as_str(), |_| "allow");
+        self.node.metrics.record_request(self.action, outcome, self.started.elapsed());
+    }
+}
+
+/// Counts `refusal` as an authentication failure if a credential or join token was rejected.
+pub(crate) fn count_authn_failure(node: &Node, action: Action, source: Option<SocketAddr>, refusal: &Refusal) {
+    if matches!(refusal.reason, Reason::CredentialRejected | Reason::TokenRejected) {
+        node.authn_failures.count(action, source);
+    }
+}
+
+/// Classifies a refusal as an access denial or as a failure to execute.
+pub(crate) const fn outcome(reason: Reason) -> Outcome {
+    match reason {
+        Reason::NotFound
+        | Reason::PermissionDenied
+        | Reason::CredentialRejected
+        | Reason::TokenRejected
+        | Reason::OutsideNamespace => Outcome::Deny(reason),
+        _ => Outcome::Fail(reason),
+    }
+}

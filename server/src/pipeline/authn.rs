@@ -1,0 +1,141 @@
+//! Authentication: maps the client certificate of a connection to a principal.
+//!
+//! The caller is an operator or agent with an enrolled key, or a workload with an SVID. Node keys are accepted only on
+//! the peer port. Unknown, revoked and expired credentials all produce the same error.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ca::{AuthorityState, Bundle, Bundles};
+use rustls::pki_types::CertificateDer;
+use state::CredentialError;
+use types::{Principal, Reason, Refusal, SpkiHash};
+
+use crate::frontend::ApiConnection;
+use crate::node::unsealed::{StateView, effective_time};
+use crate::pipeline::peer_certificates::{PeerCertificates, VerifiedSvid};
+
+/// An authenticated caller.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    /// The caller's identity.
+    pub principal: Principal,
+    /// The hash of the key that the caller proved it holds. `None` on the local admin socket.
+    pub spki: Option<SpkiHash>,
+    /// The remote address, if the request came over the network.
+    pub source: Option<SocketAddr>,
+    /// The presented certificates, kept so that the caller can be authenticated again.
+    certificates: Arc<PeerCertificates>,
+}
+
+impl Caller {
+    fn new(principal: Principal, spki: SpkiHash, credentials: &Credentials) -> Self {
+        Self {
+            principal,
+            spki: Some(spki),
+            source: credentials.source,
+            certificates: Arc::clone(&credentials.certificates),
+        }
+    }
+
+    /// Returns the credentials of the caller's connection.
+    pub(crate) fn credentials(&self) -> Credentials {
+        Credentials { certificates: Arc::clone(&self.certificates), spki: self.spki, source: self.source }
+    }
+
+    /// Authenticates the same connection against `state`.
+    ///
+    /// # Errors
+    /// Fails like [`authenticate`].
+    pub(crate) fn reauthenticate(&self, state: &StateView) -> Result<Self, Refusal> {
+        authenticate(state, &self.credentials())
+    }
+}
+
+/// The TLS client certificates and address of a connection, before authentication.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Credentials {
+    /// The certificate chain, leaf first. Empty if the client presented none.
+    pub certificates: Arc<PeerCertificates>,
+    /// The hash of the leaf's public key. `None` without a certificate.
+    pub spki: Option<SpkiHash>,
+    /// The remote address.
+    pub source: Option<SocketAddr>,
+}
+
+impl Credentials {
+    /// Returns the credentials of the connection that carried an API request.
+    #[must_use]
+    pub(crate) fn from_request<T>(request: &tonic::Request<T>) -> Self {
+        Self::from_extensions(request.extensions())
+    }
+
+    /// Returns the credentials from the extensions of a request that has not been decoded yet.
+    pub(crate) fn from_extensions(extensions: &http::Extensions) -> Self {
+        match extensions.get::<ApiConnection>() {
+            Some(ApiConnection { source, certificates, spki, .. }) => {
+                Self { certificates: Arc::clone(certificates), spki: *spki, source: Some(*source) }
+            }
+            None => Self::default(),
+        }
+    }
+
+    /// Builds the credentials that another node forwarded with a client's request.
+    pub(crate) fn from_forwarded(certificates: Vec<Vec<u8>>, source: Option<SocketAddr>) -> Self {
+        let spki = certificates.first().and_then(|leaf| ca::spki_hash_of_cert(leaf).ok());
+        let certificates = Arc::new(PeerCertificates::new(certificates.into_iter().map(CertificateDer::from)));
+        Self { certificates, spki, source }
+    }
+}
+
+/// Authenticates a connection.
+///
+/// # Errors
+/// Returns [`Reason::CredentialRejected`], with the same message for every cause.
+pub(crate) fn authenticate(state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
+    let spki = credentials.spki.ok_or_else(rejected)?;
+    let now = effective_time(state);
+    match state.principal_by_spki(&spki, now) {
+        // Node keys are accepted only on the peer port.
+        Ok(Principal::Node(_)) => return Err(rejected()),
+        Ok(principal) => return Ok(Caller::new(principal, spki, credentials)),
+        Err(CredentialError::Unknown) => {}
+        Err(CredentialError::Revoked | CredentialError::Expired) => return Err(rejected()),
+    }
+    let svid = credentials.certificates.svid(now, state.bundle_sequence(), || untainted_roots(state));
+    let VerifiedSvid { id, serial } = svid.ok_or_else(rejected)?;
+    state.check_svid(&id, serial.as_ref()).map_err(|_| rejected())?;
+    // A workload may have roles outside its namespace. They must stop working when the namespace is closed.
+    if id.namespace().is_some_and(|namespace| state.check_not_closed(&namespace).is_err()) {
+        return Err(rejected());
+    }
+    Ok(Caller::new(Principal::Workload(id), spki, credentials))
+}
+
+/// Returns the roots that are not tainted. A tainted root stays in the bundle until workloads have moved off it, but
+/// the API rejects it immediately, because an attacker with its key could impersonate any workload.
+fn untainted_roots(state: &StateView) -> Bundles {
+    let untainted = state.authorities().filter(|authority| authority.state != AuthorityState::Tainted);
+    Bundles::new(
+        state
+            .trust_domain()
+            .map(|trust_domain| Bundle::from_authorities(trust_domain.clone(), state.bundle_sequence(), untainted)),
+    )
+}
+
+/// Returns the caller for a join token request. It has no identity yet, only the connection's key, which is about to be
+/// enrolled.
+///
+/// # Errors
+/// Returns [`Reason::CredentialRejected`] if no certificate was presented.
+pub(crate) fn join_token_bearer(credentials: &Credentials) -> Result<Caller, Refusal> {
+    let spki = credentials.spki.ok_or_else(rejected)?;
+    Ok(Caller::new(Principal::JoinToken, spki, credentials))
+}
+
+fn rejected() -> Refusal {
+    Refusal::new(
+        Reason::CredentialRejected,
+        "the credential is unknown, revoked or expired: use an enrolled identity (CHANCERY_IDENTITY) or a current SVID",
+    )
+}

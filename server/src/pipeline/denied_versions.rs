@@ -1,0 +1,41 @@
+//! Tracks key versions that a request needed but was not allowed to use.
+//!
+//! They are added to the request's audit record, from which key activity is counted (`docs/spec/activity.md`). The code
+//! that adds a version is responsible for checking that the data was really produced with it.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use audit::Detail;
+use types::{KeyName, NamespaceName};
+
+use super::target::Target;
+
+/// The number of denied uses in one request, by key and version.
+#[derive(Debug, Default)]
+pub(crate) struct DeniedVersions(Mutex<BTreeMap<(NamespaceName, KeyName), BTreeMap<u32, u64>>>);
+
+impl DeniedVersions {
+    /// Adds `count` denied uses of a key version.
+    pub(crate) fn add(&self, (ns, key): (&NamespaceName, &KeyName), version: u32, count: u64) {
+        let mut denied = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let sum = denied.entry((ns.clone(), key.clone())).or_default().entry(version).or_default();
+        *sum = sum.saturating_add(count);
+    }
+
+    /// Adds the denied versions to the audit detail of a request about `target`. Any other key is recorded as the
+    /// destination of a re-encryption.
+    pub(crate) fn add_to_detail(&self, target: Option<&Target>, detail: Detail) -> Detail {
+        let denied = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let target_key = || target.and_then(|target| target.key().ok());
+        denied.iter().fold(detail, |detail, (key, versions)| {
+            let versions = audit::format_version_counts(versions);
+            if target_key().as_ref() == Some(key) {
+                detail.text("refused_versions", &versions)
+            } else {
+                let to = Target::Key(key.0.clone(), key.1.clone()).to_string();
+                detail.text("to", &to).text("to_refused_versions", &versions)
+            }
+        })
+    }
+}

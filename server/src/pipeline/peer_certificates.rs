@@ -1,0 +1,87 @@
+//! The client certificate chain of a connection, with a cached verification result.
+//!
+//! Path building costs several times as much as an Encrypt call. Its result depends only on the chain, the roots and
+//! the current second, so it is cached until one of them changes. Revocation status is not cached: `authn` checks it on
+//! every call.
+
+use std::sync::{Mutex, PoisonError};
+
+use ca::{Bundles, Serial};
+use rustls::pki_types::CertificateDer;
+use types::{SpiffeId, Time};
+
+/// A certificate chain, leaf first. Empty if the client presented none.
+#[derive(Debug, Default)]
+pub(crate) struct PeerCertificates {
+    chain: Vec<CertificateDer<'static>>,
+    cached: Mutex<Option<(CacheKey, Option<VerifiedSvid>)>>,
+}
+
+/// The identity in a leaf certificate that chains to one of our roots.
+#[derive(Clone, Debug)]
+pub(crate) struct VerifiedSvid {
+    pub id: SpiffeId,
+    pub serial: Option<Serial>,
+}
+
+/// The inputs that a cached verification result depends on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct CacheKey {
+    bundle_sequence: u64,
+    unix_seconds: u64,
+}
+
+impl PeerCertificates {
+    pub(crate) fn new(chain: impl IntoIterator<Item = CertificateDer<'static>>) -> Self {
+        Self { chain: chain.into_iter().collect(), cached: Mutex::default() }
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.chain.is_empty()
+    }
+
+    /// Returns the chain in DER form, for forwarding to another node.
+    pub(crate) fn to_der(&self) -> Vec<Vec<u8>> {
+        self.chain.iter().map(|certificate| certificate.to_vec()).collect()
+    }
+
+    /// Verifies the chain at `now` and returns its SVID. `bundle_sequence` identifies `roots`, which is called only on
+    /// a cache miss.
+    pub(crate) fn svid(
+        &self,
+        now: Time,
+        bundle_sequence: u64,
+        roots: impl FnOnce() -> Bundles,
+    ) -> Option<VerifiedSvid> {
+        let cache_key = CacheKey { bundle_sequence, unix_seconds: now.as_unix_seconds() };
+        let cached = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, svid)) = cached().as_ref().filter(|(cached_key, _)| *cached_key == cache_key) {
+            return svid.clone();
+        }
+        let id = ca::verify_peer(&self.chain, &roots(), now).ok();
+        let svid = id
+            .map(|id| VerifiedSvid { id, serial: self.chain.first().and_then(|leaf| Serial::from_certificate(leaf)) });
+        *cached() = Some((cache_key, svid.clone()));
+        svid
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verification_is_cached_per_second_and_bundle() {
+        let certificates = PeerCertificates::default();
+        let is_verified = |(millis, sequence)| {
+            let mut verified = false;
+            certificates.svid(Time(millis), sequence, || {
+                verified = true;
+                Bundles::new(None)
+            });
+            verified
+        };
+        let calls = [(1_000, 7), (1_999, 7), (2_000, 7), (2_000, 8), (2_000, 7), (1_999, 7)];
+        assert_eq!(calls.map(is_verified), [true, false, true, true, true, true]);
+    }
+}

@@ -1,0 +1,5 @@
+//! Handlers for access control: namespaces, operators, roles and approvals.
+
+pub(crate) mod approvals;
+pub(crate) mod namespaces;
+pub(crate) mod operators;

@@ -1,0 +1,164 @@
+//! The `ClusterService` methods that remove or promote nodes and upgrade the cluster's state version
+//! (`docs/spec/membership.md`).
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use proto::cluster::v1 as wire;
+use proto::member::v1::DecommissionRequest;
+use state::{Command, Reply};
+use tonic::Request;
+use types::{Action, NodeId, Reason, Refusal, limits};
+
+use super::hello;
+use super::maintenance::transfer_leadership;
+use crate::node::Node;
+use crate::node::unsealed::UnsealedNode;
+use crate::pipeline::authn::Caller;
+use crate::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use crate::pipeline::target::Target;
+use crate::services::macros::request_fields;
+
+impl Mutation for wire::RemoveNodeRequest {
+    const ACTION: Action = Action::RemoveNode;
+    type Output = wire::RemoveNodeResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    /// `prepare` stops the node from serving, so approvals must be checked before it runs.
+    fn placeholder_prepared(&self) -> Option<Prepared> {
+        Some(Prepared { audit_closed: Some(0), ..Prepared::default() })
+    }
+
+    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+        let id = NodeId(self.node);
+        // `apply` rejects the removal of an unknown node or of the last voter.
+        if unsealed.state().node(id).is_none() || unsealed.state().voters().len() < 2 {
+            return Ok(Prepared::default());
+        }
+        if self.validate_only {
+            if !self.force {
+                check_majority(node, unsealed, id).await.map_err(ExecuteError::Refused)?;
+            }
+            // A dry run must not stop the node, so assume that its audit log can be closed.
+            return Ok(Prepared { audit_closed: Some(0), ..Prepared::default() });
+        }
+        if id == unsealed.node {
+            // The leader does not remove itself. The new leader executes the request.
+            transfer_leadership(node, unsealed, None).await.map_err(ExecuteError::Refused)?;
+            return Err(ExecuteError::NotLeader);
+        }
+        if !self.force {
+            check_majority(node, unsealed, id).await.map_err(ExecuteError::Refused)?;
+        }
+        match close_audit_log(unsealed, id).await {
+            Ok(prepared) => Ok(prepared),
+            Err(refusal) if self.force => {
+                tracing::warn!(node = %id, %refusal, "removing a node without closing its audit log");
+                Ok(Prepared::default())
+            }
+            Err(refusal) => {
+                let text = format!(
+                    "cannot close the audit log of {id} ({}): start the node and try again, or remove it with --force",
+                    refusal.message
+                );
+                Err(ExecuteError::Refused(Refusal::new(Reason::PreconditionFailed, text)))
+            }
+        }
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let audit_closed = context.prepared.audit_closed;
+        Ok(Command::RemoveNode {
+            node: NodeId(self.node),
+            final_audit_size: audit_closed,
+            forced: self.force,
+            compromised: self.compromised,
+        })
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::RemoveNodeResponse, Refusal> {
+        Ok(wire::RemoveNodeResponse {})
+    }
+}
+
+/// Checks that a majority of the remaining voters is up. Otherwise the cluster could commit nothing after the removal.
+async fn check_majority(node: &Node, unsealed: &UnsealedNode, removed: NodeId) -> Result<(), Refusal> {
+    let voters = unsealed.raft.membership().voters.clone();
+    if !voters.contains(&removed) {
+        return Ok(());
+    }
+    let remaining: Vec<NodeId> = voters.into_iter().filter(|id| *id != removed).collect();
+    let responses = join_all(remaining.iter().map(|id| hello(node, unsealed, *id))).await;
+    let up = responses.iter().flatten().filter(|hello| !hello.sealed).count();
+    let needed = remaining.len() / 2 + 1;
+    if up >= needed {
+        return Ok(());
+    }
+    let text = format!(
+        "removing {removed} would leave {} voters, of which {up} are up and {needed} are needed: restore a voter or first remove one that is down, or use --force to remove it anyway",
+        remaining.len()
+    );
+    Err(Refusal::new(Reason::PreconditionFailed, text))
+}
+
+/// Tells a node to stop serving and to commit the final head of its audit log.
+///
+/// # Errors
+/// Fails if the node is unreachable or its final report was not accepted.
+pub(crate) async fn close_audit_log(unsealed: &UnsealedNode, id: NodeId) -> Result<Prepared, Refusal> {
+    let mut request = Request::new(DecommissionRequest {});
+    request.set_timeout(limits::CALL_TIMEOUT.to_std());
+    let response = unsealed.peer_client(id)?.decommission(request).await;
+    let response = response.map_err(|status| {
+        let text = if status.message().is_empty() { "the node does not respond" } else { status.message() };
+        Refusal::new(Reason::NoQuorum, text)
+    })?;
+    Ok(Prepared { audit_closed: Some(response.into_inner().audit_size), ..Prepared::default() })
+}
+
+impl Mutation for wire::PromoteNodeRequest {
+    const ACTION: Action = Action::PromoteNode;
+    type Output = wire::PromoteNodeResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        Ok(Command::PromoteNode { node: NodeId(self.node) })
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::PromoteNodeResponse, Refusal> {
+        Ok(wire::PromoteNodeResponse {})
+    }
+}
+
+impl Mutation for wire::UpgradeRequest {
+    const ACTION: Action = Action::UpgradeCluster;
+    type Output = wire::UpgradeResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let newest_supported = || {
+            context.state.max_supported_version().ok_or_else(|| {
+                let text = "a node has not yet reported which versions it supports: try again in a moment";
+                Refusal::new(Reason::PreconditionFailed, text)
+            })
+        };
+        let version = if self.version == 0 { newest_supported()? } else { self.version };
+        Ok(Command::RaiseVersion { version })
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::UpgradeResponse, Refusal> {
+        Ok(wire::UpgradeResponse { version: context.state.version() })
+    }
+}

@@ -1,0 +1,95 @@
+//! Handlers for the cluster-wide lease and time settings. The RPCs belong to `ClusterService` in `cluster.rs`.
+
+use proto::cluster::v1 as wire;
+use state::{Command, Reply, State};
+use types::{Action, Reason, Refusal};
+
+use crate::pipeline::authn::Caller;
+use crate::pipeline::mutation::{Mutation, MutationContext};
+use crate::pipeline::target::Target;
+use crate::services::macros::request_fields;
+use crate::services::wire::time;
+
+impl Mutation for wire::SetLeaseRequest {
+    const ACTION: Action = Action::SetLease;
+    type Output = wire::SetLeaseResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let lease = self.lease_duration.as_ref().ok_or_else(|| {
+            Refusal::new(
+                Reason::InvalidArgument,
+                "`lease` is missing: specify how long a node may serve without contact with the leader",
+            )
+        })?;
+        Ok(Command::SetLease { duration: time::parse_duration("lease", lease)? })
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::SetLeaseResponse, Refusal> {
+        let settings = context.state.settings();
+        Ok(wire::SetLeaseResponse {
+            lease_duration: Some(time::duration(settings.lease)),
+            previous_lease_duration: settings.previous_lease.map(time::duration),
+        })
+    }
+}
+
+impl Mutation for wire::ResetTimeRequest {
+    const ACTION: Action = Action::ResetTime;
+    type Output = wire::ResetTimeResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        Ok(Command::ResetTime)
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ResetTimeResponse, Refusal> {
+        Ok(wire::ResetTimeResponse { cluster_time: time::timestamp(context.state.time()) })
+    }
+}
+
+impl Mutation for wire::ConfirmTimeRequest {
+    const ACTION: Action = Action::ConfirmTime;
+    type Output = wire::ConfirmTimeResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let to = self.to_time.as_ref().map(|to| time::time("to", to)).transpose()?.ok_or_else(|| {
+            let text = "`to` is missing: specify the end time of the clock jump that you are confirming";
+            Refusal::new(Reason::InvalidArgument, text)
+        })?;
+        Ok(Command::ConfirmTime { to })
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ConfirmTimeResponse, Refusal> {
+        Ok(wire::ConfirmTimeResponse { cluster_time: time::timestamp(context.state.time()) })
+    }
+}
+
+/// Returns the clock jump that blocks destruction until an admin confirms it, for `cluster status`.
+pub(crate) fn unconfirmed_clock_jump(state: &State) -> Option<wire::ClockJump> {
+    let step = state.unconfirmed_clock_jump()?;
+    Some(wire::ClockJump { from_time: time::timestamp(step.from), to_time: time::timestamp(step.to) })
+}
+
+/// Returns the pending clock jump that pauses rotation and cleanup, for `cluster status`.
+pub(crate) fn pending_clock_jump(state: &State) -> Option<wire::PendingClockJump> {
+    state.pending_clock_jump().map(|jump| wire::PendingClockJump {
+        from_time: time::timestamp(jump.from),
+        to_time: time::timestamp(jump.to),
+        agreed_duration: Some(time::duration(jump.agreed_for)),
+        required_duration: Some(time::duration(types::limits::CLOCK_AGREEMENT_PERIOD)),
+    })
+}

@@ -1,0 +1,352 @@
+//! `SvidService`: issues SVIDs. A node signs with its own authority while it holds its lease. A node without an active
+//! authority relays the request to a node that has one. Issuance writes no Raft log entry, only an audit record with
+//! the serial number.
+
+use std::sync::Arc;
+
+use ::ca::{
+    Authority, AuthorityState, DnsName, Entry, Identity, IssueError, IssuedCertificate, JwtSigningRequest,
+    NamespaceGrant, Pattern, RequestedKey, Serial, SvidSigningRequest, TemplateValues,
+};
+use audit::Detail;
+use proto::ca::v1 as wire;
+use proto::ca::v1::svid_service_server::SvidService;
+use state::State;
+use tonic::{Request, Response, Status};
+use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
+use types::{
+    Action, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, Revision, SpkiHash, Time, TrustDomain,
+};
+
+use crate::common::resource_name;
+use crate::keystore::ca_keys::Issuer;
+use crate::node::lease::ClockReading;
+use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::pipeline::authn::Caller;
+use crate::pipeline::authz::reauthorize;
+use crate::pipeline::query;
+use crate::pipeline::query::{Query, trim};
+use crate::pipeline::relay;
+use crate::pipeline::relay::RelayedQuery;
+use crate::pipeline::target::Target;
+use crate::services::Api;
+use crate::services::wire::time::timestamp;
+
+/// Audit record fields that hold a JWT's audiences. There are enough for the maximum number and length.
+const AUDIENCE_AUDIT_FIELDS: [&str; (AUDIENCES_MAX * (AUDIENCE_BYTES_MAX + 1)).div_ceil(AUDIT_TEXT_BYTES_MAX)] = [
+    "audience",
+    "audience_02",
+    "audience_03",
+    "audience_04",
+    "audience_05",
+    "audience_06",
+    "audience_07",
+    "audience_08",
+    "audience_09",
+];
+
+#[tonic::async_trait]
+impl SvidService for Api {
+    async fn issue_x509_svid(
+        &self,
+        request: Request<wire::IssueX509SvidRequest>,
+    ) -> Result<Response<wire::IssueX509SvidResponse>, Status> {
+        relay::serve(&self.node, request).await
+    }
+
+    async fn issue_jwt_svid(
+        &self,
+        request: Request<wire::IssueJwtSvidRequest>,
+    ) -> Result<Response<wire::IssueJwtSvidResponse>, Status> {
+        relay::serve(&self.node, request).await
+    }
+
+    async fn issue_certificate(
+        &self,
+        request: Request<wire::IssueCertificateRequest>,
+    ) -> Result<Response<wire::IssueCertificateResponse>, Status> {
+        relay::serve(&self.node, request).await
+    }
+}
+
+impl RelayedQuery for wire::IssueX509SvidRequest {
+    const HAS_SIDE_EFFECTS: bool = false;
+
+    fn candidate_nodes(&self, unsealed: &UnsealedNode) -> Vec<NodeId> {
+        signing_nodes(unsealed)
+    }
+}
+
+impl RelayedQuery for wire::IssueJwtSvidRequest {
+    const HAS_SIDE_EFFECTS: bool = false;
+
+    fn candidate_nodes(&self, unsealed: &UnsealedNode) -> Vec<NodeId> {
+        signing_nodes(unsealed)
+    }
+}
+
+/// Returns the nodes to try for a signing request: this node if it can sign, otherwise the other nodes with an active
+/// authority.
+///
+/// Learners have no authority, and a new voter's is not active yet. The leader comes first because it was recently
+/// known to be up.
+pub(crate) fn signing_nodes(unsealed: &UnsealedNode) -> Vec<NodeId> {
+    let state = unsealed.state();
+    if active_authority(&state, unsealed.node)
+        .is_ok_and(|authority| matches!(load_issuer(unsealed, authority), Ok(Some(_))))
+    {
+        return vec![unsealed.node];
+    }
+    let can_sign =
+        |authority: &&Authority| authority.state == AuthorityState::Active && authority.node != unsealed.node;
+    let mut nodes: Vec<NodeId> = state.authorities().filter(can_sign).map(|authority| authority.node).collect();
+    let leader = unsealed.raft.leader();
+    nodes.sort_unstable_by_key(|id| (Some(*id) != leader, *id));
+    nodes.dedup();
+    nodes
+}
+
+/// Returns the node's newest active authority.
+///
+/// # Errors
+/// Returns [`Reason::NoAuthority`] if it has none. Another node may have one.
+pub(crate) fn active_authority(state: &State, node: NodeId) -> Result<&Authority, Refusal> {
+    let own_authorities = state.authorities().filter(|authority| authority.node == node);
+    own_authorities
+        .filter(|authority| authority.state == AuthorityState::Active)
+        .max_by_key(|authority| authority.generated)
+        .ok_or_else(|| Refusal::new(Reason::NoAuthority, "this node has no active authority: try another node"))
+}
+
+/// Calls `sign` with this node's issuer and the signing time. That time comes from the node's clock, because cluster
+/// time may be ahead of every clock.
+///
+/// # Errors
+/// Fails if the node has no active authority, its clock is skewed, the authority's key is not on its disk, or `sign`
+/// fails.
+pub(crate) fn with_issuer<T>(
+    unsealed: &UnsealedNode,
+    state: &State,
+    sign: impl FnOnce(&Issuer, Time) -> Result<T, IssueError>,
+) -> Result<T, Refusal> {
+    let authority = active_authority(state, unsealed.node)?;
+    let (issuer, now) =
+        load_issuer(unsealed, authority).map_err(issue_error_to_refusal)?.ok_or_else(|| missing_key(&authority.key))?;
+    sign(&issuer, now).map_err(issue_error_to_refusal)
+}
+
+/// Returns the authority's issuer and the signing time, or `None` if the key is not on this node's disk.
+fn load_issuer(unsealed: &UnsealedNode, authority: &Authority) -> Result<Option<(Arc<Issuer>, Time)>, IssueError> {
+    let now = unsealed.clock_monitor.signing_time()?;
+    Ok(unsealed.ca_keys.issuer(authority, now)?.map(|issuer| (issuer, now)))
+}
+
+fn missing_key(key: &SpkiHash) -> Refusal {
+    tracing::error!(%key, "a private key of an active authority is missing from this node's disk");
+    Refusal::new(Reason::NoAuthority, "this node does not have its authority's private key: try another node")
+}
+
+fn issue_error_to_refusal(error: IssueError) -> Refusal {
+    match error {
+        IssueError::Refused(refusal) => refusal,
+        IssueError::Internal(cause) => {
+            tracing::error!(%cause, "issuance failed");
+            Refusal::new(Reason::Internal, "issuance failed because of an internal error: see the node's log")
+        }
+    }
+}
+
+/// Returns the SPKI hash that identifies an authority's JWT signing key on its node's disk.
+pub(crate) fn jwt_key_hash(authority: &Authority) -> SpkiHash {
+    let point = authority.jwt_key.as_slice().try_into();
+    ::ca::spki_hash(&point.map(crypto::sign::spki_from_point).unwrap_or_default())
+}
+
+/// Returns the DNS suffixes currently granted to a namespace, ignoring any that do not parse.
+pub(crate) fn dns_suffixes(state: &State, ns: &NamespaceName) -> Vec<DnsName> {
+    let granted = state.namespace(ns).map(|row| row.settings.dns_suffixes.as_slice()).unwrap_or_default();
+    granted.iter().filter_map(|suffix| DnsName::parse(suffix).ok()).collect()
+}
+
+impl Query for wire::IssueX509SvidRequest {
+    const ACTION: Action = Action::IssueSvid;
+    type Output = wire::IssueX509SvidResponse;
+
+    fn trim(&mut self) {
+        trim(&mut self.csr, CSR_BYTES_MAX);
+    }
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::entry(&self.entry).map(|(ns, entry)| Target::Entry(ns, entry))
+    }
+
+    async fn execute(
+        self,
+        context: &query::QueryContext<'_>,
+    ) -> Result<(wire::IssueX509SvidResponse, Detail), Refusal> {
+        // Validate sizes before the request enters the signing queue.
+        let values = TemplateValues::new(self.variables)?;
+        let (unsealed, caller, target) = (context.node.unsealed()?, context.caller.clone(), context.target.clone());
+        let sign = move || {
+            let state = recheck_before_signing(&unsealed, &caller, Self::ACTION, &target)?;
+            let issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::X509Svid)?;
+            let IssuableIdentity { identity, serial, .. } = &issuable;
+            // Checked again here: a template may expand to a node's name, and a node may have joined since.
+            state.check_not_reserved(identity.dns_names.iter().map(DnsName::as_str))?;
+            let (grant, key) = (issuable.grant(), &RequestedKey::from_csr(&self.csr)?);
+            let issued = with_issuer(&unsealed, &state, |issuer, now| {
+                issuer.issue_svid(&SvidSigningRequest { identity, grant, key, serial: *serial, now })
+            })?;
+            Ok((identity.spiffe_id.to_string(), issued))
+        };
+        let (spiffe_id, issued): (_, IssuedCertificate) =
+            context.node.signers.run(&context.caller.principal, context.target.namespace()?, sign).await?;
+        let serial = issued.serial.to_hex();
+        let detail = Detail::new()
+            .text("spiffe_id", &spiffe_id)
+            .text("serial", &serial)
+            .count("not_after_ms", issued.not_after.0);
+        let response = wire::IssueX509SvidResponse {
+            expire_time: timestamp(issued.not_after),
+            chain: vec![issued.certificate.into_der()],
+            spiffe_id,
+            serial,
+        };
+        Ok((response, detail))
+    }
+}
+
+impl Query for wire::IssueJwtSvidRequest {
+    const ACTION: Action = Action::IssueJwtSvid;
+    type Output = wire::IssueJwtSvidResponse;
+
+    fn trim(&mut self) {
+        trim(&mut self.audience, AUDIENCES_MAX);
+    }
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::entry(&self.entry).map(|(ns, entry)| Target::Entry(ns, entry))
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::IssueJwtSvidResponse, Detail), Refusal> {
+        ::ca::jwt::check_audience(&self.audience)?;
+        let values = TemplateValues::new(self.variables)?;
+        let audience = self.audience.join(" ");
+        let (unsealed, caller, target) = (context.node.unsealed()?, context.caller.clone(), context.target.clone());
+        let issuer = context.node.config.web.issuer.clone();
+        let sign = move || {
+            let state = recheck_before_signing(&unsealed, &caller, Self::ACTION, &target)?;
+            let issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::JwtSvid)?;
+            let IssuableIdentity { identity, serial, .. } = &issuable;
+            let (grant, issuer, audience) = (issuable.grant(), issuer.as_deref(), self.audience.as_slice());
+            let (authority, now) = (active_authority(&state, unsealed.node)?, unsealed.clock_monitor.signing_time()?);
+            let jwt_request = JwtSigningRequest { identity, grant, audience, issuer, serial: *serial, now };
+            let key = jwt_key_hash(authority);
+            let signer = unsealed.ca_keys.signer(&key).ok_or_else(|| missing_key(&key))?;
+            let issued = ::ca::jwt::issue(authority, &signer, &jwt_request).map_err(issue_error_to_refusal)?;
+            Ok((identity.spiffe_id.to_string(), *serial, issued))
+        };
+        let (spiffe_id, serial, issued) =
+            context.node.signers.run(&context.caller.principal, context.target.namespace()?, sign).await?;
+        let detail = Detail::new()
+            .text("spiffe_id", &spiffe_id)
+            .long_text(&AUDIENCE_AUDIT_FIELDS, &audience)
+            .text("key_id", &issued.key_id)
+            .text("serial", &serial.to_hex())
+            .count("not_after_ms", issued.expires.0);
+        let expire_time = timestamp(issued.expires);
+        Ok((wire::IssueJwtSvidResponse { token: issued.token, spiffe_id, expire_time }, detail))
+    }
+}
+
+/// Checks that the calling agent's machine matches the node selectors of the entry and its namespace. The server
+/// enforces these selectors instead of trusting the agent to do so.
+fn check_node_selectors(
+    state: &State,
+    caller: &Caller,
+    ns: &NamespaceName,
+    entry: &Entry,
+    values: &TemplateValues,
+) -> Result<(), Refusal> {
+    let Principal::Agent(agent) = &caller.principal else { return Ok(()) };
+    let admission = state.agent(agent).and_then(|row| row.admission.as_ref());
+    let node_values = admission.map(|admission| admission.values.clone()).unwrap_or_default();
+    let namespace_selectors = state.namespace(ns).map(|row| row.settings.selectors.as_slice()).unwrap_or_default();
+    let namespace_selectors = namespace_selectors.iter().filter_map(|text| Pattern::parse(text).ok());
+    if entry
+        .spec()
+        .selectors
+        .iter()
+        .cloned()
+        .chain(namespace_selectors)
+        .all(|selector| selector.matches_node(values, &node_values))
+    {
+        return Ok(());
+    }
+    Err(Refusal::new(Reason::PermissionDenied, "the entry's node selectors do not match this agent's machine"))
+}
+
+/// Checks the lease and the caller's permission again just before signing, and returns the current state.
+///
+/// The request may have waited in the queue, and a ban issued in the meantime would not cover an SVID signed now.
+pub(crate) fn recheck_before_signing(
+    unsealed: &UnsealedNode,
+    caller: &Caller,
+    action: Action,
+    target: &Target,
+) -> Result<StateView, Refusal> {
+    unsealed.lease.check(ClockReading::now())?;
+    let state = unsealed.state();
+    reauthorize(&state, caller, action, target)?;
+    Ok(state)
+}
+
+/// An identity that has passed the issuance checks. They run at signing time, because the request may have waited in
+/// the queue.
+struct IssuableIdentity {
+    ns: NamespaceName,
+    identity: Identity,
+    dns_suffixes: Vec<DnsName>,
+    trust_domain: TrustDomain,
+    serial: Serial,
+}
+
+impl IssuableIdentity {
+    fn grant(&self) -> NamespaceGrant<'_> {
+        NamespaceGrant { trust_domain: &self.trust_domain, namespace: &self.ns, dns_suffixes: &self.dns_suffixes }
+    }
+}
+
+fn check_issuable(
+    state: &StateView,
+    caller: &Caller,
+    full_name: &str,
+    values: &TemplateValues,
+    profile: Profile,
+) -> Result<IssuableIdentity, Refusal> {
+    let (ns, entry_name) = resource_name::entry(full_name)?;
+    let now = effective_time(state);
+    if let Principal::Agent(agent) = &caller.principal {
+        // An agent that has not pushed the newest bundle would serve SVIDs that its peers cannot verify.
+        state.check_agent_bundle(agent, now)?;
+    }
+    let entry = super::entries::find_entry(state, &ns, &entry_name)?;
+    state.check_usable(&ns)?;
+    state.check_profile(&ns, profile)?;
+    check_node_selectors(state, caller, &ns, entry, values)?;
+    let identity = entry.identity(values)?;
+    if entry.has_expired(now) {
+        return Err(Refusal::new(Reason::NotFound, "the entry has expired"));
+    }
+    if state.is_quarantined(&identity.spiffe_id) {
+        let message =
+            format!("`{}` is quarantined: no SVIDs are issued for it until it is released", identity.spiffe_id);
+        return Err(Refusal::new(Reason::PermissionDenied, message));
+    }
+    let sequence = state.sequence_at(Revision(state.index()));
+    let agent = caller.spki.unwrap_or(SpkiHash([0; 32]));
+    let serial = Serial::for_svid(crypto::entropy::array(), sequence, &agent);
+    let trust_domain = state.trust_domain().ok_or_else(|| Refusal::not_found("entry", &entry_name))?.clone();
+    let dns_suffixes = dns_suffixes(state, &ns);
+    Ok(IssuableIdentity { ns, identity, dns_suffixes, trust_domain, serial })
+}

@@ -1,0 +1,548 @@
+//! `KeyService`: creates, updates, rotates and lists keys.
+
+pub(crate) mod aliases;
+pub(crate) mod import_export;
+pub(crate) mod lifecycle;
+
+use std::sync::Arc;
+
+use ::kms::key::ChangeStamp;
+use ::kms::wrapping::MaterialWrapContext;
+use ::kms::{Algorithm, WrappedMaterial};
+use audit::Detail;
+use proto::kms::v1 as wire;
+use proto::kms::v1::key_service_server::KeyService;
+use state::{Command, Reply, State};
+use tonic::{Request, Response, Status};
+use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
+
+use super::Api;
+use super::macros::request_fields;
+use crate::common::resource_name;
+use crate::keystore::keyring::{Keyring, WrappedKek};
+use crate::node::Node;
+use crate::node::key_activity;
+use crate::node::unsealed::{StateView, UnsealedNode};
+use crate::pipeline::approval;
+use crate::pipeline::authn::{Caller, Credentials};
+use crate::pipeline::mutation;
+use crate::pipeline::mutation::{ExecuteError, Mutation, Prepared};
+use crate::pipeline::query;
+use crate::pipeline::query::Query;
+use crate::pipeline::target::Target;
+use crate::services::filter::list_page;
+use crate::services::wire::cluster::{check_etag, etag};
+use crate::services::wire::{kms, page};
+
+#[tonic::async_trait]
+impl KeyService for Api {
+    async fn create_key(&self, request: Request<wire::CreateKeyRequest>) -> Result<Response<wire::Key>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn list_keys(
+        &self,
+        request: Request<wire::ListKeysRequest>,
+    ) -> Result<Response<wire::ListKeysResponse>, Status> {
+        query::serve(&self.node, request).await
+    }
+
+    async fn get_key(&self, request: Request<wire::GetKeyRequest>) -> Result<Response<wire::Key>, Status> {
+        query::serve(&self.node, request).await
+    }
+
+    async fn list_key_versions(
+        &self,
+        request: Request<wire::ListKeyVersionsRequest>,
+    ) -> Result<Response<wire::ListKeyVersionsResponse>, Status> {
+        query::serve(&self.node, request).await
+    }
+
+    async fn update_key(&self, request: Request<wire::UpdateKeyRequest>) -> Result<Response<wire::Key>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn rotate_key(&self, request: Request<wire::RotateKeyRequest>) -> Result<Response<wire::Key>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn enable_key(&self, request: Request<wire::EnableKeyRequest>) -> Result<Response<wire::Key>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn disable_key(&self, request: Request<wire::DisableKeyRequest>) -> Result<Response<wire::Key>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn get_public_key(
+        &self,
+        request: Request<wire::GetPublicKeyRequest>,
+    ) -> Result<Response<wire::PublicKey>, Status> {
+        query::serve(&self.node, request).await
+    }
+
+    async fn destroy_key(&self, request: Request<wire::DestroyKeyRequest>) -> Result<Response<wire::Key>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn create_alias(&self, request: Request<wire::CreateAliasRequest>) -> Result<Response<wire::Alias>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn update_alias(&self, request: Request<wire::UpdateAliasRequest>) -> Result<Response<wire::Alias>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn delete_alias(
+        &self,
+        request: Request<wire::DeleteAliasRequest>,
+    ) -> Result<Response<wire::DeleteAliasResponse>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn get_alias(&self, request: Request<wire::GetAliasRequest>) -> Result<Response<wire::Alias>, Status> {
+        query::serve(&self.node, request).await
+    }
+
+    async fn list_aliases(
+        &self,
+        request: Request<wire::ListAliasesRequest>,
+    ) -> Result<Response<wire::ListAliasesResponse>, Status> {
+        query::serve(&self.node, request).await
+    }
+
+    async fn import_key(&self, request: Request<wire::ImportKeyRequest>) -> Result<Response<wire::Key>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn import_key_version(
+        &self,
+        request: Request<wire::ImportKeyVersionRequest>,
+    ) -> Result<Response<wire::Key>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn export_key_version(
+        &self,
+        request: Request<wire::ExportKeyVersionRequest>,
+    ) -> Result<Response<wire::ExportKeyVersionResponse>, Status> {
+        let change = (Action::ExportKeyVersion, mutation::encode_for_approval(request.get_ref().clone()));
+        let credentials = Credentials::from_request(&request);
+        match query::serve(&self.node, request).await {
+            Err(status) => Err(approval::request_key_use_approval(&self.node, change, &credentials, status).await),
+            result => result,
+        }
+    }
+
+    async fn restore_key(&self, request: Request<wire::RestoreKeyRequest>) -> Result<Response<wire::Key>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn activate_key_version(
+        &self,
+        request: Request<wire::ActivateKeyVersionRequest>,
+    ) -> Result<Response<wire::Key>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+}
+
+/// Returns the named key.
+///
+/// # Errors
+/// Returns `NotFound` with the same message that an unauthorized caller gets.
+pub(crate) fn find_key<'a>(state: &'a State, ns: &NamespaceName, key: &KeyName) -> Result<&'a ::kms::Key, Refusal> {
+    state.key(ns, key).ok_or_else(|| Refusal::not_found("key", key))
+}
+
+/// Maximum number of destruction receipts, and of versions scheduled for destruction, returned with a key.
+const MAX_RECEIPTS: usize = 100;
+
+/// Returns a key in wire form, with its destruction receipts and the versions scheduled for destruction.
+pub(crate) fn key_response_with_receipts(
+    state: &State,
+    ns: &NamespaceName,
+    key: &KeyName,
+) -> Result<wire::Key, Refusal> {
+    let row = find_key(state, ns, key)?;
+    let receipts = state.receipts_of(&row.id, MAX_RECEIPTS).iter().map(kms::receipt).collect();
+    let scheduled = state.versions_scheduled_for_destruction(&row.id).take(MAX_RECEIPTS);
+    let scheduled_versions = scheduled.map(|(number, row)| kms::version(state, ns, key, number, row)).collect();
+    Ok(wire::Key { receipts, destroy_scheduled_versions: scheduled_versions, ..kms::key(state, ns, key, row) })
+}
+
+/// Returns a namespace's wrapped key encryption key, with the root key epoch of `state`.
+pub(crate) fn namespace_kek<'a>(state: &State, row: &'a state::rows::Namespace) -> WrappedKek<'a> {
+    WrappedKek { epoch: state.root_epoch(), bytes: &row.kek_wrapped }
+}
+
+pub(crate) fn key_response(state: &State, full_name: &str) -> Result<wire::Key, Refusal> {
+    let (ns, key) = resource_name::key(full_name)?;
+    Ok(kms::key(state, &ns, &key, find_key(state, &ns, &key)?))
+}
+
+pub(crate) fn target(full_name: &str) -> Result<Target, Refusal> {
+    resource_name::key(full_name).map(|(ns, key)| Target::Key(ns, key))
+}
+
+/// Parses a key name and checks that the key still matches the caller's etag.
+///
+/// # Errors
+/// Fails if the key does not exist or has changed.
+pub(crate) fn check_key_etag(state: &State, full_name: &str, etag: &str) -> Result<(NamespaceName, KeyName), Refusal> {
+    let (namespace, name) = resource_name::key(full_name)?;
+    check_etag(state, etag, find_key(state, &namespace, &name)?.revision)?;
+    Ok((namespace, name))
+}
+
+impl Mutation for wire::CreateKeyRequest {
+    const ACTION: Action = Action::CreateKey;
+    type Output = wire::Key;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        let ns = resource_name::namespace(&self.parent)?;
+        Ok(Target::Key(ns, KeyName::parse(&self.key_id).map_err(resource_name::invalid_name)?))
+    }
+
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+        match kms::parse_algorithm(self.algorithm) {
+            Ok(algorithm) if algorithm.is_slow_to_generate() && !self.validate_only => {
+                validate_create(&unsealed.state(), self, algorithm).map_err(ExecuteError::Refused)?;
+                into_prepared(generate_material(unsealed, algorithm).await.map(Some))
+            }
+            // `command` rejects an unknown algorithm.
+            Ok(_) | Err(_) => Ok(Prepared::default()),
+        }
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        let namespace = resource_name::namespace(&self.parent)?;
+        let id = KeyId(crypto::entropy::array());
+        let algorithm = kms::parse_algorithm(self.algorithm)?;
+        let pregenerated = context.prepared.material.as_deref();
+        let row = context.state.namespace(&namespace).ok_or_else(|| Refusal::not_found("namespace", &namespace))?;
+        // A destroyed namespace has no key encryption key left to wrap the material with.
+        context.state.check_not_closed(&namespace)?;
+        let binding = MaterialWrapContext { namespace: &namespace, key_id: id, version: 1, algorithm };
+        Ok(Command::CreateKey {
+            id,
+            algorithm,
+            settings: kms::parse_key_settings(self)?,
+            material: match pregenerated {
+                None if self.validate_only && algorithm.is_slow_to_generate() => placeholder_material(),
+                pregenerated => {
+                    context.keyring.wrap_material(namespace_kek(context.state, row), binding, pregenerated)?
+                }
+            },
+            name: KeyName::parse(&self.key_id).map_err(resource_name::invalid_name)?,
+            namespace,
+        })
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
+        key_response(context.state, &format!("{}/keys/{}", self.parent, self.key_id))
+    }
+}
+
+impl Mutation for wire::UpdateKeyRequest {
+    const ACTION: Action = Action::UpdateKey;
+    type Output = wire::Key;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        target(&self.name)
+    }
+
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+        if self.update_mask.iter().flat_map(|mask| &mask.paths).any(|path| path == "min_version") && !self.force {
+            key_activity::flush_all_nodes(unsealed).await;
+        }
+        Ok(Prepared::default())
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
+        Ok(Command::UpdateKey { namespace, name, change: kms::change(self)? })
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
+        key_response(context.state, &self.name)
+    }
+}
+
+impl Mutation for wire::RotateKeyRequest {
+    const ACTION: Action = Action::RotateKey;
+    type Output = wire::Key;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        target(&self.name)
+    }
+
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+        let state = unsealed.state();
+        let key_to_rotate =
+            resource_name::key(&self.name).ok().filter(|_| !self.validate_only).filter(|(namespace, name)| {
+                // Skip key generation if the key is missing or the etag is stale; `command` reports the error.
+                find_key(&state, namespace, name).is_ok_and(|key| check_etag(&state, &self.etag, key.revision).is_ok())
+            });
+        match key_to_rotate {
+            Some((namespace, name)) => into_prepared(pregenerate_next_version(unsealed, &namespace, &name).await),
+            None => Ok(Prepared::default()),
+        }
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
+        let (pregenerated, key) = (context.prepared.material.as_deref(), (&namespace, &name));
+        let cause = ::kms::RotationCause::Operator;
+        let command =
+            if self.validate_only && find_key(context.state, &namespace, &name)?.algorithm.is_slow_to_generate() {
+                add_version_command(context.state, key, cause, |_, _| Ok(placeholder_material()))
+            } else {
+                next_version_command(context.state, context.keyring, key, cause, pregenerated)
+            };
+        Ok(if self.pre_active { into_pre_active(command?) } else { command? })
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, reply: &Reply) -> Result<wire::Key, Refusal> {
+        added_version_response(context.state, &self.name, reply, self.pre_active)
+    }
+}
+
+/// Converts an `AddKeyVersion` command into one that adds a pre-active version.
+pub(crate) fn into_pre_active(command: Command) -> Command {
+    match command {
+        Command::AddKeyVersion { namespace, name, expected_last_version: expect_last, material, .. } => {
+            Command::AddPreActiveVersion { namespace, name, expected_last_version: expect_last, material }
+        }
+        command => command,
+    }
+}
+
+/// Returns the key as it was right after this request added a version.
+///
+/// If the key has been rotated again since, the response has this request's version and the etag from that time, so
+/// that the caller cannot overwrite changes it has not seen.
+pub(crate) fn added_version_response(
+    state: &State,
+    full_name: &str,
+    reply: &Reply,
+    pre_active: bool,
+) -> Result<wire::Key, Refusal> {
+    let mut key = key_response(state, full_name)?;
+    if let Reply::Version(added_version) = reply
+        && *added_version != key.primary_version
+        && !pre_active
+    {
+        let (namespace, name) = resource_name::key(full_name)?;
+        let row = state.key_version(&find_key(state, &namespace, &name)?.id, *added_version);
+        key.etag = row.map(|row| etag(state, row.revision)).unwrap_or_default();
+        key.check_value = row.map(kms::check_value).unwrap_or_default();
+        key.set_primary_state(
+            row.map_or(wire::VersionState::Destroyed, |row| kms::effective_version_state(state, &namespace, row)),
+        );
+        key.primary_version = *added_version;
+    }
+    Ok(key)
+}
+
+/// Runs the checks of `apply` early, to avoid slow key generation for a request that would fail.
+fn validate_create(state: &State, request: &wire::CreateKeyRequest, algorithm: Algorithm) -> Result<(), Refusal> {
+    let namespace = resource_name::namespace(&request.parent)?;
+    let name = KeyName::parse(&request.key_id).map_err(resource_name::invalid_name)?;
+    if state.key(&namespace, &name).is_some() {
+        return Err(Refusal::new(Reason::AlreadyExists, format!("key `{name}` already exists: choose another name")));
+    }
+    let row = state.namespace(&namespace).ok_or_else(|| Refusal::not_found("namespace", &namespace))?;
+    state.check_not_closed(&namespace)?;
+    let at = ChangeStamp { now: state.time(), revision: Revision::NONE };
+    let (settings, minimums) = (kms::parse_key_settings(request)?, row.settings.min_periods());
+    ::kms::Key::create(KeyId([0; 16]), algorithm, settings, minimums, placeholder_material(), at).map(drop)
+}
+
+/// Returns dummy material that replaces a slow-to-generate key pair when the result is discarded: in a dry run
+/// (AIP-163), or when validating a request before key generation. It is never proposed, and no key can unwrap it.
+fn placeholder_material() -> WrappedMaterial {
+    WrappedMaterial { public: vec![0], ..WrappedMaterial::symmetric(vec![0]) }
+}
+
+/// Generates key material in the background. Fails if the node is sealed first.
+async fn generate_material(unsealed: &UnsealedNode, algorithm: Algorithm) -> Result<Arc<::kms::NewMaterial>, Refusal> {
+    tokio::select! {
+        material = unsealed.keyring.generate_slow_material(algorithm) => material,
+        () = unsealed.stop.cancelled() => Err(Refusal::new(Reason::Sealed, "the node was sealed during the request")),
+    }
+}
+
+pub(crate) fn into_prepared(
+    material: Result<Option<Arc<::kms::NewMaterial>>, Refusal>,
+) -> Result<Prepared, ExecuteError> {
+    let material = material.map_err(ExecuteError::Refused)?;
+    Ok(Prepared { material, ..Prepared::default() })
+}
+
+/// Generates material for a key's next version if its algorithm is slow to generate. Otherwise returns `None`.
+///
+/// # Errors
+/// Fails if key generation fails or the node is sealed.
+pub(crate) async fn pregenerate_next_version(
+    unsealed: &UnsealedNode,
+    namespace: &NamespaceName,
+    name: &KeyName,
+) -> Result<Option<Arc<::kms::NewMaterial>>, Refusal> {
+    let algorithm = {
+        let state = unsealed.state();
+        let key = state.key(namespace, name).filter(|key| key.check_usable().is_ok() && key.next_version().is_ok());
+        key.map(|key| key.algorithm).filter(|algorithm| algorithm.is_slow_to_generate())
+    };
+    match algorithm {
+        Some(algorithm) => generate_material(unsealed, algorithm).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Builds the command that adds a key's next version. It wraps `pregenerated`, or else newly generated material, and
+/// applies only if no other version has been added since `state`.
+///
+/// # Errors
+/// Fails if the key does not exist, is not usable or has reached the version limit.
+pub(crate) fn next_version_command(
+    state: &State,
+    keyring: &Keyring,
+    (namespace, name): (&NamespaceName, &KeyName),
+    cause: ::kms::RotationCause,
+    pregenerated: Option<&::kms::NewMaterial>,
+) -> Result<Command, Refusal> {
+    add_version_command(state, (namespace, name), cause, |kek, binding| {
+        keyring.wrap_material(kek, binding, pregenerated)
+    })
+}
+
+fn add_version_command(
+    state: &State,
+    (namespace, name): (&NamespaceName, &KeyName),
+    cause: ::kms::RotationCause,
+    wrap_material: impl FnOnce(WrappedKek<'_>, MaterialWrapContext<'_>) -> Result<WrappedMaterial, Refusal>,
+) -> Result<Command, Refusal> {
+    let key = find_key(state, namespace, name)?;
+    key.check_usable()?;
+    let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found("key", name))?;
+    state.check_not_closed(namespace)?;
+    let binding =
+        MaterialWrapContext { namespace, key_id: key.id, version: key.next_version()?, algorithm: key.algorithm };
+    Ok(Command::AddKeyVersion {
+        namespace: namespace.clone(),
+        name: name.clone(),
+        expected_last_version: key.last_version,
+        cause,
+        material: wrap_material(namespace_kek(state, row), binding)?,
+    })
+}
+
+macro_rules! set_enabled {
+    ($request:ty, $action:ident, $enabled:literal) => {
+        impl Mutation for $request {
+            const ACTION: Action = Action::$action;
+            type Output = wire::Key;
+            request_fields!(dry);
+
+            fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+                target(&self.name)
+            }
+
+            fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+                let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
+                let version = (self.version != 0).then_some(self.version);
+                Ok(Command::SetKeyEnabled { namespace, name, version, enabled: $enabled })
+            }
+
+            fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
+                key_response(context.state, &self.name)
+            }
+        }
+    };
+}
+
+set_enabled!(wire::EnableKeyRequest, EnableKey, true);
+set_enabled!(wire::DisableKeyRequest, DisableKey, false);
+
+impl Query for wire::GetKeyRequest {
+    const ACTION: Action = Action::GetKey;
+    type Output = wire::Key;
+
+    fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Target::resolve_key(state, &self.name)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Key, Detail), Refusal> {
+        let (ns, key) = context.target.key()?;
+        Ok((key_response_with_receipts(&context.state, &ns, &key)?, Detail::new()))
+    }
+}
+
+impl Query for wire::GetPublicKeyRequest {
+    const ACTION: Action = Action::GetPublicKey;
+    type Output = wire::PublicKey;
+
+    fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Target::resolve_key(state, &self.name)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::PublicKey, Detail), Refusal> {
+        let (ns, key_name) = context.target.key()?;
+        let key = find_key(&context.state, &ns, &key_name)?;
+        let number = if self.version == 0 { key.primary } else { self.version };
+        let row = context.state.key_version(&key.id, number);
+        let row = row.ok_or_else(|| Refusal::not_found("key version", &number))?;
+        let name = kms::version_name(&ns, &key_name, number);
+        let public =
+            kms::public_key(kms::effective_version_state(&context.state, &ns, row), name, key.algorithm, number, row)?;
+        Ok((public, Detail::new().count("version", u64::from(number))))
+    }
+}
+
+impl Query for wire::ListKeysRequest {
+    const ACTION: Action = Action::ListKeys;
+    type Output = wire::ListKeysResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::namespace(&self.parent).map(Target::Namespace)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListKeysResponse, Detail), Refusal> {
+        let ns = resource_name::namespace(&self.parent)?;
+        let after = page::parse_token(&self.page_token, |text| KeyName::parse(text).ok())?;
+        let page =
+            list_page((&self.filter, "chancery.kms.v1.Key"), page::size(self.page_size)?, after, |after, size| {
+                context.state.keys(&ns, after, size).map(|(name, key)| kms::key(&context.state, &ns, name, key))
+            })?;
+        let detail = Detail::new().count("items", page.items.len() as u64);
+        Ok((wire::ListKeysResponse { keys: page.items, next_page_token: page::token(page.next) }, detail))
+    }
+}
+
+impl Query for wire::ListKeyVersionsRequest {
+    const ACTION: Action = Action::ListKeyVersions;
+    type Output = wire::ListKeyVersionsResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        target(&self.parent)
+    }
+
+    async fn execute(
+        self,
+        context: &query::QueryContext<'_>,
+    ) -> Result<(wire::ListKeyVersionsResponse, Detail), Refusal> {
+        let (ns, key_name) = resource_name::key(&self.parent)?;
+        let key = find_key(&context.state, &ns, &key_name)?;
+        let below = page::parse_token(&self.page_token, |text| text.parse().ok())?;
+        let (filter, size) = ((self.filter.as_str(), "chancery.kms.v1.KeyVersion"), page::size(self.page_size)?);
+        let page = list_page(filter, size, below, |below, size| {
+            let page = context.state.key_versions(&key.id, below.copied(), size);
+            page.map(|(number, row)| kms::version(&context.state, &ns, &key_name, number, row))
+        })?;
+        let detail = Detail::new().count("items", page.items.len() as u64);
+        Ok((wire::ListKeyVersionsResponse { versions: page.items, next_page_token: page::token(page.next) }, detail))
+    }
+}

@@ -1,0 +1,312 @@
+//! `SealService`: the only service besides health that a sealed node offers.
+//!
+//! `Unseal` is unauthenticated, because a sealed node cannot look up credentials. The passphrase protects it instead:
+//! attempts run one at a time, and each costs an Argon2id derivation.
+
+pub(crate) mod approval;
+pub(crate) mod peer_unseal;
+pub(crate) mod root_key;
+pub(crate) mod slots;
+
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+
+use audit::Detail;
+use proto::cluster::v1 as wire;
+use proto::cluster::v1::seal_service_server::SealService;
+use tonic::{Request, Response, Status};
+use types::{Action, Principal, Reason, Refusal};
+
+use super::Api;
+use crate::common::config::SealKind;
+use crate::common::grpc_status::status;
+use crate::frontend::ApiConnection;
+use crate::keystore::seal;
+use crate::lifecycle::bootstrap;
+use crate::lifecycle::bootstrap::UnsealInput;
+use crate::lifecycle::operator_recovery;
+use crate::lifecycle::peer_unseal::manual_seal;
+use crate::node::unsealed::StateView;
+use crate::node::{Node, Phase};
+use crate::pipeline::authn::Caller;
+use crate::pipeline::mutation;
+use crate::pipeline::query;
+use crate::pipeline::query::{Consistency, Query};
+use crate::pipeline::target::Target;
+
+#[tonic::async_trait]
+impl SealService for Api {
+    async fn unseal(&self, request: Request<wire::UnsealRequest>) -> Result<Response<wire::SealStatus>, Status> {
+        let over_network = request.extensions().get::<ApiConnection>().is_some();
+        if over_network {
+            let no_secret_given = request.get_ref().passphrase.is_empty() && request.get_ref().share.is_empty();
+            check_remote_unseal(&self.node, no_secret_given).map_err(|refusal| status(&refusal))?;
+        }
+        // Concurrent attempts are rejected, not queued. An attacker could fill a queue, disconnect, and still delay the
+        // operator.
+        let semaphore = if over_network { &self.node.remote_unseal } else { &self.node.local_unseal };
+        let permit = Arc::clone(semaphore).try_acquire_owned().map_err(|_| {
+            status(&Refusal::new(Reason::LimitExceeded, "another unseal attempt is in progress: try again in a moment"))
+        })?;
+        let principal = if over_network { Principal::Unauthenticated } else { Principal::LocalAdmin };
+        let wire::UnsealRequest { passphrase, share } = request.into_inner();
+        let (passphrase, share) =
+            (crypto::SecretBytes::from_vec(passphrase), crypto::SecretBytes::from_vec(share.into_bytes()));
+        let secret = if share.is_empty() { UnsealInput::Passphrase(passphrase) } else { UnsealInput::Share(share) };
+        let node = Arc::clone(&self.node);
+        // Spawned so that it completes even if the caller disconnects. A partial unseal would hold the log open without
+        // serving.
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            bootstrap::unseal(&node, secret, principal).await
+        });
+        let result = task.await.unwrap_or_else(|error| Err(bootstrap::internal(&error)));
+        result.map_err(|refusal| status(&refusal))?;
+        Ok(Response::new(seal_status(&self.node)))
+    }
+
+    /// Writes the audit record before sealing, because a sealed node cannot write one.
+    async fn seal(&self, request: Request<wire::SealRequest>) -> Result<Response<wire::SealStatus>, Status> {
+        let node = Arc::clone(&self.node);
+        // Use one task, so that the node is still sealed if the caller disconnects after the audit record is written.
+        let task = tokio::spawn(async move {
+            let response = match request.extensions().get::<ApiConnection>() {
+                Some(_) => query::serve(&node, request).await?,
+                None => Response::new(record_local_seal(&node, request.get_ref()).await.map_err(|why| status(&why))?),
+            };
+            let marked_sealed = manual_seal::prepare_to_seal(&node).await;
+            Arc::clone(&node).spawn_finite("seal", async move {
+                if let Err(refusal) = bootstrap::seal_node(&node).await {
+                    tracing::error!(%refusal, "cannot seal the node");
+                }
+            });
+            marked_sealed.map_err(|refusal| status(&refusal))?;
+            Ok(response)
+        });
+        task.await.unwrap_or_else(|error| Err(status(&bootstrap::internal(&error))))
+    }
+
+    /// Unauthenticated, because the health service exposes the same information.
+    async fn get_status(
+        &self,
+        _request: Request<wire::SealServiceGetStatusRequest>,
+    ) -> Result<Response<wire::SealStatus>, Status> {
+        Ok(Response::new(seal_status(&self.node)))
+    }
+
+    async fn add_seal(&self, request: Request<wire::AddSealRequest>) -> Result<Response<wire::SealStatus>, Status> {
+        serve_to_completion(&self.node, request).await
+    }
+
+    async fn delete_seal(
+        &self,
+        request: Request<wire::DeleteSealRequest>,
+    ) -> Result<Response<wire::SealStatus>, Status> {
+        serve_to_completion(&self.node, request).await
+    }
+
+    /// Available only on the admin socket. Recovery must require both host access and a seal, and remote access would
+    /// allow guessing.
+    async fn recover_operator(
+        &self,
+        request: Request<wire::RecoverOperatorRequest>,
+    ) -> Result<Response<wire::RecoverOperatorResponse>, Status> {
+        if request.extensions().get::<ApiConnection>().is_some() {
+            let text = "operator recovery is only available on a node's host: run `chancery operator recover --socket DATA_DIR/admin.sock`";
+            return Err(status(&Refusal::new(Reason::PermissionDenied, text)));
+        }
+        let permit = Arc::clone(&self.node.local_unseal).try_acquire_owned().map_err(|_| {
+            status(&Refusal::new(
+                Reason::LimitExceeded,
+                "another unseal or recovery attempt is in progress on this node: try again in a moment",
+            ))
+        })?;
+        let (node, request) = (Arc::clone(&self.node), request.into_inner());
+        // Spawned so that the permit is held until the attempt ends, even if the caller disconnects.
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            operator_recovery::recover(&node, request).await
+        });
+        let result = task.await.unwrap_or_else(|error| Err(bootstrap::internal(&error)));
+        result.map(Response::new).map_err(|refusal| status(&refusal))
+    }
+
+    async fn set_peer_unseal(
+        &self,
+        request: Request<wire::SetPeerUnsealRequest>,
+    ) -> Result<Response<wire::SetPeerUnsealResponse>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn approve_unseal(
+        &self,
+        request: Request<wire::ApproveUnsealRequest>,
+    ) -> Result<Response<wire::ApproveUnsealResponse>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn cancel_unseal_grant(
+        &self,
+        request: Request<wire::CancelUnsealGrantRequest>,
+    ) -> Result<Response<wire::CancelUnsealGrantResponse>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn rotate_root_key(
+        &self,
+        request: Request<wire::RotateRootKeyRequest>,
+    ) -> Result<Response<wire::RootKey>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn cancel_root_key_rotation(
+        &self,
+        request: Request<wire::CancelRootKeyRotationRequest>,
+    ) -> Result<Response<wire::RootKey>, Status> {
+        mutation::serve(&self.node, request).await
+    }
+
+    async fn get_root_key(&self, request: Request<wire::GetRootKeyRequest>) -> Result<Response<wire::RootKey>, Status> {
+        query::serve(&self.node, request).await
+    }
+}
+
+/// Serves a query in its own task, so that it completes even if the caller disconnects. Otherwise a seal could remain
+/// on disk without an audit record, or after the node considers it removed.
+async fn serve_to_completion<Q: Query<Output: 'static> + 'static>(
+    node: &Arc<Node>,
+    request: Request<Q>,
+) -> Result<Response<Q::Output>, Status> {
+    let node = Arc::clone(node);
+    let task = tokio::spawn(async move { query::serve(&node, request).await });
+    task.await.unwrap_or_else(|error| Err(status(&bootstrap::internal(&error))))
+}
+
+/// Returns true if an unseal attempt could succeed without a secret from the caller. The `file` and `pkcs11` seals need
+/// none, so they may be used only from the node's own host.
+fn unseals_without_secret<'a>(kinds: impl IntoIterator<Item = &'a str>, no_secret_given: bool) -> bool {
+    let mut needs_no_secret = kinds.into_iter().map(|kind| matches!(kind, "file" | "pkcs11"));
+    if no_secret_given {
+        needs_no_secret.any(|unprotected| unprotected)
+    } else {
+        needs_no_secret.all(|unprotected| unprotected)
+    }
+}
+
+/// Allows a remote unseal only if the seal requires a secret from the caller.
+fn check_remote_unseal(node: &Node, no_secret_given: bool) -> Result<(), Refusal> {
+    let record = seal::read(&node.data_dir).ok().flatten();
+    let unprotected = record.as_ref().is_some_and(|record| {
+        unseals_without_secret(record.slots().iter().map(|slot| slot.seal_type()), no_secret_given)
+    });
+    let text = match (node.phase(), unprotected) {
+        (Phase::Admitted(_), _) => {
+            "this node has no seal yet: set its passphrase on its host with `chancery seal unseal --socket DATA_DIR/admin.sock`"
+        }
+        (Phase::Sealed(_), true) => {
+            "`file` and `pkcs11` seals need no secret, so they cannot be unsealed remotely: run `chancery seal unseal --socket DATA_DIR/admin.sock` on the node's host, or restart the node"
+        }
+        _ => return Ok(()),
+    };
+    Err(Refusal::new(Reason::PermissionDenied, text))
+}
+
+pub(crate) fn seal_status(node: &Arc<Node>) -> wire::SealStatus {
+    seal_status_with(node, seal::read(&node.data_dir).ok().flatten().as_ref())
+}
+
+/// Returns the status that the node would have with the seals in `record`.
+pub(crate) fn seal_status_with(node: &Arc<Node>, record: Option<&seal::SealRecord>) -> wire::SealStatus {
+    let (sealed, initialized, number) = match node.phase() {
+        Phase::Empty => (false, false, 0),
+        Phase::Admitted(membership) | Phase::Sealed(membership) => (true, true, membership.node().0),
+        Phase::Unsealed(unsealed) => (false, true, unsealed.node.0),
+        Phase::Removed(id) => (true, true, id.0),
+    };
+    let quorum = record.filter(|_| sealed).and_then(|record| record.quorum());
+    let shares_given = quorum
+        .map(|quorum| node.shares.lock().unwrap_or_else(PoisonError::into_inner).count(&quorum.id, Instant::now()));
+    wire::SealStatus {
+        sealed,
+        seal_type: seal_type_name(record, node),
+        slots: record.into_iter().flat_map(|record| record.slots()).map(slot).collect(),
+        initialized,
+        node: number,
+        threshold: quorum.map_or(0, |quorum| quorum.threshold.into()),
+        progress: shares_given.unwrap_or(0).into(),
+    }
+}
+
+/// Returns the node's seal types, or the type it will use if it has no seal yet.
+fn seal_type(node: &Node) -> String {
+    seal_type_name(seal::read(&node.data_dir).ok().flatten().as_ref(), node)
+}
+
+fn slot(slot: &seal::Slot) -> wire::SealSlot {
+    let shares = slot.shares();
+    wire::SealSlot {
+        slot: slot.id,
+        seal_type: slot.seal_type().to_owned(),
+        threshold: shares.map_or(0, |(needed, _)| needed.into()),
+        share_count: shares.map_or(0, |(_, total)| total.into()),
+    }
+}
+
+fn seal_type_name(record: Option<&seal::SealRecord>, node: &Node) -> String {
+    let pending =
+        || crate::lifecycle::join::pending_seal(&node.config, &node.data_dir).map_or("", SealKind::as_str).to_owned();
+    record.map_or_else(pending, seal::SealRecord::kind_names)
+}
+
+impl Query for wire::SealRequest {
+    const ACTION: Action = Action::Seal;
+    /// A partitioned node must remain sealable, so this needs no lease, and needs a quorum only to consume an approval.
+    const CONSISTENCY: Consistency = Consistency::Local;
+    const REQUIRES_LEASE: bool = false;
+    type Output = wire::SealStatus;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
+        let node = super::seal::slots::addressed_node(context.unsealed, self.node)?;
+        super::seal::approval::require(context, Self { node, request_id: String::new() }).await.map_err(|refusal| {
+            let hint = "in an emergency, run `chancery seal seal --socket DATA_DIR/admin.sock` on the node's host";
+            Refusal::new(refusal.reason, format!("{}; {hint}", refusal.message))
+        })?;
+        Ok((sealed_status(context.node, node), Detail::new()))
+    }
+}
+
+/// Records a `Seal` call on the admin socket. This is the emergency path: it needs no credential and no approval, because
+/// the host's owner could stop the process anyway, and it proceeds even if the audit log cannot be written.
+async fn record_local_seal(node: &Node, request: &wire::SealRequest) -> Result<wire::SealStatus, Refusal> {
+    let unsealed = node.unsealed()?;
+    let number = super::seal::slots::addressed_node(&unsealed, request.node)?;
+    let event = audit::Event::allowed(crate::common::clock::now(), Principal::LocalAdmin, Action::Seal);
+    if let Err(refusal) = unsealed.record_audit(event).await {
+        tracing::error!(%refusal, "sealing without an audit record");
+    }
+    Ok(sealed_status(node, number))
+}
+
+fn sealed_status(node: &Node, number: u64) -> wire::SealStatus {
+    wire::SealStatus { sealed: true, seal_type: seal_type(node), initialized: true, node: number, ..Default::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn detects_seals_that_need_no_secret() {
+        for kinds in [&["pkcs11"][..], &["file"], &["passphrase", "pkcs11"], &["file", "shamir"]] {
+            assert!(unseals_without_secret(kinds.iter().copied(), true), "{kinds:?}");
+        }
+        // If the caller sends a passphrase or a share, only seals that need one are tried.
+        assert!(!unseals_without_secret(["passphrase", "pkcs11"], false) && !unseals_without_secret(["shamir"], false));
+        assert!(unseals_without_secret(["pkcs11", "file"], false), "none of these seals needs a secret");
+        assert!(!unseals_without_secret(["passphrase", "shamir"], true), "both seals need a secret");
+    }
+}

@@ -1,0 +1,122 @@
+//! The `SealService` methods that add and drop seals on the node that receives the call. Seals are stored on that
+//! node's disk; the replicated state holds only their types.
+
+use audit::Detail;
+use crypto::SecretBytes;
+use proto::cluster::v1 as wire;
+use proto::cluster::v1::add_seal_request::Seal;
+use state::{Command, NodeChange};
+use types::{Action, Reason, Refusal, RequestId};
+
+use super::approval;
+use super::{seal_status, seal_status_with};
+use crate::keystore::seal::{SealRecord, SealSpec, ShamirParams};
+use crate::lifecycle::bootstrap::seal_refusal;
+use crate::node::unsealed::{StateView, UnsealedNode};
+use crate::pipeline::authn::Caller;
+use crate::pipeline::query;
+use crate::pipeline::query::{Consistency, Query};
+use crate::pipeline::target::Target;
+use crate::services::cluster::maintenance::mark_dry_run;
+
+impl Query for wire::AddSealRequest {
+    const ACTION: Action = Action::AddSeal;
+    /// Authorization needs a linearizable read, because the new seal can unseal the node permanently.
+    const CONSISTENCY: Consistency = Consistency::Linearizable;
+    const REQUIRES_LEASE: bool = false;
+    type Output = wire::SealStatus;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
+        let request = parse_request_id(&self.request_id)?;
+        let redacted = approval::without_passphrase(&self);
+        let (kind, addition) = match self.seal {
+            Some(Seal::File(wire::FileSeal {})) => ("file", SealSpec::File),
+            Some(Seal::Passphrase(seal)) => {
+                ("passphrase", SealSpec::Passphrase(SecretBytes::from_vec(seal.passphrase)))
+            }
+            Some(Seal::Shamir(seal)) => ("shamir", SealSpec::Shamir(ShamirParams::from_wire(&seal)?)),
+            Some(Seal::Pkcs11(wire::Pkcs11Seal {})) => ("pkcs11", SealSpec::Pkcs11),
+            None => {
+                return Err(Refusal::new(
+                    Reason::InvalidArgument,
+                    "`seal` is missing: specify the type of seal to add",
+                ));
+            }
+        };
+        approval::require(context, redacted).await?;
+        if self.validate_only {
+            let seals = context.unsealed.seals.preview_add(context.node, addition, &context.unsealed.keyring).await;
+            let status = seal_status_with(context.node, Some(&seals.map_err(|error| seal_refusal(&error))?));
+            return Ok((status, mark_dry_run(Detail::new().text("seal_type", kind), true)));
+        }
+        let add_seal = context.unsealed.seals.add(context.node, addition, &context.unsealed.keyring, request.0);
+        let slot = add_seal.await.map_err(|error| seal_refusal(&error))?;
+        tracing::warn!(slot, kind, by = %context.caller.principal, "added a seal to this node");
+        record_seal_kinds(context).await?;
+        let detail = Detail::new().count("slot", slot.into()).text("seal_type", kind);
+        Ok((seal_status(context.node), detail))
+    }
+}
+
+impl Query for wire::DeleteSealRequest {
+    const ACTION: Action = Action::DeleteSeal;
+    /// Linearizable, as for `AddSeal`.
+    const CONSISTENCY: Consistency = Consistency::Linearizable;
+    const REQUIRES_LEASE: bool = false;
+    type Output = wire::SealStatus;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::SealStatus, Detail), Refusal> {
+        parse_request_id(&self.request_id)?;
+        let detail = mark_dry_run(Detail::new().count("slot", self.slot.into()), self.validate_only);
+        let node = addressed_node(context.unsealed, self.node)?;
+        let remaining = context.unsealed.seals.preview_drop(self.slot).await.map_err(|error| seal_refusal(&error))?;
+        // Slot numbers differ between nodes, so the approval names this node.
+        approval::require(context, Self { node, ..self.clone() }).await?;
+        if self.validate_only {
+            return Ok((seal_status_with(context.node, Some(&remaining)), detail));
+        }
+        context.unsealed.seals.drop_slot(context.node, self.slot).await.map_err(|error| seal_refusal(&error))?;
+        tracing::warn!(slot = self.slot, by = %context.caller.principal, "dropped a seal from this node");
+        record_seal_kinds(context).await?;
+        Ok((seal_status(context.node), detail))
+    }
+}
+
+/// Returns this node's number, after checking that the request names either this node or none (0).
+pub(crate) fn addressed_node(unsealed: &UnsealedNode, requested: u64) -> Result<u64, Refusal> {
+    let node = unsealed.node.0;
+    if requested != 0 && requested != node {
+        let text = format!("the request is for node {requested}, but node {node} received it: check the address");
+        return Err(Refusal::new(Reason::PreconditionFailed, text));
+    }
+    Ok(node)
+}
+
+/// Records the node's seal types in the replicated state, which decides what joining nodes and recovery may use.
+async fn record_seal_kinds(context: &query::QueryContext<'_>) -> Result<(), Refusal> {
+    // Held so that two concurrent changes cannot be recorded in the wrong order.
+    let _guard = context.node.phase_lock.lock().await;
+    let kinds = context.unsealed.seals.read(SealRecord::seal_kinds).await;
+    let command = Command::UpdateNode { node: context.unsealed.node, change: NodeChange::Seals(kinds) };
+    context.unsealed.propose_own(command).await.map(drop).map_err(|refusal| {
+        let text = format!(
+            "the seals of {} were changed, but the cluster could not record their types ({}): repeat the command",
+            context.unsealed.node, refusal.message
+        );
+        Refusal::new(refusal.reason, text)
+    })
+}
+
+fn parse_request_id(text: &str) -> Result<RequestId, Refusal> {
+    RequestId::parse(text).ok_or_else(|| {
+        Refusal::new(Reason::InvalidArgument, format!("`{text}` is not a valid request ID: use a version 7 UUID"))
+    })
+}

@@ -1,0 +1,272 @@
+//! Converts namespaces, operators, role bindings and etags to and from protobuf messages.
+
+use proto::cluster::v1 as wire;
+use state::{NamespaceSettings, State, rows};
+use types::{
+    Binding, Millis, NamespaceName, OperatorName, Principal, Profile, Reason, Refusal, Revision, Role, Scope, SpiffeId,
+    limits,
+};
+
+use super::time::{duration, parse_duration, timestamp};
+
+/// Returns the etag for a resource revision. Etags are unique across cluster generations.
+#[must_use]
+pub(crate) fn etag(state: &State, revision: Revision) -> String {
+    format!("r{}", state.sequence_at(revision))
+}
+
+/// Checks that `given` is the etag of `revision`. An empty etag always matches (AIP-154).
+///
+/// # Errors
+/// Returns [`Reason::PreconditionFailed`] if the resource has changed.
+pub(crate) fn check_etag(state: &State, given: &str, revision: Revision) -> Result<(), Refusal> {
+    if given.is_empty() || given == etag(state, revision) {
+        return Ok(());
+    }
+    Err(Refusal::new(
+        Reason::PreconditionFailed,
+        "the resource has changed since you read it: read it again and use the new etag",
+    ))
+}
+
+/// Converts a namespace to wire form.
+#[must_use]
+pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespace) -> wire::Namespace {
+    let (keys, entries) = state.key_and_entry_counts(name);
+    let (scheduled_destroy_time, destroy_time) = match row.lifecycle {
+        rows::NamespaceLifecycle::Active => (None, None),
+        rows::NamespaceLifecycle::DestroyScheduled(scheduled) => (timestamp(scheduled.due), None),
+        rows::NamespaceLifecycle::Destroyed { at, .. } => (None, timestamp(at)),
+    };
+    wire::Namespace {
+        name: format!("namespaces/{name}"),
+        min_rotation_period: Some(duration(row.settings.min_rotation_period)),
+        dns_suffixes: row.settings.dns_suffixes.clone(),
+        create_time: timestamp(row.created),
+        etag: etag(state, row.revision),
+        restore_quarantine: state.quarantine(name).map(|quarantine| wire::RestoreQuarantine {
+            start_time: timestamp(quarantine.since),
+            reason: quarantine.reason.as_str().to_owned(),
+        }),
+        min_waiting_period: Some(duration(row.settings.min_waiting_period)),
+        max_keys: row.settings.keys_max,
+        max_entries: row.settings.entries_max,
+        key_count: keys,
+        entry_count: entries,
+        scheduled_destroy_time,
+        destroy_time,
+        receipt: None,
+        selectors: row.settings.selectors.clone(),
+        denied_profiles: row.settings.denied_profiles.iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// Parses namespace settings and fills in defaults. `state` checks the limits later.
+///
+/// # Errors
+/// Fails if a duration is malformed or a profile is unknown.
+pub(crate) fn parse_namespace_settings(wire: &wire::Namespace) -> Result<NamespaceSettings, Refusal> {
+    let minimum =
+        wire.min_rotation_period.as_ref().map(|minimum| parse_duration("min_rotation_period", minimum)).transpose()?;
+    let min_waiting_period =
+        wire.min_waiting_period.as_ref().map(|minimum| parse_duration("min_waiting_period", minimum)).transpose()?;
+    Ok(NamespaceSettings {
+        min_rotation_period: minimum.unwrap_or(limits::MIN_ROTATION_PERIOD_DEFAULT),
+        dns_suffixes: wire.dns_suffixes.iter().map(|suffix| suffix.to_ascii_lowercase()).collect(),
+        min_waiting_period: min_waiting_period.unwrap_or(limits::MIN_WAITING_PERIOD_DEFAULT),
+        keys_max: wire.max_keys,
+        entries_max: wire.max_entries,
+        selectors: wire.selectors.clone(),
+        denied_profiles: wire.denied_profiles.iter().map(|name| parse_profile(name)).collect::<Result<_, _>>()?,
+    })
+}
+
+fn parse_profile(name: &str) -> Result<Profile, Refusal> {
+    Profile::parse(name).ok_or_else(|| {
+        let known = Profile::ALL.map(Profile::as_str).join(", ");
+        Refusal::new(Reason::InvalidArgument, format!("`{name}` is not a valid profile: use one of {known}"))
+    })
+}
+
+/// Returns the `current` settings with the fields in the request's update mask replaced.
+///
+/// # Errors
+/// Fails if the mask is empty or names an unsupported field, or if [`parse_namespace_settings`] fails.
+pub(crate) fn apply_settings_update(
+    request: &wire::UpdateNamespaceRequest,
+    current: &NamespaceSettings,
+) -> Result<NamespaceSettings, Refusal> {
+    let invalid = |text: String| Refusal::new(Reason::InvalidArgument, text);
+    let mask = request.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
+    if mask.is_empty() {
+        return Err(invalid(format!("`update_mask` is missing: list one or more of {UPDATABLE_FIELDS}")));
+    }
+    let requested = parse_namespace_settings(request.namespace.as_ref().unwrap_or(&wire::Namespace::default()))?;
+    let mut updated = current.clone();
+    for path in mask {
+        match path.as_str() {
+            "min_rotation_period" => updated.min_rotation_period = requested.min_rotation_period,
+            "dns_suffixes" => updated.dns_suffixes.clone_from(&requested.dns_suffixes),
+            "min_waiting_period" => updated.min_waiting_period = requested.min_waiting_period,
+            "max_keys" => updated.keys_max = requested.keys_max,
+            "max_entries" => updated.entries_max = requested.entries_max,
+            "selectors" => updated.selectors.clone_from(&requested.selectors),
+            "denied_profiles" => updated.denied_profiles.clone_from(&requested.denied_profiles),
+            other => {
+                return Err(invalid(format!(
+                    "`update_mask` cannot include `{other}`: the supported fields are {UPDATABLE_FIELDS}"
+                )));
+            }
+        }
+    }
+    Ok(updated)
+}
+
+const UPDATABLE_FIELDS: &str = "`min_rotation_period`, `dns_suffixes`, `min_waiting_period`, `max_keys`, `max_entries`, \
+                          `selectors` and `denied_profiles`";
+
+/// Converts an operator to wire form.
+#[must_use]
+pub(crate) fn operator(state: &State, name: &OperatorName, row: &rows::Operator) -> wire::Operator {
+    wire::Operator {
+        name: format!("operators/{name}"),
+        spki_sha256: row.spki.to_hex(),
+        enroll_time: timestamp(row.enrolled),
+        expire_time: timestamp(row.expires),
+        revoked: row.revoked.is_some(),
+        etag: etag(state, row.revision),
+        suspension_end_time: state.suspension_end(&Principal::Operator(name.clone()), state.time()).and_then(timestamp),
+        recovery: state.recovery(name).map(|recovery| wire::Recovery {
+            recover_time: timestamp(recovery.at),
+            node: recovery.seal_proof.node.0,
+            slot: recovery.seal_proof.slot,
+            unseal_method: recovery.seal_proof.description.clone(),
+            granted_by: recovery.marked_by.as_ref().map(|name| format!("operators/{name}")).unwrap_or_default(),
+        }),
+    }
+}
+
+/// Converts a role binding to wire form.
+#[must_use]
+pub(crate) fn binding(binding: &Binding) -> wire::Binding {
+    wire::Binding {
+        principal: binding.principal.to_string(),
+        role: binding.role.to_string(),
+        scope: binding.scope.to_string(),
+    }
+}
+
+/// Parses a role binding.
+///
+/// # Errors
+/// Fails if the binding is missing or its principal, role or scope is invalid.
+pub(crate) fn parse_binding(wire: Option<&wire::Binding>) -> Result<Binding, Refusal> {
+    let invalid = |text: String| Refusal::new(Reason::InvalidArgument, text);
+    let wire = wire.ok_or_else(|| invalid("`binding` is missing".to_owned()))?;
+    let principal = if wire.principal.starts_with("operators/") {
+        Principal::Operator(crate::common::resource_name::operator(&wire.principal)?)
+    } else if wire.principal.starts_with("agents/") {
+        Principal::Agent(crate::common::resource_name::agent(&wire.principal)?)
+    } else {
+        let id = SpiffeId::parse(&wire.principal).map_err(|error| {
+            let text = "is not of the form operators/{name} or agents/{name}, and is not a SPIFFE ID";
+            invalid(format!("`{}` {text}: {error}", wire.principal))
+        })?;
+        Principal::Workload(id)
+    };
+    let role = Role::parse(&wire.role).ok_or_else(|| {
+        let known = Role::ALL.map(Role::as_str).join(", ");
+        invalid(format!("`{}` is not a valid role: use one of {known}", wire.role))
+    })?;
+    let scope = match wire.scope.as_str() {
+        "cluster" => Scope::Cluster,
+        scope => Scope::Namespace(crate::common::resource_name::namespace(scope)?),
+    };
+    Ok(Binding { principal, role, scope })
+}
+
+/// Parses an enrollment TTL. [`limits::ENROLLMENT_TTL_MAX`] is both the maximum and the default.
+///
+/// # Errors
+/// Fails if the TTL is malformed, zero or above the maximum.
+pub(crate) fn parse_enrollment_ttl(ttl: Option<&prost_types::Duration>) -> Result<Millis, Refusal> {
+    match ttl.map(|ttl| parse_duration("ttl", ttl)).transpose()? {
+        None => Ok(limits::ENROLLMENT_TTL_MAX),
+        Some(ttl) if ttl > Millis::ZERO && ttl <= limits::ENROLLMENT_TTL_MAX => Ok(ttl),
+        Some(_) => Err(Refusal::new(
+            Reason::InvalidArgument,
+            format!("the enrollment `ttl` must be greater than zero and at most {}", limits::ENROLLMENT_TTL_MAX),
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn namespace_update_changes_only_masked_fields() {
+        let current = NamespaceSettings {
+            min_rotation_period: Millis::from_hours(2),
+            dns_suffixes: vec!["pay.example".to_owned()],
+            min_waiting_period: Millis::from_days(7),
+            keys_max: Some(5),
+            entries_max: Some(6),
+            selectors: vec!["unix:uid:7".to_owned()],
+            denied_profiles: BTreeSet::from([Profile::JwtSvid]),
+        };
+        let change = |paths: &[&str]| {
+            let namespace = Some(wire::Namespace { max_keys: Some(9), ..wire::Namespace::default() });
+            let update_mask = Some(prost_types::FieldMask { paths: paths.iter().map(|path| (*path).into()).collect() });
+            let request = wire::UpdateNamespaceRequest { namespace, update_mask, ..Default::default() };
+            apply_settings_update(&request, &current).map_err(|refusal| refusal.reason)
+        };
+        assert_eq!(change(&["max_keys"]), Ok(NamespaceSettings { keys_max: Some(9), ..current.clone() }));
+        let cleared =
+            NamespaceSettings { dns_suffixes: Vec::new(), entries_max: None, selectors: Vec::new(), ..current.clone() };
+        assert_eq!(change(&["dns_suffixes", "max_entries", "selectors"]), Ok(cleared));
+        let all_profiles_allowed = NamespaceSettings { denied_profiles: BTreeSet::new(), ..current.clone() };
+        assert_eq!(change(&["denied_profiles"]), Ok(all_profiles_allowed));
+        let defaults = NamespaceSettings {
+            min_rotation_period: limits::MIN_ROTATION_PERIOD_DEFAULT,
+            min_waiting_period: limits::MIN_WAITING_PERIOD_DEFAULT,
+            ..current.clone()
+        };
+        assert_eq!(change(&["min_rotation_period", "min_waiting_period"]), Ok(defaults));
+        for wrong in [&[][..], &["max_keys", "keys"]] {
+            assert_eq!(change(wrong), Err(Reason::InvalidArgument), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn bindings_round_trip() {
+        for (principal, scope) in [("operators/alice", "cluster"), ("spiffe://td/ns/a/b", "namespaces/pay")] {
+            let given = wire::Binding { principal: principal.into(), role: "key-user".into(), scope: scope.into() };
+            assert_eq!(binding(&parse_binding(Some(&given)).expect("parses")), given);
+        }
+    }
+
+    #[test]
+    fn binding_requires_valid_principal_role_and_scope() {
+        for (principal, role, scope) in [
+            ("nodes/1", "admin", "cluster"),
+            ("operators/alice", "root", "cluster"),
+            ("operators/alice", "admin", "everywhere"),
+        ] {
+            let given = wire::Binding { principal: principal.into(), role: role.into(), scope: scope.into() };
+            assert_eq!(parse_binding(Some(&given)).map_err(|r| r.reason), Err(Reason::InvalidArgument));
+        }
+        assert!(parse_binding(None).is_err());
+    }
+
+    #[test]
+    fn etag_must_match_revision_or_be_empty() {
+        let state = State::new();
+        assert!(check_etag(&state, "", Revision(7)).is_ok());
+        assert!(check_etag(&state, &etag(&state, Revision(7)), Revision(7)).is_ok());
+        let other = check_etag(&state, "r6", Revision(7));
+        assert_eq!(other.map_err(|r| r.reason), Err(Reason::PreconditionFailed));
+    }
+}

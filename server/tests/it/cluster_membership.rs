@@ -1,0 +1,214 @@
+//! Tests for cluster formation, joining, draining, leader changes and scheduled rotation. The nodes run in one process
+//! with real sockets and files.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::support::{Cluster, wait_until};
+use chancery_client::Client;
+use proto::audit::v1 as audit;
+use proto::cluster::v1 as wire;
+use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use proto::kms::v1 as kms;
+use server::config::SealKind;
+use types::Reason;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn cluster_keeps_serving_after_losing_leader() {
+    let mut cluster = Cluster::form(3).await;
+    let client = cluster.client().await;
+    let created = client
+        .keys()
+        .create(kms::CreateKeyRequest {
+            parent: "namespaces/default".into(),
+            key_id: "orders".into(),
+            ..Default::default()
+        })
+        .await
+        .expect("creates");
+    assert_eq!(created.primary_version, 1);
+    let name = "namespaces/default/keys/orders".to_owned();
+    let context = BTreeMap::from([("tenant".to_owned(), "acme".to_owned())]);
+    let encrypt = kms::EncryptRequest {
+        name: name.clone(),
+        plaintext: b"attack at dawn".to_vec(),
+        context: context.clone(),
+        ..Default::default()
+    };
+    let encrypted = client.crypto().encrypt(encrypt).await.expect("encrypts").ciphertext;
+    let rotated = client.keys().rotate(kms::RotateKeyRequest { name: name.clone(), ..Default::default() }).await;
+    assert_eq!(rotated.expect("rotates").primary_version, 2);
+    let decrypt = kms::DecryptRequest {
+        parent: "namespaces/default".into(),
+        ciphertext: encrypted,
+        context,
+        ..Default::default()
+    };
+    let decrypted = client.crypto().decrypt(decrypt.clone()).await.expect("decrypts");
+    assert_eq!((decrypted.plaintext.as_slice(), decrypted.version), (b"attack at dawn".as_slice(), 1));
+
+    let wrong_context = kms::DecryptRequest { context: BTreeMap::new(), ..decrypt.clone() };
+    let error = client.crypto().decrypt(wrong_context).await.expect_err("refuses");
+    assert_eq!(error.reason(), Some(Reason::InvalidCiphertext));
+
+    let leader = cluster.leader().await;
+    cluster.stop(leader).await;
+    // Key operations do not wait for an election. Writes wait for it and then succeed.
+    client.crypto().decrypt(decrypt).await.expect("decrypt without the old leader");
+    let rotated = client.keys().rotate(kms::RotateKeyRequest { name, ..Default::default() }).await;
+    assert_eq!(rotated.expect("rotate under the new leader").primary_version, 3);
+    cluster.start(leader).await;
+    cluster.wait_caught_up(leader).await;
+    cluster.stop_all().await;
+}
+
+/// Regression test: if the caller disconnected during the leadership transfer, the node stepped down but was neither
+/// drained nor audited. Runs several rounds because the race is not hit every time.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn drain_completes_and_is_audited_after_disconnect() {
+    let cluster = Cluster::form(3).await;
+    let client = cluster.client().await;
+    let status = async || client.cluster().status(wire::GetStatusRequest {}).await.expect("answers");
+    for _ in 0..4 {
+        wait_until("a leader to be elected", Duration::from_secs(20), || async { status().await.leader != 0 }).await;
+        let leader = cluster.leader().await;
+        let mut node = ClusterServiceClient::new(cluster.channel(leader));
+        node.who_am_i(wire::WhoAmIRequest {}).await.expect("connect to the leader");
+        let drain = wire::DrainNodeRequest { node: leader as u64 + 1, ..Default::default() };
+        // Use the shortest timeout that lets the drain start, so that the caller disconnects midway.
+        let mut timeout = Duration::from_millis(1);
+        while status().await.leader == drain.node {
+            let _ = tokio::time::timeout(timeout, node.drain_node(drain)).await;
+            timeout += Duration::from_millis(1);
+        }
+        wait_until("the node to be drained", Duration::from_secs(20), || async {
+            status().await.nodes.iter().any(|node| node.node == drain.node && node.draining)
+        })
+        .await;
+        // Only this node serves its audit log, and it redirects callers until the drain is undone. Undo repeatedly,
+        // because each abandoned drain call keeps running.
+        let node_client = cluster.client_with_cached_trust(leader).await;
+        wait_until("the audit record of the drain", Duration::from_secs(20), || async {
+            let undo = wire::DrainNodeRequest { undo: true, ..drain };
+            node.clone().drain_node(undo).await.expect("undo drain");
+            let search = audit::SearchRequest { outcome: "allow".into(), page_size: 1_000, ..Default::default() };
+            let records = node_client.audit().search(search).await.map(|page| page.records).unwrap_or_default();
+            records.iter().any(|record| record.action == "ClusterService.DrainNode" && record.detail["undo"] == "0")
+        })
+        .await;
+    }
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn schedule_rotates_once_per_period() {
+    let cluster = Cluster::form(1).await;
+    let client = cluster.client().await;
+    let namespace = proto::cluster::v1::Namespace {
+        name: "namespaces/default".into(),
+        min_rotation_period: Some(seconds(1)),
+        ..Default::default()
+    };
+    let update_mask = Some(prost_types::FieldMask { paths: vec!["min_rotation_period".to_owned()] });
+    let update =
+        proto::cluster::v1::UpdateNamespaceRequest { namespace: Some(namespace), update_mask, ..Default::default() };
+    client.namespaces().update(update).await.expect("lower the minimum rotation period");
+    let create = kms::CreateKeyRequest {
+        parent: "namespaces/default".into(),
+        key_id: "quick".into(),
+        rotation_period: Some(seconds(1)),
+        ..Default::default()
+    };
+    client.keys().create(create).await.expect("creates");
+    let name = "namespaces/default/keys/quick";
+    let get = || async { client.keys().get(kms::GetKeyRequest { name: name.into() }).await.expect("describes") };
+    wait_until("version 3", Duration::from_secs(20), || async { get().await.primary_version >= 3 }).await;
+    let versions = kms::ListKeyVersionsRequest { parent: name.into(), ..Default::default() };
+    let versions = client.keys().list_versions(versions).await.expect("lists").versions;
+    for (newer, older) in versions.iter().zip(versions.iter().skip(1)) {
+        assert_eq!(newer.version, older.version + 1);
+        assert_eq!(newer.cause, i32::from(kms::RotationCause::Schedule));
+        let created_ms =
+            |version: &kms::KeyVersion| version.create_time.map(|t| t.seconds * 1_000 + i64::from(t.nanos) / 1_000_000);
+        assert!(
+            created_ms(newer).zip(created_ms(older)).is_some_and(|(n, o)| n - o >= 900),
+            "{newer:?} was created too early"
+        );
+    }
+    cluster.stop_all().await;
+}
+
+/// The membership at the start of the log does not include the current leader.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn nodes_join_when_leader_is_not_founder() {
+    let mut cluster = Cluster::form(1).await;
+    // Write more entries than fit in one message, so that the second message reaches a node that knows only the
+    // founding node.
+    create_keys(&cluster.client().await, "before", 400).await;
+    cluster.add_node(SealKind::File).await;
+    cluster.wait_for_voters(&cluster.client().await, 2).await;
+    transfer_leadership(&cluster.client().await, 2).await;
+    cluster.add_node(SealKind::File).await;
+    let client = cluster.client().await;
+    cluster.wait_for_voters(&client, 3).await;
+    // Joining also works while the founding node is down.
+    cluster.stop(0).await;
+    let fourth = cluster.add_node(SealKind::File).await;
+    create_keys(&client, "after", 20).await;
+    cluster.wait_caught_up(fourth).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn restarted_node_follows_leader_that_joined_meanwhile() {
+    let mut cluster = Cluster::form(3).await;
+    cluster.stop(2).await;
+    let fourth = cluster.add_node(SealKind::File).await;
+    let client = cluster.client().await;
+    let is_voter = async || {
+        let status = client.cluster().status(wire::GetStatusRequest {}).await;
+        status.is_ok_and(|status| status.nodes.iter().any(|node| node.node == fourth as u64 + 1 && node.voting))
+    };
+    wait_until("the new node to become a voter", Duration::from_secs(30), is_voter).await;
+    transfer_leadership(&client, fourth as u64 + 1).await;
+    create_keys(&client, "since", 70).await;
+    cluster.start(2).await;
+    cluster.wait_caught_up(2).await;
+    assert_eq!(cluster.leader().await, fourth, "the restarted node should follow, not take over leadership");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn stopping_leader_transfers_leadership_first() {
+    let mut cluster = Cluster::form(3).await;
+    let leader = cluster.leader().await;
+    let other = cluster.client_with_cached_trust((leader + 1) % 3).await;
+    cluster.stop(leader).await;
+    let status = other.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
+    assert!(
+        status.leader != 0 && status.leader != leader as u64 + 1,
+        "leadership should move without an election timeout"
+    );
+    cluster.stop_all().await;
+}
+
+async fn transfer_leadership(client: &Client, node: u64) {
+    let transfer = wire::TransferLeaderRequest { node, ..Default::default() };
+    let transferred = || async {
+        client.cluster().transfer_leader(transfer).await.is_ok_and(|transferred| transferred.leader == node)
+    };
+    wait_until("the node to become leader", Duration::from_secs(30), transferred).await;
+}
+
+async fn create_keys(client: &Client, name: &str, count: usize) {
+    for n in 0..count {
+        let parent = "namespaces/default".to_owned();
+        let create = kms::CreateKeyRequest { parent, key_id: format!("{name}-{n}"), ..Default::default() };
+        let created = client.keys().create(create).await;
+        assert!(created.is_ok(), "{created:?}");
+    }
+}
+
+const fn seconds(seconds: i64) -> prost_types::Duration {
+    prost_types::Duration { seconds, nanos: 0 }
+}

@@ -1,0 +1,164 @@
+//! Load test with 10,000 keys due for rotation at once: each rotates once, encryption and decryption keep working, and
+//! the backlog shows in the metrics.
+#![expect(
+    clippy::expect_used,
+    clippy::print_stdout,
+    reason = "tests panic if setup fails, and print their measurements"
+)]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use chancery_client::{Client, Error};
+use futures::{StreamExt, TryStreamExt};
+use proto::cluster::v1 as cluster;
+use proto::kms::v1 as kms;
+
+use crate::support::{Cluster, wait_until_every};
+
+const KEY_COUNT: usize = 10_000;
+/// Rotation period, chosen so that creating all keys takes little more than one period.
+const ROTATION_PERIOD: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const CONCURRENCY: usize = 64;
+const NAMESPACE: &str = "namespaces/storm";
+
+fn name(key: usize) -> String {
+    format!("{NAMESPACE}/keys/k{key}")
+}
+
+fn seconds(length: Duration) -> Option<prost_types::Duration> {
+    prost_types::Duration::try_from(length).ok()
+}
+
+async fn create_keys(client: &Client) {
+    let settings = cluster::Namespace { min_rotation_period: seconds(ROTATION_PERIOD), ..Default::default() };
+    let create = cluster::CreateNamespaceRequest {
+        namespace_id: "storm".into(),
+        namespace: Some(settings),
+        ..Default::default()
+    };
+    client.namespaces().create(create).await.expect("creates");
+    let keys = client.keys();
+    let create_one = |key: usize| {
+        let create = kms::CreateKeyRequest {
+            parent: NAMESPACE.into(),
+            key_id: format!("k{key}"),
+            rotation_period: seconds(ROTATION_PERIOD),
+            ..Default::default()
+        };
+        keys.create(create)
+    };
+    let creations = futures::stream::iter(0..KEY_COUNT)
+        .map(create_one)
+        .buffer_unordered(CONCURRENCY)
+        .try_for_each(|_| async { Ok(()) });
+    creations.await.expect("creates");
+}
+
+/// Decrypts the given ciphertexts and encrypts new data until `stop` is set. Returns the number of operations, or the
+/// first error.
+async fn use_keys(client: Client, ciphertexts: Arc<Vec<Vec<u8>>>, stop: Arc<AtomicBool>) -> Result<u64, Error> {
+    let mut uses = 0;
+    for (key, ciphertext) in ciphertexts.iter().enumerate().cycle() {
+        if stop.load(Ordering::Relaxed) {
+            break;
+        }
+        let decrypt =
+            kms::DecryptRequest { parent: NAMESPACE.into(), ciphertext: ciphertext.clone(), ..Default::default() };
+        assert_eq!(client.crypto().decrypt(decrypt).await?.plaintext, b"x");
+        let encrypt = kms::EncryptRequest { name: name(key), plaintext: b"x".to_vec(), ..Default::default() };
+        client.crypto().encrypt(encrypt).await?;
+        uses += 2;
+    }
+    Ok(uses)
+}
+
+/// Returns the primary version of each key, by key name.
+async fn primary_versions(client: &Client) -> BTreeMap<String, u32> {
+    let (mut versions, mut page_token) = (BTreeMap::new(), String::new());
+    loop {
+        let list =
+            kms::ListKeysRequest { parent: NAMESPACE.into(), page_size: 1_000, page_token, ..Default::default() };
+        let page = client.keys().list(list).await.expect("lists");
+        versions.extend(page.keys.into_iter().map(|key| (key.name, key.primary_version)));
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
+            return versions;
+        }
+    }
+}
+
+/// Parses the value of a gauge from Prometheus text output.
+fn gauge(metrics: &str, name: &str) -> u64 {
+    let line = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    line.and_then(|value| value.parse().ok()).expect("gauge should be present")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
+async fn ten_thousand_due_keys_each_rotate_once() {
+    let cluster = Cluster::form(3).await;
+    let client = cluster.client().await;
+    create_keys(&client).await;
+    let created_at = Instant::now();
+    let mut ciphertexts = Vec::new();
+    for key in 0..100 {
+        let encrypt = kms::EncryptRequest { name: name(key), plaintext: b"x".to_vec(), ..Default::default() };
+        ciphertexts.push(client.crypto().encrypt(encrypt).await.expect("encrypts").ciphertext);
+    }
+    let before = primary_versions(&client).await;
+    // Keys do not rotate while their namespace is closed, so all of them are due when it is restored.
+    let close = cluster::DestroyNamespaceRequest { name: NAMESPACE.into(), force: true, ..Default::default() };
+    client.namespaces().destroy(close).await.expect("closes");
+    let all_due = created_at + ROTATION_PERIOD + Duration::from_secs(2);
+    wait_until_every(POLL_INTERVAL, "all keys to become due", WAIT_TIMEOUT, async || Instant::now() > all_due).await;
+    let restore = cluster::RestoreNamespaceRequest { name: NAMESPACE.into(), ..Default::default() };
+    client.namespaces().restore(restore).await.expect("opens");
+
+    // The backlog is visible immediately: this scrape happens long before the last rotation.
+    let leader = cluster.leader().await;
+    let due = async || gauge(&cluster.metrics(leader).await, "chancery_rotations_due");
+    let (started, initially_due) = (Instant::now(), due().await);
+    assert!(initially_due > 0, "metrics should report due rotations");
+    let (stop, ciphertexts) = (Arc::new(AtomicBool::new(false)), Arc::new(ciphertexts));
+    let mut workers = Vec::new();
+    for node in 0..3 {
+        let node_client = cluster.node_client(node).await;
+        workers.push(tokio::spawn(use_keys(node_client, Arc::clone(&ciphertexts), Arc::clone(&stop))));
+    }
+    wait_until_every(POLL_INTERVAL, "all keys to be rotated", WAIT_TIMEOUT, async || {
+        let current = primary_versions(&client).await;
+        current.iter().all(|(key, version)| *version > before[key])
+    })
+    .await;
+    let elapsed = started.elapsed();
+    stop.store(true, Ordering::Relaxed);
+    let mut uses = 0;
+    for worker in workers {
+        uses += worker.await.expect("ends").expect("no operation should fail");
+    }
+    println!(
+        "rotated {KEY_COUNT} keys in {elapsed:?}, with {initially_due} initially reported due and {uses} concurrent operations"
+    );
+    assert!(uses > 0, "keys should have been used during the rotations");
+    // Each key rotates once per period: no two of its versions are closer together than that.
+    for key in (0..KEY_COUNT).step_by(97) {
+        let versions = kms::ListKeyVersionsRequest { parent: name(key), ..Default::default() };
+        let versions = client.keys().list_versions(versions).await.expect("lists").versions;
+        for (newer, older) in versions.iter().zip(versions.iter().skip(1)) {
+            let created_at = |version: &kms::KeyVersion| version.create_time.map_or(0, |time| time.seconds);
+            let gap = created_at(newer) - created_at(older);
+            assert!(
+                gap >= ROTATION_PERIOD.as_secs() as i64 - 1,
+                "v{} of k{key} was created only {gap} s after the previous version",
+                newer.version
+            );
+            assert_eq!(newer.cause(), kms::RotationCause::Schedule);
+        }
+    }
+    cluster.stop_all().await;
+}

@@ -1,0 +1,119 @@
+//! Tests for read consistency: read-your-writes on any node, stale reads on an isolated node, and invalid index tokens.
+#![expect(
+    clippy::expect_used,
+    clippy::print_stdout,
+    reason = "tests panic if setup fails, and print their measurements"
+)]
+
+use std::time::{Duration, Instant};
+
+use crate::support::{Cluster, wait_until};
+use chancery_client::Client;
+use chancery_client::freshness::IndexToken;
+use proto::cluster::v1 as wire;
+use proto::kms::v1 as kms;
+use types::Reason;
+
+const PARENT: &str = "namespaces/default";
+const KEY: &str = "namespaces/default/keys/orders";
+
+async fn create_key(client: &Client, id: &str) {
+    let request = kms::CreateKeyRequest { parent: PARENT.into(), key_id: id.into(), ..Default::default() };
+    client.keys().create(request).await.expect("creates");
+}
+
+async fn get_key(client: &Client) -> Result<kms::Key, Option<Reason>> {
+    client.keys().get(kms::GetKeyRequest { name: KEY.into() }).await.map_err(|error| error.reason())
+}
+
+/// The leader responds once a majority has the write. The test reads immediately from both followers, one of which may
+/// not have it yet.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn index_token_gives_read_your_writes() {
+    let cluster = Cluster::form(3).await;
+    let leader = cluster.leader().await;
+    let writer = cluster.node_client(leader).await;
+    create_key(&writer, "orders").await;
+    let followers = [cluster.node_client((leader + 1) % 3).await, cluster.node_client((leader + 2) % 3).await];
+    let mut stale_reads = 0;
+    for version in 2..=60 {
+        let rotate = kms::RotateKeyRequest { name: KEY.into(), ..Default::default() };
+        writer.keys().rotate(rotate).await.expect("rotates");
+        let token = writer.last_index().expect("a write should return an index token");
+        for follower in &followers {
+            stale_reads +=
+                u32::from(get_key(&follower.with_stale_reads()).await.expect("reads").primary_version < version);
+            let key = get_key(&follower.with_stale_reads().with_min_index(token)).await.expect("reads");
+            assert!(key.primary_version >= version, "expected version {version}, got {}", key.primary_version);
+        }
+    }
+    println!("without the index token, {stale_reads} of 118 reads were stale");
+    // Index tokens also apply to cryptographic operations.
+    create_key(&writer, "fresh").await;
+    let encrypt = kms::EncryptRequest { name: format!("{PARENT}/keys/fresh"), ..Default::default() };
+    let token = writer.last_index().expect("a write should return an index token");
+    followers[0].with_min_index(token).crypto().encrypt(encrypt).await.expect("follower should see the new key");
+    cluster.stop_all().await;
+}
+
+/// An isolated node serves stale reads, and reports their maximum age, until its lease expires.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
+async fn isolated_node_serves_stale_reads_until_lease_expires() {
+    let mut cluster = Cluster::form(3).await;
+    let client = cluster.client().await;
+    create_key(&client, "orders").await;
+    let ten_seconds = prost_types::Duration { seconds: 10, nanos: 0 };
+    client
+        .cluster()
+        .set_lease(wire::SetLeaseRequest { lease_duration: Some(ten_seconds), ..Default::default() })
+        .await
+        .expect("set lease duration");
+    wait_until("the previous, longer lease to expire", Duration::from_secs(60), || async {
+        let status = client.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
+        status.lease_duration == Some(ten_seconds) && status.previous_lease_duration.is_none()
+    })
+    .await;
+    let isolated = cluster.node_client(0).await;
+    assert_eq!(isolated.staleness(), None);
+    get_key(&isolated.with_stale_reads()).await.expect("reads");
+    assert!(isolated.staleness().is_some_and(|age| age < Duration::from_secs(12)), "{:?}", isolated.staleness());
+    cluster.kill(1).await;
+    cluster.kill(2).await;
+    let killed_at = Instant::now();
+    get_key(&isolated.with_stale_reads()).await.expect("stale read should succeed without a quorum");
+    assert_eq!(get_key(&isolated).await.expect_err("a linearizable read needs a quorum"), Some(Reason::NoQuorum));
+    let mut age = Duration::ZERO;
+    let refusal_reason = loop {
+        match get_key(&isolated.with_stale_reads()).await {
+            Ok(_) => {
+                let new_age = isolated.staleness().expect("response should report its age");
+                assert!(new_age >= age, "age should not decrease on an isolated node");
+                age = new_age;
+            }
+            Err(reason) => break reason,
+        }
+        assert!(killed_at.elapsed() < Duration::from_secs(60), "lease did not expire");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    };
+    assert_eq!(refusal_reason, Some(Reason::NodeNotReady));
+    assert!(age < Duration::from_secs(10), "served a read aged {age:?} under a 10 s lease");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
+async fn future_or_other_generation_token_is_rejected() {
+    let cluster = Cluster::form(1).await;
+    let client = cluster.client().await;
+    create_key(&client, "orders").await;
+    let IndexToken(token) = client.last_index().expect("a write should return an index token");
+    assert_eq!(token >> 40, 1, "token should be from generation 1");
+    let restored = get_key(&client.with_min_index(IndexToken(token + (1 << 40)))).await;
+    assert_eq!(restored.expect_err("request should be refused"), Some(Reason::PreconditionFailed));
+    let started = Instant::now();
+    let future = get_key(&cluster.node_client(0).await.with_min_index(IndexToken(token + 1_000_000))).await;
+    assert_eq!(future.expect_err("request should be refused"), Some(Reason::NoQuorum));
+    assert!(started.elapsed() > Duration::from_secs(2), "the node should wait briefly for the index");
+    cluster.stop_all().await;
+}

@@ -1,0 +1,242 @@
+//! Tests for the fence: once a disable or a revocation is acknowledged, no node serves the old state. An unreachable
+//! node delays the acknowledgment until its lease expires, and no longer.
+#![expect(
+    clippy::expect_used,
+    clippy::print_stdout,
+    reason = "tests panic if setup fails, and print their measurements"
+)]
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::support::{Cluster, wait_until};
+use chancery_client::{Client, Error};
+use crypto::sign::P256Signer;
+use proto::cluster::v1 as wire;
+use proto::kms::v1 as kms;
+use types::Reason;
+
+const PARENT: &str = "namespaces/default";
+
+async fn create_key_and_encrypt(client: &Client, id: &str) -> (String, Vec<u8>) {
+    let request = kms::CreateKeyRequest { parent: PARENT.into(), key_id: id.into(), ..Default::default() };
+    let name = client.keys().create(request).await.expect("creates").name;
+    let encrypt = kms::EncryptRequest { name: name.clone(), plaintext: b"x".to_vec(), ..Default::default() };
+    let ciphertext = client.crypto().encrypt(encrypt).await.expect("encrypts").ciphertext;
+    (name, ciphertext)
+}
+
+fn decrypt_request(ciphertext: &[u8]) -> kms::DecryptRequest {
+    kms::DecryptRequest { parent: PARENT.into(), ciphertext: ciphertext.to_vec(), ..Default::default() }
+}
+
+async fn disable(client: &Client, name: &str) -> Result<kms::Key, Error> {
+    client.keys().disable(kms::DisableKeyRequest { name: name.into(), ..Default::default() }).await
+}
+
+async fn enable(client: &Client, name: &str) {
+    let enable = kms::EnableKeyRequest { name: name.into(), ..Default::default() };
+    client.keys().enable(enable).await.expect("enables");
+}
+
+/// Decrypts on every node immediately after the disable is acknowledged. All attempts must fail.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn acknowledged_disable_is_enforced_on_every_node() {
+    let cluster = Cluster::form(3).await;
+    let client = cluster.client().await;
+    let (name, ciphertext) = create_key_and_encrypt(&client, "orders").await;
+    let nodes = [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await];
+    for node in &nodes {
+        node.crypto().decrypt(decrypt_request(&ciphertext)).await.expect("serves");
+    }
+    // Generate writes so that the followers lag behind.
+    let stop = Arc::new(AtomicBool::new(false));
+    let load: Vec<_> = (0..4).map(|n| tokio::spawn(rotate_until(client.clone(), n, Arc::clone(&stop)))).collect();
+    let mut latencies = Vec::new();
+    for round in 0..40 {
+        let entry_node = nodes[round % 3].clone();
+        let started = Instant::now();
+        disable(&entry_node, &name).await.expect("disables");
+        latencies.push(started.elapsed());
+        let requests = nodes.iter().map(|node| {
+            let (node, request) = (node.clone(), decrypt_request(&ciphertext));
+            async move { node.crypto().decrypt(request).await.map(drop).map_err(|error| error.reason()) }
+        });
+        for result in futures::future::join_all(requests).await {
+            assert_eq!(result, Err(Some(Reason::KeyDisabled)), "round {round}");
+        }
+        enable(&entry_node, &name).await;
+    }
+    stop.store(true, Ordering::Relaxed);
+    for task in load {
+        task.await.expect("ends");
+    }
+    latencies.sort();
+    println!(
+        "disable under load, all nodes up: median {:?}, worst {:?}",
+        latencies[latencies.len() / 2],
+        latencies[latencies.len() - 1]
+    );
+    cluster.stop_all().await;
+}
+
+async fn rotate_until(client: Client, n: u32, stop: Arc<AtomicBool>) {
+    let (name, _) = create_key_and_encrypt(&client, &format!("load-{n}")).await;
+    while !stop.load(Ordering::Relaxed) {
+        let rotate = kms::RotateKeyRequest { name: name.clone(), ..Default::default() };
+        client.keys().rotate(rotate).await.expect("rotates");
+    }
+}
+
+/// Compares the latency of a fenced change (disable) with an unfenced one (enable) while all nodes are up.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn fence_is_fast_when_all_nodes_are_up() {
+    let cluster = Cluster::form(3).await;
+    let leader = cluster.leader().await;
+    let client = cluster.node_client(leader).await;
+    let (name, _) = create_key_and_encrypt(&client, "orders").await;
+    let (mut fenced, mut unfenced) = (Vec::new(), Vec::new());
+    for _ in 0..60 {
+        let started = Instant::now();
+        disable(&client, &name).await.expect("disables");
+        fenced.push(started.elapsed());
+        let started = Instant::now();
+        enable(&client, &name).await;
+        unfenced.push(started.elapsed());
+    }
+    fenced.sort();
+    unfenced.sort();
+    let (fenced, unfenced) = (fenced[30], unfenced[30]);
+    println!("median of 60: disable {fenced:?}, enable {unfenced:?}");
+    assert!(fenced < unfenced + Duration::from_millis(100), "fenced {fenced:?}, not fenced {unfenced:?}");
+    cluster.stop_all().await;
+}
+
+/// After a follower crashes, a disable is not acknowledged until any lease that the follower may hold has expired.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
+async fn dead_node_delays_disable_until_lease_expires() {
+    let mut cluster = Cluster::form(3).await;
+    let leader = cluster.leader().await;
+    let client = cluster.node_client(leader).await;
+    let (name, ciphertext) = create_key_and_encrypt(&client, "orders").await;
+    // A change that only adds something does not wait for the fence.
+    cluster.kill((leader + 1) % 3).await;
+    let killed_at = Instant::now();
+    create_key_and_encrypt(&client, "invoices").await;
+    assert!(killed_at.elapsed() < Duration::from_secs(10), "an unfenced change took {:?}", killed_at.elapsed());
+
+    let request = kms::DisableKeyRequest {
+        name: name.clone(),
+        request_id: chancery_client::api::request_id(),
+        ..Default::default()
+    };
+    let failure = raw_disable(&cluster, leader, &request).await.expect_err("propagation should still be pending");
+    assert_eq!((failure.0, failure.1), (tonic::Code::DeadlineExceeded, "PROPAGATION_PENDING".to_owned()));
+    // The change is committed even so, and a retry waits for the same fence.
+    let decrypt_error =
+        client.crypto().decrypt(decrypt_request(&ciphertext)).await.expect_err("key is already disabled on the leader");
+    assert_eq!(decrypt_error.reason(), Some(Reason::KeyDisabled));
+    let pending = AtomicU64::new(0);
+    wait_until("the fence to complete", Duration::from_secs(60), || async {
+        let result = raw_disable(&cluster, leader, &request).await;
+        if let Err((_, reason)) = &result {
+            assert_eq!(reason, "PROPAGATION_PENDING");
+            pending.fetch_add(1, Ordering::Relaxed);
+        }
+        result.is_ok()
+    })
+    .await;
+    let elapsed = killed_at.elapsed();
+    println!("fence completed {elapsed:?} after the node was killed, {} retries", pending.load(Ordering::Relaxed));
+    assert!(pending.load(Ordering::Relaxed) > 0, "retries should not bypass the fence");
+    // The lease was renewed at most 10 s before the node was killed.
+    assert!(
+        elapsed > Duration::from_secs(19),
+        "fence completed after {elapsed:?}, before the lease could have expired"
+    );
+    assert!(elapsed < Duration::from_secs(45), "fence completed after {elapsed:?}, but a lease lasts only 30 s");
+    // The lease is now known to have expired, so the next fence does not wait.
+    let started = Instant::now();
+    enroll_and_revoke_operator(&client).await;
+    assert!(started.elapsed() < Duration::from_secs(5), "took {:?}", started.elapsed());
+    cluster.stop_all().await;
+}
+
+/// When the leader crashes, its successor does not know which leases it granted, and assumes the longest possible.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
+async fn new_leader_waits_for_leases_of_predecessor() {
+    let mut cluster = Cluster::form(3).await;
+    let leader = cluster.leader().await;
+    let client = cluster.client().await;
+    let (name, _) = create_key_and_encrypt(&client, "orders").await;
+    let request = kms::DisableKeyRequest {
+        name: name.clone(),
+        request_id: chancery_client::api::request_id(),
+        ..Default::default()
+    };
+    raw_disable(&cluster, leader, &request).await.expect("disables");
+    cluster.kill(leader).await;
+    let killed_at = Instant::now();
+    // The request was already acknowledged, but the successor cannot know that, or what the old leader may still be
+    // serving.
+    let survivor = (leader + 1) % 3;
+    let mut pending = 0;
+    loop {
+        match raw_disable(&cluster, survivor, &request).await {
+            Ok(()) => break,
+            Err((_, reason)) if reason == "PROPAGATION_PENDING" => pending += 1,
+            Err((_, reason)) => assert_eq!(reason, "NO_QUORUM", "only NO_QUORUM is expected during the election"),
+        }
+        assert!(killed_at.elapsed() < Duration::from_secs(60), "fence did not complete");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    println!("acknowledged {:?} after the leader was killed, {pending} pending responses", killed_at.elapsed());
+    assert!(
+        pending > 0 && killed_at.elapsed() > Duration::from_secs(29),
+        "{pending} pending responses in {:?}",
+        killed_at.elapsed()
+    );
+    cluster.stop_all().await;
+}
+
+/// A node that is sealed or shuts down cleanly holds no lease, so the fence does not wait for it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn fence_skips_cleanly_stopped_node() {
+    let mut cluster = Cluster::form(3).await;
+    let leader = cluster.leader().await;
+    let client = cluster.node_client(leader).await;
+    let (name, _) = create_key_and_encrypt(&client, "orders").await;
+    cluster.stop((leader + 1) % 3).await;
+    let started = Instant::now();
+    disable(&client, &name).await.expect("disables");
+    assert!(started.elapsed() < Duration::from_secs(8), "took {:?}", started.elapsed());
+    cluster.stop_all().await;
+}
+
+async fn enroll_and_revoke_operator(client: &Client) {
+    let signer = P256Signer::generate();
+    let enroll =
+        wire::EnrollOperatorRequest { operator_id: "bob".into(), spki: signer.spki_der(), ..Default::default() };
+    client.operators().enroll(enroll).await.expect("enrols");
+    let revoke = wire::RevokeOperatorRequest { name: "operators/bob".into(), ..Default::default() };
+    client.operators().revoke(revoke).await.expect("revokes");
+}
+
+/// Sends one disable request without client retries. On failure, returns the gRPC code and the error reason.
+async fn raw_disable(
+    cluster: &Cluster,
+    node: usize,
+    request: &kms::DisableKeyRequest,
+) -> Result<(), (tonic::Code, String)> {
+    use tonic_types::StatusExt as _;
+    let mut service = kms::key_service_client::KeyServiceClient::new(cluster.channel(node));
+    let result = tokio::time::timeout(Duration::from_secs(10), service.disable_key(request.clone())).await;
+    let Ok(result) = result else { return Err((tonic::Code::Unavailable, "NO_QUORUM".to_owned())) };
+    result.map(drop).map_err(|status| {
+        let reason = status.get_details_error_info().map_or_else(String::new, |info| info.reason);
+        (status.code(), reason)
+    })
+}

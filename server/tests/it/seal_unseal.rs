@@ -1,0 +1,236 @@
+//! Tests for init, sealing and unsealing under failures such as disconnected callers, damaged files and passphrase
+//! guessing. Also checks that a restarted node does not serve stale state.
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::support::{Cluster, PASSPHRASE, wait_until};
+use chancery_client::tls::unix_channel;
+use crypto::sign::P256Signer;
+use proto::cluster::v1 as wire;
+use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use proto::kms::v1 as kms;
+use server::config::SealKind;
+use tokio_util::sync::CancellationToken;
+use types::Reason;
+
+const KEY: &str = "namespaces/default/keys/orders";
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+
+async fn create_key(client: &chancery_client::Client, key_id: &str) {
+    let request =
+        kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: key_id.into(), ..Default::default() };
+    client.keys().create(request).await.expect("creates");
+}
+
+async fn seal(cluster: &Cluster, index: usize) {
+    let client = cluster.client_with_cached_trust(index).await;
+    client.seal().seal(wire::SealRequest::default()).await.expect("seals");
+    wait_until("the node to be sealed", WAIT_TIMEOUT, || async { is_sealed(cluster, index).await }).await;
+}
+
+async fn is_sealed(cluster: &Cluster, index: usize) -> bool {
+    let status = cluster.local_seal_client(index).await.get_status(wire::SealServiceGetStatusRequest {}).await;
+    status.expect("get status").into_inner().sealed
+}
+
+/// Regression test: a second `init` mistook the audit directory of a failed `init` for that of a cluster that had lost
+/// its `node.json`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn failed_init_can_be_retried() {
+    let (_slot, config) = Cluster::reserve_slot();
+    let (dir, stop) = (config.data_dir.clone(), CancellationToken::new());
+    let running = tokio::spawn(server::run(config, None, stop.clone()));
+    let socket = dir.join("admin.sock");
+    wait_until("the admin socket", WAIT_TIMEOUT, || async { unix_channel(&socket).await.is_ok() }).await;
+    let mut admin = ClusterServiceClient::new(unix_channel(&socket).await.expect("connects"));
+    let init = wire::InitRequest {
+        trust_domain: "test.chancery".into(),
+        operator_spki: P256Signer::generate().spki_der(),
+        ..Default::default()
+    };
+    // Make the last step fail by putting a directory where the file belongs.
+    let obstacle = dir.join("node.json");
+    std::fs::create_dir(&obstacle).expect("makes");
+    admin.init(init.clone()).await.expect_err("fails");
+    std::fs::remove_dir(&obstacle).expect("removes");
+    admin.init(init).await.expect("forms");
+    stop.cancel();
+    running.await.expect("ends").expect("server should exit cleanly");
+}
+
+/// Regression test: an interrupted unseal kept the Raft log locked and served nothing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn unseal_completes_after_caller_disconnects() {
+    let cluster = Cluster::form_with_seal(1, SealKind::Passphrase).await;
+    seal(&cluster, 0).await;
+    // Every call times out on purpose: Argon2id alone takes longer than the timeout.
+    wait_until("the node to unseal", WAIT_TIMEOUT, || async {
+        let mut local = cluster.local_seal_client(0).await;
+        let call = local.unseal(wire::UnsealRequest { passphrase: PASSPHRASE.to_vec(), ..Default::default() });
+        let outcome = tokio::time::timeout(Duration::from_millis(10), call).await;
+        !is_sealed(&cluster, 0).await || outcome.is_ok_and(|result| result.is_ok())
+    })
+    .await;
+    create_key(&cluster.client().await, "orders").await;
+    cluster.stop_all().await;
+}
+
+/// Regression test: after a failed unseal, Raft kept voting on the sealed node and kept the log locked against the next
+/// attempt.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn failed_unseal_leaves_nothing_running() {
+    let cluster = Cluster::form(1).await;
+    let file = cluster.dir(0).join("authority.sealed");
+    wait_until("the node's authority keys", WAIT_TIMEOUT, || async { file.exists() }).await;
+    seal(&cluster, 0).await;
+    let intact = std::fs::read(&file).expect("reads");
+    let mut damaged = intact.clone();
+    *damaged.last_mut().expect("file should not be empty") ^= 1;
+    std::fs::write(&file, damaged).expect("writes");
+    let mut local = cluster.local_seal_client(0).await;
+    for _ in 0..2 {
+        let error = local.unseal(wire::UnsealRequest::default()).await.expect_err("refuses");
+        assert!(error.message().contains("authority.sealed does not open"), "{error}");
+        assert!(is_sealed(&cluster, 0).await);
+    }
+    std::fs::write(&file, intact).expect("writes");
+    local.unseal(wire::UnsealRequest::default()).await.expect("unseals");
+    create_key(&cluster.client().await, "orders").await;
+    cluster.stop_all().await;
+}
+
+/// Regression test: passphrase guesses queued up ahead of the operator's own attempt.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn passphrase_guesses_do_not_block_operator() {
+    let cluster = Cluster::form_with_seal(1, SealKind::Passphrase).await;
+    let remote = cluster.client().await;
+    seal(&cluster, 0).await;
+    let guesses = (0..16).map(|_| {
+        let seal = remote.seal();
+        async move {
+            let guess =
+                wire::UnsealRequest { passphrase: b"a guess that is long enough".to_vec(), ..Default::default() };
+            seal.unseal(guess).await.expect_err("refuses").reason()
+        }
+    });
+    let guesses = guesses.map(tokio::spawn).collect::<Vec<_>>();
+    let mut reasons = Vec::new();
+    for guess in guesses {
+        reasons.push(guess.await.expect("ends").expect("error should have a reason"));
+    }
+    let failed = reasons.iter().filter(|reason| **reason == Reason::UnsealFailed).count();
+    let rate_limited = reasons.iter().filter(|reason| **reason == Reason::LimitExceeded).count();
+    assert_eq!(failed + rate_limited, 16, "{reasons:?}");
+    assert!(failed >= 1 && rate_limited >= 8, "{reasons:?}");
+    cluster.unseal_locally(0, PASSPHRASE).await;
+    assert!(!is_sealed(&cluster, 0).await);
+    cluster.stop_all().await;
+}
+
+/// Regression test: the first remote caller could choose the passphrase of a node that had just joined.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn joining_node_passphrase_must_be_set_locally() {
+    let mut cluster = Cluster::form_with_seal(1, SealKind::Passphrase).await;
+    let joined = cluster.add_node(SealKind::Passphrase).await;
+    wait_until("the node to be admitted", WAIT_TIMEOUT, || async {
+        let client = cluster.client().await;
+        let status = client.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
+        status.nodes.iter().any(|node| node.node == 2 && node.sealed && node.reachable)
+    })
+    .await;
+    let remote = cluster.client_with_cached_trust(joined).await;
+    let chosen = wire::UnsealRequest { passphrase: b"chosen by a stranger".to_vec(), ..Default::default() };
+    let error = remote.seal().unseal(chosen).await.expect_err("refuses");
+    assert_eq!(error.reason(), Some(Reason::PermissionDenied));
+    assert!(!cluster.dir(joined).join("seal.json").exists(), "the remote caller's passphrase should not be used");
+    cluster.unseal_locally(joined, PASSPHRASE).await;
+    cluster.wait_caught_up(joined).await;
+    cluster.stop_all().await;
+}
+
+/// Regression test: a restarted node could obtain a lease before catching up, and did not know the versions created
+/// while it was down.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn restarted_node_does_not_serve_stale_state() {
+    let mut cluster = Cluster::form(3).await;
+    let client = cluster.client().await;
+    for key in ["orders", "stopped"] {
+        create_key(&client, key).await;
+    }
+    let encrypt = |name: &str| kms::EncryptRequest { name: name.into(), plaintext: vec![7; 32], ..Default::default() };
+    let decrypt = |ciphertext: &[u8]| kms::DecryptRequest {
+        parent: "namespaces/default".into(),
+        ciphertext: ciphertext.to_vec(),
+        context: BTreeMap::new(),
+        ..Default::default()
+    };
+    let stopped = client.crypto().encrypt(encrypt("namespaces/default/keys/stopped")).await.expect("encrypts");
+    let restarted = (cluster.leader().await + 1) % 3;
+    cluster.stop(restarted).await;
+    let disable = kms::DisableKeyRequest { name: "namespaces/default/keys/stopped".into(), ..Default::default() };
+    client.keys().disable(disable).await.expect("disables");
+    // Create a large backlog, so that the node lags for a while after it restarts.
+    for n in 0..300 {
+        create_key(&client, &format!("key-{n}")).await;
+    }
+    client.keys().rotate(kms::RotateKeyRequest { name: KEY.into(), ..Default::default() }).await.expect("rotates");
+    let newest = client.crypto().encrypt(encrypt(KEY)).await.expect("encrypts");
+    assert_eq!(newest.version, 2);
+
+    cluster.start(restarted).await;
+    let restarted_client = cluster.client_with_cached_trust(restarted).await;
+    let error = restarted_client.crypto().decrypt(decrypt(&stopped.ciphertext)).await.expect_err("refuses");
+    assert_eq!(error.reason(), Some(Reason::KeyDisabled));
+    let decrypted = restarted_client.crypto().decrypt(decrypt(&newest.ciphertext)).await.expect("decrypts");
+    assert_eq!(decrypted.version, 2);
+    cluster.stop_all().await;
+}
+
+/// With the Shamir seal, a node joins without any shares. After it is sealed, it needs three of the five shares to
+/// unseal.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn three_of_five_shares_unseal_every_node() {
+    let mut cluster = Cluster::form_with_seal(2, SealKind::Shamir).await;
+    let other = Cluster::form_with_seal(1, SealKind::Shamir).await;
+    assert_eq!(cluster.shares.len(), 5);
+    let submit_share = |index: usize, share: String| {
+        let local = cluster.local_seal_client(index);
+        async move { local.await.unseal(wire::UnsealRequest { share, ..Default::default() }).await }
+    };
+    let share = |share_index: usize| cluster.shares[share_index].clone();
+    for index in [1, 0] {
+        seal(&cluster, index).await;
+        for (share_index, given) in [(0, 1), (3, 2), (3, 2)] {
+            let status = submit_share(index, share(share_index)).await.expect("share should be accepted").into_inner();
+            assert_eq!((status.sealed, status.progress, status.threshold), (true, given, 3));
+        }
+        // A foreign or corrupted share gets a specific error, and does not discard the shares already submitted.
+        let damaged = share(1).replace(|c: char| c.is_ascii_digit(), "a").replacen("chsa.", "chs1.", 1);
+        for (wrong, expected_text) in [(other.shares[0].clone(), "another cluster"), (damaged, "share")] {
+            let error = submit_share(index, wrong).await.expect_err("refuses");
+            assert!(error.message().contains(expected_text), "{error}");
+        }
+        let no_share_error =
+            cluster.local_seal_client(index).await.unseal(wire::UnsealRequest::default()).await.expect_err("refuses");
+        assert!(no_share_error.message().contains("needs 3 shares"), "{no_share_error}");
+        let status = submit_share(index, share(4)).await.expect("opens").into_inner();
+        assert_eq!((status.sealed, status.threshold), (false, 0));
+    }
+    create_key(&cluster.client().await, "orders").await;
+    // After a restart, the node needs the shares again.
+    cluster.stop(1).await;
+    cluster.start(1).await;
+    wait_until("the node to be sealed", WAIT_TIMEOUT, || async {
+        cluster.is_listening(1).await && is_sealed(&cluster, 1).await
+    })
+    .await;
+    for share_index in 0..3 {
+        let request = wire::UnsealRequest { share: cluster.shares[share_index].clone(), ..Default::default() };
+        cluster.local_seal_client(1).await.unseal(request).await.expect("share should be accepted");
+    }
+    cluster.wait_caught_up(1).await;
+    cluster.stop_all().await;
+    other.stop_all().await;
+}

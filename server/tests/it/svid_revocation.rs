@@ -1,0 +1,401 @@
+//! Tests for SVIDs as API credentials: revocation, quarantine, agent bans and tainted authorities, and how agents learn
+//! of them. Also covers certificate profiles and certificates without a SPIFFE ID.
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use chancery_client::freshness::IndexToken;
+use chancery_client::tls::{Connector, Identity, PinSet, PinnedServerVerifier, channel, client_config};
+use chancery_client::{Client, Error, ResponseStream};
+use crypto::sign::P256Signer;
+use proto::ca::v1 as ca;
+use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use proto::cluster::v1::{
+    CreateNamespaceRequest, DestroyNamespaceRequest, Namespace, UpdateNamespaceRequest, WhoAmIRequest,
+};
+use tonic::transport::Channel;
+use types::{Profile, Reason};
+
+use crate::key_aliases::enroll_operator;
+use crate::registration_entries::{enroll_agent, entry};
+use crate::support::Cluster;
+
+const API: &str = "spiffe://test.chancery/ns/default/api";
+
+fn reason<T>(result: Result<T, Error>) -> Result<(), Option<Reason>> {
+    result.map(drop).map_err(|error| error.reason())
+}
+
+/// A workload's certificate chain and private key.
+pub(crate) struct Workload {
+    pub(crate) chain: Vec<Vec<u8>>,
+    pub(crate) key: P256Signer,
+    serial: String,
+    /// Reused for all calls, to check that revocation also applies to established connections.
+    connection: OnceLock<Channel>,
+}
+
+impl Workload {
+    pub(crate) async fn issue(agent: &Client) -> Result<Self, Error> {
+        Self::issue_in(agent, "default").await
+    }
+
+    async fn issue_in(agent: &Client, namespace: &str) -> Result<Self, Error> {
+        let key = P256Signer::generate();
+        let csr = ::ca::certificate_request(&key).expect("build CSR");
+        let entry = format!("namespaces/{namespace}/entries/api");
+        let issued = agent.svids().issue_x509(ca::IssueX509SvidRequest { entry, csr, ..Default::default() }).await?;
+        Ok(Self { chain: issued.chain, key, serial: issued.serial, connection: OnceLock::new() })
+    }
+
+    /// Returns the principal that node 0 authenticates this workload as, or `None` if the credential is rejected.
+    async fn who_am_i(&self, nodes: &Cluster) -> Option<String> {
+        let connection = self.connection.get_or_init(|| {
+            let (address, spki) = nodes.api_endpoint(0);
+            let identity = Identity::from_chain(self.key.to_pkcs8().expose(), self.chain.clone())
+                .expect("key should match certificate");
+            let tls = client_config(&identity, PinnedServerVerifier::new(PinSet::new([spki]))).expect("TLS 1.3");
+            channel(Connector::new(address, Arc::new(tls))).expect("build channel")
+        });
+        let mut node = ClusterServiceClient::new(connection.clone());
+        let assert_rejected =
+            |status| assert_eq!(Error::from_status(&status).reason(), Some(Reason::CredentialRejected));
+        node.who_am_i(WhoAmIRequest {})
+            .await
+            .map_err(assert_rejected)
+            .ok()
+            .map(|response| response.into_inner().principal)
+    }
+}
+
+/// Updates the field `path` of the `default` namespace.
+async fn update_namespace(client: &Client, path: &str, settings: Namespace) {
+    let namespace = Some(Namespace { name: "namespaces/default".to_owned(), ..settings });
+    let update_mask = Some(prost_types::FieldMask { paths: vec![path.to_owned()] });
+    let update = UpdateNamespaceRequest { namespace, update_mask, ..Default::default() };
+    client.namespaces().update(update).await.expect("changes");
+}
+
+/// Allows the `default` namespace to issue certificates for DNS names under `suffix`.
+async fn allow_dns_suffix(client: &Client, suffix: &str) {
+    update_namespace(client, "dns_suffixes", Namespace { dns_suffixes: vec![suffix.to_owned()], ..Default::default() })
+        .await;
+}
+
+/// Issues a certificate without a SPIFFE ID for a DNS name or IP address, and returns it with its key.
+pub(crate) async fn issue_certificate(client: &Client, profile: ca::CertificateProfile, name: &str) -> Workload {
+    let (ip_addresses, dns_names): (Vec<_>, Vec<_>) =
+        [name.to_owned()].into_iter().partition(|name| name.parse::<std::net::IpAddr>().is_ok());
+    if ip_addresses.is_empty() {
+        allow_dns_suffix(client, name).await;
+    }
+    let request = ca::IssueCertificateRequest {
+        parent: "namespaces/default".to_owned(),
+        profile: profile.into(),
+        dns_names,
+        ip_addresses,
+        ..Default::default()
+    };
+    let issued = client.svids().issue_certificate(request).await.expect("signs");
+    let key = P256Signer::from_pkcs8(&issued.private_key).expect("parse key");
+    Workload { chain: issued.chain, key, serial: issued.serial, connection: OnceLock::new() }
+}
+
+fn revoke_request() -> ca::RevokeSvidsRequest {
+    ca::RevokeSvidsRequest { parent: "namespaces/default".to_owned(), spiffe_id: API.to_owned(), ..Default::default() }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn revoked_or_quarantined_svid_is_rejected() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    client.entries().create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
+    let first = Workload::issue(&agent).await.expect("signs");
+    assert_eq!(first.who_am_i(&nodes).await.as_deref(), Some(API));
+
+    client.identities().revoke(revoke_request()).await.expect("revokes");
+    assert_eq!(first.who_am_i(&nodes).await, None);
+    let second = Workload::issue(&agent).await.expect("signs");
+    assert_eq!(second.who_am_i(&nodes).await.as_deref(), Some(API), "a newly issued SVID should be accepted");
+    let item = ca::RevokeSvidsRequest { spiffe_id: String::new(), serial: second.serial.clone(), ..revoke_request() };
+    client.identities().revoke(item).await.expect("revokes");
+    assert_eq!(second.who_am_i(&nodes).await, None);
+
+    let third = Workload::issue(&agent).await.expect("signs");
+    assert_eq!(third.who_am_i(&nodes).await.as_deref(), Some(API));
+    let (parent, spiffe_id) = ("namespaces/default".to_owned(), API.to_owned());
+    let quarantine = ca::QuarantineIdentityRequest {
+        parent: parent.clone(),
+        spiffe_id: spiffe_id.clone(),
+        reason: "odd calls".to_owned(),
+        ..Default::default()
+    };
+    client.identities().quarantine(quarantine).await.expect("quarantines");
+    assert_eq!(third.who_am_i(&nodes).await, None);
+    assert_eq!(reason(Workload::issue(&agent).await), Err(Some(Reason::PermissionDenied)));
+    let list = ca::ListRevocationsRequest { parent: parent.clone(), ..Default::default() };
+    let listed = client.identities().list(list).await.expect("lists");
+    let quarantined = listed.revocations.iter().find(|item| item.quarantined).expect("quarantine should be listed");
+    assert_eq!(
+        (quarantined.spiffe_id.as_str(), quarantined.reason.as_str(), quarantined.principal.as_str()),
+        (API, "odd calls", "operators/root")
+    );
+    let release = ca::ReleaseIdentityRequest { parent, spiffe_id, ..Default::default() };
+    client.identities().release(release).await.expect("releases");
+    assert_eq!(third.who_am_i(&nodes).await, None, "an SVID issued before the quarantine should stay revoked");
+    let fourth = Workload::issue(&agent).await.expect("signs");
+    assert_eq!(fourth.who_am_i(&nodes).await.as_deref(), Some(API));
+
+    let ban = ca::RevokeAgentRequest { name: "agents/edge".to_owned(), ..Default::default() };
+    client.agents().revoke(ban).await.expect("bans");
+    assert_eq!(fourth.who_am_i(&nodes).await, None, "banning an agent should revoke the SVIDs issued to it");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn svid_is_rejected_after_authority_is_tainted() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    client.entries().create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
+    let workload = Workload::issue(&agent).await.expect("signs");
+    let authorities = client.authorities().list(ca::ListAuthoritiesRequest {}).await.expect("lists").authorities;
+    assert_eq!(workload.who_am_i(&nodes).await.as_deref(), Some(API));
+    for ca::Authority { name, .. } in authorities {
+        let taint = ca::TaintAuthorityRequest { name, ..Default::default() };
+        client.authorities().taint(taint).await.expect("taints");
+    }
+    assert_eq!(workload.who_am_i(&nodes).await, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn svid_is_rejected_after_namespace_is_closed() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let create = CreateNamespaceRequest { namespace_id: "gone".to_owned(), ..Default::default() };
+    let name = client.namespaces().create(create).await.expect("creates").name;
+    let agent = enroll_agent(&nodes, &client, "edge", &["gone"]).await;
+    client.entries().create(entry("gone", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
+    let workload = Workload::issue_in(&agent, "gone").await.expect("signs");
+    assert!(workload.who_am_i(&nodes).await.is_some());
+    client
+        .namespaces()
+        .destroy(DestroyNamespaceRequest { name, force: true, ..Default::default() })
+        .await
+        .expect("closes");
+    assert_eq!(workload.who_am_i(&nodes).await, None);
+}
+
+/// Returns the next watch message that replaces the agent's revocations and federated bundles.
+async fn next_trust_update(stream: &mut ResponseStream<ca::WatchResponse>) -> ca::WatchResponse {
+    let next = async {
+        loop {
+            let message = stream.next().await.expect("stream should not fail").expect("stream should continue");
+            if message.trust_replaced {
+                return message;
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), next).await.expect("trust update should arrive in time")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn agents_receive_revocations_and_federated_bundles() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    let mut updates = agent.agents().watch(ca::WatchRequest {}).await.expect("opens");
+    assert!(next_trust_update(&mut updates).await.revocations.is_empty());
+    client.identities().revoke(revoke_request()).await.expect("revokes");
+    let revocations = next_trust_update(&mut updates).await.revocations;
+    let revocation = revocations.first().expect("revocation should be delivered");
+    assert!(
+        revocation.spiffe_id == API
+            && !revocation.quarantined
+            && revocation.sequence > 0
+            && revocation.principal.is_empty(),
+        "{revocation:?}"
+    );
+
+    let own_bundle = client.bundles().get(ca::GetBundleRequest {}).await.expect("get bundle").document;
+    let relationship =
+        ca::Relationship { trust_domain: "other.example".to_owned(), bundle: own_bundle.clone(), ..Default::default() };
+    let set_request = ca::SetRelationshipRequest { relationship: Some(relationship), ..Default::default() };
+    client.federations().set(set_request).await.expect("federates");
+    let foreign = next_trust_update(&mut updates).await.federated_bundles;
+    assert_eq!(
+        foreign.first().map(|bundle| (&*bundle.trust_domain, &bundle.document)),
+        Some(("other.example", &own_bundle))
+    );
+    let delete = ca::DeleteRelationshipRequest { trust_domain: "other.example".to_owned(), ..Default::default() };
+    client.federations().delete(delete).await.expect("delete relationship");
+    assert!(next_trust_update(&mut updates).await.federated_bundles.is_empty());
+}
+
+/// Bans an agent while its signing requests are queued. The sequence in each serial number shows whether it was signed
+/// at or after the ban.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn ban_rejects_queued_signing_requests() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    client.entries().create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
+    Workload::issue(&agent).await.expect("signs");
+    let issue_until_refused = || async {
+        let mut newest = 0;
+        while let Ok(workload) = Workload::issue(&agent).await {
+            let serial = ::ca::Serial::from_hex(&workload.serial).expect("parse serial number");
+            newest = newest.max(serial.sequence());
+        }
+        newest
+    };
+    let ban = ca::RevokeAgentRequest { name: "agents/edge".to_owned(), ..Default::default() };
+    let requests = futures::future::join_all((0..128).map(|_| issue_until_refused()));
+    let (newest, IndexToken(ban_index)) = tokio::join!(requests, async {
+        client.agents().revoke(ban).await.expect("bans");
+        client.last_index().expect("a write should return an index token")
+    });
+    assert!(newest.iter().all(|newest| *newest < ban_index), "signed at or after the ban at {ban_index}: {newest:?}");
+}
+
+/// An agent cannot tell a ban from being unknown to the cluster. Without the final empty snapshot, it would keep
+/// serving its SVIDs until they expire.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn banned_agent_receives_final_empty_snapshot() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let banned = enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    client.entries().create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
+    let mut updates = banned.agents().watch(ca::WatchRequest {}).await.expect("opens");
+    let first = updates.next().await.expect("stream should continue").expect("initial snapshot");
+    assert_eq!(first.entries.len(), 1);
+    let ban = ca::RevokeAgentRequest { name: "agents/edge".to_owned(), ..Default::default() };
+    client.agents().revoke(ban).await.expect("bans");
+    let last = updates.next().await.expect("stream should continue").expect("final snapshot");
+    let is_snapshot = !last.incremental && !last.has_more;
+    assert!(is_snapshot && last.entries.is_empty(), "{last:?}");
+    assert_eq!(updates.next().await.map(drop).map_err(|error| error.reason()), Err(Some(Reason::CredentialRejected)));
+}
+
+/// Anyone with a machine's attestation evidence can replace its agent. That must not immediately remove the identities
+/// of the machine's workloads.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn replaced_agent_is_rejected_without_final_snapshot() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let replaced = enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    let mut updates = replaced.agents().watch(ca::WatchRequest {}).await.expect("opens");
+    updates.next().await.expect("stream should continue").expect("initial snapshot");
+    enroll_agent(&nodes, &client, "edge", &[]).await;
+    assert_eq!(updates.next().await.map(drop).map_err(|error| error.reason()), Err(Some(Reason::CredentialRejected)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn entry_watch_streams_changes_until_operator_is_revoked() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let auditor = enroll_operator(&nodes, "eve", Some(("auditor", "cluster"))).await;
+    enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    let entries = client.entries();
+    entries.create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
+    let parent = "namespaces/default".to_owned();
+    let mut changes = auditor.entries().watch(ca::WatchEntriesRequest { parent }).await.expect("opens");
+    let mut next = async || changes.next().await.map(|message| message.expect("stream should continue"));
+    let names =
+        |message: &ca::WatchEntriesResponse| message.entries.iter().map(|item| item.name.clone()).collect::<Vec<_>>();
+    assert_eq!(names(&next().await.expect("initial snapshot")), ["namespaces/default/entries/api"]);
+    entries.create(entry("default", "web", vec!["unix:uid:2".to_owned()])).await.expect("registers");
+    assert_eq!(names(&next().await.expect("update for the created entry")), ["namespaces/default/entries/web"]);
+    let name = "namespaces/default/entries/api".to_owned();
+    entries.delete(ca::DeleteEntryRequest { name: name.clone(), ..Default::default() }).await.expect("deletes");
+    assert_eq!(next().await.expect("update for the deleted entry").removed_entries, [name]);
+    let revoke = proto::cluster::v1::RevokeOperatorRequest { name: "operators/eve".to_owned(), ..Default::default() };
+    client.operators().revoke(revoke).await.expect("revokes");
+    assert_eq!(next().await.map(drop).map_err(|error| error.reason()), Err(Some(Reason::CredentialRejected)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn non_spiffe_certificates_require_namespace_dns_suffix() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let registrar = enroll_operator(&nodes, "rita", Some(("entry-admin", "namespaces/default"))).await;
+    let request = |names: &[&str], addresses: &[&str]| ca::IssueCertificateRequest {
+        parent: "namespaces/default".to_owned(),
+        profile: ca::CertificateProfile::Server.into(),
+        dns_names: names.iter().map(|name| (*name).to_owned()).collect(),
+        ip_addresses: addresses.iter().map(|address| (*address).to_owned()).collect(),
+        ..Default::default()
+    };
+    let try_issue = async |client: &Client, request| reason(client.svids().issue_certificate(request).await);
+    let name = ["db.pay.example"];
+    assert_eq!(try_issue(&registrar, request(&name, &[])).await, Err(Some(Reason::OutsideNamespace)));
+    allow_dns_suffix(&client, "pay.example").await;
+
+    let issued = registrar.svids().issue_certificate(request(&name, &[])).await.expect("signs");
+    let key = P256Signer::from_pkcs8(&issued.private_key).expect("parse key");
+    let leaf = issued.chain.first().expect("chain should have a leaf");
+    assert_eq!(::ca::spki_hash_of_cert(leaf).expect("reads"), ::ca::spki_hash(&key.spki_der()));
+    let own_csr = ::ca::certificate_request(&key).expect("build CSR");
+    let with_csr =
+        registrar.svids().issue_certificate(ca::IssueCertificateRequest { csr: own_csr, ..request(&name, &[]) }).await;
+    assert!(with_csr.expect("signs").private_key.is_empty(), "no private key should be returned for a CSR");
+    assert_eq!(try_issue(&registrar, request(&name, &["10.0.0.7"])).await, Err(Some(Reason::PermissionDenied)));
+    assert_eq!(
+        try_issue(&client, request(&name, &["10.0.0.7"])).await,
+        Ok(()),
+        "a cluster admin may request IP addresses"
+    );
+    assert_eq!(try_issue(&client, request(&[], &["10.0.0"])).await, Err(Some(Reason::InvalidArgument)));
+    let host = Workload { chain: issued.chain, key, serial: issued.serial, connection: OnceLock::new() };
+    assert_eq!(
+        host.who_am_i(&nodes).await,
+        None,
+        "a certificate without a SPIFFE ID should not authenticate to the API"
+    );
+}
+
+/// Requests a credential of the given profile: an SVID for the workload `api`, or a certificate for a host.
+async fn issue_profile(client: &Client, agent: &Client, profile: Profile) -> Result<(), Error> {
+    let issue_for_host = async |profile: ca::CertificateProfile| {
+        let request = ca::IssueCertificateRequest {
+            parent: "namespaces/default".to_owned(),
+            profile: profile.into(),
+            dns_names: vec!["db.pay.example".to_owned()],
+            ..Default::default()
+        };
+        client.svids().issue_certificate(request).await.map(drop)
+    };
+    match profile {
+        Profile::X509Svid => Workload::issue(agent).await.map(drop),
+        Profile::JwtSvid => {
+            let (entry, audience) = ("namespaces/default/entries/api".to_owned(), vec!["db".to_owned()]);
+            let request = ca::IssueJwtSvidRequest { entry, audience, ..Default::default() };
+            agent.svids().issue_jwt(request).await.map(drop)
+        }
+        Profile::Server => issue_for_host(ca::CertificateProfile::Server).await,
+        Profile::Client => issue_for_host(ca::CertificateProfile::Client).await,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn denied_profile_is_refused_with_hint() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    client.entries().create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
+    allow_dns_suffix(&client, "pay.example").await;
+    for denied in Profile::ALL {
+        let denied_profiles = vec![denied.to_string()];
+        update_namespace(&client, "denied_profiles", Namespace { denied_profiles, ..Default::default() }).await;
+        for profile in Profile::ALL {
+            match issue_profile(&client, &agent, profile).await {
+                Ok(()) => assert_ne!(profile, denied, "a denied profile was issued"),
+                Err(error) => {
+                    assert_eq!((profile, error.reason()), (denied, Some(Reason::PermissionDenied)), "{error}");
+                    assert!(error.to_string().contains(&format!("--allow-profile {denied}")), "{error}");
+                }
+            }
+        }
+    }
+}

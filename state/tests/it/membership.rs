@@ -1,0 +1,199 @@
+//! Tests of cluster membership: joining, promoting, replacing and removing nodes, and raising the cluster version.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use crate::common::{Cluster, INIT_TIME, proposal};
+use state::{Command, CredentialError, JoinKind, NodeInfo, NodeReport, Reply};
+use types::limits::VOTERS_MAX;
+use types::{Millis, NodeId, Principal, Reason, Refusal, SpkiHash, TokenId};
+
+fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
+    result.err().map(|refusal| refusal.reason)
+}
+
+fn node_spki(number: u8) -> SpkiHash {
+    SpkiHash([0xa0 | number; 32])
+}
+
+fn create_token(cluster: &mut Cluster, number: u8, kind: JoinKind) -> Result<Reply, Refusal> {
+    let expires = INIT_TIME.after(Millis::from_hours(1));
+    cluster.execute(Command::CreateJoinToken {
+        id: TokenId([number; 16]),
+        secret_hash: [number; 32],
+        kind,
+        expires,
+        allowed_namespaces: Vec::new(),
+    })
+}
+
+fn redeem(cluster: &mut Cluster, number: u8, learner: bool) -> Result<Reply, Refusal> {
+    let info = NodeInfo {
+        spki: node_spki(number),
+        peer_address: "a:1".to_owned(),
+        api_address: "a:2".to_owned(),
+        seals: [state::SealKind::File].into(),
+    };
+    let command = Command::RedeemNodeToken { token: TokenId([number; 16]), secret_hash: [number; 32], info, learner };
+    cluster.propose(proposal(Principal::JoinToken, command)).reply
+}
+
+fn join(cluster: &mut Cluster, number: u8, learner: bool) -> NodeId {
+    create_token(cluster, number, JoinKind::Node).expect("create join token");
+    match redeem(cluster, number, learner) {
+        Ok(Reply::Node(node)) => node,
+        other => unreachable!("{other:?}"),
+    }
+}
+
+fn report(cluster: &mut Cluster, node: NodeId, audit_size: u64, supports: u32) {
+    let (clock, audit_root, api_address) = (INIT_TIME, [0; 32], "a:2".to_owned());
+    let report =
+        NodeReport { node, clock, audit_size, audit_root, api_address, max_version: supports, serves_bundle: false };
+    cluster.propose(proposal(Principal::Node(node), Command::ReportNode(report))).reply.expect("report is accepted");
+}
+
+fn remove(cluster: &mut Cluster, node: NodeId, audit_closed: Option<u64>, forced: bool) -> Result<Reply, Refusal> {
+    cluster.execute(Command::RemoveNode { node, final_audit_size: audit_closed, forced, compromised: false })
+}
+
+#[test]
+fn removed_node_key_and_id_are_never_reused() {
+    let mut cluster = Cluster::initialized();
+    let two = join(&mut cluster, 2, false);
+    report(&mut cluster, two, 7, 1);
+    let (before, trust) = (cluster.state.global_revision(), cluster.state.trust_sequence());
+    assert_eq!(remove(&mut cluster, two, Some(7), false), Ok(Reply::Done));
+    assert!(cluster.state.node(two).is_none() && cluster.state.report(two).is_none());
+    assert!(cluster.state.global_revision() > before && cluster.state.trust_sequence() > trust);
+    assert_eq!(cluster.state.principal_by_spki(&node_spki(2), INIT_TIME), Err(CredentialError::Revoked));
+    assert!(cluster.state.is_spki_revoked(&node_spki(2)));
+    cluster.state.check().expect("consistent");
+
+    // The removed key is refused even with a new token. A different key gets a new node ID.
+    create_token(&mut cluster, 2, JoinKind::Node).expect("create join token");
+    assert_eq!(refusal_reason(redeem(&mut cluster, 2, false)), Some(Reason::PreconditionFailed));
+    assert_eq!(join(&mut cluster, 3, false), NodeId(3));
+    assert_eq!(refusal_reason(remove(&mut cluster, two, Some(7), false)), Some(Reason::NotFound));
+    let late = NodeReport {
+        node: two,
+        clock: INIT_TIME,
+        audit_size: 8,
+        audit_root: [1; 32],
+        api_address: "a:2".to_owned(),
+        max_version: 1,
+        serves_bundle: false,
+    };
+    let late = cluster.propose(proposal(Principal::Node(two), Command::ReportNode(late)));
+    assert_eq!(refusal_reason(late.reply), Some(Reason::NotFound));
+}
+
+#[test]
+fn removal_needs_committed_audit_log_or_force() {
+    let mut cluster = Cluster::initialized();
+    let two = join(&mut cluster, 2, false);
+    report(&mut cluster, two, 7, 1);
+    for audit_closed in [None, Some(8)] {
+        let refusal =
+            remove(&mut cluster, two, audit_closed, false).expect_err("end of the audit log is not committed");
+        assert_eq!(refusal.reason, Reason::PreconditionFailed);
+        assert!(refusal.message.contains("only its first 7 records are anchored"), "{}", refusal.message);
+    }
+    let command = Command::RemoveNode { node: two, final_audit_size: None, forced: true, compromised: false };
+    let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));
+    let outcome = cluster.propose(state::Proposal { preconditions, ..proposal(crate::common::root(), command) });
+    assert_eq!(outcome.reply, Ok(Reply::Done));
+    let leaf = String::from_utf8_lossy(&outcome.record.expect("audit record").bytes).into_owned();
+    assert!(leaf.contains("unknown after audit_size"), "{leaf}");
+}
+
+#[test]
+fn last_voter_cannot_be_removed() {
+    let mut cluster = Cluster::initialized();
+    report(&mut cluster, NodeId(1), 0, 1);
+    join(&mut cluster, 2, true);
+    let refusal = remove(&mut cluster, NodeId(1), Some(0), true).expect_err("last voter cannot be removed");
+    assert_eq!(refusal.reason, Reason::PreconditionFailed);
+    assert!(refusal.message.contains("last voter"), "{}", refusal.message);
+}
+
+#[test]
+fn learner_gets_authority_only_after_promotion() {
+    let mut cluster = Cluster::initialized();
+    let two = join(&mut cluster, 2, true);
+    assert_eq!(cluster.state.voters().into_iter().collect::<Vec<_>>(), [NodeId(1)]);
+    assert!(!cluster.state.nodes_needing_authority(INIT_TIME).contains(&two));
+    assert_eq!(cluster.execute(Command::PromoteNode { node: two }), Ok(Reply::Done));
+    assert!(cluster.state.voters().contains(&two) && cluster.state.nodes_needing_authority(INIT_TIME).contains(&two));
+    assert_eq!(refusal_reason(cluster.execute(Command::PromoteNode { node: two })), Some(Reason::PreconditionFailed));
+    assert_eq!(refusal_reason(cluster.execute(Command::PromoteNode { node: NodeId(9) })), Some(Reason::NotFound));
+}
+
+#[test]
+fn voter_count_is_limited() {
+    let mut cluster = Cluster::initialized();
+    for number in 2..=u8::try_from(VOTERS_MAX).expect("small") {
+        join(&mut cluster, number, false);
+    }
+    let next = u8::try_from(VOTERS_MAX + 1).expect("small");
+    create_token(&mut cluster, next, JoinKind::Node).expect("create join token");
+    assert_eq!(refusal_reason(redeem(&mut cluster, next, false)), Some(Reason::LimitExceeded));
+    let Ok(Reply::Node(learner)) = redeem(&mut cluster, next, true) else {
+        unreachable!("voter limit should not apply to learners")
+    };
+    assert_eq!(refusal_reason(cluster.execute(Command::PromoteNode { node: learner })), Some(Reason::LimitExceeded));
+}
+
+#[test]
+fn node_can_only_remove_replaced_node() {
+    let mut cluster = Cluster::initialized();
+    let two = join(&mut cluster, 2, false);
+    let remove_as_node = |node| {
+        let command = Command::RemoveNode { node, final_audit_size: None, forced: true, compromised: false };
+        proposal(Principal::Node(NodeId(1)), command)
+    };
+    assert_eq!(refusal_reason(cluster.propose(remove_as_node(two)).reply), Some(Reason::PermissionDenied));
+    assert_eq!(refusal_reason(create_token(&mut cluster, 3, JoinKind::Replacement(NodeId(9)))), Some(Reason::NotFound));
+    create_token(&mut cluster, 3, JoinKind::Replacement(two)).expect("create join token");
+    assert_eq!(
+        refusal_reason(redeem(&mut cluster, 3, true)),
+        Some(Reason::InvalidArgument),
+        "a replacement must join as a voter"
+    );
+    let Ok(Reply::Node(three)) = redeem(&mut cluster, 3, false) else { unreachable!("admitted") };
+    assert_eq!(cluster.state.node(three).and_then(|row| row.replaces), Some(two));
+    assert_eq!(cluster.propose(remove_as_node(two)).reply, Ok(Reply::Done));
+    assert_eq!(cluster.state.node(three).map(|row| row.replaces), Some(None));
+    cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn raising_version_needs_support_from_all_nodes() {
+    let mut cluster = Cluster::initialized();
+    let two = join(&mut cluster, 2, false);
+    let raise = |version| Command::RaiseVersion { version };
+    assert_eq!((cluster.state.version(), cluster.state.max_supported_version()), (1, None));
+    report(&mut cluster, NodeId(1), 0, 3);
+    let refusal = cluster.execute(raise(2)).expect_err("node-2 has not reported");
+    assert!(refusal.message.contains("node-2") && !refusal.message.contains("node-1"), "{}", refusal.message);
+    report(&mut cluster, two, 0, 2);
+    assert_eq!(cluster.state.max_supported_version(), Some(2));
+    assert_eq!(refusal_reason(cluster.execute(raise(3))), Some(Reason::PreconditionFailed));
+    assert_eq!(cluster.execute(raise(2)), Ok(Reply::Done));
+    assert_eq!(cluster.state.version(), 2);
+    assert_eq!(refusal_reason(cluster.execute(raise(2))), Some(Reason::PreconditionFailed), "version must increase");
+    cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn removed_node_is_tracked_until_departure_settles() {
+    let mut cluster = Cluster::initialized();
+    let two = join(&mut cluster, 2, false);
+    report(&mut cluster, two, 0, 1);
+    assert!(remove(&mut cluster, two, None, true).is_ok());
+    assert_eq!(cluster.state.removed_nodes().map(|(node, _)| node).collect::<Vec<_>>(), [two]);
+    let settle = || proposal(Principal::Node(NodeId(1)), Command::SettleDeparture { node: two });
+    assert_eq!(refusal_reason(cluster.execute(Command::SettleDeparture { node: two })), Some(Reason::PermissionDenied));
+    assert_eq!(cluster.propose(settle()).reply, Ok(Reply::Done));
+    assert_eq!(cluster.state.removed_nodes().count(), 0);
+    assert_eq!(refusal_reason(cluster.propose(settle()).reply), Some(Reason::NotDue));
+    cluster.state.check().expect("consistent");
+}

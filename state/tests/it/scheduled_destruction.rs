@@ -1,0 +1,641 @@
+//! Tests of scheduled destruction of versions, keys and namespaces. During the waiting period they are unusable and can
+//! be restored. They are destroyed once they are due and no clock jump is pending or unconfirmed.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use crate::common::{Cluster, INIT_TIME, proposal};
+use kms::{KeyChange, KeySettings, VersionState, WrappedMaterial};
+use state::rows::{NamespaceLifecycle, QuarantineReason};
+use state::{Command, DestructionDue, Effect, JoinKind, NamespaceSettings, NodeInfo, Reply, State};
+use types::limits::{MIN_WAITING_PERIOD_DEFAULT, WAITING_PERIOD_DEFAULT};
+use types::{
+    EntryName, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash,
+    Time, TokenId,
+};
+
+const ID: KeyId = KeyId([8; 16]);
+const DAY: Millis = Millis::from_hours(24);
+
+fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
+    result.err().map(|refusal| refusal.reason)
+}
+
+fn ns(name: &str) -> NamespaceName {
+    NamespaceName::parse(name).expect("valid name")
+}
+
+fn orders() -> KeyName {
+    KeyName::parse("orders").expect("valid name")
+}
+
+fn create(namespace: &str, name: &str, id: KeyId, settings: KeySettings) -> Command {
+    Command::CreateKey {
+        namespace: ns(namespace),
+        name: KeyName::parse(name).expect("valid name"),
+        id,
+        algorithm: kms::Algorithm::Aes256Gcm,
+        settings,
+        material: WrappedMaterial::symmetric(vec![0x91; 81]),
+    }
+}
+
+fn rotate(expect_last: u32) -> Command {
+    let (cause, material) = (kms::RotationCause::Operator, WrappedMaterial::symmetric(vec![0x92; 81]));
+    Command::AddKeyVersion {
+        namespace: ns("default"),
+        name: orders(),
+        expected_last_version: expect_last,
+        cause,
+        material,
+    }
+}
+
+fn set_enabled(version: Option<u32>, enabled: bool) -> Command {
+    Command::SetKeyEnabled { namespace: ns("default"), name: orders(), version, enabled }
+}
+
+fn destroy(version: Option<u32>) -> Command {
+    Command::DestroyKey { namespace: ns("default"), name: orders(), version, urgent: true, force: false }
+}
+
+fn restore(version: Option<u32>) -> Command {
+    Command::RestoreKey { namespace: ns("default"), name: orders(), version }
+}
+
+fn execute_destruction(cluster: &mut Cluster, version: Option<u32>) -> Result<Reply, Refusal> {
+    let command = Command::ExecuteDestruction { namespace: ns("default"), name: orders(), version };
+    cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply
+}
+
+fn execute_namespace_destruction(cluster: &mut Cluster, name: &str) -> Result<Reply, Refusal> {
+    let command = Command::ExecuteNamespaceDestruction { name: ns(name) };
+    cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply
+}
+
+/// Returns a cluster with a key that has two versions and a 7-day waiting period. Version 1 is disabled.
+fn cluster_with_key() -> Cluster {
+    let mut cluster = Cluster::initialized();
+    let settings = KeySettings { waiting_period: Some(Millis::from_days(7)), ..KeySettings::default() };
+    cluster.execute(create("default", "orders", ID, settings)).expect("create key");
+    cluster.execute(rotate(1)).expect("add version");
+    cluster.execute(set_enabled(Some(1), false)).expect("disabled");
+    cluster
+}
+
+fn version(cluster: &Cluster, number: u32) -> kms::KeyVersion {
+    cluster.state.key_version(&ID, number).expect("row exists").clone()
+}
+
+fn key(cluster: &Cluster) -> kms::Key {
+    cluster.state.key(&ns("default"), &orders()).expect("row exists").clone()
+}
+
+fn due_count(state: &State) -> usize {
+    state.destructions_due(state.time()).count()
+}
+
+/// Adds a second node, because clock jumps are not detected in a single-node cluster.
+fn add_second_node(cluster: &mut Cluster) {
+    let (id, expires) = (TokenId([2; 16]), INIT_TIME.after(Millis::from_hours(1)));
+    let token = Command::CreateJoinToken {
+        id,
+        secret_hash: [2; 32],
+        kind: JoinKind::Node,
+        expires,
+        allowed_namespaces: Vec::new(),
+    };
+    cluster.execute(token).expect("create join token");
+    let info = NodeInfo {
+        spki: SpkiHash([2; 32]),
+        peer_address: "a:1".to_owned(),
+        api_address: "a:2".to_owned(),
+        seals: [state::SealKind::File].into(),
+    };
+    let redeem = Command::RedeemNodeToken { token: id, secret_hash: [2; 32], info, learner: false };
+    cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("admitted");
+}
+
+#[test]
+fn version_is_destroyed_after_waiting_period() {
+    let mut cluster = cluster_with_key();
+    assert!(destroy(Some(1)).requires_fence(), "scheduling a destruction requires a fence");
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    let due_at = INIT_TIME.after(Millis::from_days(7));
+    assert_eq!(version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due), Some(due_at));
+    assert!(!version(&cluster, 1).wrapped.is_empty(), "material should be kept for a restore");
+    assert_eq!(refusal_reason(key(&cluster).check_version_usable(1, &version(&cluster, 1))), Some(Reason::KeyDisabled));
+    assert_eq!(key(&cluster).check_version_usable(2, &version(&cluster, 2)), Ok(()), "version 2 should stay usable");
+    // Repeating the request does not postpone the destruction.
+    cluster.execute(destroy(Some(1))).expect("already scheduled");
+    assert_eq!(version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due), Some(due_at));
+    assert_eq!(refusal_reason(cluster.execute(set_enabled(Some(1), true))), Some(Reason::PreconditionFailed));
+
+    assert_eq!(refusal_reason(execute_destruction(&mut cluster, Some(1))), Some(Reason::NotDue));
+    cluster.advance_to(Time(due_at.0 - 1));
+    assert_eq!(
+        (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
+        (0, Some(Reason::NotDue))
+    );
+    cluster.advance_to(due_at);
+    let (name, namespace) = (orders(), ns("default"));
+    let first = cluster.state.destructions_due(due_at).next();
+    assert_eq!(first, Some(DestructionDue::Key { namespace: &namespace, name: &name, version: Some(1) }));
+    cluster.state.check().expect("consistent");
+    execute_destruction(&mut cluster, Some(1)).expect("destroyed");
+    assert_eq!((version(&cluster, 1).state, due_count(&cluster.state)), (VersionState::Destroyed, 0));
+    assert!(version(&cluster, 1).wrapped.is_empty());
+    let receipt = cluster.state.receipt(version(&cluster, 1).revision).expect("receipt exists");
+    assert!(receipt.destruction.urgent, "receipt should keep the urgent flag");
+    assert_eq!(refusal_reason(execute_destruction(&mut cluster, Some(1))), Some(Reason::KeyDestroyed));
+    assert_eq!(refusal_reason(cluster.execute(restore(Some(1)))), Some(Reason::KeyDestroyed));
+    cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn scheduled_key_is_restored_as_disabled() {
+    let mut cluster = cluster_with_key();
+    assert_eq!(
+        refusal_reason(cluster.execute(destroy(None))),
+        Some(Reason::PreconditionFailed),
+        "version 2 is enabled"
+    );
+    cluster.execute(set_enabled(None, false)).expect("disabled");
+    cluster.execute(destroy(None)).expect("scheduled");
+    assert_eq!(refusal_reason(key(&cluster).check_usable()), Some(Reason::KeyDisabled));
+    assert_eq!(refusal_reason(cluster.execute(set_enabled(None, true))), Some(Reason::PreconditionFailed));
+    assert_eq!(refusal_reason(cluster.execute(rotate(2))), Some(Reason::KeyDisabled));
+    cluster.execute(restore(None)).expect("restore during the waiting period");
+    assert_eq!(refusal_reason(cluster.execute(restore(None))), Some(Reason::PreconditionFailed));
+    cluster.execute(set_enabled(None, true)).expect("enabled");
+    assert_eq!(key(&cluster).check_version_usable(2, &version(&cluster, 2)), Ok(()));
+
+    cluster.execute(set_enabled(None, false)).expect("disabled");
+    cluster.execute(destroy(None)).expect("scheduled");
+    cluster.advance_to(INIT_TIME.after(Millis::from_days(8)));
+    execute_destruction(&mut cluster, None).expect("destroyed");
+    assert!(key(&cluster).destroyed.is_some() && version(&cluster, 2).wrapped.is_empty());
+    assert_eq!(
+        cluster.state.key_and_entry_counts(&ns("default")),
+        (0, 0),
+        "destroyed key should not count toward the quota"
+    );
+    cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn only_nodes_execute_only_scheduled_destructions() {
+    let mut cluster = cluster_with_key();
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    let command = Command::ExecuteDestruction { namespace: ns("default"), name: orders(), version: Some(1) };
+    assert_eq!(refusal_reason(cluster.execute(command)), Some(Reason::PermissionDenied));
+    assert_eq!(
+        refusal_reason(execute_destruction(&mut cluster, Some(2))),
+        Some(Reason::PreconditionFailed),
+        "version 2 is not scheduled"
+    );
+    assert_eq!(refusal_reason(execute_destruction(&mut cluster, None)), Some(Reason::PreconditionFailed));
+}
+
+#[test]
+fn deletion_protection_pauses_scheduled_destruction() {
+    let mut cluster = cluster_with_key();
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    let protect = |on| {
+        let change = KeyChange { deletion_protection: Some(on), ..KeyChange::default() };
+        Command::UpdateKey { namespace: ns("default"), name: orders(), change }
+    };
+    cluster.execute(protect(true)).expect("protected");
+    cluster.advance_to(INIT_TIME.after(Millis::from_days(8)));
+    assert_eq!(
+        (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
+        (0, Some(Reason::PreconditionFailed))
+    );
+    cluster.execute(protect(false)).expect("remove protection");
+    assert_eq!(due_count(&cluster.state), 1);
+    execute_destruction(&mut cluster, Some(1)).expect("destroyed");
+}
+
+/// Clocks that jump ahead must not cut a waiting period short.
+#[test]
+fn unconfirmed_clock_jump_blocks_destruction() {
+    let mut cluster = cluster_with_key();
+    add_second_node(&mut cluster);
+    cluster.advance_to(INIT_TIME.after(Millis::from_secs(1)));
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    let confirm = |to| Command::ConfirmTime { to };
+    assert_eq!(refusal_reason(cluster.execute(confirm(Time(0)))), Some(Reason::PreconditionFailed));
+    let jumped_to = INIT_TIME.after(Millis::from_days(30));
+    cluster.advance_to(jumped_to);
+    assert!(cluster.state.pending_clock_jump().is_some());
+    assert_eq!(
+        (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
+        (0, Some(Reason::NotDue))
+    );
+    // After all clocks agree for more than ten minutes, rotations resume but destructions do not.
+    for minute in 1..=12 {
+        cluster.advance_to(jumped_to.after(Millis::from_secs(60 * minute)));
+    }
+    assert!(cluster.state.pending_clock_jump().is_none());
+    let jump = cluster.state.unconfirmed_clock_jump().expect("jump is still unconfirmed");
+    assert_eq!((jump.from, jump.to), (INIT_TIME.after(Millis::from_secs(1)), jumped_to));
+    assert_eq!(
+        (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
+        (0, Some(Reason::NotDue))
+    );
+    let other = confirm(Time(jumped_to.0 - 1));
+    assert_eq!(
+        refusal_reason(cluster.execute(other)),
+        Some(Reason::PreconditionFailed),
+        "confirmation names a different jump"
+    );
+    cluster.execute(confirm(jumped_to)).expect("confirmed");
+    assert_eq!(due_count(&cluster.state), 1);
+    execute_destruction(&mut cluster, Some(1)).expect("destroyed");
+}
+
+#[test]
+fn pending_clock_jump_needs_one_confirmation() {
+    let mut cluster = cluster_with_key();
+    add_second_node(&mut cluster);
+    cluster.advance_to(INIT_TIME.after(Millis::from_secs(1)));
+    let jumped_to = INIT_TIME.after(Millis::from_days(30));
+    cluster.advance_to(jumped_to);
+    cluster.execute(Command::ConfirmTime { to: jumped_to }).expect("confirmed");
+    cluster.advance_to(jumped_to.after(Millis::from_secs(60)));
+    assert!(cluster.state.pending_clock_jump().is_some() && cluster.state.unconfirmed_clock_jump().is_none());
+}
+
+/// An admin resets time, but the reset undoes only one second of the jump.
+#[test]
+fn partial_time_reset_leaves_jump_unconfirmed() {
+    let mut cluster = cluster_with_key();
+    add_second_node(&mut cluster);
+    cluster.advance_to(INIT_TIME.after(Millis::from_secs(1)));
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    let jumped_to = INIT_TIME.after(Millis::from_days(30));
+    cluster.advance_to(jumped_to);
+    let second = cluster.state.nodes().map(|(node, _)| node).last().expect("two");
+    cluster.report(second, Time(jumped_to.0 - 1_000));
+    cluster.execute(Command::ResetTime).expect("reset by one second");
+    assert_eq!(cluster.state.time(), Time(jumped_to.0 - 1_000));
+    assert!(cluster.state.pending_clock_jump().is_some() && cluster.state.unconfirmed_clock_jump().is_some());
+    assert_eq!(
+        (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
+        (0, Some(Reason::NotDue))
+    );
+    // Undoing the whole jump leaves nothing to confirm.
+    cluster.report(second, INIT_TIME.after(Millis::from_secs(2)));
+    cluster.execute(Command::ResetTime).expect("back");
+    assert!(cluster.state.pending_clock_jump().is_none() && cluster.state.unconfirmed_clock_jump().is_none());
+}
+
+/// If half of the clocks are behind, so is cluster time. The waiting period must still start at the time of the
+/// request.
+#[test]
+fn waiting_period_starts_at_later_clock() {
+    let mut cluster = cluster_with_key();
+    let requested_at = INIT_TIME.after(Millis::from_days(40));
+    let (command, days) = (destroy(Some(1)), Millis::from_days(7));
+    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
+    let request = state::Proposal { at: requested_at, preconditions, ..proposal(crate::common::root(), command) };
+    cluster.propose(request).reply.expect("scheduled");
+    assert_eq!(
+        version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due),
+        Some(requested_at.after(days))
+    );
+}
+
+/// A backup may show the key as disabled while the version is still enabled, so the version needs its own journal
+/// record.
+#[test]
+fn scheduling_enabled_version_is_journaled() {
+    let mut cluster = cluster_with_key();
+    cluster.execute(set_enabled(None, false)).expect("disabled");
+    cluster.execute(destroy(Some(2))).expect("scheduled");
+    assert!(cluster.state.has_journal_rows(cluster.index));
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    assert!(!cluster.state.has_journal_rows(cluster.index), "version 1 was already journaled when it was disabled");
+}
+
+#[test]
+fn closed_namespace_refuses_key_restore_and_update() {
+    let mut cluster = cluster_with_key();
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    let close = Command::DestroyNamespace { name: ns("default"), waiting_period: None, urgent: false, force: false };
+    cluster.execute(close).expect("closed");
+    let change = KeyChange { deletion_protection: Some(true), ..KeyChange::default() };
+    for refused in [
+        Command::UpdateKey { namespace: ns("default"), name: orders(), change },
+        restore(Some(1)),
+        set_enabled(Some(1), true),
+        rotate(2),
+    ] {
+        assert_eq!(refusal_reason(cluster.execute(refused)), Some(Reason::NamespaceClosed));
+    }
+    cluster.execute(set_enabled(None, false)).expect("disabling is still allowed");
+    cluster.advance_to(INIT_TIME.after(Millis::from_days(31)));
+    execute_namespace_destruction(&mut cluster, "default").expect("destroyed");
+    assert_eq!(due_count(&cluster.state), 0, "destructions inside a destroyed namespace should not be due");
+    cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn quarantined_namespace_is_not_destroyed() {
+    let mut cluster = cluster_with_key();
+    let close =
+        Command::DestroyNamespace { name: ns("default"), waiting_period: Some(DAY), urgent: false, force: false };
+    cluster.execute(close).expect("closed");
+    open_generation(&mut cluster, INIT_TIME, Some(QuarantineReason::NoJournal));
+    cluster.advance_to(INIT_TIME.after(Millis::from_days(60)));
+    assert_eq!(due_count(&cluster.state), 0);
+    assert_eq!(refusal_reason(execute_namespace_destruction(&mut cluster, "default")), Some(Reason::RestoreQuarantine));
+    cluster.execute(Command::ReleaseNamespace { name: ns("default") }).expect("released");
+    assert_eq!(due_count(&cluster.state), 1);
+}
+
+/// Repeating a request with `urgent` makes the erasure urgent and keeps the due time.
+#[test]
+fn scheduled_destruction_can_be_made_urgent() {
+    let mut cluster = cluster_with_key();
+    let schedule = |version, urgent| Command::DestroyKey {
+        namespace: ns("default"),
+        name: orders(),
+        version,
+        urgent,
+        force: false,
+    };
+    cluster.execute(schedule(Some(1), false)).expect("scheduled");
+    let first = version(&cluster, 1).scheduled_destruction().expect("destruction is scheduled");
+    cluster.execute(schedule(Some(1), true)).expect("already scheduled");
+    let urgent = kms::ScheduledDestruction { urgent: true, ..first };
+    assert_eq!(version(&cluster, 1).scheduled_destruction(), Some(urgent));
+    cluster.execute(schedule(Some(1), false)).expect("already scheduled");
+    assert_eq!(version(&cluster, 1).scheduled_destruction(), Some(urgent), "urgent flag should never be cleared");
+
+    let close =
+        |urgent| Command::DestroyNamespace { name: ns("default"), waiting_period: Some(DAY), urgent, force: false };
+    cluster.execute(close(false)).expect("closed");
+    let lifecycle = |cluster: &Cluster| cluster.state.namespace(&ns("default")).expect("row exists").lifecycle;
+    let NamespaceLifecycle::DestroyScheduled(first) = lifecycle(&cluster) else {
+        panic!("destruction should be scheduled")
+    };
+    cluster.execute(close(true)).expect("already closed");
+    let urgent = kms::ScheduledDestruction { urgent: true, ..first };
+    assert_eq!(lifecycle(&cluster), NamespaceLifecycle::DestroyScheduled(urgent));
+}
+
+#[test]
+fn due_key_supersedes_its_due_versions() {
+    let mut cluster = cluster_with_key();
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    cluster.execute(set_enabled(None, false)).expect("disabled");
+    cluster.execute(destroy(None)).expect("scheduled");
+    cluster.advance_to(INIT_TIME.after(Millis::from_days(8)));
+    let (name, namespace) = (orders(), ns("default"));
+    let destructions: Vec<_> = cluster.state.destructions_due(cluster.state.time()).collect();
+    assert_eq!(destructions, [DestructionDue::Key { namespace: &namespace, name: &name, version: None }]);
+    execute_destruction(&mut cluster, None).expect("destroyed");
+    assert_eq!(due_count(&cluster.state), 0);
+}
+
+#[test]
+fn protection_applies_after_all_versions_are_destroyed() {
+    let mut cluster = cluster_with_key();
+    cluster.execute(set_enabled(Some(2), false)).expect("disabled");
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    cluster.execute(destroy(Some(2))).expect("scheduled");
+    cluster.advance_to(INIT_TIME.after(Millis::from_days(8)));
+    execute_destruction(&mut cluster, Some(1)).expect("destroyed");
+    execute_destruction(&mut cluster, Some(2)).expect("destroyed");
+    let change = KeyChange { deletion_protection: Some(true), ..KeyChange::default() };
+    cluster.execute(Command::UpdateKey { namespace: ns("default"), name: orders(), change }).expect("protected");
+    assert_eq!(refusal_reason(cluster.execute(destroy(None))), Some(Reason::PreconditionFailed));
+}
+
+#[test]
+fn raising_min_version_is_fenced_and_journaled() {
+    let mut cluster = cluster_with_key();
+    cluster.execute(set_enabled(Some(1), true)).expect("enabled");
+    let set_min_version = |version| {
+        let change = KeyChange { min_version: Some(version), ..KeyChange::default() };
+        Command::UpdateKey { namespace: ns("default"), name: orders(), change }
+    };
+    assert!(set_min_version(2).requires_fence());
+    cluster.execute(set_min_version(2)).expect("raised");
+    assert!(cluster.state.has_journal_rows(cluster.index));
+    assert_eq!(
+        refusal_reason(key(&cluster).check_version_usable(1, &version(&cluster, 1))),
+        Some(Reason::VersionTooOld)
+    );
+    cluster.execute(set_min_version(1)).expect("lowered");
+    assert!(!cluster.state.has_journal_rows(cluster.index), "lowering the minimum revokes nothing");
+    assert_eq!(key(&cluster).check_version_usable(1, &version(&cluster, 1)), Ok(()));
+}
+
+fn open_generation(cluster: &mut Cluster, at: Time, quarantine: Option<QuarantineReason>) {
+    let open = Command::OpenGeneration {
+        generation: Generation::FIRST.next().expect("next generation"),
+        backup_hash: Some([1; 32]),
+        info: NodeInfo {
+            spki: SpkiHash([9; 32]),
+            peer_address: "a:1".to_owned(),
+            api_address: "a:2".to_owned(),
+            seals: [state::SealKind::File].into(),
+        },
+        compromised: false,
+        quarantine,
+        replayed_count: 0,
+    };
+    let request = state::Proposal { at, ..proposal(Principal::LocalAdmin, open) };
+    cluster.propose(request).reply.expect("opened");
+}
+
+/// The destruction may have been canceled after the backup was taken, and the restored cluster cannot tell.
+#[test]
+fn restore_from_backup_restarts_waiting_periods() {
+    let mut cluster = cluster_with_key();
+    cluster.execute(namespace("pay", NamespaceSettings::default())).expect("created");
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    cluster.execute(set_enabled(None, false)).expect("disabled");
+    cluster.execute(destroy(None)).expect("scheduled");
+    let close = Command::DestroyNamespace { name: ns("pay"), waiting_period: Some(DAY), urgent: false, force: false };
+    cluster.execute(close).expect("closed");
+    let later = INIT_TIME.after(Millis::from_days(100));
+    open_generation(&mut cluster, later, None);
+    assert_eq!(due_count(&cluster.state), 0);
+    let new_due = later.after(Millis::from_days(7));
+    assert_eq!(version(&cluster, 1).scheduled_destruction().map(|scheduled| scheduled.due), Some(new_due));
+    assert_eq!(key(&cluster).scheduled_destruction.map(|scheduled| scheduled.due), Some(new_due));
+    let NamespaceLifecycle::DestroyScheduled(scheduled) =
+        cluster.state.namespace(&ns("pay")).expect("row exists").lifecycle
+    else {
+        panic!("destruction should be scheduled")
+    };
+    assert_eq!(scheduled.due, later.after(WAITING_PERIOD_DEFAULT));
+    cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn quarantine_pauses_key_destruction() {
+    let mut cluster = cluster_with_key();
+    cluster.execute(destroy(Some(1))).expect("scheduled");
+    open_generation(&mut cluster, INIT_TIME, Some(QuarantineReason::NoJournal));
+    cluster.advance_to(INIT_TIME.after(Millis::from_days(60)));
+    assert_eq!(
+        (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
+        (0, Some(Reason::RestoreQuarantine))
+    );
+    cluster.execute(Command::ReleaseNamespace { name: ns("default") }).expect("released");
+    assert_eq!(due_count(&cluster.state), 1);
+}
+
+fn namespace(name: &str, settings: NamespaceSettings) -> Command {
+    Command::CreateNamespace { name: ns(name), id: KeyId([0x70; 16]), settings, kek_wrapped: vec![0x77; 81] }
+}
+
+#[test]
+fn namespace_closes_immediately_and_can_be_restored() {
+    let mut cluster = Cluster::initialized();
+    // The ID must differ from that of the default namespace.
+    let made = Command::CreateNamespace {
+        name: ns("pay"),
+        id: KeyId([0x70; 16]),
+        settings: NamespaceSettings::default(),
+        kek_wrapped: vec![0x77; 81],
+    };
+    cluster.execute(made).expect("created");
+    cluster.execute(create("pay", "cards", ID, KeySettings::default())).expect("create key");
+    let close =
+        |waiting_period| Command::DestroyNamespace { name: ns("pay"), waiting_period, urgent: false, force: false };
+    assert_eq!(
+        refusal_reason(cluster.execute(close(Some(Millis(MIN_WAITING_PERIOD_DEFAULT.0 - 1))))),
+        Some(Reason::InvalidArgument)
+    );
+    assert!(close(None).requires_fence());
+    cluster.execute(close(Some(DAY))).expect("closed");
+    assert!(cluster.state.has_journal_rows(cluster.index));
+    assert_eq!(refusal_reason(cluster.state.check_usable(&ns("pay"))), Some(Reason::NamespaceClosed));
+    assert_eq!(
+        refusal_reason(cluster.execute(create("pay", "more", KeyId([9; 16]), KeySettings::default()))),
+        Some(Reason::NamespaceClosed)
+    );
+    assert_eq!(refusal_reason(execute_namespace_destruction(&mut cluster, "pay")), Some(Reason::NotDue));
+    cluster.execute(Command::RestoreNamespace { name: ns("pay") }).expect("restore during the waiting period");
+    assert_eq!(cluster.state.check_usable(&ns("pay")), Ok(()));
+    assert_eq!(
+        refusal_reason(cluster.execute(Command::RestoreNamespace { name: ns("pay") })),
+        Some(Reason::PreconditionFailed)
+    );
+
+    cluster.execute(close(None)).expect("closed");
+    cluster.advance_to(INIT_TIME.after(WAITING_PERIOD_DEFAULT));
+    let pay = ns("pay");
+    assert_eq!(cluster.state.destructions_due(Time::NEVER).next(), Some(DestructionDue::Namespace(&pay)));
+    let command = Command::ExecuteNamespaceDestruction { name: ns("pay") };
+    let outcome = cluster.propose(proposal(Principal::Node(NodeId(1)), command));
+    assert_eq!(outcome.reply, Ok(Reply::Done));
+    assert!(
+        outcome.effects.contains(&Effect::NamespaceDestroyed(ns("pay"))),
+        "every node must erase its cached keys of the namespace"
+    );
+    let row = cluster.state.namespace(&ns("pay")).expect("name should stay reserved");
+    assert!(row.kek_wrapped.is_empty() && matches!(row.lifecycle, NamespaceLifecycle::Destroyed { .. }));
+    assert!(cluster.state.receipt_of_namespace(&ns("pay")).is_some());
+    for refused in [
+        namespace("pay", NamespaceSettings::default()),
+        Command::RestoreNamespace { name: ns("pay") },
+        close(None),
+        Command::UpdateNamespace { name: ns("pay"), settings: NamespaceSettings::default() },
+        create("pay", "more", KeyId([9; 16]), KeySettings::default()),
+    ] {
+        let before = cluster.state.content_hash();
+        let refused = refusal_reason(cluster.execute(refused));
+        assert!(matches!(refused, Some(Reason::NamespaceClosed | Reason::AlreadyExists)), "{refused:?}");
+        assert_eq!(cluster.state.content_hash(), before);
+    }
+    assert_eq!(due_count(&cluster.state), 0);
+    cluster.state.check().expect("consistent");
+}
+
+/// A root key rotation only rewraps the KEKs that still exist.
+#[test]
+fn root_rotation_skips_destroyed_namespace() {
+    let mut cluster = Cluster::initialized();
+    let settings = NamespaceSettings { min_waiting_period: Millis::ZERO, ..NamespaceSettings::default() };
+    let made =
+        Command::CreateNamespace { name: ns("pay"), id: KeyId([0x70; 16]), settings, kek_wrapped: vec![0x77; 81] };
+    cluster.execute(made).expect("created");
+    cluster.execute(create("pay", "cards", ID, KeySettings::default())).expect("create key");
+    let destroy_now =
+        Command::DestroyNamespace { name: ns("pay"), waiting_period: Some(Millis::ZERO), urgent: true, force: false };
+    assert_eq!(
+        refusal_reason(cluster.execute(destroy_now.clone())),
+        Some(Reason::PreconditionFailed),
+        "a key in the namespace is enabled"
+    );
+    let cards = KeyName::parse("cards").expect("valid name");
+    let disable = Command::SetKeyEnabled { namespace: ns("pay"), name: cards, version: None, enabled: false };
+    cluster.execute(disable).expect("disabled");
+    cluster.execute(destroy_now).expect("destroy immediately");
+    let (node, epoch, id) = (NodeId(1), 2, RootId([1; 16]));
+    cluster.execute(Command::RotateRootKey { quorum: None }).expect("begin root key rotation");
+    let keks_wrapped = vec![(ns("default"), vec![0xaa; 81])];
+    for command in [
+        Command::StageRootKey { epoch, id },
+        Command::ConfirmRootKey { node, epoch, id },
+        Command::ActivateRootKey { epoch, id, keks_wrapped, cluster_key_wrapped: vec![0xbb; 187] },
+    ] {
+        cluster.propose(proposal(Principal::Node(node), command)).reply.expect("rotation step is accepted");
+    }
+    assert!(cluster.state.namespace(&ns("pay")).expect("row exists").kek_wrapped.is_empty());
+}
+
+#[test]
+fn protected_key_blocks_namespace_destruction() {
+    let mut cluster = Cluster::initialized();
+    let protected = KeySettings { deletion_protection: true, ..KeySettings::default() };
+    cluster.execute(create("default", "orders", ID, protected)).expect("create key");
+    let close = Command::DestroyNamespace { name: ns("default"), waiting_period: None, urgent: false, force: false };
+    assert_eq!(refusal_reason(cluster.execute(close.clone())), Some(Reason::PreconditionFailed));
+    let change = KeyChange { deletion_protection: Some(false), ..KeyChange::default() };
+    cluster.execute(Command::UpdateKey { namespace: ns("default"), name: orders(), change }).expect("changed");
+    cluster.execute(close).expect("closed");
+}
+
+#[test]
+fn namespace_quotas_limit_keys_and_entries() {
+    let mut cluster = Cluster::initialized();
+    let quota = |keys_max| {
+        let settings = NamespaceSettings { keys_max, entries_max: Some(0), ..NamespaceSettings::default() };
+        Command::UpdateNamespace { name: ns("default"), settings }
+    };
+    cluster.execute(quota(Some(1))).expect("set");
+    cluster.execute(create("default", "orders", ID, KeySettings::default())).expect("create first key");
+    let second = create("default", "letters", KeyId([9; 16]), KeySettings::default());
+    let refused = cluster.execute(second.clone()).expect_err("key quota exceeded");
+    assert_eq!(refused.reason, Reason::LimitExceeded);
+    assert!(refused.message.contains("may have 1 keys and has 1"), "{refused}");
+    cluster.execute(quota(Some(0))).expect("quota may be set below the current count");
+    assert_eq!(key(&cluster).check_usable(), Ok(()));
+    let body = state::EntryBody {
+        path: "/ns/default/web".to_owned(),
+        parent: ca::Parent::parse("edge").expect("valid name"),
+        selectors: vec!["unix:uid:1000".to_owned()],
+        svid_ttl: Millis::from_hours(1),
+        dns_names: Vec::new(),
+        hint: String::new(),
+        expires: None,
+        labels: types::Labels::default(),
+        federates_with: std::collections::BTreeSet::new(),
+    };
+    let name = EntryName::parse("web").expect("valid name");
+    let entry = Command::CreateEntry { namespace: ns("default"), name, body };
+    cluster.grant_deliverer("edge", &ns("default"));
+    assert_eq!(refusal_reason(cluster.execute(entry.clone())), Some(Reason::LimitExceeded));
+    cluster
+        .execute(Command::UpdateNamespace { name: ns("default"), settings: NamespaceSettings::default() })
+        .expect("none");
+    cluster.execute(second).expect("created");
+    cluster.execute(entry).expect("created");
+    assert_eq!(cluster.state.key_and_entry_counts(&ns("default")), (2, 1));
+    cluster.state.check().expect("consistent");
+}

@@ -1,0 +1,410 @@
+//! Tests the restrictions on a single administrator (role scopes, approvals, suspension) and the errors that explain
+//! them.
+
+use std::io::{Read as _, Write as _};
+
+use proto::cluster::v1::add_seal_request::Seal;
+use proto::cluster::v1::{AddSealRequest, PassphraseSeal};
+use serde_json::Value;
+use types::Reason;
+
+use crate::support::{
+    Cluster, ClusterSpec, Operator, command, create_join_token, expect_refusal, files_under, wait_until,
+    write_private_file,
+};
+
+const PASSPHRASE: &str = "a passphrase that approvers must not see";
+
+/// Runs command lines as one operator. `@` in a line stands for the cluster's scratch directory.
+struct Shell<'a>(&'a Cluster, &'a Operator);
+
+impl Shell<'_> {
+    /// Returns the exit code, then stdout and stderr.
+    fn run(&self, line: &str) -> (Option<i32>, String) {
+        let scratch = format!("{}/", self.0.scratch_dir().display());
+        let words: Vec<String> = line.split(' ').map(|word| word.replace('@', &scratch)).collect();
+        let output = self.0.cli(self.1, &words.iter().map(String::as_str).collect::<Vec<_>>());
+        (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
+
+    #[track_caller]
+    fn ok(&self, line: &str) -> String {
+        let (code, text) = self.run(line);
+        assert_eq!(code, Some(0), "{line}: {text}");
+        text
+    }
+
+    #[track_caller]
+    fn fails(&self, line: &str, expected: &str) -> String {
+        let (code, text) = self.run(line);
+        assert!(code != Some(0) && text.contains(expected), "{line}: expected `{expected}`, got {code:?}: {text}");
+        text
+    }
+
+    /// Checks that `line` waits for approval, has `approver` sign it, and repeats it. Returns the signed request.
+    #[track_caller]
+    fn with_approval(&self, approver: &Shell<'_>, line: &str) -> Value {
+        let refusal = self.fails(line, "APPROVAL_REQUIRED");
+        let pending: Vec<Value> =
+            serde_json::from_str(&approver.ok("approval list -o json")).expect("output should be a JSON array");
+        let is_named = |approval: &&Value| {
+            refusal.contains(&format!("{}`", approval["name"].as_str().expect("approval should have a name")))
+        };
+        let approval = pending.iter().find(is_named).expect("error should name a pending approval");
+        approver.approve(approval);
+        self.ok(line);
+        approval["request"].clone()
+    }
+
+    /// Approves the only pending request.
+    #[track_caller]
+    fn approve_pending_request(&self) {
+        let [approval]: [Value; 1] =
+            serde_json::from_str(&self.ok("approval list -o json")).expect("exactly one request should be pending");
+        self.approve(&approval);
+    }
+
+    #[track_caller]
+    fn approve(&self, approval: &Value) {
+        let field = |name: &str| approval[name].as_str().expect("field should be a string");
+        self.ok(&format!("approval approve {} --change {}", field("name"), field("change")));
+    }
+}
+
+async fn enroll_admin(cluster: &Cluster, name: &str) -> Operator {
+    let admin = cluster.enroll(name, None).await;
+    cluster.grant(&admin, "admin", "cluster").await;
+    admin
+}
+
+fn write_public_key(cluster: &Cluster, operator: &Operator, file: &str) {
+    use base64::Engine as _;
+    write_private_file(
+        cluster.scratch_dir().join(file),
+        &base64::engine::general_purpose::STANDARD.encode(operator.spki()),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn role_scope_defaults_to_namespace() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let app = cluster.enroll("app", None).await;
+    let (root, app) = (Shell(&cluster, &cluster.root), Shell(&cluster, &app));
+    root.ok("namespace create pay");
+    root.ok("key create other");
+    write_private_file(cluster.scratch_dir().join("plain"), "secret");
+    root.ok("encrypt other --in @plain --out @encrypted");
+
+    assert!(root.ok("operator grant operators/app key-user --namespace pay").contains("in namespaces/pay"));
+    app.fails("decrypt --in @encrypted", "NOT_FOUND");
+    root.fails("operator ungrant operators/app key-user", "--cluster-wide");
+    root.ok("operator ungrant operators/app key-user --namespace pay");
+    assert!(root.ok("operator grant operators/app auditor").contains("in namespaces/default"));
+    root.fails("operator grant operators/app admin", "--cluster-wide");
+    assert!(root.ok("operator grant operators/app key-user --cluster-wide").contains("in cluster"));
+    app.ok("decrypt --in @encrypted");
+
+    write_public_key(&cluster, &Operator::new(&cluster.scratch_dir().join("ci"), "operators/ci"), "ci.pub");
+    root.fails("operator enroll ci --public-key-file @ci.pub --role admin", "--cluster-wide");
+    root.ok("operator enroll ci --public-key-file @ci.pub --role key-signer --namespace pay");
+    let roles = root.ok("operator roles");
+    assert!(roles.lines().any(|row| row.contains("key-signer") && row.contains("pay")), "{roles}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn inapplicable_flags_are_usage_errors() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let root = Shell(&cluster, &cluster.root);
+    for (line, flag) in [
+        ("cluster token --for agent --agent web --namespace pay", "--namespace"),
+        ("--namespace pay operator list", "--namespace"),
+        ("operator grant operators/root auditor --cluster-wide --namespace pay", "--namespace"),
+        ("operator grant operators/root auditor --in default --namespace pay", "--namespace"),
+        ("key describe namespaces/default/keys/z --namespace pay", "--namespace"),
+        ("key create z --stale", "--stale"),
+        ("key create z --after 1", "--after"),
+        ("key create z --dry-run", "--dry-run"),
+        ("key list --validate-only", "--validate-only"),
+        ("key export z --recipient-key @none --validate-only", "--validate-only"),
+        ("key --validate-only list", "--validate-only"),
+        ("bundle show -o json", "--output"),
+        ("completions bash --timeout 1s", "--timeout"),
+        ("seal status --socket @node-1/admin.sock --addr 127.0.0.1:1", "--addr"),
+        ("seal add --type file --shares 3", "--shares"),
+        ("cluster token --for node --agent web", "--agent"),
+    ] {
+        let (code, text) = root.run(line);
+        assert!(code == Some(2) && text.contains(flag), "{line}: {code:?}: {text}");
+    }
+    root.ok("key create z --validate-only --namespace default --timeout 30s -o json");
+    root.ok("--stale key list --show-index");
+    let variables = [("CHANCERY_NAMESPACE", "pay"), ("CHANCERY_STALE", "true"), ("CHANCERY_OUTPUT", "json")];
+    let output = command().args(["completions", "bash"]).envs(variables).output().expect("runs");
+    assert!(output.status.success(), "environment variables are not errors: {output:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn seal_changes_and_node_removal_need_approval() {
+    let mut cluster = Cluster::start(ClusterSpec::with_nodes(2)).await;
+    let client = cluster.client().await;
+    let learner = cluster.join(&create_join_token(&client, None).await, &["--learner"]);
+    let learner_command = format!("random --addr {}", cluster.nodes[learner].api_address());
+    wait_until("the learner to serve", async || Shell(&cluster, &cluster.root).run(&learner_command).0 == Some(0))
+        .await;
+    let mallory = enroll_admin(&cluster, "mallory").await;
+    let (root, mallory) = (Shell(&cluster, &cluster.root), Shell(&cluster, &mallory));
+    root.ok("approval set-rules --all 1");
+    write_private_file(cluster.scratch_dir().join("passphrase"), PASSPHRASE);
+
+    // A refused removal must not stop the node from serving.
+    mallory.fails("cluster remove 3", "APPROVAL_REQUIRED");
+    root.ok(&learner_command);
+
+    // One approval covers every node, and shares survive until the command is repeated.
+    mallory.with_approval(&root, "seal add --type shamir --dir @shares");
+    assert_eq!(root.ok("seal status").matches("shamir").count(), 3);
+    assert_eq!(files_under(&cluster.scratch_dir().join("shares")).len(), 5);
+    let node_1 = format!("--addr {}", cluster.nodes[0].api_address());
+    let add = "seal add --type passphrase --seal-passphrase-file @passphrase --node 1";
+    assert_eq!(mallory.with_approval(&root, add), serde_json::json!({ "passphrase": {} }));
+    mallory.fails(add, "APPROVAL_REQUIRED");
+
+    let dropped = mallory.with_approval(&root, &format!("seal drop 1 {node_1}"));
+    assert_eq!(dropped, serde_json::json!({ "slot": 1, "node": "1" }));
+    mallory.fails(&format!("seal drop 1 --addr {}", cluster.nodes[1].api_address()), "APPROVAL_REQUIRED");
+    mallory.with_approval(&root, "seal peer-unseal on");
+    mallory.ok("seal peer-unseal off");
+    mallory.with_approval(&root, "seal reshare --dir @new-shares");
+    mallory.with_approval(&root, "cluster remove 3");
+
+    // Sealing needs approval over the API, but not on the node's own socket.
+    let sealed = mallory.with_approval(&root, &format!("seal seal --addr {}", cluster.nodes[1].api_address()));
+    assert_eq!(sealed, serde_json::json!({ "node": "2" }));
+    mallory.ok(&format!("seal seal --socket {}", cluster.nodes[0].dir().join("admin.sock").display()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn single_admin_can_suspend_but_not_remove_approver() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let (mallory, alice) = (enroll_admin(&cluster, "mallory").await, enroll_admin(&cluster, "alice").await);
+    cluster.enroll("app", None).await;
+    let [root, mallory, alice] = [&cluster.root, &mallory, &alice].map(|operator| Shell(&cluster, operator));
+    root.ok("approval set-rules --all 1");
+    write_public_key(&cluster, &cluster.root, "root.pub");
+    for line in [
+        "operator revoke root",
+        "operator ungrant operators/root admin --cluster-wide",
+        "operator enroll root --public-key-file @root.pub --ttl 1m",
+    ] {
+        mallory.fails(line, "APPROVAL_REQUIRED");
+    }
+    mallory.fails("operator renew root --ttl 1m", "already valid");
+
+    mallory.ok("operator suspend root");
+    mallory.ok("operator suspend alice");
+    root.fails("key create z", "suspended");
+    assert!(root.ok("operator list").contains("suspended until"));
+
+    // The suspended admins can still stop and remove the attacker together, but do nothing else alone.
+    root.ok("operator suspend mallory");
+    mallory.fails("key create z", "suspended");
+    let pending: Value =
+        serde_json::from_str(&mallory.ok("approval list -o json")).expect("output should be a JSON array");
+    mallory.fails(
+        &format!("approval delete {}", pending[0]["name"].as_str().expect("approval should have a name")),
+        "suspended",
+    );
+    for line in ["operator resume mallory", "operator revoke app", "operator suspend app"] {
+        mallory.fails(line, "APPROVAL_REQUIRED");
+    }
+    root.with_approval(&alice, "operator revoke mallory");
+    mallory.fails("whoami", "CREDENTIAL_REJECTED");
+    root.with_approval(&alice, "operator resume root");
+    root.ok("operator resume alice");
+    alice.ok("key create z");
+    alice.fails("operator suspend root", "APPROVAL_REQUIRED");
+    alice.ok("operator revoke app");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn used_approval_cannot_restore_dropped_seal() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let mallory = enroll_admin(&cluster, "mallory").await;
+    let client = cluster.client_as(&mallory, &[0]).await;
+    let (root, mallory) = (Shell(&cluster, &cluster.root), Shell(&cluster, &mallory));
+    root.ok("approval set-rules --all 1");
+    let seal = Seal::Passphrase(PassphraseSeal { passphrase: PASSPHRASE.into() });
+    let request =
+        AddSealRequest { seal: Some(seal), request_id: chancery_client::api::request_id(), validate_only: false };
+    let first = AddSealRequest { request_id: chancery_client::api::request_id(), ..request.clone() };
+    assert_eq!(expect_refusal(client.seal().add(first).await).0, Reason::ApprovalRequired);
+    root.approve_pending_request();
+    client.seal().add(request.clone()).await.expect("approved request should succeed");
+    client.seal().add(request.clone()).await.expect("retry should be idempotent");
+
+    root.with_approval(&mallory, "seal drop 2");
+    assert_eq!(expect_refusal(client.seal().add(request).await).0, Reason::PreconditionFailed);
+    assert!(!root.ok("seal status").contains("passphrase"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn admin_cannot_self_renew_or_block_own_removal() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let (mallory, alice) = (enroll_admin(&cluster, "mallory").await, enroll_admin(&cluster, "alice").await);
+    write_public_key(&cluster, &mallory, "mallory.pub");
+    let [root, mallory, alice] = [&cluster.root, &mallory, &alice].map(|operator| Shell(&cluster, operator));
+    root.ok("approval set-rules --all 1");
+    mallory.ok("operator enroll mallory --public-key-file @mallory.pub --ttl 1h");
+
+    root.fails("operator revoke mallory", "APPROVAL_REQUIRED");
+    let pending: Value =
+        serde_json::from_str(&root.ok("approval list -o json")).expect("output should be a JSON array");
+    mallory.fails(
+        &format!("approval delete {}", pending[0]["name"].as_str().expect("approval should have a name")),
+        "only `operators/root`",
+    );
+    alice.approve_pending_request();
+    mallory.fails("operator renew", "APPROVAL_REQUIRED");
+    mallory.fails("operator enroll mallory --public-key-file @mallory.pub", "APPROVAL_REQUIRED");
+
+    assert!(root.ok("operator revoke mallory").contains("audit search --principal operators/mallory"));
+    assert_eq!(
+        root.ok("approval list -o json").trim(),
+        "[]",
+        "revoking an operator should delete their pending requests"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn imports_need_approval_and_importable_key() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let alice = enroll_admin(&cluster, "alice").await;
+    let (root, alice) = (Shell(&cluster, &cluster.root), Shell(&cluster, &alice));
+    root.ok("key create wrapping --algorithm rsa-aes-key-wrap-3072-sha-256");
+    root.ok("key create cards");
+    write_private_file(cluster.scratch_dir().join("first"), &"1".repeat(32));
+    write_private_file(cluster.scratch_dir().join("second"), &"2".repeat(32));
+    let import_command = "key import cards --next-version --wrapping-key wrapping --in @first";
+    root.fails(import_command, "accepts no imported versions");
+    root.fails(&format!("{import_command} --pre-active"), "accepts no imported versions");
+
+    root.ok("approval set-rules --all 1");
+    root.fails(import_command, "accepts no imported versions");
+    let request = root.with_approval(&alice, "key import own --wrapping-key wrapping --in @first");
+    let stored = request["material"]["wrapped"].as_str().expect("field should be a string");
+    assert_eq!(stored.len(), 44, "the approval holds a SHA-256, not the wrapped key");
+    root.with_approval(&alice, "key import own --next-version --wrapping-key wrapping --in @second");
+    let remaining_files = files_under(&cluster.root.credentials_dir());
+    assert!(
+        !remaining_files.iter().any(|file| file.to_string_lossy().contains("pending-import")),
+        "{remaining_files:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_names_and_addresses_are_reserved() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let registrar = cluster.enroll("registrar", None).await;
+    cluster.grant(&registrar, "entry-admin", "cluster").await;
+    let (root, registrar) = (Shell(&cluster, &cluster.root), Shell(&cluster, &registrar));
+    root.ok("namespace update default --dns-suffix localhost");
+    root.ok("ca root set-names kms.localhost 192.0.2.10");
+    let node_names = ["--ip 127.0.0.1", "--ip ::ffff:127.0.0.1", "--dns localhost", "--dns spiffe.chancery.internal"];
+    for name in node_names.into_iter().chain(["--dns kms.localhost", "--ip 192.0.2.10"]) {
+        registrar.fails(&format!("ca issue server {name} --out @certificate"), "reserved");
+    }
+    let create = "entry create web --parent agents/- --selector unix:uid:1";
+    registrar.fails(&format!("{create} --dns-name localhost"), "reserved");
+    registrar.ok(&format!("{create} --dns-name web.localhost"));
+    registrar.fails("entry update web --dns-name localhost", "reserved");
+    registrar.ok("ca issue server --ip 192.0.2.1 --dns web.localhost --out @certificate");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_admin_releases_admin_quarantine() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let registrar = cluster.enroll("registrar", None).await;
+    cluster.grant(&registrar, "entry-admin", "namespaces/default").await;
+    let (root, registrar) = (Shell(&cluster, &cluster.root), Shell(&cluster, &registrar));
+    root.ok("identity quarantine web");
+    registrar.fails("identity release web", "only an admin");
+    root.ok("identity release web");
+
+    registrar.ok("identity quarantine web");
+    registrar.ok("identity release web");
+
+    // Imposing the quarantine first does not keep it under the entry-admin's control.
+    registrar.ok("identity quarantine web");
+    root.ok("identity quarantine web");
+    registrar.fails("identity release web", "only an admin");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expiring_credentials_are_reported_and_renewable() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let root = Shell(&cluster, &cluster.root);
+    let metrics = || {
+        let mut stream = std::net::TcpStream::connect(cluster.nodes[0].health_address()).expect("connects");
+        stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").expect("writes");
+        let mut text = String::new();
+        stream.read_to_string(&mut text).expect("reads");
+        text
+    };
+    assert!(!root.ok("key list").contains("warning"));
+    write_public_key(&cluster, &cluster.root, "root.pub");
+    root.ok("operator enroll root --public-key-file @root.pub --ttl 29d");
+
+    for line in ["key list", "key create z"] {
+        let text = root.ok(line);
+        assert!(text.contains("your credential expires") && text.contains("operator renew"), "{line}: {text}");
+    }
+    assert!(metrics().contains("chancery_admin_credentials_expiring 1\n"));
+    wait_until("a warning in the log", async || cluster.nodes[0].log().contains("chancery operator renew root")).await;
+
+    let renewed = root.ok("operator renew");
+    assert!(renewed.contains("renewed operators/root") && !renewed.contains("warning"), "{renewed}");
+    assert!(metrics().contains("chancery_admin_credentials_expiring 0\n"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn permission_error_reports_missing_role() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let app = cluster.enroll("app", None).await;
+    let (root, app) = (Shell(&cluster, &cluster.root), Shell(&cluster, &app));
+    for line in ["key create z", "key list", "entry list", "alias create a --key z", "namespace create pay"] {
+        let text = app.fails(line, "you have no role");
+        assert!(text.contains("PERMISSION_DENIED") && !text.contains("try:"), "{line}: {text}");
+    }
+    let missing_namespace_error = app.fails("key create z --namespace missing", "you have no role");
+    assert_eq!(
+        missing_namespace_error.replace("missing", "default"),
+        app.run("key create z").1,
+        "existence is not revealed"
+    );
+    root.fails("key create z --namespace missing", "try: chancery namespace list");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entry_errors_suggest_commands_that_work() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let root = Shell(&cluster, &cluster.root);
+    let create = "entry create web --parent agents/nope --selector unix:uid:1";
+    let text = root.fails(create, "agent `nope` is not enrolled");
+    assert!(!text.contains("an admin") && !text.contains("try:"), "{text}");
+    root.ok(text
+        .split("`chancery ")
+        .last()
+        .and_then(|rest| rest.split('`').next())
+        .expect("error should suggest a command"));
+    root.ok(create);
+
+    root.ok("namespace create pay");
+    let rest = "--parent agents/- --selector unix:uid:1";
+    for path in ["api", "ns/default/db", "ns/pay/api"] {
+        let text = root.fails(&format!("entry create spiffe://test.chancery/{path} {rest}"), "try: chancery ");
+        root.ok(&format!(
+            "{} {rest}",
+            text.split("try: chancery ").last().expect("error should include a hint").trim()
+        ));
+    }
+}

@@ -1,0 +1,79 @@
+//! Tests that `chancery decrypt` writes no output unless the entire file verifies.
+
+use std::path::Path;
+
+use expect_test::expect;
+
+use crate::support::{Cluster, ClusterSpec, create_key, write_private_file};
+
+/// Exit code for data that fails verification (docs/operate/cli.md).
+const EXIT_VERIFICATION_FAILED: i32 = 7;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn corrupt_file_produces_no_output() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    create_key(&cluster.client().await, "orders").await;
+    let dir = cluster.scratch_dir().join("files");
+    chancery_client::private_file::create_dir(&dir).expect("should create the directory");
+    let plaintext = "all of it or nothing\n".repeat(10_000);
+    write_private_file(dir.join("clear"), &plaintext);
+    let [plaintext_path, encrypted_path, decrypted_path] =
+        ["clear", "sealed", "opened"].map(|name| dir.join(name).to_str().expect("text").to_owned());
+    let context = ["--context", "tenant=acme"];
+    let encrypt = [&["encrypt", "orders", "--in", &plaintext_path, "--out", &encrypted_path], &context[..]].concat();
+    let output = cluster.cli(&cluster.root, &encrypt);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let ciphertext = std::fs::read(dir.join("sealed")).expect("reads");
+
+    let segment = 65_536 + 16;
+    // Truncate at segment boundaries, inside a segment, before the last byte, after the header, inside the header, and
+    // to zero length.
+    for length in [232 + segment, 232 + 2 * segment, 100_000, ciphertext.len() - 1, 232, 90, 0] {
+        std::fs::write(dir.join("damaged"), &ciphertext[..length]).expect("writes");
+        assert_decrypt_fails(&cluster, &dir, &context, &format!("truncated to {length} bytes"));
+    }
+    for offset in [0, 6, 60, 95, 300, ciphertext.len() - 1] {
+        let mut damaged = ciphertext.clone();
+        damaged[offset] ^= 1;
+        std::fs::write(dir.join("damaged"), damaged).expect("writes");
+        assert_decrypt_fails(&cluster, &dir, &context, &format!("byte {offset} changed"));
+    }
+    std::fs::write(dir.join("damaged"), [&ciphertext[..], b"x"].concat()).expect("writes");
+    assert_decrypt_fails(&cluster, &dir, &context, "one byte appended");
+    std::fs::write(dir.join("damaged"), &ciphertext).expect("writes");
+    let message = assert_decrypt_fails(&cluster, &dir, &["--context", "tenant=evil"], "wrong context");
+    expect![[r#"
+        error: ciphertext or context does not verify (INVALID_CIPHERTEXT); nothing was written
+          try: the `--namespace` of its key, and the same `--context` that was given to encrypt
+    "#]]
+    .assert_eq(&message);
+
+    let decrypt = [&["decrypt", "--in", &encrypted_path, "--out", &decrypted_path], &context[..]].concat();
+    assert!(cluster.cli(&cluster.root, &decrypt).status.success());
+    assert_eq!(std::fs::read(dir.join("opened")).expect("reads"), plaintext.as_bytes());
+}
+
+/// Decrypts the file `damaged` to a file and to stdout, and checks that both attempts fail without output. Returns the
+/// error message.
+#[track_caller]
+fn assert_decrypt_fails(cluster: &Cluster, dir: &Path, context: &[&str], case: &str) -> String {
+    let (damaged, out) = (dir.join("damaged"), dir.join("out"));
+    let (damaged, out) = (damaged.to_str().expect("text"), out.to_str().expect("text"));
+    let before = list_dir(dir);
+    let to_file = cluster.cli(&cluster.root, &[&["decrypt", "--in", damaged, "--out", out], context].concat());
+    let message = String::from_utf8(to_file.stderr).expect("text");
+    assert_eq!(to_file.status.code(), Some(EXIT_VERIFICATION_FAILED), "{case}: {message}");
+    assert!(message.contains("nothing was written"), "{case}: {message}");
+    assert_eq!(list_dir(dir), before, "{case}");
+    let to_stdout = cluster.cli(&cluster.root, &[&["decrypt", "--in", damaged], context].concat());
+    assert_eq!(to_stdout.status.code(), Some(EXIT_VERIFICATION_FAILED), "{case}");
+    assert!(to_stdout.stdout.is_empty(), "{case}: {} bytes on stdout", to_stdout.stdout.len());
+    message
+}
+
+fn list_dir(dir: &Path) -> Vec<std::ffi::OsString> {
+    let entries = std::fs::read_dir(dir).expect("lists");
+    let mut names: Vec<_> = entries.map(|entry| entry.expect("should read a directory entry").file_name()).collect();
+    names.sort();
+    names
+}

@@ -1,0 +1,130 @@
+//! Restores a backup that was taken before a key was destroyed. With the revocation journal, the key stays destroyed
+//! and all namespaces are usable immediately. Without it, all namespaces are quarantined.
+
+use std::path::{Path, PathBuf};
+
+use proto::cluster::v1 as wire;
+use proto::kms::v1 as kms;
+
+use crate::backup_restore::{BackupFixture, parse_json, path_str};
+use crate::support::{ClusterSpec, Node, create_key, wait_until};
+
+const PLAINTEXT: &[u8] = b"attack at dawn";
+
+async fn encrypt(fixture: &BackupFixture, name: &str) -> Vec<u8> {
+    let client = fixture.cluster.client().await;
+    let request = kms::EncryptRequest { name: name.into(), plaintext: PLAINTEXT.to_vec(), ..Default::default() };
+    client.crypto().encrypt(request).await.expect("encrypts").ciphertext
+}
+
+fn restore(fixture: &BackupFixture, number: usize, journal: Option<&Path>) -> (Node, std::process::Output) {
+    let restored_node = Node::new(fixture.cluster.scratch_dir(), number, ClusterSpec::with_nodes(1));
+    let (listen_flags, identity) = (restored_node.listen_flags(), path_str(&fixture.identity));
+    let mut arguments =
+        vec!["backup", "restore", "--backup", path_str(&fixture.backup), "--age-identity", identity, "-o", "json"];
+    arguments.extend(["--seal", "file", "--data-dir", path_str(restored_node.dir())]);
+    arguments.extend(listen_flags.iter().map(String::as_str));
+    if let Some(journal) = journal {
+        arguments.extend(["--ledger", path_str(journal)]);
+    }
+    let output = fixture.cli(&arguments);
+    (restored_node, output)
+}
+
+/// Writes three damaged copies of a journal: one with a modified line, one that starts with a different public key, and
+/// one with a torn last write.
+fn write_damaged_journals(dir: &Path, contents: &str) -> [PathBuf; 3] {
+    let modified = contents.replacen("\"whole\":true", "\"whole\":false", 1);
+    let forged = contents.replacen("\"spki\":\"30", "\"spki\":\"31", 1);
+    let torn = format!("{contents}half a line");
+    [("changed", modified), ("forged", forged), ("torn", torn)].map(|(name, text)| {
+        let path = dir.join(format!("{name}.ledger"));
+        std::fs::write(&path, text).expect("writes");
+        path
+    })
+}
+
+/// Destroys the key `orders` without a waiting period, and revokes the operator `carol`.
+fn destroy_key_and_revoke_operator(fixture: &BackupFixture) {
+    for command in [
+        &["namespace", "update", "default", "--waiting-period-floor", "0s"][..],
+        &["key", "update", "orders", "--waiting-period", "0s"],
+        &["key", "disable", "orders"],
+        &["key", "destroy", "orders", "--force"],
+        &["operator", "revoke", "carol"],
+    ] {
+        let output = fixture.cli(command);
+        assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+        assert!(!String::from_utf8_lossy(&output.stderr).contains("no ledger tells"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_with_journal_replays_revocations_without_quarantine() {
+    let dir = tempfile::tempdir().expect("should create a temporary directory");
+    let journal = dir.path().join("chancery.ledger");
+    let mut fixture = BackupFixture::with_settings(&format!("ledger.file = \"{}\"\n", path_str(&journal))).await;
+    let client = fixture.cluster.client().await;
+    let (destroyed_key, live_key) = ("namespaces/default/keys/orders".to_owned(), create_key(&client, "kept").await);
+    let (destroyed_ciphertext, live_ciphertext) =
+        (encrypt(&fixture, &destroyed_key).await, encrypt(&fixture, &live_key).await);
+    let carol = fixture.cluster.enroll("carol", None).await;
+    fixture.cluster.grant(&carol, "key-user", "namespaces/default").await;
+    wait_until("the revocation journal to be created", async || journal.exists()).await;
+    let old_journal = dir.path().join("old.ledger");
+    std::fs::copy(&journal, &old_journal).expect("copies");
+    let created = parse_json(&fixture.cli(&["backup", "create", "--out", path_str(&fixture.backup), "-o", "json"]));
+    assert_eq!(created["generation"].as_u64(), Some(1));
+
+    // These changes are in the journal but not in the backup.
+    destroy_key_and_revoke_operator(&fixture);
+    let contents = std::fs::read_to_string(&journal).expect("reads");
+    assert!(contents.contains("\"destroyed\"") && contents.contains("\"operator_revoked\""), "{contents}");
+    let verify = |path: &Path, flags: &[&str]| {
+        fixture.cli(&[&["ledger", "verify", path_str(path)], flags].concat()).status.code()
+    };
+    assert_eq!(verify(&journal, &[]), Some(0));
+    assert_eq!(verify(&journal, &["--cluster-key", &"07".repeat(32)]), Some(9));
+    let [modified, forged, torn] = write_damaged_journals(dir.path(), &contents);
+    assert_eq!(verify(&modified, &[]), Some(7));
+
+    // Simulate the loss of the cluster.
+    fixture.cluster.nodes[0].kill();
+    std::fs::remove_dir_all(fixture.cluster.nodes[0].dir()).expect("removes");
+
+    let (restored_node, failure) = restore(&fixture, 5, Some(&forged));
+    assert_eq!(failure.status.code(), Some(9), "{}", String::from_utf8_lossy(&failure.stderr));
+    assert!(!restored_node.dir().exists(), "failed restore should leave no data directory");
+    for (number, journal, reason) in [
+        (6, None, "without a ledger"),
+        (7, Some(&old_journal), "older than the backup"),
+        (8, Some(&modified), "damaged"),
+    ] {
+        let restored = parse_json(&restore(&fixture, number, journal.map(|path| path.as_path())).1);
+        assert_eq!(restored["namespaces_quarantined"].as_u64(), Some(1), "{reason}");
+        assert!(restored["quarantine_reason"].as_str().is_some_and(|text| text.contains(reason)), "{restored}");
+    }
+    let (mut restored_node, restored) = restore(&fixture, 9, Some(&torn));
+    let restored = parse_json(&restored);
+    assert_eq!(restored["namespaces_quarantined"].as_u64(), Some(0), "{restored}");
+    assert!(restored["revocations_replayed"].as_u64().is_some_and(|live_key| live_key >= 3), "{restored}");
+
+    restored_node.start(&[]);
+    fixture.cluster.nodes = vec![restored_node];
+    let client = fixture.cluster.client().await;
+    let decrypt = async |ciphertext: &[u8]| {
+        let (parent, ciphertext) = ("namespaces/default".into(), ciphertext.to_vec());
+        client.crypto().decrypt(kms::DecryptRequest { parent, ciphertext, ..Default::default() }).await
+    };
+    wait_until("the remaining key to decrypt without a namespace release", async || {
+        decrypt(&live_ciphertext).await.is_ok_and(|response| response.plaintext == PLAINTEXT)
+    })
+    .await;
+    let failure = decrypt(&destroyed_ciphertext).await.expect_err("key should stay destroyed");
+    assert_eq!(failure.reason(), Some(types::Reason::KeyDestroyed), "{failure}");
+    let operators = client.operators().list(wire::ListOperatorsRequest::default()).await.expect("lists").operators;
+    let carol =
+        operators.iter().find(|operator| operator.name == "operators/carol").expect("operator should be listed");
+    assert!(carol.revoked, "{carol:?}");
+    fixture.cluster.nodes[0].stop();
+}

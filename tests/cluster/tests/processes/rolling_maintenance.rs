@@ -1,0 +1,163 @@
+//! Tests maintenance under load: leadership transfers, draining and rolling restarts must cause no client errors.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use chancery_client::{Client, Error};
+use proto::cluster::v1 as wire;
+use proto::kms::v1 as kms;
+use types::Reason;
+
+use crate::crash_under_load::{LoadState, check_versions, start_readers, write};
+use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, status, wait_until};
+
+/// Number of leadership transfers to measure.
+const TRANSFERS: usize = 12;
+/// Maximum time without an acknowledged write during a leadership transfer. The target of 150 ms is measured on an idle
+/// machine. This test only detects transfers that fall back to an election, which takes at least 1.5 s.
+const MAX_WRITE_GAP: Duration = Duration::from_millis(1_200);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leadership_transfer_pauses_writes_only_briefly() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let client = cluster.client().await;
+    let key = create_key(&client, "orders").await;
+    let mut gaps = Vec::new();
+    for round in 0..TRANSFERS {
+        let leader = cluster.leader(&client).await;
+        let target = (leader + 1 + round % 2) % 3;
+        let writer = tokio::spawn(longest_write_gap(client.clone(), key.clone()));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        // Any node accepts the call. Every second request does not name a target.
+        let node_client = cluster.node_client(round % 3).await;
+        let old_leader = leader as u64 + 1;
+        let request = match round % 2 {
+            0 => wire::TransferLeaderRequest { node: target as u64 + 1, ..Default::default() },
+            _ => wire::TransferLeaderRequest { expected_leader: old_leader, ..Default::default() },
+        };
+        let new_leader =
+            node_client.cluster().transfer_leader(request).await.expect("should transfer leadership").leader;
+        assert_ne!(new_leader, old_leader);
+        assert!(request.node == 0 || request.node == new_leader);
+        // Repeating the request has no effect.
+        assert_eq!(
+            node_client.cluster().transfer_leader(request).await.expect("repeated transfer should succeed").leader,
+            new_leader
+        );
+        gaps.push(writer.await.expect("ends").expect("writes"));
+    }
+    gaps.sort_unstable();
+    print_stderr(&format!("longest time without an acknowledged write, per transfer: {gaps:?}"));
+    assert!(gaps.last().is_some_and(|gap| *gap < MAX_WRITE_GAP), "{gaps:?}");
+
+    let unknown_target = wire::TransferLeaderRequest { node: 9, ..Default::default() };
+    let (reason, text) = expect_refusal(client.cluster().transfer_leader(unknown_target).await);
+    assert_eq!(reason, Reason::NotFound, "{text}");
+    let output = cluster.cli(&cluster.root, &["cluster", "transfer-leader"]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(String::from_utf8_lossy(&output.stdout).ends_with(" leads\n"));
+}
+
+/// Rotates a key repeatedly for about a second, and returns the longest time between two responses.
+async fn longest_write_gap(client: Client, key: String) -> Result<Duration, Error> {
+    let (started, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
+    while started.elapsed() < Duration::from_secs(1) {
+        client.keys().rotate(kms::RotateKeyRequest { name: key.clone(), ..Default::default() }).await?;
+        longest = longest.max(last.elapsed());
+        last = Instant::now();
+    }
+    Ok(longest)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolling_restart_causes_no_client_errors() {
+    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let client = cluster.client().await;
+    let node_clients = [
+        cluster.short_timeout_client(0).await,
+        cluster.short_timeout_client(1).await,
+        cluster.short_timeout_client(2).await,
+    ];
+    let load = Arc::new(LoadState::default());
+    let readers = start_readers(&client, &load).await;
+    let writers: Vec<_> = (0..2).map(|n| tokio::spawn(write(client.clone(), n, Arc::clone(&load)))).collect();
+    // Restart the leader last, as an operator would. It is drained while it is still the leader.
+    let leader = cluster.leader(&client).await;
+    for node in [(leader + 1) % 3, (leader + 2) % 3, leader] {
+        let number = (node + 1).to_string();
+        let drained = cluster.cli(&cluster.root, &["cluster", "drain", &number]);
+        assert!(drained.status.success(), "{}", String::from_utf8_lossy(&drained.stderr));
+        assert_ne!(cluster.leader(&client).await, node, "drained node should not be the leader");
+        assert_eq!(expect_refusal(node_clients[node].keys().list(list_request()).await).0, Reason::Draining);
+        let cluster_status = status(&client).await.expect("should get the cluster status");
+        assert!(
+            cluster_status.nodes.iter().all(|other| other.draining == (other.node == node as u64 + 1)),
+            "{cluster_status:?}"
+        );
+        let before = load.writes.load(Ordering::Relaxed);
+        cluster.nodes[node].stop();
+        wait_until("writes to succeed while the node is down", async || {
+            load.writes.load(Ordering::Relaxed) > before + 5
+        })
+        .await;
+        cluster.nodes[node].start(&[]);
+        wait_until("the node to serve again", async || node_clients[node].keys().list(list_request()).await.is_ok())
+            .await;
+        cluster.wait_for_voters(&client).await;
+    }
+    load.stop.store(true, Ordering::Relaxed);
+    for reader in readers {
+        reader.await.expect("ends");
+    }
+    let mut acknowledged = BTreeMap::new();
+    for writer in writers {
+        acknowledged.extend(writer.await.expect("ends"));
+    }
+    print_stderr(&load.report());
+    assert!(load.errors.lock().expect("consistent").is_empty(), "{}", load.report());
+    assert!(load.reads.load(Ordering::Relaxed) > 50, "{}", load.report());
+    for (key, writes) in &acknowledged {
+        check_versions(&client, key, writes).await.unwrap_or_else(|error| panic!("{error}"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drain_is_reversible_and_refuses_sole_voter() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let client = cluster.client().await;
+    let leader = cluster.leader(&client).await;
+    let number = leader as u64 + 1;
+    let node_client = cluster.short_timeout_client(leader).await;
+    let drain = |undo| wire::DrainNodeRequest { node: number, undo, ..Default::default() };
+    let new_leader = client.cluster().drain_node(drain(false)).await.expect("drains").leader;
+    assert!(new_leader != 0 && new_leader != number, "{new_leader}");
+    assert_eq!(expect_refusal(node_client.keys().list(list_request()).await).0, Reason::Draining);
+    assert_eq!(
+        client.cluster().drain_node(drain(false)).await.expect("repeated drain should succeed").leader,
+        new_leader
+    );
+    // Leadership cannot be transferred to a drained node.
+    let transfer_back = wire::TransferLeaderRequest { node: number, ..Default::default() };
+    let (reason, text) = expect_refusal(client.cluster().transfer_leader(transfer_back).await);
+    assert_eq!((reason, text.contains("draining")), (Reason::PreconditionFailed, true), "{text}");
+    client.cluster().drain_node(drain(true)).await.expect("should undo the drain");
+    node_client.keys().list(list_request()).await.expect("node should serve again");
+    client.cluster().transfer_leader(transfer_back).await.expect("node should be able to lead again");
+
+    let single_node_cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let client = single_node_cluster.client().await;
+    let drained = client.cluster().drain_node(wire::DrainNodeRequest { node: 1, ..Default::default() }).await;
+    assert_eq!(expect_refusal(drained).0, Reason::PreconditionFailed);
+    client.keys().list(list_request()).await.expect("only voter should still serve");
+}
+
+fn list_request() -> kms::ListKeysRequest {
+    kms::ListKeysRequest { parent: "namespaces/default".into(), ..Default::default() }
+}
+
+#[expect(clippy::print_stderr, reason = "prints measurements for manual test runs")]
+fn print_stderr(text: &str) {
+    eprintln!("{text}");
+}

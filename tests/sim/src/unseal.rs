@@ -1,0 +1,167 @@
+//! Reference model of peer unseal grants and of admins that were recovered with a seal, tracked independently of the
+//! state's tables.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use state::{Command, KeyTransfer, Proposal, State, TrustChange};
+use types::{Binding, Millis, NodeId, OperatorName, Principal, Role, Time};
+
+use crate::revocations;
+
+type CheckResult = Result<(), String>;
+
+const HOUR: Millis = Millis::from_hours(1);
+const MIN_TRANSFER_INTERVAL: Millis = Millis::from_secs(10);
+
+/// An admin's grant that allows one node to be unsealed by a peer.
+#[derive(Clone, Debug)]
+struct UnsealGrant {
+    at: Time,
+    clock: Time,
+    granted_by: Principal,
+}
+
+/// Time of a node's last report: cluster time, and the earlier of the leader's clock and the node's clock.
+#[derive(Clone, Copy, Debug)]
+struct LastReport {
+    at: Time,
+    clock: Time,
+}
+
+/// Expected unseal grants, root key transfers, and operators whose admin role derives from a seal recovery.
+#[derive(Debug, Default)]
+pub(crate) struct UnsealModel {
+    grants: BTreeMap<NodeId, UnsealGrant>,
+    last_transfers: BTreeMap<NodeId, Time>,
+    last_reports: BTreeMap<NodeId, LastReport>,
+    recovered_admins: BTreeSet<OperatorName>,
+}
+
+impl UnsealModel {
+    /// Checks an accepted command and updates the model.
+    pub(crate) fn apply(&mut self, before: &State, proposal: &Proposal, after: &State) -> CheckResult {
+        let (actor, now) = (&proposal.actor, before.time());
+        match &proposal.command {
+            Command::SetPeerUnseal { enabled: false } => self.grants.clear(),
+            Command::ApproveUnseal { node } => {
+                ensure!(before.pending_clock_jump().is_none(), "unseal was granted during a pending clock jump");
+                let grant = UnsealGrant { at: now, clock: now.max(proposal.at), granted_by: actor.clone() };
+                self.grants.insert(*node, grant);
+            }
+            Command::CancelUnsealGrant { node } => {
+                ensure!(self.grants.remove(node).is_some(), "canceled a nonexistent unseal grant");
+            }
+            Command::TransferRootKey(transfer) => self.check_key_transfer(before, transfer, proposal.at)?,
+            Command::RemoveNode { node, .. } => {
+                self.grants.remove(node);
+                self.last_transfers.remove(node);
+                self.last_reports.remove(node);
+            }
+            Command::ReportNode(report) => {
+                self.grants.remove(&report.node);
+                let at = after.time();
+                let clock = at.max(report.clock.min(now.max(proposal.at)));
+                self.last_reports.insert(report.node, LastReport { at, clock });
+            }
+            Command::RevokeRole(Binding { principal, role: Role::Admin, .. }) => self.remove_grants_by(principal),
+            Command::RevokeOperator { name } => {
+                self.remove_grants_by(&Principal::Operator(name.clone()));
+                self.recovered_admins.remove(name);
+            }
+            Command::EnrollOperator { name, spki, .. } => self.apply_enrollment(before, actor, name, *spki),
+            Command::GrantRole(Binding { principal: Principal::Operator(name), role: Role::Admin, .. }) => {
+                if self.is_recovered_admin(actor) {
+                    self.recovered_admins.insert(name.clone());
+                }
+            }
+            Command::RecoverOperator { name, root_epoch, .. } => {
+                ensure!(
+                    *root_epoch == before.root_epoch(),
+                    "admin was recovered with the seal of a different root key"
+                );
+                self.recovered_admins.insert(name.clone());
+            }
+            Command::Trust(TrustChange::Revocation(change)) => revocations::check_revocation(change, before, after)?,
+            _ => return Ok(()),
+        }
+        self.compare(after)
+    }
+
+    fn apply_enrollment(&mut self, before: &State, actor: &Principal, name: &OperatorName, spki: types::SpkiHash) {
+        let principal = Principal::Operator(name.clone());
+        let same_key = before.operator(name).is_some_and(|row| row.spki == spki);
+        let was_valid = same_key && before.check_credential(&principal, before.time()).is_ok();
+        if !was_valid {
+            self.remove_grants_by(&principal);
+        }
+        if !self.is_recovered_admin(actor) {
+            self.recovered_admins.remove(name);
+        } else if !was_valid && before.bindings_of(&principal).any(|binding| binding.role == Role::Admin) {
+            self.recovered_admins.insert(name.clone());
+        }
+    }
+
+    /// Checks a root key transfer. The recipient must be a voter that either reported recently and connects from its
+    /// known address, or has an unused unseal grant.
+    fn check_key_transfer(&mut self, before: &State, transfer: &KeyTransfer, clock: Time) -> CheckResult {
+        let now = before.time();
+        ensure!(
+            before.peer_unseal().is_some_and(|row| row.enabled),
+            "root key was transferred while peer unseal is off"
+        );
+        ensure!(
+            before.node(transfer.node).is_some_and(|node| node.is_voter),
+            "root key was transferred to a node that is not a voter"
+        );
+        ensure!(before.pending_clock_jump().is_none(), "root key was transferred during a pending clock jump");
+        let leader_time = now.max(clock);
+        let last = self.last_transfers.insert(transfer.node, leader_time);
+        ensure!(
+            last.is_none_or(|last| last > leader_time || leader_time.since(last) >= MIN_TRANSFER_INTERVAL),
+            "root key was transferred twice within the minimum interval"
+        );
+        let is_valid = |grant: &UnsealGrant| {
+            let in_time = now < grant.at.after(HOUR) && leader_time < grant.clock.after(HOUR);
+            in_time && before.check_credential(&grant.granted_by, leader_time).is_ok()
+        };
+        if self.grants.get(&transfer.node).is_some_and(is_valid) {
+            self.grants.remove(&transfer.node);
+            return Ok(());
+        }
+        let recent = self.last_reports.get(&transfer.node).is_some_and(|report| {
+            let not_in_future = report.at <= now && report.clock <= leader_time;
+            not_in_future && now < report.at.after(HOUR) && leader_time < report.clock.after(HOUR)
+        });
+        ensure!(
+            transfer.address_verified && recent,
+            "root key was transferred without a grant to a node that was offline or at another address"
+        );
+        Ok(())
+    }
+
+    fn remove_grants_by(&mut self, admin: &Principal) {
+        self.grants.retain(|_, grant| grant.granted_by != *admin);
+    }
+
+    fn is_recovered_admin(&self, actor: &Principal) -> bool {
+        matches!(actor, Principal::Operator(name) if self.recovered_admins.contains(name))
+    }
+
+    /// Compares the model with the state. The state may only lack grants that have expired.
+    fn compare(&self, after: &State) -> CheckResult {
+        let row = after.peer_unseal();
+        let has_grant = |node: &NodeId| row.is_some_and(|row| row.grants.contains_key(node));
+        let unexpected = row.and_then(|row| row.grants.keys().find(|node| !self.grants.contains_key(node)));
+        ensure!(unexpected.is_none(), "{unexpected:?} still has an unseal grant that should have been removed");
+        let missing = self.grants.iter().find(|(node, grant)| after.time() < grant.at.after(HOUR) && !has_grant(node));
+        ensure!(missing.is_none(), "unseal grant {missing:?} is missing");
+        for (name, _) in after.operators(None, usize::MAX).items {
+            let marked = after.recovery(name).is_some();
+            ensure!(
+                marked == self.recovered_admins.contains(name),
+                "operator {name} has the wrong recovery mark: {marked}"
+            );
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,129 @@
+//! Reads the workspace's files for the checks, and parses the Rust ones.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use proc_macro2::TokenStream;
+
+/// Location of generated code. It is exempt from style checks, but counts when looking for unused dependencies.
+const GENERATED_DIR: &str = "proto/src/gen/";
+
+/// A text file in the workspace.
+#[derive(Debug)]
+pub struct TextFile {
+    /// Path relative to the root, with `/` separators.
+    pub path: String,
+    /// The file's content.
+    pub text: String,
+}
+
+/// A parsed Rust file.
+pub struct RustFile {
+    /// Path relative to the root, with `/` separators.
+    pub path: String,
+    /// The file's content.
+    pub text: String,
+    /// The token stream, without comments.
+    pub tokens: TokenStream,
+    /// The syntax tree.
+    pub ast: syn::File,
+}
+
+impl RustFile {
+    /// Parses `text` as the file at `path`.
+    ///
+    /// # Errors
+    /// Fails with the path and line if the text is not valid Rust.
+    pub fn parse(path: &str, text: &str) -> Result<Self, String> {
+        let ast =
+            syn::parse_file(text).map_err(|e| format!("{path}:{}: does not parse: {e}", e.span().start().line))?;
+        // The text parsed above, so tokenizing cannot fail.
+        let tokens = text.parse().unwrap_or_default();
+        Ok(Self { path: path.to_owned(), text: text.to_owned(), tokens, ast })
+    }
+}
+
+/// Returns every file under `root` that has one of `extensions`, sorted by path.
+///
+/// # Errors
+/// Fails if a directory or file cannot be read.
+pub fn text_files(root: &Path, extensions: &[&str]) -> io::Result<Vec<TextFile>> {
+    let mut files = Vec::new();
+    let mut dirs = vec![root.to_path_buf()];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(&dir)? {
+            let path = entry?.path();
+            let name = relative(root, &path);
+            if path.is_dir() {
+                if !is_skipped(&name) {
+                    dirs.push(path);
+                }
+            } else if extensions.iter().any(|e| path.extension().is_some_and(|x| x == *e)) {
+                let text = String::from_utf8_lossy(&std::fs::read(&path)?).into_owned();
+                files.push(TextFile { path: name, text });
+            }
+        }
+    }
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(files)
+}
+
+/// Returns every handwritten Rust file under `root`.
+///
+/// # Errors
+/// Fails if a file cannot be read or parsed.
+pub fn rust_files(root: &Path) -> Result<Vec<RustFile>, String> {
+    let files = text_files(root, &["rs"]).map_err(|e| e.to_string())?;
+    files.iter().filter(|p| !is_generated(p)).map(|p| RustFile::parse(&p.path, &p.text)).collect()
+}
+
+/// Returns whether the file is generated code.
+pub fn is_generated(file: &TextFile) -> bool {
+    file.path.starts_with(GENERATED_DIR)
+}
+
+/// Returns whether the directory holds build output, hidden files or third-party packages.
+fn is_skipped(dir: &str) -> bool {
+    let last = dir.rsplit('/').next().unwrap_or(dir);
+    last == "target" || last.starts_with('.') || last.starts_with("__")
+}
+
+fn relative(root: &Path, path: &Path) -> String {
+    path.strip_prefix(root)
+        .unwrap_or(path)
+        .components()
+        .map(|c| c.as_os_str().to_string_lossy())
+        .collect::<Vec<_>>()
+        .join("/")
+}
+
+/// Reads the file at `path`, relative to `root`.
+pub fn read(root: &Path, path: &str) -> Result<String, String> {
+    let full_path: PathBuf = root.join(path);
+    std::fs::read_to_string(&full_path).map_err(|e| format!("{path}: {e}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skips_build_output_and_generated_code() {
+        let dir = tempfile::tempdir().unwrap();
+        for path in
+            ["a/src/lib.rs", "target/x.rs", "proto/src/gen/p.rs", "proto/src/lib.rs", "fuzz/target/y.rs", ".git/z.rs"]
+        {
+            let full_path = dir.path().join(path);
+            std::fs::create_dir_all(full_path.parent().unwrap()).unwrap();
+            std::fs::write(full_path, "//! x").unwrap();
+        }
+        let files: Vec<_> = rust_files(dir.path()).unwrap().into_iter().map(|s| s.path).collect();
+        assert_eq!(files, ["a/src/lib.rs", "proto/src/lib.rs"]);
+    }
+
+    #[test]
+    fn parse_error_includes_line_number() {
+        let Err(error) = RustFile::parse("a.rs", "fn a() {}\nfn b( {}\n") else { panic!("expected a parse error") };
+        assert!(error.starts_with("a.rs:2: does not parse"), "{error}");
+    }
+}

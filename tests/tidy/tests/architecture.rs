@@ -1,0 +1,202 @@
+//! Runs the repository checks on this workspace. Each failure gives the location and a suggested fix.
+
+#![expect(clippy::unwrap_used, reason = "test helpers")]
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::LazyLock;
+
+use syn::visit::{self, Visit};
+use tidy::files::{self, RustFile};
+use tidy::{layers, lints, pages, proto_gen, proto_redact, root, source_rules};
+
+#[track_caller]
+fn assert_no_violations(violations: Vec<String>) {
+    assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
+}
+
+/// Results of the checks on Rust files, which are parsed once for all tests.
+struct SourceReport {
+    module_docs: Vec<String>,
+    unfinished: Vec<String>,
+    unsafe_code: Vec<String>,
+    lint_reasons: Vec<String>,
+    test_sleeps: Vec<String>,
+    bans: Vec<String>,
+    tests: TestNames,
+}
+
+static REPORT: LazyLock<SourceReport> = LazyLock::new(|| {
+    let sources = files::rust_files(&root()).unwrap();
+    assert!(sources.len() > 30, "only {} Rust files found", sources.len());
+    let run_check = |rule: fn(&RustFile) -> Vec<String>| sources.iter().flat_map(rule).collect();
+    let mut tests = TestNames::default();
+    for source in &sources {
+        tests.visit_file(&source.ast);
+    }
+    SourceReport {
+        module_docs: run_check(source_rules::check_module_docs),
+        unfinished: run_check(source_rules::check_unfinished_code),
+        unsafe_code: run_check(source_rules::check_unsafe_code),
+        lint_reasons: run_check(source_rules::check_lint_reasons),
+        test_sleeps: run_check(source_rules::check_test_sleeps),
+        bans: run_check(lints::check_bans),
+        tests,
+    }
+});
+
+#[test]
+fn crate_dependencies_follow_import_table() {
+    assert_no_violations(layers::check_imports(&layers::members(&root()).unwrap()));
+}
+
+#[test]
+fn restricted_crates_are_used_only_by_owner() {
+    assert_no_violations(layers::check_restricted_crates(&layers::members(&root()).unwrap()));
+}
+
+#[test]
+fn every_dependency_is_used() {
+    let code = files::text_files(&root(), &["rs"]).unwrap();
+    assert_no_violations(
+        layers::members(&root()).unwrap().iter().flat_map(|m| layers::check_unused_dependencies(m, &code)).collect(),
+    );
+}
+
+#[test]
+fn every_module_has_docs() {
+    assert_no_violations(REPORT.module_docs.clone());
+}
+
+#[test]
+fn no_unfinished_code() {
+    assert_no_violations(REPORT.unfinished.clone());
+}
+
+#[test]
+fn unsafe_is_confined_to_allowed_files() {
+    assert_no_violations(REPORT.unsafe_code.clone());
+}
+
+#[test]
+fn lint_suppressions_have_reasons() {
+    assert_no_violations(REPORT.lint_reasons.clone());
+}
+
+#[test]
+fn tests_do_not_sleep() {
+    assert_no_violations(REPORT.test_sleeps.clone());
+}
+
+#[test]
+fn pure_crates_ban_nondeterministic_apis() {
+    assert_no_violations(REPORT.bans.clone());
+}
+
+#[test]
+fn every_crate_uses_workspace_lints() {
+    let members = layers::members(&root()).unwrap();
+    let manifests = members.iter().map(|m| format!("{}/Cargo.toml", m.dir));
+    assert_no_violations(
+        manifests.flat_map(|path| lints::check_workspace_lints(&path, &files::read(&root(), &path).unwrap())).collect(),
+    );
+}
+
+#[test]
+fn every_workspace_member_has_comment() {
+    assert_no_violations(lints::check_member_comments(&files::read(&root(), "Cargo.toml").unwrap()));
+}
+
+#[test]
+fn markdown_links_resolve() {
+    let text_files = files::text_files(&root(), &["md"]).unwrap();
+    assert!(text_files.iter().any(|p| p.path == "README.md"));
+    assert_no_violations(text_files.iter().flat_map(|p| pages::check_links(&root(), p)).collect());
+}
+
+#[test]
+fn mentioned_documents_exist() {
+    let mut text_files = files::text_files(&root(), &["rs", "proto", "toml", "md", "py", "sh"]).unwrap();
+    text_files.retain(|p| !files::is_generated(p));
+    // The check's own tests mention documents that do not exist.
+    assert_no_violations(
+        text_files
+            .iter()
+            .filter(|p| p.path != "tests/tidy/src/pages.rs")
+            .flat_map(|p| pages::check_mentions(&root(), p))
+            .collect(),
+    );
+}
+
+#[test]
+fn every_adr_is_listed() {
+    let dir = std::fs::read_dir(root().join("docs/adr")).unwrap();
+    let names: Vec<_> = dir.map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
+    assert_no_violations(pages::check_adr_index(&names, &files::read(&root(), "docs/adr/README.md").unwrap()));
+}
+
+#[test]
+fn invariants_name_tests_that_exist() {
+    assert_no_violations(pages::check_invariants(
+        &files::read(&root(), "ARCHITECTURE.md").unwrap(),
+        &REPORT.tests.names,
+    ));
+}
+
+/// Collects the names of test functions.
+#[derive(Default)]
+struct TestNames {
+    names: BTreeSet<String>,
+}
+
+impl<'ast> Visit<'ast> for TestNames {
+    fn visit_item_fn(&mut self, item: &'ast syn::ItemFn) {
+        if item.attrs.iter().any(|a| a.path().segments.last().is_some_and(|s| s.ident == "test")) {
+            self.names.insert(item.sig.ident.to_string());
+        }
+        visit::visit_item_fn(self, item);
+    }
+
+    fn visit_macro(&mut self, mac: &'ast syn::Macro) {
+        // The body of `proptest! { #[test] fn name(x in strategy) … }` is not valid Rust, so search its text for `fn
+        // name`.
+        if mac.path.segments.last().is_some_and(|s| s.ident == "proptest") {
+            let text = mac.tokens.to_string();
+            let names = text.split("fn ").skip(1).filter_map(|t| t.split([' ', '(']).next());
+            self.names.extend(names.map(str::to_owned));
+        }
+        visit::visit_macro(self, mac);
+    }
+}
+
+#[test]
+fn generated_code_is_up_to_date() {
+    let (protos, fresh) = (root().join("proto"), tempfile::tempdir().unwrap());
+    proto_gen::generate(&protos, fresh.path()).unwrap();
+    let (checked_in, expected) = (read_dir_files(&protos.join("src/gen")), read_dir_files(fresh.path()));
+    for (name, bytes) in &expected {
+        let same = checked_in.iter().any(|(n, b)| n == name && b == bytes);
+        assert!(same, "proto/src/gen/{name} is out of date; run `make proto`");
+    }
+    assert_eq!(
+        checked_in.len(),
+        expected.len(),
+        "proto/src/gen contains files that are no longer generated; run `make proto`"
+    );
+
+    let lib = files::read(&root(), "proto/src/lib.rs").unwrap();
+    for (name, _) in &expected {
+        assert!(lib.contains(&format!("(\"gen/{name}\")")), "proto/src/lib.rs does not include gen/{name}");
+    }
+}
+
+#[test]
+fn secret_proto_fields_are_redacted() {
+    let compiler = proto_gen::compiler(&root().join("proto")).unwrap();
+    assert_no_violations(proto_redact::unmarked_secrets(&compiler.descriptor_pool()));
+}
+
+fn read_dir_files(dir: &Path) -> Vec<(String, Vec<u8>)> {
+    let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap());
+    entries.map(|e| (e.file_name().into_string().unwrap(), std::fs::read(e.path()).unwrap())).collect()
+}

@@ -94,7 +94,7 @@ fn match_entry<'a>(
             Some(MatchedEntry { entry, workload: Workload { entry: Arc::clone(&entry.name), values }, identity })
         }
         Err(refusal) => {
-            tracing::warn!(entry = %entry.name, why = refusal.message, "the entry matches a process but does not yield a valid identity for it");
+            tracing::warn!(entry = %entry.name, reason = refusal.message, "the entry matches a process but does not yield a valid identity for it");
             None
         }
     }

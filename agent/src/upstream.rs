@@ -247,7 +247,7 @@ pub struct IssuedJwt {
 
 impl std::fmt::Debug for IssuedJwt {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "IssuedJwt(until {}, redacted)", self.expires)
+        write!(f, "IssuedJwt(expires {}, redacted)", self.expires)
     }
 }
 

@@ -83,9 +83,9 @@ enum ChildCommand {
     /// Run the baseline echo server
     Echo { client: String },
     /// Start a Raft node with many keys and report the startup time
-    OpenScale { folder: PathBuf, keys: usize, index: u64 },
+    OpenScale { dir: PathBuf, keys: usize, index: u64 },
     /// Run an agent that writes SVID files for many users; reads its join token from stdin
-    Agent { folder: PathBuf, users: usize },
+    Agent { dir: PathBuf, users: usize },
     /// Run one encryption or decryption pass over a file
     File { pass: file::Pass, input: PathBuf, output: Option<PathBuf> },
 }
@@ -187,10 +187,10 @@ fn main() -> Result<(), BoxError> {
                 }
                 (None, None) => run(&arguments).await,
             },
-            Some(ChildCommand::OpenScale { folder: dir, keys, index }) => scale::open(dir, *keys, *index).await,
+            Some(ChildCommand::OpenScale { dir, keys, index }) => scale::open(dir, *keys, *index).await,
             Some(ChildCommand::Node { data_dir, join }) => node::serve(data_dir.clone(), *join).await,
             Some(ChildCommand::Echo { client }) => echo::serve(client).await,
-            Some(ChildCommand::Agent { folder: dir, users }) => identities::run_agent(dir, *users).await,
+            Some(ChildCommand::Agent { dir, users }) => identities::run_agent(dir, *users).await,
             Some(ChildCommand::File { pass, input, output }) => file::pass(*pass, input, output.as_deref()).await,
         }
     });

@@ -63,7 +63,10 @@ pub(crate) fn write_markdown(
         "- command: `make bench`; medians of {} interleaved runs of {:?} each",
         bench_config.runs, bench_config.window
     )?;
-    writeln!(text, "\n| what | ours | peer's | unit | peer | ratio |\n|---|--:|--:|---|---|--:|")?;
+    writeln!(
+        text,
+        "\n| measurement | Chancery | baseline | unit | baseline system | ratio |\n|---|--:|--:|---|---|--:|"
+    )?;
     for Row { name, value, unit, baseline, baseline_value, ratio } in rows {
         let (value, baseline_value) = (format_value(*value), format_value(*baseline_value));
         writeln!(text, "| {name} | {value} | {baseline_value} | {unit} | {baseline} | {ratio:.3} |")?;

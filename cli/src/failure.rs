@@ -291,10 +291,10 @@ mod tests {
             invalid.to_string(),
             "error: ciphertext or context does not verify (INVALID_CIPHERTEXT); nothing was written"
         );
-        let in_use = refused(Reason::VersionInUse, "it was opened today; `force` does it all the same");
+        let in_use = refused(Reason::VersionInUse, "version 1 was used today; use `force` to proceed anyway");
         assert_eq!(
             in_use.to_string(),
-            "error: it was opened today; `--force` does it all the same (VERSION_IN_USE)",
+            "error: version 1 was used today; use `--force` to proceed anyway (VERSION_IN_USE)",
             "the field name is shown as a flag"
         );
         let sealed = Failure::from(Error::AllSealed { nodes: 3 });

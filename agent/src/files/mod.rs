@@ -260,7 +260,7 @@ impl FileWriter {
             }
         }
         if removed {
-            tracing::warn!(folder = %self.delivery.directory.display(), "removed the SVID files because no entry matches their user anymore");
+            tracing::warn!(dir = %self.delivery.directory.display(), "removed the SVID files because no entry matches their user anymore");
         }
         Ok(())
     }
@@ -291,7 +291,7 @@ pub(crate) async fn run_delivery(context: WorkloadContext, writer: FileWriter) {
                 }
             }
             Err(error) => {
-                tracing::warn!(error, folder = %writer.delivery.directory.display(), "file delivery failed; retrying");
+                tracing::warn!(error, dir = %writer.delivery.directory.display(), "file delivery failed; retrying");
                 backoff.wait().await;
                 views.reset();
             }

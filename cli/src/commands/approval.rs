@@ -375,7 +375,7 @@ mod tests {
         let rules = Some(ApprovalRules { enabled: true, thresholds: required, ..ApprovalRules::default() });
         let request = SetApprovalRulesRequest { rules, ..Default::default() }.encode_to_vec();
         let json = request_to_json("ApprovalService.SetApprovalRules", &request).expect("request decodes");
-        assert_eq!(json["rules"]["required"]["govern"], 2);
+        assert_eq!(json["rules"]["thresholds"]["govern"], 2);
     }
 
     #[test]

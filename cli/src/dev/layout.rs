@@ -168,7 +168,7 @@ mod tests {
         let base = tempfile::tempdir().expect("temp dir");
         std::fs::write(base.path().join("thesis.tex"), "").expect("writes");
         let message = Layout::open(Some(base.path()), false).expect_err("directory holds other files").to_string();
-        assert!(message.contains("is not empty and holds no development cluster"), "{message}");
+        assert!(message.contains("is not empty and does not contain a development cluster"), "{message}");
     }
 
     #[test]
@@ -200,6 +200,6 @@ mod tests {
     fn path_too_long_for_sockets_is_rejected() {
         let base = tempfile::tempdir().expect("temp dir");
         let message = Layout::open(Some(&base.path().join("x".repeat(100))), false).expect_err("too long").to_string();
-        assert!(message.contains("too long for the sockets"), "{message}");
+        assert!(message.contains("too long for the Unix sockets"), "{message}");
     }
 }

@@ -102,6 +102,6 @@ mod tests {
         let mut process = Process::start("node-1", Path::new("sh"), &script, &log).expect("starts");
         process.child.wait().await.expect("ends");
         let message = process.check_running().expect_err("ended").to_string();
-        assert!(message.contains("node-1 ended with exit status: 3: error: port in use"), "{message}");
+        assert!(message.contains("node-1 exited with exit status: 3: error: port in use"), "{message}");
     }
 }

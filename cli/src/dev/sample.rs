@@ -117,6 +117,6 @@ mod tests {
         let dir = tempfile::tempdir().expect("temp dir");
         let missing = dir.path().join("none.txt");
         let message = PlaintextFile::find(Some(&missing), dir.path()).expect_err("missing").to_string();
-        assert!(message.contains("none.txt") && message.contains("cannot be read"), "{message}");
+        assert!(message.contains("none.txt") && message.contains("cannot read"), "{message}");
     }
 }

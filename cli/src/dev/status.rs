@@ -89,8 +89,8 @@ mod tests {
             status(nodes)
         };
         let table = [
-            (not_ready_reason(&status(all_nodes.clone()), 3), "2 of 3 nodes are members"),
-            (not_ready_reason(&ClusterStatus { leader: 0, ..status(all_nodes.clone()) }, 2), "nobody leads"),
+            (not_ready_reason(&status(all_nodes.clone()), 3), "2 of 3 nodes have joined"),
+            (not_ready_reason(&ClusterStatus { leader: 0, ..status(all_nodes.clone()) }, 2), "there is no leader"),
             (not_ready_reason(&status_with(|node| node.sealed = true), 2), "node-2 is sealed"),
             (not_ready_reason(&status_with(|node| node.reachable = false), 2), "node-2 is not reachable"),
             (not_ready_reason(&status_with(|node| node.healthy = false), 2), "node-2 is not healthy: "),

@@ -162,7 +162,7 @@ async fn missing_or_foreign_directory_is_rejected() {
     let watermark = fs::read(&config.watermark_path).unwrap();
     fs::remove_file(&config.watermark_path).unwrap();
     let error = reopen(&node).await.unwrap_err();
-    assert!(error.to_string().contains("no witness"), "{error}");
+    assert!(error.to_string().contains("no watermark file"), "{error}");
     fs::write(&config.watermark_path, watermark).unwrap();
 
     // A voter whose log is missing has lost its votes.

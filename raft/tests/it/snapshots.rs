@@ -232,7 +232,7 @@ async fn node_with_corrupt_snapshots_fetches_from_peer() {
     let mut config = nodes[2].config();
     config.repair_timeout = Duration::from_millis(300);
     let error = nodes[2].open_with(config.clone(), &known_keys).await.unwrap_err();
-    assert!(matches!(&error, OpenError::NoSnapshot { reason, .. } if reason.contains("no other member")), "{error}");
+    assert!(matches!(&error, OpenError::NoSnapshot { reason, .. } if reason.contains("no other node")), "{error}");
     assert_eq!(nodes[2].snapshots().len(), 2, "both snapshots must be quarantined, not deleted");
 
     config.repair_timeout = TIMEOUT;

@@ -132,7 +132,7 @@ impl Index {
     }
 
     fn reset_locked(&self, state: &mut IndexState, fault: &IndexFault) {
-        tracing::warn!(why = fault.0, "rebuilding the audit search index from the audit logs");
+        tracing::warn!(error = fault.0, "rebuilding the audit search index from the audit logs");
         if let Some(db) = state.db.take() {
             // Dropping flushes the database, which may panic because it is corrupt.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(db)));
@@ -142,7 +142,7 @@ impl Index {
         self.delete_other_generations(state.generation);
         state.db = open_db(&generation_dir(&self.dir, state.generation))
             .inspect_err(|fault| {
-                tracing::error!(why = fault.0, "cannot open the audit search index; searches will scan the logs")
+                tracing::error!(error = fault.0, "cannot open the audit search index; searches will scan the logs")
             })
             .ok();
     }

@@ -239,7 +239,7 @@ fn verify_checks_private_key_against_public_key() {
     let other = kms::NewMaterial::generate(pair).expect("generates material").public;
     let invalid = TestCluster::new().with_key((6, pair), |material| material.public = other);
     let error = invalid.verify(&invalid.backup(|_| {})).expect_err("mismatched public key");
-    assert!(error.to_string().contains("do not belong together"), "{error}");
+    assert!(error.to_string().contains("private and public keys do not match"), "{error}");
 }
 
 #[test]
@@ -287,13 +287,15 @@ fn verify_detects_inconsistent_contents() {
     let cases: [(&str, Change); 9] = [
         ("generation", |parts| parts.manifest.generation += 1),
         ("index", |parts| parts.manifest.index += 1),
-        ("state time", |parts| parts.manifest.state_time_ms += 1),
+        ("cluster time", |parts| parts.manifest.state_time_ms += 1),
         ("number of keys", |parts| parts.manifest.keys += 1),
         ("audit records", |parts| drop(parts.leaves.pop())),
         ("audit records", |parts| parts.leaves[0].push(0)),
         ("more audit records", |parts| parts.leaves.push(vec![7])),
-        ("no probe of namespace `pay`", |parts| parts.probes.retain(|probe| probe.namespace.as_str() != "pay")),
-        ("does not open", |parts| parts.root = [9; 32]),
+        ("the probe for namespace `pay` is missing", |parts| {
+            parts.probes.retain(|probe| probe.namespace.as_str() != "pay")
+        }),
+        ("cannot unwrap", |parts| parts.root = [9; 32]),
     ];
     for (what, change) in cases {
         let bytes = cluster.backup(change);

@@ -30,8 +30,8 @@ pub(crate) struct Metrics {
     pub lease: Gauge<i64, AtomicI64>,
     /// Number of records in the node's own audit log.
     pub audit_records: Gauge<i64, AtomicI64>,
-    /// Milliseconds by which the node's clock is ahead of the cluster's median clock.
-    pub clock_skew: Gauge<i64, AtomicI64>,
+    /// Seconds by which the node's clock is ahead of the cluster's median clock.
+    clock_skew: Gauge<f64, AtomicU64>,
     /// When the active API root expires, in Unix seconds.
     pub api_root_expiry: Gauge<i64, AtomicI64>,
     /// Scheduled backups that succeeded, and those that failed.
@@ -104,7 +104,7 @@ impl Default for Metrics {
         let requests = Family::default();
         registry.register("requests", "Completed requests by action and outcome", requests.clone());
         let seconds = Family::<ActionLabels, Histogram>::new_with_constructor(latency_histogram);
-        registry.register_with_unit("request", "Request latency by action", Unit::Seconds, seconds.clone());
+        registry.register_with_unit("request_duration", "Request latency by action", Unit::Seconds, seconds.clone());
         let mut counter = |name: &str, help: &str| {
             let counter = Counter::default();
             registry.register(name, help, counter.clone());
@@ -112,8 +112,8 @@ impl Default for Metrics {
         };
         let backups = counter("backups", "Backups written to this node's backup directory");
         let backups_failed =
-            counter("backups_failed", "Backups that could not be written to this node's backup directory");
-        let journal_failures = counter("ledger_failures", "Failed writes to the revocation journal");
+            counter("backup_failures", "Backups that could not be written to this node's backup directory");
+        let journal_failures = counter("journal_failures", "Failed writes to the revocation journal");
         let usage = UsageCounters {
             leased: counter("usage_blocks", "Usage quota blocks granted to this node"),
             refused: counter(
@@ -127,6 +127,9 @@ impl Default for Metrics {
         let help =
             "Keys whose primary version is near its usage limit: warning from 80%, critical from 95%, or exhausted";
         registry.register("keys_near_usage_limit", help, near_usage_limit.clone());
+        let clock_skew = Gauge::default();
+        let help = "Offset of this node's clock from the cluster's median clock; negative if behind";
+        registry.register_with_unit("clock_skew", help, Unit::Seconds, clock_skew.clone());
         let mut gauge = |name: &str, help: &str| {
             let gauge = Gauge::default();
             registry.register(name, help, gauge.clone());
@@ -139,14 +142,11 @@ impl Default for Metrics {
             lease: gauge("node_lease", "1 while the node may serve and sign"),
             audit_records: gauge("audit_records", "Records in this node's audit log"),
             journal_behind: gauge(
-                "ledger_behind",
+                "journal_behind",
                 "1 while the revocation journal cannot be written and revocations are waiting for it",
             ),
             api_root_expiry: gauge("api_root_expiry_timestamp_seconds", "When the active API root expires"),
-            clock_skew: gauge(
-                "clock_off_milliseconds",
-                "Offset of this node's clock from the cluster's median clock; negative if behind",
-            ),
+            clock_skew,
             rotations_due: gauge("rotations_due", "Keys that are overdue for rotation"),
             admin_credentials_expiring: gauge(
                 "admin_credentials_expiring",
@@ -181,6 +181,11 @@ impl Metrics {
         self.rotations.get_or_create(&CauseLabels { cause: cause.as_str() }).inc();
     }
 
+    /// Sets the clock skew gauge, which is exported in seconds.
+    pub(crate) fn set_clock_skew(&self, skew_ms: i64) {
+        self.clock_skew.set(skew_ms as f64 / 1_000.0);
+    }
+
     /// Sets the number of keys near their usage limit. Every level is exported, even at zero, so that alerts always
     /// find the series.
     pub(crate) fn near_usage_limit(&self, counts: &BTreeMap<UsageLevel, u64>) {
@@ -212,12 +217,14 @@ mod tests {
         metrics.record_request(Action::Encrypt, "allow", Duration::from_micros(300));
         metrics.record_request(Action::Encrypt, "deny", Duration::from_micros(200));
         metrics.sealed.set(1);
+        metrics.set_clock_skew(-1_500);
         let text = metrics.render().expect("renders");
         for line in [
             "chancery_requests_total{action=\"CryptoService.Encrypt\",outcome=\"allow\"} 1",
             "chancery_requests_total{action=\"CryptoService.Encrypt\",outcome=\"deny\"} 1",
-            "chancery_request_seconds_count{action=\"CryptoService.Encrypt\"} 2",
+            "chancery_request_duration_seconds_count{action=\"CryptoService.Encrypt\"} 2",
             "chancery_sealed 1",
+            "chancery_clock_skew_seconds -1.5",
         ] {
             assert!(text.contains(line), "{line} is missing from\n{text}");
         }

@@ -79,7 +79,7 @@ impl BackupScheduler {
             }
             Err(refusal) => {
                 self.node.metrics.backups_failed.inc();
-                tracing::error!(%refusal, folder = %dir.display(), "backup failed; earlier backups are kept");
+                tracing::error!(%refusal, dir = %dir.display(), "backup failed; earlier backups are kept");
                 event.outcome = Outcome::Fail(refusal.reason);
                 Err(())
             }

@@ -230,7 +230,7 @@ impl NodeController {
     /// Updates the clock skew estimate, and logs an error once a minute while the skew is too large.
     fn check_clock_skew(&self, state: &State, progress: &mut ControllerState) {
         let skew = self.unsealed.clock_monitor.update(state, self.unsealed.node, clock::now());
-        self.node.metrics.clock_skew.set(self.unsealed.clock_monitor.skew_ms());
+        self.node.metrics.set_clock_skew(self.unsealed.clock_monitor.skew_ms());
         let now = ClockReading::now();
         let is_recent = |logged_at: ClockReading| now.boot.saturating_sub(logged_at.boot) < SUMMARY_INTERVAL;
         if let Some(skew) = skew.filter(|_| !progress.last_skew_warning.is_some_and(is_recent)) {

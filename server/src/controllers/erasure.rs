@@ -44,14 +44,16 @@ async fn erase(unsealed: &UnsealedNode, upto: u64) -> bool {
     let erased = match unsealed.raft.erase(upto, ERASE_TIMEOUT).await {
         Ok(erased) => erased,
         Err(error) => {
-            tracing::warn!(upto, %error, "failed to erase destroyed key material from disk; retrying");
+            tracing::warn!(through_index = upto, %error, "failed to erase destroyed key material from disk; retrying");
             return matches!(error, ChangeError::DiskFull { .. });
         }
     };
     let command = Command::ReportErasure { node: unsealed.node, through: Revision(erased) };
     match unsealed.propose_own(command).await {
-        Ok(_) => tracing::info!(upto = erased, "erased destroyed key material from disk"),
-        Err(refusal) => tracing::warn!(upto = erased, %refusal, "failed to report an erasure to the cluster; retrying"),
+        Ok(_) => tracing::info!(through_index = erased, "erased destroyed key material from disk"),
+        Err(refusal) => {
+            tracing::warn!(through_index = erased, %refusal, "failed to report an erasure to the cluster; retrying")
+        }
     }
     false
 }

@@ -72,7 +72,7 @@ impl LeaderController {
             Err(reason) => {
                 tracing::warn!(trust_domain = %due.name, reason, "failed to fetch a federated bundle");
                 event.outcome = Outcome::Fail(Reason::NotFound);
-                detail.text("why", reason)
+                detail.text("error", reason)
             }
         };
         if self.unsealed.record_audit(event).await.is_err() {

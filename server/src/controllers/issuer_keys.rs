@@ -68,7 +68,7 @@ impl LeaderController {
                 let mut event = Event::allowed(clock::now(), Principal::Node(self.unsealed.node), Action::LearnKeys);
                 event.resource = Text::sanitize(&format!("attestors/{name}"));
                 event.outcome = Outcome::Fail(Reason::NotFound);
-                event.detail = Detail::new().text("issuer", &issuer.issuer).text("why", &reason);
+                event.detail = Detail::new().text("issuer", &issuer.issuer).text("error", &reason);
                 // No response depends on this audit record, so a failure to write it is ignored.
                 let _unrecorded = self.unsealed.record_audit(event).await;
                 return false;

@@ -87,9 +87,9 @@ impl PeerTransfer {
     /// # Errors
     /// Fails if `recipient` is not a valid public key.
     pub(crate) fn encrypt(&self, root: &Root, recipient: &[u8]) -> Result<Vec<u8>, Refusal> {
-        let recipient: &[u8; 32] = recipient.try_into().map_err(|_| malformed("`recipient`"))?;
+        let recipient: &[u8; 32] = recipient.try_into().map_err(|_| malformed("`recipient_public_key`"))?;
         sealed_box::seal(recipient, &self.aad(root.epoch, root.id), root.dangerous_bytes())
-            .map_err(|_| malformed("`recipient`"))
+            .map_err(|_| malformed("`recipient_public_key`"))
     }
 }
 
@@ -131,9 +131,9 @@ fn proof_key(active: &Root) -> Secret<32> {
 /// # Errors
 /// Fails if `recipient` is not a valid public key.
 pub(crate) fn encrypt_root_key(cluster: ClusterId, root: &Root, recipient: &[u8]) -> Result<Vec<u8>, Refusal> {
-    let recipient: &[u8; 32] = recipient.try_into().map_err(|_| malformed("`recipient`"))?;
+    let recipient: &[u8; 32] = recipient.try_into().map_err(|_| malformed("`recipient_public_key`"))?;
     sealed_box::seal(recipient, &aad(cluster, root.epoch, root.id), root.dangerous_bytes())
-        .map_err(|_| malformed("`recipient`"))
+        .map_err(|_| malformed("`recipient_public_key`"))
 }
 
 fn aad(cluster: ClusterId, epoch: u32, id: RootId) -> Vec<u8> {

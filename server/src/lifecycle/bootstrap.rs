@@ -465,9 +465,9 @@ async fn finish_or_stop(
 async fn record_unseal(node: &Node, unsealed: &UnsealedNode, source: UnsealSource) -> Result<(), Refusal> {
     let mut event = Event::allowed(clock::now(), source.principal, Action::Unseal);
     event.resource = Text::sanitize(&format!("nodes/{}", unsealed.node.0));
-    event.detail = Detail::new().count("failed_before", node.failed_unseals.swap(0, Ordering::Relaxed));
+    event.detail = Detail::new().count("failed_attempts", node.failed_unseals.swap(0, Ordering::Relaxed));
     if let Some(method) = source.method {
-        event.detail = event.detail.text("opened_by", &method);
+        event.detail = event.detail.text("unseal_method", &method);
     }
     unsealed.record_audit(event).await
 }

@@ -158,7 +158,7 @@ impl PeerService {
         let has_reported = state.report(peer_id).is_some();
         let mut event = Event::allowed(clock::now(), Principal::Node(peer_id), Action::Unseal);
         event.resource = Text::sanitize(&format!("nodes/{}", peer_id.0));
-        event.detail = Detail::new().text("released", "root key to a node that was just admitted");
+        event.detail = Detail::new().text("transfer", "initial root key for a newly admitted node");
         if !recent || has_reported {
             event.outcome = audit::Outcome::Deny(Reason::PermissionDenied);
             unsealed.record_audit(event).await?;
@@ -215,7 +215,7 @@ impl PeerService {
         let root = root
             .ok_or_else(|| Refusal::new(Reason::NotFound, "this node does not have the requested staged root key"))?;
         let ciphertext = key_transfer::encrypt_root_key(unsealed.cluster, &root, recipient)?;
-        event.detail = Detail::new().text("step", "handed out").text("root_id", &id.to_hex());
+        event.detail = Detail::new().text("step", "transferred").text("root_id", &id.to_hex());
         unsealed.record_audit(event).await?;
         Ok(wire::FetchStagedRootKeyResponse { ciphertext })
     }

@@ -97,7 +97,7 @@ impl RevocationJournal {
 
 impl ActiveJournal {
     fn record_failure(&self, fault: &JournalWriteError) {
-        tracing::error!(%fault, "cannot write the revocation journal: revocations will not be acknowledged");
+        tracing::error!(error = %fault, "cannot write the revocation journal: revocations will not be acknowledged");
         self.failures.inc();
         self.is_behind.set(1);
         let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);

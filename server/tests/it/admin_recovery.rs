@@ -86,7 +86,7 @@ async fn shamir_shares_recover_admin() {
     let enough = wire::RecoverOperatorRequest { shares: shares[1..4].to_vec(), ..base_request };
     let (reason, text) = recover(&cluster, 2, &enough).await.expect_err("refuses");
     assert_eq!(reason, Some(Reason::Sealed));
-    assert!(text.contains("unseal it first"), "{text}");
+    assert!(text.contains("run `chancery seal unseal` first"), "{text}");
 
     // Remote callers are denied before their shares are checked.
     let mut remote = SealServiceClient::new(cluster.channel(1));

@@ -352,7 +352,7 @@ async fn batch_limits_are_enforced_exactly() {
     let largest = raw.batch_encrypt(batch_of_size(limits::BATCH_BYTES_MAX)).await.expect("answers").into_inner();
     assert_eq!(unwrap_all(largest.results).len(), 9);
     let status = raw.batch_encrypt(batch_of_size(limits::BATCH_BYTES_MAX + 1)).await.expect_err("batch is too large");
-    assert!(status.message().contains("has 524289 bytes and may have 524288"), "{status:?}");
+    assert!(status.message().contains("524289 bytes, but the limit is 524288"), "{status:?}");
     let oversized = kms::EncryptItem { plaintext: vec![7; limits::REQUEST_BYTES_MAX], ..Default::default() };
     let status = raw
         .batch_encrypt(kms::BatchEncryptRequest { name, items: vec![oversized] })

@@ -207,7 +207,7 @@ async fn p54_p56_wrong_host_certificate_fails_without_immediate_retry() {
     }
     let first = failures("first.example").await;
     assert_eq!(first.len(), 1, "{first:?}");
-    let error = first[0].detail.get("why").expect("record should include the error");
+    let error = first[0].detail.get("error").expect("record should include the error");
     assert!(error.contains("not valid for name"), "{error}");
     local.stop_all().await;
 }

@@ -282,7 +282,7 @@ async fn long_messages_are_signed_by_digest() {
     }
     signing::sign(&client, &ed25519, 0, &long[..65_536]).await.expect("signs");
     let error = signing::sign(&client, &ed25519, 0, long.as_slice()).await.expect_err("message is too long");
-    assert!(error.to_string().contains("signs no digest"), "{error}");
+    assert!(error.to_string().contains("cannot sign digests"), "{error}");
     let unhashed = kms::SignRequest { name: p384, message: long, ..Default::default() };
     assert_eq!(reason(client.crypto().sign(unhashed).await), Err(Some(Reason::LimitExceeded)));
     cluster.stop_all().await;

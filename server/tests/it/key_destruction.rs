@@ -128,7 +128,7 @@ async fn new_leader_waits_for_removed_node_lease() {
     let is_expiry_recorded = async || {
         let search = audit::SearchRequest { resource: format!("nodes/{}", node_id(removed)), ..Default::default() };
         let page = client.audit().search(search).await;
-        page.is_ok_and(|page| format!("{page:?}").contains("it can hold no lease any more"))
+        page.is_ok_and(|page| format!("{page:?}").contains("the node's lease has expired"))
     };
     wait_until("the leader to record the lease expiry", WAIT_TIMEOUT, is_expiry_recorded).await;
     let transfer = cluster::TransferLeaderRequest { node: node_id(leader), ..Default::default() };

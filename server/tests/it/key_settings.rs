@@ -91,7 +91,7 @@ async fn deletion_protection_blocks_destroy() {
     for version in [0, 1] {
         let error = client.keys().destroy(destroy(version)).await.expect_err("protected");
         assert_eq!(error.reason(), Some(Reason::PreconditionFailed));
-        assert!(error.to_string().contains("protected from deletion"), "{error}");
+        assert!(error.to_string().contains("deletion protection"), "{error}");
     }
     client.keys().update(update_request(&["deletion_protection"])).await.expect("remove deletion protection");
     clear_waiting_period(&client, KEY).await;

@@ -72,7 +72,7 @@ async fn uses_are_counted_once_despite_node_crash() {
     let destroy = kms::DestroyKeyRequest { name: name.clone(), version: 1, ..Default::default() };
     let error = client.keys().destroy(destroy.clone()).await.expect_err("version is still in use");
     assert_eq!(error.reason(), Some(Reason::VersionInUse));
-    assert!(error.to_string().contains("made 1, opened 15, rewrapped 1, refused 3"), "{error}");
+    assert!(error.to_string().contains("1 encrypt or sign, 15 decrypt or verify, 1 rewrap, 3 refused"), "{error}");
     client
         .keys()
         .destroy(kms::DestroyKeyRequest { force: true, ..destroy })

@@ -108,11 +108,11 @@ async fn copied_disk_and_learner_are_denied_root_key() {
     let copied = follower(&cluster).await;
     let (reason, text) = expect_refusal(request_root_key_as(&cluster, copied).await);
     assert_eq!(reason, Some(Reason::PermissionDenied));
-    assert!(text.contains("another connection is open"), "{text}");
+    assert!(text.contains("another open connection"), "{text}");
 
     let error = approve_unseal(&cluster, copied).await.expect_err("node is already unsealed");
     assert_eq!(error.reason(), Some(Reason::PreconditionFailed));
-    assert!(error.to_string().contains("is open"), "{error}");
+    assert!(error.to_string().contains("is already unsealed"), "{error}");
 
     // Other peer calls fail too, because the identity key does not prove possession of the root key.
     let leader = cluster.leader().await;
@@ -171,7 +171,7 @@ async fn unseal_from_other_address_needs_single_use_approval() {
         // The node is not running, so this looks like its disk being used from another address.
         let (reason, text) = expect_refusal(request_root_key_as(&cluster, moved).await);
         assert_eq!(reason, Some(Reason::PermissionDenied));
-        assert!(text.contains("does not ask from the address"), "{text}");
+        assert!(text.contains("is not connecting from its registered address"), "{text}");
         approve_unseal(&cluster, moved).await.expect("approve unseal");
         // An invalid request does not consume the approval.
         let valid = cluster.root_key_request(moved);
@@ -212,7 +212,7 @@ async fn manually_sealed_node_stays_sealed_across_restart() {
     let response =
         cluster.client_with_cached_trust(sealed).await.seal().seal(wire::SealRequest::default()).await.expect("seals");
     assert!(response.sealed);
-    assert!(cluster.dir(sealed).join("sealed-by-hand").exists(), "the marker should be written before the response");
+    assert!(cluster.dir(sealed).join("sealed-manually").exists(), "the marker should be written before the response");
     let others = cluster.client().await;
     wait_until("the other nodes to see the node as sealed", WAIT_TIMEOUT, || async {
         let Ok(status) = others.cluster().status(wire::GetStatusRequest {}).await else { return false };
@@ -238,7 +238,7 @@ async fn manually_sealed_node_stays_sealed_across_restart() {
         cluster.local_seal_client(sealed).await.unseal(share).await.expect("share should be accepted");
     }
     wait_unsealed(&cluster, sealed).await;
-    assert!(!cluster.dir(sealed).join("sealed-by-hand").exists());
+    assert!(!cluster.dir(sealed).join("sealed-manually").exists());
     cluster.wait_caught_up(sealed).await;
     restart_sealed(&mut cluster, sealed).await;
     wait_unsealed(&cluster, sealed).await;

@@ -100,7 +100,7 @@ async fn voter_with_lost_log_refuses_to_start() {
     std::fs::remove_dir_all(dir.join("raft")).expect("removes");
     std::fs::remove_file(dir.join("raft.witness")).expect("removes");
     let error = cluster.start_and_fail(0).await;
-    assert!(error.contains("this voter's log is gone"), "{error}");
+    assert!(error.contains("this voter has lost its Raft log"), "{error}");
 }
 
 /// Learners were not checked for a lost log, although the leader had counted their entries as replicated. Once
@@ -119,7 +119,7 @@ async fn learner_with_lost_log_refuses_to_start() {
     std::fs::remove_dir_all(dir.join("raft")).expect("removes");
     std::fs::remove_file(dir.join("raft.witness")).expect("removes");
     let error = cluster.start_and_fail(learner).await;
-    assert!(error.contains("this learner's log is gone"), "{error}");
+    assert!(error.contains("this learner has lost its Raft log"), "{error}");
     cluster.stop_all().await;
 }
 

@@ -44,7 +44,7 @@ async fn revocation_is_journaled_before_acknowledgment() {
     let client = cluster.client().await;
     let name = create_key(&client, "orders").await;
     let leader = cluster.leader().await;
-    let journal = |node: usize| dir.path().join(format!("{}.ledger", node + 1));
+    let journal = |node: usize| dir.path().join(format!("{}.journal", node + 1));
 
     client.keys().disable(disable_request(&name)).await.expect("disables");
     assert!(
@@ -71,7 +71,7 @@ async fn revocation_is_journaled_before_acknowledgment() {
     let error =
         short_deadline_client.keys().destroy(request.clone()).await.expect_err("journal write should be pending");
     assert_eq!(error.reason(), Some(Reason::JournalPending), "{error}");
-    assert!(error.to_string().contains("is committed and holds"), "{error}");
+    assert!(error.to_string().contains("is committed and in effect"), "{error}");
     let key = client.keys().get(kms::GetKeyRequest { name: name.clone() }).await.expect("describes");
     assert_eq!(key.receipts.len(), 1, "the key should be destroyed even so");
     wait_until("the status to report the lagging journal", WAIT_TIMEOUT, || async {
@@ -81,13 +81,13 @@ async fn revocation_is_journaled_before_acknowledgment() {
     })
     .await;
     let metrics = cluster.metrics(leader).await;
-    assert!(metrics.contains("chancery_ledger_behind 1"), "{metrics}");
+    assert!(metrics.contains("chancery_journal_behind 1"), "{metrics}");
 
     // A retry of the same request succeeds once the journal is writable again.
     std::fs::rename(&moved_path, journal(leader)).expect("move journal back");
     client.keys().destroy(request).await.expect("retry should succeed once the journal is writable");
     assert!(journal_contains(&journal(leader), |fact| matches!(fact, JournalEvent::Destroyed { whole: true, .. })));
-    assert!(cluster.metrics(leader).await.contains("chancery_ledger_behind 0"));
+    assert!(cluster.metrics(leader).await.contains("chancery_journal_behind 0"));
     cluster.stop_all().await;
 }
 
@@ -98,7 +98,7 @@ async fn new_leader_writes_backlog_and_missing_journal_is_reported() {
     let client = cluster.client().await;
     let name = create_key(&client, "orders").await;
     let old_leader = cluster.leader().await;
-    let journal = |node: usize| dir.path().join(format!("{}.ledger", node + 1));
+    let journal = |node: usize| dir.path().join(format!("{}.journal", node + 1));
     wait_until("all journals to be initialized", WAIT_TIMEOUT, || async {
         (0..3).all(|node| !read_journal(&journal(node)).is_empty())
     })

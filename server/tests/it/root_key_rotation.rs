@@ -118,7 +118,7 @@ async fn rotation_replaces_root_key_and_deletes_old_one() {
     let new_seal = std::fs::read(cluster.dir(0).join("seal.json")).expect("reads");
     std::fs::write(cluster.dir(0).join("seal.json"), old_seal).expect("writes");
     let error = cluster.start_and_fail(0).await;
-    assert!(error.contains("does not open"), "{error}");
+    assert!(error.contains("different storage key"), "{error}");
     std::fs::write(cluster.dir(0).join("seal.json"), new_seal).expect("writes");
     cluster.start(0).await;
     cluster.wait_caught_up(0).await;
@@ -144,7 +144,7 @@ async fn rotation_waits_for_stopped_node_and_is_cancelable() {
     wait_until("the other nodes to store the new root key", WAIT_TIMEOUT, is_waiting_for_node_3).await;
     let (reason, text) = expect_refusal(client.seal().rotate_root_key(wire::RotateRootKeyRequest::default()).await);
     assert_eq!(reason, Reason::PreconditionFailed);
-    assert!(text.contains("root key 2 is on its way already and waits for node-3"), "{text}");
+    assert!(text.contains("root key 2 is already in progress (waiting for node-3)"), "{text}");
     assert_eq!(epochs(&cluster.dir(0)), [1, 2]);
     // Canceling deletes the staged key from disk. The next rotation generates a different one.
     let canceled = client

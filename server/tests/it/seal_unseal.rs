@@ -92,7 +92,7 @@ async fn failed_unseal_leaves_nothing_running() {
     let mut local = cluster.local_seal_client(0).await;
     for _ in 0..2 {
         let error = local.unseal(wire::UnsealRequest::default()).await.expect_err("refuses");
-        assert!(error.message().contains("authority.sealed does not open"), "{error}");
+        assert!(error.message().contains("cannot decrypt authority.sealed"), "{error}");
         assert!(is_sealed(&cluster, 0).await);
     }
     std::fs::write(&file, intact).expect("writes");

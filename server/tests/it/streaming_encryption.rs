@@ -134,8 +134,10 @@ async fn stream_round_trips_and_detects_truncation() {
         let matching = records.iter().filter(|record| record.action == action);
         matching.filter(|record| record.detail.get("stream").is_some_and(|state| state == stream)).count()
     };
-    let encrypted = ["begun", "whole", "cut"].map(|state| count_records("CryptoService.EncryptStream", state));
-    let decrypted = ["begun", "whole", "cut"].map(|state| count_records("CryptoService.DecryptStream", state));
+    let encrypted =
+        ["started", "completed", "aborted"].map(|state| count_records("CryptoService.EncryptStream", state));
+    let decrypted =
+        ["started", "completed", "aborted"].map(|state| count_records("CryptoService.DecryptStream", state));
     assert_eq!((encrypted, decrypted), ([5, 5, 0], [7, 5, 2]));
     cluster.stop_all().await;
 }

@@ -46,7 +46,7 @@ fn redeem(
     ctx.state.remove_token(id);
     enroll(ctx, &name, spki, expires, None);
     ctx.bump_global_revision();
-    ctx.audit_text("made_by", &token.created_by.to_string());
+    ctx.audit_text("token_created_by", &token.created_by.to_string());
     Ok(Reply::Agent(name))
 }
 
@@ -127,7 +127,7 @@ fn prune(ctx: &mut ApplyContext<'_>, name: &AgentName) -> HandlerResult {
     bindings.iter().for_each(|binding| roles::remove(ctx, binding));
     ctx.state.remove_agent(name);
     ctx.bump_global_revision();
-    ctx.audit_text("heard", &row.last_seen.to_rfc3339());
+    ctx.audit_text("last_seen", &row.last_seen.to_rfc3339());
     ctx.audit_text("spki_sha256", &row.spki.to_hex());
     ctx.push_effect(Effect::PrincipalChanged(principal));
     Ok(Reply::Done)

@@ -186,8 +186,8 @@ fn create_request(ctx: &mut ApplyContext<'_>, action: Action, request: &[u8]) ->
         return refuse(Reason::LimitExceeded, message);
     }
     let change_hash = crypto::hash::sha256(&change_bytes(action, request));
-    ctx.audit_text("of", action.as_str());
-    ctx.audit_text("change", &hex(&change_hash));
+    ctx.audit_text("approval_action", action.as_str());
+    ctx.audit_text("change_sha256", &hex(&change_hash));
     if let Some((approval_id, _)) = ctx.state.find_approval(ctx.actor, &change_hash, ctx.leader_time) {
         return Ok(Reply::Approval(approval_id));
     }
@@ -223,7 +223,7 @@ fn create_request(ctx: &mut ApplyContext<'_>, action: Action, request: &[u8]) ->
 
 fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signature: &[u8]) -> HandlerResult {
     let mut row = find_pending(ctx, approval_id)?;
-    ctx.audit_text("change", &hex(&row.change_hash));
+    ctx.audit_text("change_sha256", &hex(&row.change_hash));
     if row.requester == *ctx.actor {
         return refuse(Reason::PermissionDenied, "you cannot approve your own request: ask another admin");
     }
@@ -242,16 +242,16 @@ fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signa
     }
     let signature = Signature { at: ctx.now, spki: spki.to_vec(), signature: signature.to_vec() };
     row.signatures.insert(name.clone(), signature);
-    ctx.audit_text("of", row.action.as_str());
-    ctx.audit_text("asked_by", &row.requester.to_string());
+    ctx.audit_text("approval_action", row.action.as_str());
+    ctx.audit_text("requested_by", &row.requester.to_string());
     ctx.state.put_approval(approval_id, row);
     Ok(Reply::Done)
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, approval_id: Revision, action: Action) -> HandlerResult {
     let row = find_pending(ctx, approval_id)?;
-    ctx.audit_text("change", &hex(&row.change_hash));
-    ctx.audit_text("asked_by", &row.requester.to_string());
+    ctx.audit_text("change_sha256", &hex(&row.change_hash));
+    ctx.audit_text("requested_by", &row.requester.to_string());
     if action != Action::DeleteApproval {
         ctx.audit_text("approved_by", &approver_names(&row));
     } else if row.requester != *ctx.actor && ApprovalKind::for_action(row.action) == Some(ApprovalKind::Govern) {

@@ -124,7 +124,7 @@ fn admit(ctx: &mut ApplyContext<'_>, change: &AttestorChange) -> HandlerResult {
     agents::enroll(ctx, agent, *spki, *expires, Some(Admission { attestor: name.clone(), values: values.clone() }));
     bindings.into_iter().for_each(|binding| roles::put(ctx, binding));
     let values: Vec<_> = values.iter().map(|(variable, value)| format!("{variable}={value}")).collect();
-    ctx.audit_text("values", &values.join(" "));
+    ctx.audit_text("variables", &values.join(" "));
     Ok(Reply::Agent(agent.clone()))
 }
 

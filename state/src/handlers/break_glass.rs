@@ -41,7 +41,7 @@ fn inherit_mark(ctx: &mut ApplyContext<'_>, name: &OperatorName) {
     if ctx.state.recovery(name).is_some() {
         return;
     }
-    ctx.audit_text("recovered_through", marked_by.as_str());
+    ctx.audit_text("recovery_granted_by", marked_by.as_str());
     let row = Recovery { at: ctx.now, seal_proof, marked_by: Some(marked_by), revision: ctx.revision };
     ctx.state.put_recovery(name.clone(), row);
 }

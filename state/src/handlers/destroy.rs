@@ -217,7 +217,7 @@ fn remove_tombstone(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name:
     if !unerased_nodes.is_empty() {
         // The receipts are about to be removed, so record which nodes' disks may still hold the material.
         let unerased_nodes: Vec<String> = unerased_nodes.into_iter().map(|node| format!("nodes/{}", node.0)).collect();
-        ctx.audit_text("never_erased_by", &unerased_nodes.join(" "));
+        ctx.audit_text("not_erased_by", &unerased_nodes.join(" "));
     }
     versions.into_iter().for_each(|number| ctx.state.remove_version((id, number)));
     receipts.into_iter().for_each(|revision| ctx.state.remove_destruction(revision));
@@ -286,6 +286,6 @@ pub(crate) fn report_erasure(ctx: &mut ApplyContext<'_>, node: NodeId, through: 
     for oldest in reports.into_iter().take(surplus) {
         ctx.state.remove_erasure(node, oldest);
     }
-    ctx.audit_count("upto", through.0);
+    ctx.audit_count("erased_through_index", through.0);
     Ok(Reply::Done)
 }

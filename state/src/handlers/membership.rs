@@ -47,7 +47,7 @@ pub(crate) fn remove(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRe
         let since = ctx.now.after(ctx.state.longest_lease()).max(ctx.state.uses_complete_since());
         ctx.state.put_activity_coverage(ActivityCoverage { since });
     }
-    ctx.audit_text("uses", if all_uses_counted { "counted to their end" } else { "not all counted" });
+    ctx.audit_text("uses", if all_uses_counted { "all counted" } else { "not all counted" });
     ctx.state.put_revoked_spki(row.info.spki, Principal::Node(node));
     ctx.state.remove_node(node);
     peer_unseal::remove_node(ctx, node);
@@ -64,7 +64,7 @@ pub(crate) fn remove(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRe
     if let Some(report) = last_report {
         ctx.audit_text("audit_root", &hex(&report.audit_root));
     }
-    ctx.audit_text("audit", if audit_complete { "anchored to its end" } else { "unknown after audit_size" });
+    ctx.audit_text("audit", if audit_complete { "fully committed" } else { "unknown after audit_size" });
     ctx.audit_count("forced", u64::from(forced));
     ctx.audit_count("compromised", u64::from(compromised));
     Ok(Reply::Done)
@@ -122,6 +122,6 @@ pub(crate) fn raise_version(ctx: &mut ApplyContext<'_>, version: u32) -> Handler
     ctx.state.put_version_number(row);
     ctx.bump_global_revision();
     ctx.audit_count("version", u64::from(version));
-    ctx.audit_count("before", u64::from(current));
+    ctx.audit_count("version_before", u64::from(current));
     Ok(Reply::Done)
 }

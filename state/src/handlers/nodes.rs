@@ -69,7 +69,7 @@ pub(crate) fn redeem(
     }
     ctx.audit_text("spki_sha256", &info.spki.to_hex());
     ctx.audit_text("seal_type", &SealKind::list(&info.seals));
-    ctx.audit_text("made_by", &token.created_by.to_string());
+    ctx.audit_text("token_created_by", &token.created_by.to_string());
     Ok(Reply::Node(node))
 }
 

@@ -66,16 +66,16 @@ fn cancel(ctx: &mut ApplyContext<'_>, node: NodeId) -> HandlerResult {
 fn record_transfer(ctx: &mut ApplyContext<'_>, transfer: &KeyTransfer) -> HandlerResult {
     ctx.audit_count("node", transfer.node.0);
     ctx.audit_text("address", &transfer.address);
-    ctx.audit_count("released_by", transfer.leader.0);
+    ctx.audit_count("transferred_by", transfer.leader.0);
     let reason = authorize_transfer(ctx.state, transfer, ctx.leader_time)?;
     let mut row = current(ctx);
     match reason {
         TransferReason::Granted(granted_by) => {
             row.grants.remove(&transfer.node);
-            ctx.audit_text("because", "an admin approved it");
+            ctx.audit_text("cause", "an admin approved it");
             ctx.audit_text("approved_by", &granted_by.to_string());
         }
-        TransferReason::RecentlyOnline(offline) => ctx.audit_count("away_ms", offline.0),
+        TransferReason::RecentlyOnline(offline) => ctx.audit_count("offline_ms", offline.0),
     }
     row.last_transfers.insert(transfer.node, ctx.leader_time);
     put(ctx, row);
@@ -164,7 +164,7 @@ fn check_rate_limit(row: &PeerUnseal, node: NodeId, leader_time: Time) -> Result
 pub(crate) fn cancel_grants_by(ctx: &mut ApplyContext<'_>, operator: &Principal) {
     let dropped = remove_grants(ctx, |_, grant| grant.granted_by == *operator).len();
     if dropped > 0 {
-        ctx.audit_count("approvals_dropped", dropped as u64);
+        ctx.audit_count("grants_canceled", dropped as u64);
     }
 }
 

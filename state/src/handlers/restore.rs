@@ -69,7 +69,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, proposal: &Proposal) -
     ctx.audit_count("node", node.0);
     ctx.audit_count("compromised", u64::from(*compromised));
     ctx.audit_count("keys", keys);
-    ctx.audit_count("destructions_put_off", postponed);
+    ctx.audit_count("destructions_postponed", postponed);
     ctx.audit_count("namespaces_quarantined", namespaces);
     ctx.audit_count("revocations_replayed", *replayed_count);
     let unquarantined = match backup_hash {
@@ -91,7 +91,7 @@ pub(crate) fn release(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> Handl
     ctx.state.remove_quarantine(name);
     ctx.bump_namespace_revision(name);
     ctx.audit_text("quarantined_since", &since.to_rfc3339());
-    ctx.audit_text("because", reason.as_str());
+    ctx.audit_text("quarantine_reason", reason.as_str());
     Ok(Reply::Done)
 }
 

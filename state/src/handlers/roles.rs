@@ -128,6 +128,6 @@ fn mark_changed(ctx: &mut ApplyContext<'_>, binding: &Binding) {
 }
 
 fn audit_binding(ctx: &mut ApplyContext<'_>, binding: &Binding) {
-    ctx.audit_text("holder", &binding.principal.to_string());
+    ctx.audit_text("grantee", &binding.principal.to_string());
     ctx.audit_text("role", binding.role.as_str());
 }

@@ -75,7 +75,7 @@ fn cancel(ctx: &mut ApplyContext<'_>) -> HandlerResult {
 pub(crate) fn abandon_staged(ctx: &mut ApplyContext<'_>) {
     let row = current(ctx);
     if let Some(staged) = &row.staged {
-        ctx.audit_count("root_key_given_up", staged.epoch.into());
+        ctx.audit_count("canceled_root_epoch", staged.epoch.into());
         put(ctx, RootKeys { staged: None, ..row });
     }
 }
@@ -89,7 +89,7 @@ fn stage(ctx: &mut ApplyContext<'_>, epoch: u32, id: RootId) -> HandlerResult {
     }
     let regenerated = staged.id.is_some();
     put(ctx, RootKeys { staged: Some(StagedRoot { id: Some(id), confirmed: BTreeSet::new(), ..staged }), ..row });
-    ctx.audit_text("step", if regenerated { "drawn again" } else { "drawn" });
+    ctx.audit_text("step", if regenerated { "regenerated" } else { "generated" });
     ctx.audit_text("root_id", &id.to_hex());
     Ok(Reply::Done)
 }

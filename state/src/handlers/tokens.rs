@@ -52,11 +52,11 @@ pub(crate) fn create(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRe
     }
     let row = Token { secret_hash, kind: kind.clone(), expires, created_by: ctx.actor.clone() };
     ctx.state.put_token(id, row);
-    ctx.audit_text("admits", &audit_fields::join_kind(kind));
+    ctx.audit_text("token_for", &audit_fields::join_kind(kind));
     ctx.audit_text("expires", &expires.to_rfc3339());
     if !bindings.is_empty() {
         let names: Vec<_> = bindings.iter().map(|binding| binding.scope.to_string()).collect();
-        ctx.audit_text("delivers", &names.join(" "));
+        ctx.audit_text("allowed_namespaces", &names.join(" "));
     }
     bindings.into_iter().for_each(|binding| roles::put(ctx, binding));
     Ok(Reply::Done)
@@ -68,8 +68,8 @@ pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, id: &TokenId) -> HandlerResult 
         return refuse(Reason::NotFound, format!("join token `{id}` is unknown, or was already used or revoked"));
     };
     ctx.state.remove_token(id);
-    ctx.audit_text("admits", &audit_fields::join_kind(&token.kind));
-    ctx.audit_text("made_by", &token.created_by.to_string());
+    ctx.audit_text("token_for", &audit_fields::join_kind(&token.kind));
+    ctx.audit_text("created_by", &token.created_by.to_string());
     Ok(Reply::Done)
 }
 

@@ -115,7 +115,7 @@ fn retiring_recently_used_version_requires_force() {
             let refusal = refusal.expect_err("version was used six days ago");
             assert_eq!(refusal.reason, Reason::VersionInUse);
             assert!(
-                refusal.message.contains("version 1 of `orders`") && refusal.message.contains("opened 1"),
+                refusal.message.contains("version 1 of `orders`") && refusal.message.contains("1 decrypt or verify"),
                 "{refusal}"
             );
         }
@@ -147,7 +147,7 @@ fn idle_time_excludes_uncounted_audit_records() {
     report_audit_size(&mut cluster, INIT_TIME.after(Millis::from_days(9)), 6);
     assert_eq!(idle(&cluster), Millis::ZERO, "the sixth record is not counted yet");
     let refusal = raise_min_version(&mut cluster, false).expect_err("version is not known to be idle");
-    assert!(refusal.message.contains("node-1 was last heard of"), "{refusal}");
+    assert!(refusal.message.contains("node-1 was last seen"), "{refusal}");
     count_uses(&mut cluster, 5, 6, &[]).expect("counted");
     assert_eq!(idle(&cluster), Millis::from_days(9));
     raise_min_version(&mut cluster, false).expect("version has been idle for a week");
@@ -193,14 +193,14 @@ fn destroying_recently_used_namespace_requires_force() {
     cluster.execute(destroy(pay(), false)).expect("empty namespace can be destroyed");
     let refusal = cluster.execute(destroy(ns(), false)).expect_err("a key in the namespace was used six days ago");
     assert_eq!(refusal.reason, Reason::VersionInUse);
-    assert!(refusal.message.contains("version 1 of `orders` was used last"), "{refusal}");
+    assert!(refusal.message.contains("version 1 of `orders` was last used"), "{refusal}");
     cluster.state.check().expect("last-use index should match the rows");
 
     let mut forced = Cluster { state: cluster.state.clone(), index: cluster.index };
     forced.execute(destroy(ns(), true)).expect("force should override recent use");
     report_audit_size(&mut cluster, later.after(DAY), 2);
     let refusal = cluster.execute(destroy(ns(), false)).expect_err("the second record is not counted yet");
-    assert!(refusal.message.contains("is not known: node-1 was last heard of"), "{refusal}");
+    assert!(refusal.message.contains("is still in use: node-1 was last seen"), "{refusal}");
     count_uses(&mut cluster, 1, 2, &[]).expect("counted");
     cluster.execute(destroy(ns(), false)).expect("namespace has been idle for a week");
     cluster.execute(destroy(ns(), false)).expect("destruction is already scheduled");

@@ -371,7 +371,7 @@ fn single_admin_cannot_create_another_admin() {
         .send(Action::GrantRole, b"carol", Command::GrantRole(binding.clone()))
         .expect_err("approval was for the previous key");
     assert_eq!(refused.reason, Reason::ApprovalRequired);
-    assert!(refused.message.contains("was enrolled again"), "{refused}");
+    assert!(refused.message.contains("was enrolled or re-enrolled after"), "{refused}");
     fixture.cluster.execute(delete_approval(approval_id)).expect("ended");
     let approval_id = fixture.request_approval(Action::GrantRole, b"carol");
     fixture.approve("bob", approval_id).expect("approve the current enrollment");

@@ -265,7 +265,7 @@ fn removed_node_does_not_block_tombstone_removal() {
     let outcome = execute_destruction(&mut cluster);
     assert_eq!(outcome.reply, Ok(Reply::Done));
     let record = String::from_utf8_lossy(&outcome.record.expect("audit record").bytes).into_owned();
-    assert!(record.contains("never_erased_by") && record.contains(&format!("nodes/{}", two.0)), "{record}");
+    assert!(record.contains("not_erased_by") && record.contains(&format!("nodes/{}", two.0)), "{record}");
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn removal_needs_committed_audit_log_or_force() {
         let refusal =
             remove(&mut cluster, two, audit_closed, false).expect_err("end of the audit log is not committed");
         assert_eq!(refusal.reason, Reason::PreconditionFailed);
-        assert!(refusal.message.contains("only its first 7 records are anchored"), "{}", refusal.message);
+        assert!(refusal.message.contains("only its first 7 records are committed"), "{}", refusal.message);
     }
     let command = Command::RemoveNode { node: two, final_audit_size: None, forced: true, compromised: false };
     let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));

@@ -112,7 +112,7 @@ fn key_transfer_requires_peer_unseal_enabled() {
     let outcome = transfer_key(&mut cluster, 2, true);
     assert_eq!(outcome.reply, Ok(Reply::Done));
     let record = String::from_utf8_lossy(&outcome.record.expect("audit record").bytes).into_owned();
-    for part in ["10.0.0.2", "nodes/2", "\"node\"", "released_by", "TransferRootKey"] {
+    for part in ["10.0.0.2", "nodes/2", "\"node\"", "transferred_by", "TransferRootKey"] {
         assert!(record.contains(part), "{part} is not in {record}");
     }
     grant_unseal(&mut cluster);

@@ -84,7 +84,7 @@ fn restore_invalidates_old_nodes_and_tokens() {
     let outcome = propose_restore(&mut cluster, open_generation_command(2, Some(QuarantineReason::NoJournal)));
     assert_eq!(outcome.reply, Ok(Reply::Node(NodeId(NODE_ID_STEP))));
     let leaf = String::from_utf8_lossy(&outcome.record.expect("audit record").bytes).into_owned();
-    assert!(leaf.contains("BackupService.OpenGeneration") && leaf.contains("without a ledger"), "{leaf}");
+    assert!(leaf.contains("BackupService.OpenGeneration") && leaf.contains("without a revocation journal"), "{leaf}");
 
     let state = &cluster.state;
     assert_eq!(state.generation().get(), 2);

@@ -86,7 +86,7 @@ fn root_key_activates_after_all_nodes_confirm() {
     assert_eq!(unconfirmed_nodes(&cluster), [NODE_1, two]);
     confirm(&mut cluster, NODE_1, 2, FIRST_ROOT).expect("confirm root key");
     let refusal = activate(&mut cluster, 2, FIRST_ROOT, &["default"]).expect_err("node-2 has not confirmed");
-    assert!(refusal.message.ends_with("waits for node-2"), "{}", refusal.message);
+    assert!(refusal.message.ends_with("(waiting for node-2)"), "{}", refusal.message);
     assert_eq!(cluster.state.root_epoch(), 1);
     confirm(&mut cluster, two, 2, FIRST_ROOT).expect("confirm root key");
     let before = cluster.state.global_revision();
@@ -184,7 +184,7 @@ fn rotation_is_exclusive_and_can_be_canceled() {
     assert_eq!(refusal_reason(cluster.execute(Command::CancelRootKeyRotation)), Some(Reason::PreconditionFailed));
     begin(&mut cluster).expect("begin root key rotation");
     let refusal = begin(&mut cluster).expect_err("rotation is already in progress");
-    assert!(refusal.message.contains("root key 2 is on its way already and waits for node-1"), "{}", refusal.message);
+    assert!(refusal.message.contains("root key 2 is already in progress (waiting for node-1)"), "{}", refusal.message);
     stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
     cluster.execute(Command::CancelRootKeyRotation).expect("cancel rotation");
     assert_eq!(refusal_reason(confirm(&mut cluster, NODE_1, 2, FIRST_ROOT)), Some(Reason::PreconditionFailed));

@@ -80,7 +80,7 @@ fn leases_never_exceed_usage_limit() {
         }
     };
     assert_eq!((refused.reason, leased), (Reason::UsageExhausted, 10_000));
-    assert!(refused.message.contains("usage_limit of 10000 uses"), "{refused}");
+    assert!(refused.message.contains("usage limit of 10000 uses"), "{refused}");
     assert_eq!(granted(&cluster, 1), Some(Usage { uses: 10_000, bytes: 0 }));
     assert_eq!(cluster.state.usage_levels(), [(UsageLevel::Exhausted, 1)].into());
     // The key has no rotation policy, so no rotation is due.

@@ -34,7 +34,7 @@ class PostgreSQL:
     def delivery(self, spiffe_id):
         """The `[[program]]` table that delivers the server's files and makes it reload them."""
         return {
-            "folder": self.files,
+            "directory": self.files,
             "user": f"{self.uid}:{self.gid}",
             "spiffe_id": spiffe_id,
             "signal": "HUP",

@@ -101,7 +101,7 @@ class Workloads(unittest.TestCase):
         cluster = self.cluster
         self.database = PostgreSQL(cluster, "db.example.org")
         self.app_files = cluster.directory / "app-tls"
-        app = {"folder": self.app_files, "user": f"{os.geteuid()}:{os.getegid()}", "spiffe_id": spiffe_id("shop")}
+        app = {"directory": self.app_files, "user": f"{os.geteuid()}:{os.getegid()}", "spiffe_id": spiffe_id("shop")}
         self.socket = cluster.add_agent("host", files=[self.database.delivery(spiffe_id("postgresql")), app])
 
         cluster.cli("key", "create", "orders")

@@ -54,7 +54,7 @@ enum ChaosCommand {
         seed: u64,
         /// Scratch directory
         #[arg(long)]
-        folder: PathBuf,
+        dir: PathBuf,
         /// Name prefix of the network namespaces created for the scenario
         #[arg(long)]
         hosts: Option<String>,
@@ -75,8 +75,8 @@ fn main() -> ExitCode {
     let outcome = match arguments.part {
         ChaosCommand::Run(run) => runner::run(&run),
         ChaosCommand::PowerCut(run) => runner::power_cut(&run),
-        ChaosCommand::Scenario { scenario, rounds, nodes, seed, folder, hosts } => {
-            let config = ScenarioConfig { rounds, nodes, seed, dir: folder, hosts };
+        ChaosCommand::Scenario { scenario, rounds, nodes, seed, dir, hosts } => {
+            let config = ScenarioConfig { rounds, nodes, seed, dir, hosts };
             runtime.block_on(scenario::run(scenario, config)).and_then(|report| {
                 println!("{}", serde_json::to_string(&report)?);
                 Ok(true)

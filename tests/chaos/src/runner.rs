@@ -147,7 +147,7 @@ fn run_scenario(
     argv.extend(["scenario".into(), OsString::from(&name)]);
     let options = [("--rounds", rounds.to_string()), ("--nodes", nodes.to_string()), ("--seed", seed.to_string())];
     argv.extend(options.into_iter().flat_map(|(flag, value)| [flag.into(), value.into()]));
-    argv.extend(["--folder".into(), dir.path().join("run").into()]);
+    argv.extend(["--dir".into(), dir.path().join("run").into()]);
     if let Some(hosts) = &hosts {
         argv.extend(["--hosts".into(), hosts.name().into()]);
     }

@@ -79,7 +79,7 @@ async fn check_workload_client(dev: &DevCluster, cluster_key: &str, id: &str, ke
     let error = Identity::from_workload_api(&socket, Some(&other))
         .await
         .expect_err("workload should not get another SPIFFE ID");
-    assert!(error.to_string().contains(&format!("no SVID of {other}")), "{error}");
+    assert!(error.to_string().contains(&format!("no SVID for {other}")), "{error}");
 }
 
 /// Checks that disabling a key takes effect immediately without a data key cache, and only after the cache is cleared

@@ -26,10 +26,10 @@ pub fn check_renewal_retries(dev: &DevCluster) {
 
     dev.admin(&["entry", "delete", "exec"]);
     let warning = warnings.next().expect("command should print a warning").expect("text");
-    assert!(warning.contains("cannot be renewed") && warning.contains("no such identity"), "{warning}");
+    assert!(warning.contains("cannot renew the certificate") && warning.contains("no matching identity"), "{warning}");
     assert!(std::fs::read(&file).expect("certificate file should exist") == first);
     create_entry(dev);
-    assert!(warnings.any(|warning| warning.expect("text").contains("renewed again")));
+    assert!(warnings.any(|warning| warning.expect("text").contains("renewal has recovered")));
     assert!(std::fs::read(&file).expect("certificate file should exist") != first);
 
     // The signal is forwarded to the program, and the program's exit status is propagated.

@@ -110,7 +110,7 @@ fn check_misleading_states_are_reported(session: &ShellSession<'_>) {
         .run("chancery key create door --algorithm rsa-aes-key-wrap-3072-sha-256; head -c 32 /dev/urandom > own.key");
     session.run("head -c 32 /dev/urandom > first.key; chancery key import own --wrapping-key door --in first.key");
     let import = || session.run("chancery key import own --next-version --wrapping-key door --in own.key 2>&1");
-    assert_eq!([import(), import()].map(|output| output.contains("is no rotation")), [false, true]);
+    assert_eq!([import(), import()].map(|output| output.contains("does not rotate the key")), [false, true]);
 }
 
 fn destroy_version_permanently(session: &ShellSession<'_>) {
@@ -126,7 +126,7 @@ fn destroy_version_permanently(session: &ShellSession<'_>) {
     // The file does not record its key's namespace.
     let output = session.run("chancery key identify --in old.chy --namespace default");
     assert!(
-        output.contains("namespaces/life/keys/bills") && output.contains("no: the version was destroyed"),
+        output.contains("namespaces/life/keys/bills") && output.contains("no: the version is destroyed"),
         "{output}"
     );
     assert_eq!(

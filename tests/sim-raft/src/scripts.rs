@@ -142,7 +142,7 @@ pub(crate) const ALL: [Script; 8] = [
         constant_transfers: false,
         late_join: false,
         required_events: &[],
-        expected_error: Some("is damaged"),
+        expected_error: Some("is corrupt"),
     },
     Script {
         name: "a-node-joins-after-a-fence",

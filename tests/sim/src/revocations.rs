@@ -5,6 +5,8 @@ use ca::{RevocationTarget, Serial};
 use state::{RevocationAction, RevocationChange, State};
 use types::{Revision, SpiffeId, SpkiHash};
 
+use crate::certificates::TRUST_DOMAIN;
+
 type CheckResult = Result<(), String>;
 
 /// Returns the serial number of an SVID signed in `state` for an agent that is never banned.
@@ -34,7 +36,7 @@ pub(crate) fn check_revocation(change: &RevocationChange, before: &State, after:
 /// Checks that a command without a fence leaves trusted SVIDs trusted.
 pub(crate) fn check_svids_still_trusted(before: &State, after: &State) -> CheckResult {
     for (namespace, _) in before.namespaces() {
-        let Ok(id) = SpiffeId::parse(&format!("spiffe://example.org/ns/{namespace}/api")) else { continue };
+        let Ok(id) = SpiffeId::parse(&format!("spiffe://{TRUST_DOMAIN}/ns/{namespace}/api")) else { continue };
         let (serial, is_trusted) =
             (svid_serial(before), |state: &State, serial| state.check_svid(&id, Some(serial)).is_ok());
         ensure!(

@@ -370,7 +370,7 @@ mod tests {
     fn reports_unreachable_node_and_detects_lagging_log() {
         let down = LogReport::from_error("127.0.0.1:1", "-", &Error::Unreachable { failures: Vec::new() });
         let report = VerifyReport::from_logs(vec![down]);
-        assert!(!report.verified && report.text().contains("not read: no node answered"), "{}", report.text());
+        assert!(!report.verified && report.text().contains("not read: no node responded"), "{}", report.text());
 
         let log = LogName::parse("cluster").expect("valid log name");
         let committed = [AuditHead { log, size: 7, root: Hash([0; 32]) }];

@@ -452,7 +452,7 @@ mod tests {
 
     #[test]
     fn status_reports_lagging_journal() {
-        let ledger = |since: Option<i64>| JournalStatus {
+        let journal = |since: Option<i64>| JournalStatus {
             index: 7,
             failure_start_time: since.map(|seconds| prost_types::Timestamp { seconds, nanos: 0 }),
             failure_reason: since.map(|_| "`/l`: no space left".to_owned()).unwrap_or_default(),
@@ -461,15 +461,16 @@ mod tests {
             node,
             reachable: true,
             voting: true,
-            journal: Some(ledger(since)),
+            journal: Some(journal(since)),
             ..NodeStatus::default()
         };
         let status = |since| ClusterStatus { leader: 1, nodes: vec![node(1, since)], ..ClusterStatus::default() };
-        assert!(!StatusView::from(status(None)).text().contains("ledger"));
+        assert!(!StatusView::from(status(None)).text().contains("journal"));
         let text = StatusView::from(status(Some(1_795_305_600))).text();
         let line = text.lines().last().unwrap_or_default();
         assert!(
-            line.starts_with("ledger of node-1 behind since 20") && line.contains("waits: `/l`: no space"),
+            line.starts_with("revocation journal of node-1 behind since 20")
+                && line.contains("revocations are blocked: `/l`: no space"),
             "{text}"
         );
     }

@@ -198,12 +198,17 @@ mod tests {
         let disabled = Key { enabled: false, ..key.clone() };
         for (namespace, key, version, expected) in [
             (&closed, &key, Some(&enabled), "namespace"),
-            (&active, &scheduled, Some(&enabled), "the key was destroyed"),
+            (&active, &scheduled, Some(&enabled), "the key is destroyed"),
             (&active, &disabled, Some(&enabled), "the key is disabled"),
             (&active, &key, None, "no such version"),
-            (&active, &key, Some(&version(1, VersionState::Enabled)), "below the lowest"),
+            (&active, &key, Some(&version(1, VersionState::Enabled)), "below the key's minimum"),
             (&active, &key, Some(&version(2, VersionState::Disabled)), "the version is disabled"),
-            (&active, &key, Some(&version(2, VersionState::DestroyScheduled)), "about to be destroyed"),
+            (
+                &active,
+                &key,
+                Some(&version(2, VersionState::DestroyScheduled)),
+                "the version is scheduled for destruction",
+            ),
         ] {
             let reason = decryption_blocker(namespace, key, version);
             assert!(reason.is_some_and(|reason| reason.contains(expected)), "{expected}: {reason:?}");

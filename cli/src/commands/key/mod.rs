@@ -503,7 +503,7 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
             )
             .hint_if_mentions(
                 Reason::PreconditionFailed,
-                "protected from deletion",
+                "deletion protection",
                 format!("chancery key update {} --deletion-protection off", target.key),
             )
     })?;

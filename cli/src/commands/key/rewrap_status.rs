@@ -206,12 +206,12 @@ mod tests {
         );
         let (day, week, unused) = (Millis::from_days(1), Millis::from_days(7), VersionActivity::default());
         for (state, activity, idle, expected) in [
-            (S::Enabled, &used, day, "rewrap what it made, and wait"),
+            (S::Enabled, &used, day, "rewrap its ciphertexts, then wait"),
             (S::Enabled, &used, week, "disable it"),
-            (S::Disabled, &refused, day, "somebody needs it: enable it"),
-            (S::Disabled, &used, day, "wait: it was used this week"),
+            (S::Disabled, &refused, day, "still needed: enable it"),
+            (S::Disabled, &used, day, "wait: used in the last 7 days"),
             (S::Disabled, &refused, week, "destroy it"),
-            (S::DestroyScheduled, &refused, day, "somebody needs it: restore and enable it"),
+            (S::DestroyScheduled, &refused, day, "still needed: restore and enable it"),
             (S::DestroyScheduled, &used, day, "-"),
             (S::PreActive, &unused, day, "activate it"),
             (S::Enabled, &unused, day, "disable it"),
@@ -219,10 +219,10 @@ mod tests {
         ] {
             assert_eq!(next(state, true, activity, idle, true), expected, "{state:?} {activity:?} {idle}");
         }
-        assert_eq!(next(S::Disabled, true, &unused, day, false), "wait: not all of its uses are known");
+        assert_eq!(next(S::Disabled, true, &unused, day, false), "wait: usage history is incomplete");
         assert_eq!(
             next(S::Enabled, false, &used, day, true),
-            "wait: it was used this week",
+            "wait: used in the last 7 days",
             "signatures cannot be rewrapped"
         );
     }
@@ -234,6 +234,6 @@ mod tests {
             let state = VersionState::PreActive.into();
             VersionUsageView::new(&KeyVersion { version, state, ..KeyVersion::default() }, &key).next
         };
-        assert_eq!((next(1), next(3)), ("destroy it: a later one is in use", "activate it"));
+        assert_eq!((next(1), next(3)), ("destroy it: a later version is primary", "activate it"));
     }
 }

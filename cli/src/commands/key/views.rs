@@ -418,8 +418,8 @@ mod tests {
     #[test]
     fn key_view_shows_rotation_policy_and_usage() {
         let view = key(2_500, None);
-        assert_eq!(view.rotation_policy(), "90d less up to 7d, or after 8000 uses or 1 GiB");
-        assert_eq!(view.usage_summary(), "2500 uses (25 % of the ceiling), 1 KiB, counted since -");
+        assert_eq!(view.rotation_policy(), "90d minus up to 7d, or after 8000 uses or 1 GiB");
+        assert_eq!(view.usage_summary(), "2500 uses (25 % of the usage limit), 1 KiB, counted since -");
         assert_eq!((view.next_rotation(), view.next_rotation_suffix()), ("-".into(), String::new()));
     }
 

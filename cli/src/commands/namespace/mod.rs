@@ -306,7 +306,7 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     let response = context.client().await?.namespaces().destroy(request).await.map_err(|error| {
         let unprotect = format!("chancery key update NAME --deletion-protection off --namespace {name}");
         Failure::from(error)
-            .hint_if_mentions(Reason::PreconditionFailed, "protected from deletion", unprotect)
+            .hint_if_mentions(Reason::PreconditionFailed, "deletion protection", unprotect)
             .hint_for(Reason::VersionInUse, format!("chancery key list --namespace {name}"))
     })?;
     let view = NamespaceView::from(response);

@@ -306,9 +306,9 @@ mod tests {
         };
         assert_eq!(
             view(vec![2, 3]).text(),
-            "root key 1 is the active one\n\
-             root key 2 with new shares is on its way, wanted by operators/root: waits for node-2, node-3"
+            "root key 1 is active\n\
+             rotation to root key 2 with new shares is in progress, requested by operators/root: waiting for node-2, node-3"
         );
-        assert!(view(Vec::new()).text().ends_with("every member has it"));
+        assert!(view(Vec::new()).text().ends_with("all nodes have it"));
     }
 }

@@ -152,6 +152,6 @@ mod tests {
         let none = Counts { decrypts: 9, ..Counts::default() };
         assert!(none.check().is_ok());
         let one = Counts { errors: vec!["b".to_owned(), "a".to_owned(), "b".to_owned()], ..none };
-        assert_eq!(one.check().expect_err("errors").to_string(), "callers saw 3 errors, such as: a; b");
+        assert_eq!(one.check().expect_err("errors").to_string(), "clients saw 3 errors, such as: a; b");
     }
 }

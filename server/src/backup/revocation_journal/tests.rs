@@ -79,7 +79,7 @@ fn revoked_count(path: &Path) -> usize {
 #[test]
 fn facts_are_written_once_across_restarts() {
     let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
-    let path = temp.path().join("ledger");
+    let path = temp.path().join("journal");
     let mut file = JournalFile::new(path.clone());
     cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("begins");
     assert!(matches!(facts(&path).as_slice(), [JournalEvent::Start(_), JournalEvent::Mark]));
@@ -104,7 +104,7 @@ fn facts_are_written_once_across_restarts() {
 #[test]
 fn append_fails_when_journal_is_ahead() {
     let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
-    let path = temp.path().join("ledger");
+    let path = temp.path().join("journal");
     let mut file = JournalFile::new(path.clone());
     let mut rolled_back = Cluster { state: cluster.state.clone(), signer: copy(&cluster.signer), operators: 8 };
     cluster.revoke();
@@ -132,7 +132,7 @@ fn copy(signer: &P256Signer) -> P256Signer {
 #[test]
 fn torn_write_is_rewritten() {
     let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
-    let path = temp.path().join("ledger");
+    let path = temp.path().join("journal");
     let mut file = JournalFile::new(path.clone());
     cluster.revoke();
     let before = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells").bytes;
@@ -162,7 +162,7 @@ fn torn_write_is_rewritten() {
 #[test]
 fn refuses_truncated_replaced_or_modified_journal() {
     let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
-    let path = temp.path().join("ledger");
+    let path = temp.path().join("journal");
     let mut file = JournalFile::new(path.clone());
     cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("begins");
     let copy = std::fs::read(&path).expect("reads");
@@ -210,7 +210,7 @@ fn refuses_truncated_replaced_or_modified_journal() {
 #[test]
 fn superseded_generation_cannot_append() {
     let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
-    let path = temp.path().join("ledger");
+    let path = temp.path().join("journal");
     let mut superseded = JournalFile::new(path.clone());
     cluster.append_to(&mut superseded, MarkPolicy::WithFacts).expect("begins");
     let mut restored = Cluster {

@@ -525,12 +525,12 @@ mod tests {
     fn full_example_parses_and_covers_every_setting() {
         let text = include_str!("../../../../deploy/conf/chancery_full.toml");
         let shipped = Settings::from_toml(text).expect("the shipped example is valid");
-        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal: ledger, log } = shipped;
+        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, log } = shipped;
         let web = web.resolve().expect("web settings are complete");
         assert!(web.listen.is_some() && web.issuer.is_some() && web.certificate.is_some() && web.authorities.is_some());
         assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
         assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
-        assert!(ledger.file.is_some());
+        assert!(journal.file.is_some());
         assert!(tls.resolve().is_ok_and(|files| files.is_some()));
         assert!(data_dir.is_some() && seal.kind.is_some() && seal.passphrase_file.is_some());
         let token = seal.pkcs11.clone();
@@ -549,15 +549,15 @@ mod tests {
             let settings = Settings::from_toml(&format!("data_dir = \"/d\"\n[backup]\n{text}"));
             Config::resolve(settings.expect("valid")).map(|config| config.backup)
         };
-        let complete = resolved(&format!("recipients = [\"{recipient}\"]\nfolder = \"/b\"\nevery = \"6h\"\n"));
+        let complete = resolved(&format!("recipients = [\"{recipient}\"]\ndir = \"/b\"\nevery = \"6h\"\n"));
         let complete = complete.expect("resolves");
         assert_eq!((complete.interval, complete.keep), (Some(Duration::from_secs(21_600)), 7));
         assert_eq!(complete.recipients.len(), 1);
         for invalid in [
-            "every = \"6h\"\nfolder = \"/b\"\n".to_owned(),
+            "every = \"6h\"\ndir = \"/b\"\n".to_owned(),
             format!("every = \"6h\"\nrecipients = [\"{recipient}\"]\n"),
-            format!("folder = \"/b\"\nevery = \"0h\"\nrecipients = [\"{recipient}\"]\n"),
-            format!("folder = \"/b\"\nevery = \"6\"\nrecipients = [\"{recipient}\"]\n"),
+            format!("dir = \"/b\"\nevery = \"0h\"\nrecipients = [\"{recipient}\"]\n"),
+            format!("dir = \"/b\"\nevery = \"6\"\nrecipients = [\"{recipient}\"]\n"),
             "recipients = [\"age1nobody\"]\n".to_owned(),
             "keep = 0\n".to_owned(),
         ] {
@@ -572,13 +572,14 @@ mod tests {
         std::fs::create_dir_all(data.join("sub")).expect("created");
         std::os::unix::fs::symlink(data.join("sub"), &linked).expect("linked");
         let resolved = |file: PathBuf| {
-            let ledger = JournalSettings { file: Some(file) };
-            Config::resolve(Settings { data_dir: Some(data.clone()), journal: ledger, ..Settings::default() })
+            let journal = JournalSettings { file: Some(file) };
+            Config::resolve(Settings { data_dir: Some(data.clone()), journal, ..Settings::default() })
         };
-        let outside = temp.path().join("chancery.ledger");
+        let outside = temp.path().join("chancery.journal");
         assert_eq!(resolved(outside.clone()).expect("resolves").journal, Some(outside));
-        assert!(resolved(temp.path().join("data.ledger")).is_ok(), "a shared name prefix is allowed");
-        for inside in [data.join("ledger"), data.join("not/there/ledger"), linked.join("ledger"), temp.path().into()] {
+        assert!(resolved(temp.path().join("data.journal")).is_ok(), "a shared name prefix is allowed");
+        for inside in [data.join("journal"), data.join("not/there/journal"), linked.join("journal"), temp.path().into()]
+        {
             let error = resolved(inside).expect_err("refused");
             assert!(matches!(error, ConfigError::Journal { .. }), "{error}");
         }

@@ -14,8 +14,8 @@ use crate::lifecycle::bootstrap::internal;
 use crate::node::unsealed::UnsealedNode;
 use crate::node::{Node, Phase};
 
-const MARKER_FILE: &str = "sealed-by-hand";
-const MARKER_TEXT: &[u8] = b"somebody has sealed this node: no other member opens it until one of its own seals has\n";
+const MARKER_FILE: &str = "sealed-manually";
+const MARKER_TEXT: &[u8] = b"Sealed manually. Peer unseal is disabled until one of this node's seals unseals it.\n";
 /// Timeout for writing the marker and for canceling the approval, so that neither can hold up sealing.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -215,7 +215,7 @@ impl Drop for Signers {
 
 impl std::fmt::Debug for Signers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Signers").field("places", &self.concurrency).finish_non_exhaustive()
+        f.debug_struct("Signers").field("concurrency", &self.concurrency).finish_non_exhaustive()
     }
 }
 

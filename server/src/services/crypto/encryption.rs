@@ -185,8 +185,8 @@ async fn generate_data_keys(
         0 => 32,
         length @ 16..=limits::DATA_KEY_BYTES_MAX => length,
         _ => {
-            let associated_data = limits::DATA_KEY_BYTES_MAX;
-            let text = format!("`length_bytes` must be between 16 and {associated_data}, or 0 for the default of 32");
+            let max_bytes = limits::DATA_KEY_BYTES_MAX;
+            let text = format!("`length_bytes` must be between 16 and {max_bytes}, or 0 for the default of 32");
             return Err(Refusal::new(Reason::InvalidArgument, text));
         }
     };

@@ -231,9 +231,9 @@ impl StreamSession {
             () = stop.cancelled() => Err(Refusal::new(Reason::Sealed, "the node was sealed during the request").into()),
         };
         let (audit_outcome, completion) = match &result {
-            Ok(_) => (Outcome::Allow, "whole"),
-            Err(StreamAbort::Refused(refusal)) => (outcome(refusal.reason), "cut"),
-            Err(StreamAbort::Disconnected) => (Outcome::Allow, "cut"),
+            Ok(_) => (Outcome::Allow, "completed"),
+            Err(StreamAbort::Refused(refusal)) => (outcome(refusal.reason), "aborted"),
+            Err(StreamAbort::Disconnected) => (Outcome::Allow, "aborted"),
         };
         let detail = Detail::new().text("stream", completion).count("bytes", self.bytes);
         let denied_versions = std::mem::take(&mut self.denied_versions);
@@ -366,7 +366,7 @@ fn spawn_on_first_poll<T: Send + 'static>(
 
 /// Returns the audit details for the start of a stream.
 fn start_detail(version: u32, pseudonym: Option<[u8; 32]>) -> Detail {
-    let detail = Detail::new().text("stream", "begun").count("version", u64::from(version));
+    let detail = Detail::new().text("stream", "started").count("version", u64::from(version));
     pseudonym.into_iter().fold(detail, |detail, pseudonym| detail.with("context", DetailValue::Hmac(pseudonym)))
 }
 

@@ -390,7 +390,7 @@ mod tests {
             ("create_time > 2026-11-22T00:00:01+00:00", false),
             ("rotation_period <= 3600s", true),
             ("usage.uses > 11", true),
-            ("usage.count_time:*", false),
+            ("usage.start_time:*", false),
             ("destroy_time:*", false),
             ("destroy_time < 2099-01-01T00:00:00Z", false),
             ("receipts:*", true),
@@ -403,10 +403,10 @@ mod tests {
     #[test]
     fn invalid_filter_error_includes_hint() {
         for (filter, part) in [
-            ("color = red", "there are name, algorithm,"),
-            ("usage.color = 1", "no field of Usage"),
-            ("name.first = x", "no field of Key"),
-            ("create_time.seconds = 1", "no field of Key"),
+            ("color = red", "the fields of Key are name, algorithm,"),
+            ("usage.color = 1", "the fields of Usage are"),
+            ("name.first = x", "the fields of Key are"),
+            ("create_time.seconds = 1", "the fields of Key are"),
             ("enabled = yes", "true or false"),
             ("enabled > true", "true or false"),
             ("algorithm = rot13", "one of ALGORITHM_UNSPECIFIED, ALGORITHM_AES_256_GCM"),

@@ -256,14 +256,14 @@ mod tests {
     #[test]
     fn syntax_error_reports_position() {
         for (text, part) in [
-            ("", "at its end: a field"),
-            ("a", "at its end: one of ="),
-            ("a=", "at its end: a value"),
-            ("a=1 b=2", "at `b=2`: AND, OR or the end"),
-            ("(a=1", "at its end: AND, OR or `)`"),
+            ("", "at the end: expected a field"),
+            ("a", "at the end: expected one of ="),
+            ("a=", "at the end: expected a value"),
+            ("a=1 b=2", "at `b=2`: expected AND, OR or the end"),
+            ("(a=1", "at the end: expected AND, OR or `)`"),
             ("a=1)", "at `)`"),
-            ("a='x", "ends before the '"),
-            ("ü=1", "at `ü=1`: a field"),
+            ("a='x", "the closing ' is missing"),
+            ("ü=1", "at `ü=1`: expected a field"),
         ] {
             let error = parse(text).expect_err(text);
             assert!(error.reason == Reason::InvalidArgument && error.message.contains(part), "{text}: {error}");

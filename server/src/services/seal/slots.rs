@@ -55,7 +55,7 @@ impl Query for wire::AddSealRequest {
         }
         let add_seal = context.unsealed.seals.add(context.node, addition, &context.unsealed.keyring, request.0);
         let slot = add_seal.await.map_err(|error| seal_refusal(&error))?;
-        tracing::warn!(slot, kind, by = %context.caller.principal, "added a seal to this node");
+        tracing::warn!(slot, kind, principal = %context.caller.principal, "added a seal to this node");
         record_seal_kinds(context).await?;
         let detail = Detail::new().count("slot", slot.into()).text("seal_type", kind);
         Ok((seal_status(context.node), detail))
@@ -84,7 +84,7 @@ impl Query for wire::DeleteSealRequest {
             return Ok((seal_status_with(context.node, Some(&remaining)), detail));
         }
         context.unsealed.seals.drop_slot(context.node, self.slot).await.map_err(|error| seal_refusal(&error))?;
-        tracing::warn!(slot = self.slot, by = %context.caller.principal, "dropped a seal from this node");
+        tracing::warn!(slot = self.slot, principal = %context.caller.principal, "deleted a seal from this node");
         record_seal_kinds(context).await?;
         Ok((seal_status(context.node), detail))
     }

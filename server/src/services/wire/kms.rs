@@ -381,7 +381,7 @@ pub(crate) fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refu
     Ok(change)
 }
 
-const UPDATABLE_FIELDS: &str = "`rotation_period`, `rotation_jitter`, `rotate_after[.uses|.bytes]`, `ceiling[.uses|.bytes]`, `labels`, `deletion_protection`, `waiting_period` and `min_version`";
+const UPDATABLE_FIELDS: &str = "`rotation_period`, `rotation_jitter`, `rotate_after[.uses|.bytes]`, `usage_limit[.uses|.bytes]`, `labels`, `deletion_protection`, `waiting_period` and `min_version`";
 
 /// Sets the limit that `path` names, or both limits if it names the parent field.
 fn apply_limits_path(change: &mut LimitsChange, path: &str, limits: UsageLimits) {

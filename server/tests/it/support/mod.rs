@@ -104,7 +104,7 @@ impl Cluster {
             let mut node = Node::new(dir.path().join(format!("node-{n}")), seal);
             node.backup = backup;
             node.web = web.clone();
-            node.journal = journal_dir.map(|dir| dir.join(format!("{n}.ledger")));
+            node.journal = journal_dir.map(|dir| dir.join(format!("{n}.journal")));
             node
         };
         let nodes = (1..=size).map(node).collect();

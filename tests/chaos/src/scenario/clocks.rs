@@ -21,8 +21,12 @@ const NODE_OFFSETS_SECS: [i64; 3] = [3_600, -3_600, 0];
 const CLIENT_SHIFTS: [&str; 3] = ["+1h", "-1h", "-2d"];
 /// Substrings of the errors with which a node may refuse to sign: its clock is or may be skewed, its authority is not
 /// yet valid by its clock, or a clock that was ahead makes it require a newer bundle of the agent.
-const EXPECTED_ERRORS: [&str; 4] =
-    ["this node's clock is", "was made by a clock that was ahead", "compared its clock", "push bundle"];
+const EXPECTED_ERRORS: [&str; 4] = [
+    "cannot sign because its clock is",
+    "the clock was ahead when it was generated",
+    "compared its clock",
+    "push bundle",
+];
 
 /// Controls the nodes' wall clocks. Each process reads its offset from a file on every clock access.
 pub(super) struct NodeClocks(Vec<PathBuf>);

@@ -128,7 +128,7 @@ async fn copied_evidence_does_not_displace_connected_agent() {
     assert!(cluster.nodes.iter().any(|node| node.log().contains("refused to replace a connected agent")));
     create_entry(&cluster, "app", &own_uid_selector());
     wait_until("an SVID", async || can_fetch_svid(&cluster, "original")).await;
-    assert!(!original.log().contains("joined again"), "{}", original.log());
+    assert!(!original.log().contains("enrolled again"), "{}", original.log());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -58,7 +58,7 @@ async fn each_request_writes_exactly_one_audit_record() {
         let prove_output = cluster.cli(&cluster.root, &["audit", "prove", record]);
         let message = String::from_utf8_lossy(&prove_output.stdout);
         assert!(
-            prove_output.status.success() && message.contains("is record 0 of the first"),
+            prove_output.status.success() && message.contains("verified as record 0 of the first"),
             "{message}{prove_output:?}"
         );
     }

@@ -38,10 +38,10 @@ async fn status_reports_draining_and_down_nodes() {
     let learner = join_learner(&mut cluster).await;
     wait_for_status(&cluster, 0, "2 of 2 healthy").await;
     run(&cluster, &["cluster", "drain", "2"], 0);
-    wait_for_status(&cluster, EXIT_UNAVAILABLE, "unhealthy: this node is about to stop").await;
+    wait_for_status(&cluster, EXIT_UNAVAILABLE, "unhealthy: this node is draining").await;
     cluster.nodes[learner].kill();
-    let output = wait_for_status(&cluster, EXIT_UNAVAILABLE, "unhealthy: this node does not answer").await;
-    assert!(output.contains("1 of 2 healthy") && output.contains("not healthy: node-2"), "{output}");
+    let output = wait_for_status(&cluster, EXIT_UNAVAILABLE, "unhealthy: this node does not respond").await;
+    assert!(output.contains("1 of 2 healthy") && output.contains("unhealthy nodes: node-2"), "{output}");
     let output = run(&cluster, &["cluster", "status", "-o", "json"], EXIT_UNAVAILABLE);
     assert!(output.contains("\"unhealthy_reason\""), "{output}");
 }

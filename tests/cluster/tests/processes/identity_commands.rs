@@ -40,7 +40,7 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
     let rotated = cluster.cli(&cluster.root, &["ca", "rotate"]);
     let (message, stderr) = (String::from_utf8_lossy(&rotated.stdout), String::from_utf8_lossy(&rotated.stderr));
     assert!(
-        rotated.status.success() && message.contains(&format!("{first} of nodes/1 hands over")),
+        rotated.status.success() && message.contains(&format!("{first} of nodes/1 is being rotated")),
         "{message}{stderr}"
     );
     assert!(message.contains("done after"), "{message}");
@@ -53,7 +53,8 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
     let (second, before) = (wait_for_active_authority(cluster).await, bundle_roots(cluster));
     let message = run_ok(cluster, &["ca", "taint", &second[..16]]);
     assert!(
-        message.contains(&format!("{second} of nodes/1 signs no more")) && message.contains("done after"),
+        message.contains(&format!("{second} of nodes/1 is tainted and no longer signs"))
+            && message.contains("done after"),
         "{message}"
     );
     assert_eq!(authority_states(cluster)[&second], "RETIRED");
@@ -89,12 +90,12 @@ fn check_entry_apply(cluster: &Cluster) {
     let list_entries = || run_ok(cluster, &["entry", "list", "-o", "json"]);
     run_ok(cluster, &["entry", "create", "other", "--parent", "agents/-", "--selector", "unix:uid:7"]);
     let before = list_entries();
-    let expected_diff = "+ billing\n+ nightly\n2 changed, 0 as declared\n";
+    let expected_diff = "+ billing\n+ nightly\n2 changed, 0 unchanged\n";
     assert_eq!(apply_ok("entries.yaml", ENTRIES, &["--dry-run"]), expected_diff);
     assert_eq!(list_entries(), before, "dry run should not change entries");
     assert_eq!(apply_ok("entries.yaml", ENTRIES, &[]), expected_diff);
     let after_apply = list_entries();
-    assert_eq!(apply_ok("entries.yaml", ENTRIES, &["--prune"]), "all 2 as declared\n");
+    assert_eq!(apply_ok("entries.yaml", ENTRIES, &["--prune"]), "2 unchanged\n");
     let invalid_manifest = ENTRIES.replace("15m", "20m").replace("unix:uid:1000", "uid:1000");
     let failed_output = apply("wrong.yaml", &invalid_manifest, &[]);
     let error = String::from_utf8_lossy(&failed_output.stderr);
@@ -105,8 +106,8 @@ fn check_entry_apply(cluster: &Cluster) {
     assert_eq!(list_entries(), after_apply, "neither an unchanged nor an invalid file should change entries");
 
     let (without_nightly, _) = ENTRIES.split_once("  nightly:").expect("manifest should contain `nightly`");
-    assert_eq!(apply_ok("fewer.yaml", without_nightly, &[]), "all 1 as declared\n");
-    assert_eq!(apply_ok("fewer.yaml", without_nightly, &["--prune"]), "- nightly\n1 changed, 1 as declared\n");
+    assert_eq!(apply_ok("fewer.yaml", without_nightly, &[]), "1 unchanged\n");
+    assert_eq!(apply_ok("fewer.yaml", without_nightly, &["--prune"]), "- nightly\n1 changed, 1 unchanged\n");
     let remaining = list_entries();
     assert!(
         !remaining.contains("nightly") && remaining.contains("billing") && remaining.contains("other"),
@@ -123,7 +124,7 @@ fn check_unmatched_quarantine_warning(cluster: &Cluster) {
         let output = cluster.cli(&cluster.root, &["identity", "quarantine", identity]);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{identity}: {stderr}");
-        assert_eq!(stderr.contains("no entry of namespace `default`"), !matches_entry, "{identity}: {stderr}");
+        assert_eq!(stderr.contains("no entry in namespace `default`"), !matches_entry, "{identity}: {stderr}");
     }
 }
 
@@ -132,11 +133,14 @@ fn check_scope_and_resource_hints(cluster: &Cluster) {
     let billing = "spiffe://test.chancery/ns/default/billing";
     run_ok(cluster, &["operator", "grant", billing, "key-user", "--in", "default"]);
     let message = stderr(&["operator", "ungrant", billing, "key-user", "--cluster-wide"]);
-    assert!(message.contains("nothing was taken") && message.contains("--namespace NAME"), "{message}");
+    assert!(message.contains("no role was revoked") && message.contains("--namespace NAME"), "{message}");
     run_ok(cluster, &["operator", "ungrant", billing, "key-user", "--in", "default"]);
     for (resource, is_bare) in [("orders", true), ("keys/orders", false)] {
         let message = stderr(&["audit", "search", "--resource", resource]);
-        assert!(message.contains("none found") && message.contains("keys/NAME") == is_bare, "{resource}: {message}");
+        assert!(
+            message.contains("no records found") && message.contains("keys/NAME") == is_bare,
+            "{resource}: {message}"
+        );
     }
 }
 
@@ -185,7 +189,7 @@ async fn check_federation_commands(cluster: &Cluster) {
     let search =
         stderr.split('`').find_map(|part| part.strip_prefix("chancery ")).expect("output should suggest a command");
     let search: Vec<&str> = search.split_whitespace().collect();
-    wait_until("the reason for the failed fetch", async || run_ok(cluster, &search).contains("\"why\":")).await;
+    wait_until("the reason for the failed fetch", async || run_ok(cluster, &search).contains("\"error\":")).await;
 
     for name in ["there.example", "away.example"] {
         run_ok(cluster, &["federation", "delete", name]);

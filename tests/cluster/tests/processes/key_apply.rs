@@ -32,34 +32,37 @@ async fn apply_is_idempotent_and_errors_change_nothing() {
     let key_count = || enabled_key_count(&cluster);
     assert_eq!(
         apply("keys.yaml", MANIFEST, &["--dry-run"]),
-        (true, "+ cards\n+ releases\n2 changed, 0 as declared\n".into())
+        (true, "+ cards\n+ releases\n2 changed, 0 unchanged\n".into())
     );
     assert_eq!(key_count(), 0, "dry run should not create keys");
     assert!(apply("keys.yaml", MANIFEST, &[]).0);
-    assert_eq!(apply("keys.yaml", MANIFEST, &["--prune"]), (true, "all 2 as declared\n".into()));
+    assert_eq!(apply("keys.yaml", MANIFEST, &["--prune"]), (true, "2 unchanged\n".into()));
 
     // The cluster refuses one of the changes, so none is applied.
     let invalid_manifest = MANIFEST.replace("90d", "30d").replace("10000", "9223372036854775807");
     let (succeeded, error) = apply("wrong.yaml", &invalid_manifest, &[]);
     assert!(!succeeded && error.contains("releases: ") && error.contains("nothing was changed"), "{error}");
-    assert_eq!(apply("keys.yaml", MANIFEST, &[]).1, "all 2 as declared\n");
+    assert_eq!(apply("keys.yaml", MANIFEST, &[]).1, "2 unchanged\n");
 
     // The namespace's key limit allows either new key, but not both.
     assert!(cluster.cli(&cluster.root, &["namespace", "update", "default", "--max-keys", "3"]).status.success());
     let with_extra_keys = format!("{MANIFEST}  third:\n  fourth:\n");
     let (succeeded, error) = apply("more.yaml", &with_extra_keys, &[]);
     assert!(
-        !succeeded && error.contains("2 keys are new, and `default` has room for 1 more; nothing was changed"),
+        !succeeded
+            && error.contains(
+                "cannot create 2 keys: the quota of namespace `default` allows only 1 more; nothing was changed"
+            ),
         "{error}"
     );
     assert_eq!(key_count(), 2);
 
     let with_one_key =
         MANIFEST.replace("90d", "30d").replace("  releases: {algorithm: ed25519, usage_limit: {uses: 10000}}\n", "");
-    let expected = "~ cards  rotation_period 90d → 30d\n- releases\n2 changed, 0 as declared\n";
+    let expected = "~ cards  rotation_period 90d → 30d\n- releases\n2 changed, 0 unchanged\n";
     assert_eq!(apply("fewer.yaml", &with_one_key, &["--prune"]), (true, expected.into()));
     assert_eq!(key_count(), 1, "pruned key should no longer be enabled");
-    assert_eq!(apply("fewer.yaml", &with_one_key, &["--prune"]), (true, "all 1 as declared\n".into()));
+    assert_eq!(apply("fewer.yaml", &with_one_key, &["--prune"]), (true, "1 unchanged\n".into()));
 
     // Pruning leaves a key that is in use or protected unchanged. It does not even disable the key.
     let data = write_private_file(cluster.scratch_dir().join("data"), "secret data");
@@ -76,7 +79,7 @@ async fn apply_is_idempotent_and_errors_change_nothing() {
     );
     assert!(cluster.cli(&cluster.root, &["key", "update", "cards", "--deletion-protection", "on"]).status.success());
     let (succeeded, error) = apply("none.yaml", empty_manifest, &["--prune", "--force"]);
-    assert!(!succeeded && error.contains("protected"), "{error}");
+    assert!(!succeeded && error.contains("deletion protection"), "{error}");
     assert_eq!(key_count(), 1, "key should still be enabled");
 
     // Raising `min_version` would make the ciphertexts of version 1 undecryptable.
@@ -84,7 +87,7 @@ async fn apply_is_idempotent_and_errors_change_nothing() {
     let with_min_version = with_one_key.replace("cards: {", "cards: {min_version: 2, ");
     let (succeeded, error) = apply("raised.yaml", &with_min_version, &[]);
     assert!(!succeeded && error.contains("VERSION_IN_USE") && error.contains("`--force`"), "{error}");
-    let expected = "~ cards  min_version 1 → 2\n1 changed, 0 as declared\n";
+    let expected = "~ cards  min_version 1 → 2\n1 changed, 0 unchanged\n";
     assert_eq!(apply("raised.yaml", &with_min_version, &["--force"]), (true, expected.into()));
 }
 
@@ -110,7 +113,7 @@ async fn prune_waits_for_required_approvals() {
     assert_eq!((enabled_key_count(&cluster), pending_approvals().len()), (2, 0));
 
     let apply_one_key = |flags: &[&str]| apply_manifest(&cluster, "one.yaml", "{owner: pay, keys: {used: }}", flags);
-    assert_eq!(apply_one_key(&["--prune", "--dry-run"]), (true, "- cards\n1 changed, 1 as declared\n".into()));
+    assert_eq!(apply_one_key(&["--prune", "--dry-run"]), (true, "- cards\n1 changed, 1 unchanged\n".into()));
     assert_eq!(pending_approvals().len(), 0, "dry run should not request approval");
     for _ in 0..2 {
         let (succeeded, error) = apply_one_key(&["--prune"]);
@@ -121,6 +124,6 @@ async fn prune_waits_for_required_approvals() {
     let text = |field: &str| approvals[0][field].as_str().expect("field should be a string");
     let approve_output = cluster.cli(&alice, &["approval", "approve", text("name"), "--change", text("change")]);
     assert!(approve_output.status.success(), "{approve_output:?}");
-    assert_eq!(apply_one_key(&["--prune"]), (true, "- cards\n1 changed, 1 as declared\n".into()));
+    assert_eq!(apply_one_key(&["--prune"]), (true, "- cards\n1 changed, 1 unchanged\n".into()));
     assert_eq!((enabled_key_count(&cluster), pending_approvals().len()), (1, 0));
 }

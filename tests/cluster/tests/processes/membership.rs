@@ -32,7 +32,7 @@ async fn removed_node_stops_serving_and_cannot_rejoin() {
     let rotated = remaining_nodes.keys().rotate(rotate_request()).await.expect("remaining nodes should accept writes");
     assert_eq!(rotated.primary_version, 2);
     let removal_record = wait_for_removal_record(&remaining_nodes).await;
-    assert!(format!("{removal_record:?}").contains("anchored to its end"), "{removal_record:?}");
+    assert!(format!("{removal_record:?}").contains("fully committed"), "{removal_record:?}");
 
     cluster.nodes[victim].stop();
     cluster.nodes[victim].start(&[]);
@@ -41,7 +41,7 @@ async fn removed_node_stops_serving_and_cannot_rejoin() {
     // A join token does not let the removed node rejoin either. With an empty data directory, it joins as a new node.
     let token = create_join_token(&remaining_nodes, None).await;
     cluster.nodes[victim].join(&token);
-    assert!(cluster.nodes[victim].expect_startup_error().contains("does not come back"));
+    assert!(cluster.nodes[victim].expect_startup_error().contains("cannot rejoin"));
     std::fs::remove_dir_all(cluster.nodes[victim].dir()).expect("should remove the data directory");
     cluster.nodes[victim].join(&token);
     wait_until("the new node to vote under a new ID", async || voters(&remaining_nodes).await.contains(&4)).await;
@@ -95,7 +95,7 @@ async fn offline_node_learns_of_its_removal() {
         wire::RemoveNodeRequest { node: node as u64 + 1, force, request_id, ..Default::default() }
     };
     let (reason, text) = expect_refusal(remaining_nodes.cluster().remove_node(request(victim, false)).await);
-    assert_eq!((reason, text.contains("cannot be closed")), (Reason::PreconditionFailed, true), "{text}");
+    assert_eq!((reason, text.contains("cannot close the audit log")), (Reason::PreconditionFailed, true), "{text}");
     let (reason, text) = expect_refusal(remaining_nodes.cluster().remove_node(request(other, false)).await);
     assert_eq!((reason, text.contains("1 are up and 2 are needed")), (Reason::PreconditionFailed, true), "{text}");
     assert_eq!(
@@ -111,7 +111,7 @@ async fn offline_node_learns_of_its_removal() {
     wait_for_removed_error(&cluster.short_timeout_client(victim).await).await;
     cluster.nodes[victim].stop();
     cluster.nodes[victim].start(&[]);
-    assert!(cluster.nodes[victim].expect_startup_error().contains("does not come back"));
+    assert!(cluster.nodes[victim].expect_startup_error().contains("cannot rejoin"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -199,7 +199,7 @@ async fn wait_for_removed_error(node_client: &Client) {
     })
     .await;
     let (reason, text) = expect_refusal(node_client.cluster().status(wire::GetStatusRequest {}).await);
-    assert_eq!((reason, text.contains("never serves again")), (Reason::Removed, true), "{text}");
+    assert_eq!((reason, text.contains("permanently removed")), (Reason::Removed, true), "{text}");
 }
 
 async fn client_excluding(cluster: &Cluster, victim: usize) -> Client {

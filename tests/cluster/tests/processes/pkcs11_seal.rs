@@ -63,7 +63,7 @@ async fn hsm_auto_unseals_and_failures_leave_node_sealed() {
     // PIN file again.
     std::fs::write(&hsm.pin_file, "0000").expect("writes");
     cluster.nodes[1].start(&[]);
-    assert_stays_sealed(&cluster, "refuses the PIN").await;
+    assert_stays_sealed(&cluster, "cannot log in to the HSM with the PIN").await;
     std::fs::write(&hsm.pin_file, PIN).expect("writes");
     unseal(&cluster, "").await;
     wait_until("the node to unseal", async || can_decrypt(&cluster.node_client(1).await, &ciphertext).await).await;
@@ -73,14 +73,14 @@ async fn hsm_auto_unseals_and_failures_leave_node_sealed() {
     std::fs::rename(&hsm.token_dir, hsm.token_dir.with_extension("away")).expect("moves");
     std::fs::create_dir(&hsm.token_dir).expect("should create the token directory");
     cluster.nodes[1].start(&[]);
-    assert_stays_sealed(&cluster, "there is none with the label `chancery`").await;
+    assert_stays_sealed(&cluster, "no token has the label `chancery`").await;
     assert!(hsm.initialize(PIN));
     let mut seal = admin_socket_client(&cluster).await;
     let error = seal
         .unseal(wire::UnsealRequest::default())
         .await
         .expect_err("a different HSM token should not unseal the node");
-    assert!(error.message().contains("it has no AES key `chancery-seal`"), "{}", error.message());
+    assert!(error.message().contains("has no AES key with the label `chancery-seal`"), "{}", error.message());
     unseal(&cluster, PASSPHRASE).await;
     wait_until("the node to unseal", async || can_decrypt(&cluster.node_client(1).await, &ciphertext).await).await;
 }
@@ -101,7 +101,7 @@ async fn admin_socket_client(cluster: &Cluster) -> SealServiceClient<Channel> {
 async fn assert_stays_sealed(cluster: &Cluster, reason: &str) {
     wait_until("the node to log why it stays sealed", async || {
         let log = cluster.nodes[1].log();
-        log.lines().any(|line| line.contains(reason) && line.contains("this node stays sealed"))
+        log.lines().any(|line| line.contains(reason) && line.contains("this node remains sealed"))
     })
     .await;
     let status = admin_socket_client(cluster)

@@ -30,7 +30,7 @@ async fn data_survives_full_restart_and_passphrase_unseal() {
         assert_eq!(expect_refusal(node.crypto().decrypt(decrypt_request(&encrypted)).await).0, Reason::Sealed);
         let (reason, text) = expect_refusal(unseal(node, "correct horse battery stable").await);
         assert_eq!(reason, Reason::UnsealFailed);
-        assert_eq!(text, "the seal does not open: wrong passphrase, or a damaged seal file");
+        assert_eq!(text, "cannot unseal: wrong passphrase or damaged seal file");
         assert_eq!(expect_refusal(node.keys().get(kms::GetKeyRequest { name: key.clone() }).await).0, Reason::Sealed);
     }
     for node in &node_clients {
@@ -85,7 +85,7 @@ async fn sealed_node_is_unavailable_until_unsealed() {
     assert_eq!(result.status.code(), Some(8));
     let (records, stderr) = (String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
     assert!(records.lines().count() >= 2, "expected records for creation and rotation: {records}");
-    assert!(stderr.contains("the records of one node are missing") && stderr.contains(&address), "{stderr}");
+    assert!(stderr.contains("missing the records of one node") && stderr.contains(&address), "{stderr}");
 
     // The file seal needs no secret from the caller, so it cannot be unsealed remotely.
     let output = cluster.cli(&cluster.root, &["seal", "unseal", "--addr", &address]);

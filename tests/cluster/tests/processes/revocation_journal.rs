@@ -38,7 +38,7 @@ fn write_damaged_journals(dir: &Path, contents: &str) -> [PathBuf; 3] {
     let forged = contents.replacen("\"spki\":\"30", "\"spki\":\"31", 1);
     let torn = format!("{contents}half a line");
     [("changed", modified), ("forged", forged), ("torn", torn)].map(|(name, text)| {
-        let path = dir.join(format!("{name}.ledger"));
+        let path = dir.join(format!("{name}.journal"));
         std::fs::write(&path, text).expect("writes");
         path
     })
@@ -55,15 +55,15 @@ fn destroy_key_and_revoke_operator(fixture: &BackupFixture) {
     ] {
         let output = fixture.cli(command);
         assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-        assert!(!String::from_utf8_lossy(&output.stderr).contains("no ledger tells"));
+        assert!(!String::from_utf8_lossy(&output.stderr).contains("not in a revocation journal"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_with_journal_replays_revocations_without_quarantine() {
     let dir = tempfile::tempdir().expect("should create a temporary directory");
-    let journal = dir.path().join("chancery.ledger");
-    let mut fixture = BackupFixture::with_settings(&format!("ledger.file = \"{}\"\n", path_str(&journal))).await;
+    let journal = dir.path().join("chancery.journal");
+    let mut fixture = BackupFixture::with_settings(&format!("journal.file = \"{}\"\n", path_str(&journal))).await;
     let client = fixture.cluster.client().await;
     let (destroyed_key, live_key) = ("namespaces/default/keys/orders".to_owned(), create_key(&client, "kept").await);
     let (destroyed_ciphertext, live_ciphertext) =
@@ -71,7 +71,7 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     let carol = fixture.cluster.enroll("carol", None).await;
     fixture.cluster.grant(&carol, "key-user", "namespaces/default").await;
     wait_until("the revocation journal to be created", async || journal.exists()).await;
-    let old_journal = dir.path().join("old.ledger");
+    let old_journal = dir.path().join("old.journal");
     std::fs::copy(&journal, &old_journal).expect("copies");
     let created = parse_json(&fixture.cli(&["backup", "create", "--out", path_str(&fixture.backup), "-o", "json"]));
     assert_eq!(created["generation"].as_u64(), Some(1));
@@ -96,9 +96,9 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     assert_eq!(failure.status.code(), Some(9), "{}", String::from_utf8_lossy(&failure.stderr));
     assert!(!restored_node.dir().exists(), "failed restore should leave no data directory");
     for (number, journal, reason) in [
-        (6, None, "without a ledger"),
+        (6, None, "without a revocation journal"),
         (7, Some(&old_journal), "older than the backup"),
-        (8, Some(&modified), "damaged"),
+        (8, Some(&modified), "corrupt"),
     ] {
         let restored = parse_json(&restore(&fixture, number, journal.map(|path| path.as_path())).1);
         assert_eq!(restored["namespaces_quarantined"].as_u64(), Some(1), "{reason}");

@@ -119,14 +119,13 @@ fn batches_split_at_count_and_size_limits() {
 #[test]
 fn all_invalid_entries_are_reported_together() {
     let foreign = Entry {
-        name: "namespaces/pay/entries/theirs".to_owned(),
+        name: "namespaces/pay/entries/foreign".to_owned(),
         labels: [("managed-by".to_owned(), "ops".to_owned())].into(),
         ..Entry::default()
     };
     let file = "{owner: us, entries: {foreign: {}, Loud: {parent_agent: a}, new: {}, odd: {parent_agent: A/b}}}";
     let errors = plan(&read(file), &pay(), vec![foreign], false).expect_err("every entry is invalid").join("\n");
-    for part in
-        ["theirs: it is another file's, of `ops`", "Loud: ", "new: it is new and names no `parent_agent`", "odd: "]
+    for part in ["foreign: managed by another owner, `ops`", "Loud: ", "new: a new entry needs `parent_agent`", "odd: "]
     {
         assert!(errors.contains(part), "{part}: {errors}");
     }

@@ -115,7 +115,7 @@ fn min_version_applies_only_to_existing_keys() {
     let raised = Key { min_version: 3, ..current };
     assert_eq!(show(&plan(&manifest, PARENT, vec![raised], false).expect("plan succeeds")), [""; 0]);
     let errors = plan(&manifest, PARENT, Vec::new(), false).expect_err("a new key has no version 3").join("\n");
-    assert!(errors.contains("a: it is new and has version 1 alone"), "{errors}");
+    assert!(errors.contains("a: a new key has only version 1"), "{errors}");
 }
 
 #[test]
@@ -130,12 +130,12 @@ fn all_invalid_keys_are_reported_together() {
     let file = "{owner: us, keys: {signs: {algorithm: aes-256-gcm}, gone: {}, theirs: {}, stays: {exportable: true}, Loud: {}, new: {algorithm: rot13}}}";
     let errors = plan(&read(file), PARENT, current, false).expect_err("every key is invalid").join("\n");
     for part in [
-        "signs: it is made for ED25519",
-        "gone: it was destroyed",
-        "theirs: it is another file's, of `ops`",
-        "stays: it was made not exportable",
+        "signs: cannot change the algorithm from ED25519",
+        "gone: the key is destroyed",
+        "theirs: managed by another owner, `ops`",
+        "stays: the key was created as not exportable",
         "Loud: ",
-        "new: `rot13` is no algorithm",
+        "new: unknown algorithm `rot13`",
     ] {
         assert!(errors.contains(part), "{part}: {errors}");
     }

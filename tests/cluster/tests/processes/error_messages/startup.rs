@@ -76,7 +76,7 @@ fn port_conflict_names_port_and_setting() {
         let output = node.env("CHANCERY_LOG_LEVEL", "off").output().expect("runs");
         assert_eq!(output.status.code(), Some(1));
         let expected = format!(
-            "error: the {port} port {used_address} is in use: stop what listens there, or set `{port}.listen` to another\n"
+            "error: the {port} port {used_address} is in use: stop the process that listens on it, or change `{port}.listen`\n"
         );
         assert_eq!(normalized_stderr(&output, dir.path()), expected);
     }
@@ -91,7 +91,7 @@ async fn wrong_passphrase_and_sealed_state_are_reported() {
     let wrong = write_private_file(cluster.scratch_dir().join("wrong"), "correct horse battery stable\n");
     cluster.nodes[0].start_without_passphrase(&["--seal-passphrase-file", wrong.to_str().expect("text")]);
     let message = cluster.nodes[0].expect_startup_error();
-    assert_eq!(message, "error: the seal does not open: wrong passphrase, or a damaged seal file (UNSEAL_FAILED)");
+    assert_eq!(message, "error: cannot unseal: wrong passphrase or damaged seal file (UNSEAL_FAILED)");
 
     cluster.nodes[0].start_without_passphrase(&[]);
     let keys = client.keys();
@@ -122,7 +122,10 @@ fn operator_key_rejects_wrong_passphrase() {
     assert!(key_new(&right).status.success(), "existing key should decrypt with the same passphrase");
     let output = key_new(&wrong);
     assert_eq!(output.status.code(), Some(4));
-    assert_eq!(normalized_stderr(&output, dir.path()), "error: the passphrase is wrong, or the key file was changed\n");
+    assert_eq!(
+        normalized_stderr(&output, dir.path()),
+        "error: the passphrase is wrong, or the key file was modified\n"
+    );
 }
 
 /// Starts two single-node clusters, then swaps files between their data directories.
@@ -160,7 +163,7 @@ async fn files_from_another_cluster_prevent_startup() {
     // With the log missing, a voter would forget its votes.
     std::fs::rename(own_dir.join("raft"), own_dir.join("raft.away")).expect("renames");
     assert_startup_error(expect![
-        "error: the raft log in `DIR/raft/log` is damaged: WHAT IS MISSING; keep the folder for inspection and let this node rejoin under a new id (INTERNAL)"
+        "error: the raft log in `DIR/raft/log` is corrupt: WHAT IS MISSING; keep the folder for inspection and let this node rejoin under a new id (INTERNAL)"
     ]);
     std::fs::remove_dir_all(own_dir.join("raft")).ok();
     std::fs::rename(own_dir.join("raft.away"), own_dir.join("raft")).expect("renames");
@@ -173,8 +176,8 @@ async fn files_from_another_cluster_prevent_startup() {
 /// Replaces the description of the missing data with a placeholder. The durable watermark is updated once per second,
 /// so the error names either the vote or the end of the log, depending on how long the cluster ran.
 fn mask_missing_data(text: &str) -> String {
-    let parts = text.split_once(" is damaged: it").and_then(|(head, rest)| Some((head, rest.split_once(';')?.1)));
-    parts.map_or_else(|| text.to_owned(), |(head, tail)| format!("{head} is damaged: WHAT IS MISSING;{tail}"))
+    let parts = text.split_once(" is corrupt: it").and_then(|(head, rest)| Some((head, rest.split_once(';')?.1)));
+    parts.map_or_else(|| text.to_owned(), |(head, tail)| format!("{head} is corrupt: WHAT IS MISSING;{tail}"))
 }
 
 /// Swaps the named files between two directories, runs `check`, and swaps them back.
@@ -204,17 +207,17 @@ async fn locked_or_insecure_data_dir_prevents_startup() {
         assert_eq!(output.status.code(), Some(1));
         normalized_stderr(&output, &dir)
     };
-    assert_eq!(startup_error(), "error: the data folder `DIR` is in use by another process\n");
+    assert_eq!(startup_error(), "error: the data directory `DIR` is in use by another process\n");
     cluster.nodes[0].stop();
     let chmod = |name: &str, mode| {
         std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(mode)).expect("chmod");
     };
     chmod("identity.key", 0o644);
-    let mode_error = "has mode 0644, so others could read or change it: run chmod 0600 on it";
+    let mode_error = "has mode 0644, which gives other users access: run chmod 0600 on it";
     assert_eq!(startup_error(), format!("error: `DIR/identity.key` {mode_error}\n"));
     chmod("identity.key", 0o600);
     chmod("", 0o755);
-    let mode_error = "has mode 0755, so others could read or change it: run chmod 0700 on it";
+    let mode_error = "has mode 0755, which gives other users access: run chmod 0700 on it";
     assert_eq!(startup_error(), format!("error: `DIR` {mode_error}\n"));
 }
 

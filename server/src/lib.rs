@@ -1,9 +1,16 @@
 //! The Chancery server node. This crate does the network, disk and clock I/O and leaves decisions to the pure crates.
 //!
-//! [`run`] is the entry point. A [`Node`](node::Node) is empty, sealed or unsealed. Keys are reachable only through the
-//! [`UnsealedNode`](core::UnsealedNode), which exists while the node is unsealed. Requests arrive through `net`, and
-//! the services in `api` pass them through the typed stages in `request`. Each request is either served from applied
-//! state or becomes one log entry. Periodic background work is in `duties`.
+//! The modules are layers. Each may import only those listed before it, which a test in `tests/tidy` checks.
+//!
+//! 1. `common`: configuration, the clock, metrics and the data directory.
+//! 2. `audit_store`, the audit logs on disk, and `keystore`, the seals and the keys in memory. Neither imports the other.
+//! 3. `backup`: the backup file format and its verification.
+//! 4. `node`: a running replica, which is empty, sealed or unsealed.
+//! 5. `pipeline`: the stages of every request, such as authentication, authorization and auditing.
+//! 6. `services`, the request handlers, and `controllers`, the background loops. Neither imports the other.
+//! 7. `frontend`: the listeners and protocols.
+//! 8. `lifecycle`: initializing, joining, unsealing, restoring and decommissioning a node, and the peer API.
+//! 9. `run`: the entry point, [`run()`].
 
 pub mod audit_store;
 pub mod backup;

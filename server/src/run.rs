@@ -17,19 +17,19 @@ use types::{Reason, Refusal};
 use crate::common::clock;
 use crate::common::config::{Config, SealKind};
 use crate::common::data_dir::{DataDir, DataDirError};
-use crate::common::node_file::{Membership, check_not_removed};
+use crate::common::errors::log_internal;
+use crate::common::node_file::{IDENTITY_FILE, Membership, check_not_removed, pending_seal};
 use crate::frontend;
 use crate::frontend::Limiters;
 use crate::frontend::{health, web};
 use crate::keystore::seal;
-use crate::lifecycle::bootstrap::UnsealInput;
-use crate::lifecycle::{bootstrap, join, peer_unseal};
+use crate::lifecycle::{NodeLifecycle, join, peer_unseal, sealed_peer_port};
 use crate::node::issuing::Signers;
+use crate::node::leadership::transfer_leadership;
 use crate::node::serving::supplied;
-use crate::node::{Node, NodeParts, Phase};
-use crate::services::{admin_routes, api_routes, transfer_leadership};
+use crate::node::{Node, NodeParts, Phase, UnsealInput};
+use crate::services::{admin_routes, api_routes};
 
-pub(crate) const IDENTITY_FILE: &str = "identity.key";
 const ADMIN_SOCKET: &str = "admin.sock";
 const RAFT_DIR: &str = "raft";
 /// Timeout for transferring leadership during shutdown.
@@ -121,6 +121,7 @@ async fn run_node(config: Config, join_token: Option<String>, stop: Cancellation
         peer_listener: Arc::new(peer),
         signers: Signers::start()?,
         limiters,
+        lifecycle: &NodeLifecycle,
         stop: CancellationToken::new(),
     };
     let node = Node::new(parts, phase);
@@ -232,7 +233,7 @@ impl UnsealMode {
     fn detect(config: &Config, data_dir: &DataDir) -> Self {
         let record = seal::read(data_dir).ok().flatten();
         let has = |kind: &str| record.as_ref().is_some_and(|record| record.has_kind(kind));
-        let (automatic, passphrase) = match (&record, join::pending_seal(config, data_dir)) {
+        let (automatic, passphrase) = match (&record, pending_seal(config, data_dir)) {
             (Some(_), _) => (has("file") || has("pkcs11") && config.hsm.is_some(), has("passphrase")),
             // A newly admitted node can create its Shamir seal without the shares.
             (None, None | Some(SealKind::File | SealKind::Shamir | SealKind::Pkcs11)) => (true, false),
@@ -252,7 +253,7 @@ async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Result
         join::redeem(node, &token).await?;
     }
     if !matches!(node.phase(), Phase::Empty) {
-        node.sealed_port.start(node).await.map_err(|error| bootstrap::internal(&error))?;
+        sealed_peer_port::start(node).await.map_err(log_internal)?;
     }
     if matches!(node.phase(), Phase::Empty) {
         tracing::info!(
@@ -262,7 +263,7 @@ async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Result
     }
     let passphrase = match UnsealMode::detect(&node.config, &node.data_dir) {
         UnsealMode::Automatic => crypto::SecretBytes::from_vec(Vec::new()),
-        UnsealMode::PassphraseFile(path) => bootstrap::read_passphrase(&path)?,
+        UnsealMode::PassphraseFile(path) => seal::read_passphrase(&path)?,
         UnsealMode::Manual => {
             tracing::info!("this node is sealed: run `chancery seal unseal`");
             node.require_manual_unseal();
@@ -271,7 +272,7 @@ async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Result
         }
     };
     // An automatic unseal is attributed to the local admin who started the process.
-    let result = bootstrap::unseal(node, UnsealInput::Passphrase(passphrase), types::Principal::LocalAdmin).await;
+    let result = node.lifecycle.unseal(node, UnsealInput::Passphrase(passphrase), types::Principal::LocalAdmin).await;
     match result {
         // Stay running, because the HSM may be temporarily unreachable. Do not retry, because repeating a wrong PIN
         // would lock it.
@@ -287,10 +288,9 @@ async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Result
 
 fn is_hsm_failure(node: &Node, refusal: &Refusal) -> bool {
     let record = seal::read(&node.data_dir).ok().flatten();
-    let uses_hsm = record
-        .map_or(join::pending_seal(&node.config, &node.data_dir) == Some(SealKind::Pkcs11), |record| {
-            record.has_kind("pkcs11")
-        });
+    let uses_hsm = record.map_or(pending_seal(&node.config, &node.data_dir) == Some(SealKind::Pkcs11), |record| {
+        record.has_kind("pkcs11")
+    });
     uses_hsm && refusal.reason == Reason::UnsealFailed
 }
 
@@ -340,7 +340,7 @@ async fn serve(
     let health = async { Ok(health::serve(health_listener, Arc::clone(&node), node.stop.clone()).await?) };
     let web = async {
         match web_listener {
-            Some(listener) => web::serve(listener, Arc::clone(&node)).await,
+            Some(listener) => web::serve(listener, Arc::clone(&node)).await.map_err(RunError::from),
             None => Ok(()),
         }
     };

@@ -1,23 +1,25 @@
 //! Backups: the cluster's state at one log index, encrypted to keys that are held outside the cluster
 //! (docs/spec/backup.md).
 //!
-//! `create` takes a backup on an unsealed node, `schedule` does so periodically, and `store` manages the backup
-//! directory. `write` and `read` implement the file format. `read`, `verify` and [`mod@restore`] need neither a node
-//! nor a network. Authorization is not handled here.
+//! `write` and `read` implement the file format, `verify` checks the contents, and `store` manages the backup
+//! directory. For a restore, `journals` replays the files of `revocation_journal`, and `generation` starts the next
+//! cluster generation. Nothing here needs a running node: `node::backup` takes a backup, and `lifecycle::restore`
+//! restores one.
 
 mod error;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
+pub(crate) mod generation;
 pub(crate) mod journals;
 pub(crate) mod manifest;
 pub(crate) mod probe;
 mod read;
+pub(crate) mod revocation_journal;
 mod section;
 pub(crate) mod store;
 pub(crate) mod verify;
 pub(crate) mod write;
 
-pub(crate) mod revocation_journal;
 #[cfg(test)]
 mod tests;
 

@@ -11,10 +11,9 @@ use state::State;
 use types::{Refusal, SpkiHash};
 
 use super::read::BackupContents;
-use super::{BackupError, InspectedBackup, RootKey, inspect, probe};
+use super::{BackupError, InspectedBackup, RootKey, generation, inspect, probe};
 use crate::keystore::keyring::Keyring;
 use crate::keystore::root_key::Root;
-use crate::lifecycle::restore;
 
 /// A summary of a backup that passed verification.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -90,7 +89,7 @@ pub(crate) fn decrypt_and_verify(
     if let Some((name, _)) = missing {
         return Err(BackupError::Damaged(format!("the probe for namespace `{name}` is missing")));
     }
-    let restored = restore::dry_run(&state)?;
+    let restored = generation::dry_run(&state)?;
     for probe in &probes {
         probe.check(&restored, &keyring, inspected.manifest.index)?;
     }

@@ -3,6 +3,8 @@
 pub(crate) mod clock;
 pub mod config;
 pub(crate) mod data_dir;
+pub(crate) mod errors;
+pub(crate) mod etag;
 pub(crate) mod grpc_status;
 pub(crate) mod limiter;
 pub(crate) mod metrics;

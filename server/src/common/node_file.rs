@@ -6,9 +6,10 @@ use raft::{Member, Members};
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, NodeId, Reason, Refusal, SpkiHash, TrustDomain};
 
-use crate::common::config::SealKind;
+use crate::common::config::{Config, SealKind};
 use crate::common::data_dir::{DataDir, DataDirError};
 
+pub(crate) const IDENTITY_FILE: &str = "identity.key";
 pub(crate) const NODE_FILE: &str = "node.json";
 const MEMBERS_FILE: &str = "members.json";
 const REMOVED_FILE: &str = "removed.json";
@@ -44,6 +45,11 @@ struct MemberRow {
 #[must_use]
 pub fn belongs_to_a_cluster(data_dir: &std::path::Path) -> bool {
     data_dir.join(NODE_FILE).exists()
+}
+
+/// Returns the seal type that a node without a seal will use, if that is known yet.
+pub(crate) fn pending_seal(config: &Config, data_dir: &DataDir) -> Option<SealKind> {
+    Membership::read(data_dir).ok().flatten().and_then(|membership| membership.seal).or(config.seal)
 }
 
 impl Membership {

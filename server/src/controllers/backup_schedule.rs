@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use audit::{Detail, Event, Outcome, Text};
-use tokio_util::sync::CancellationToken;
 use types::{Action, Principal, Reason, Refusal, Time};
 
 use crate::backup::{hex, store};
@@ -25,8 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 /// The background task that writes an unsealed node's scheduled backups.
 pub(crate) struct BackupScheduler {
     pub(crate) node: Arc<Node>,
-    pub(crate) core: Arc<UnsealedNode>,
-    pub(crate) stop: CancellationToken,
+    pub(crate) unsealed: Arc<UnsealedNode>,
 }
 
 /// The result of a successful backup.
@@ -42,7 +40,7 @@ impl BackupScheduler {
     pub(crate) async fn run(self) {
         let settings = &self.node.config.backup;
         let (Some(dir), Some(interval)) = (settings.dir.clone(), settings.interval) else { return };
-        let (cluster, node) = (self.core.cluster.to_hex(), self.core.node.0);
+        let (cluster, node) = (self.unsealed.cluster.to_hex(), self.unsealed.node.0);
         let task_dir = dir.clone();
         let lookup = tokio::task::spawn_blocking(move || store::newest_time(&task_dir, &cluster, node)).await;
         let mut newest = lookup.ok().flatten();
@@ -55,7 +53,7 @@ impl BackupScheduler {
                 }
             }
             tokio::select! {
-                () = self.stop.cancelled() => return,
+                () = self.unsealed.stop.cancelled() => return,
                 () = tokio::time::sleep(pause.min(interval)) => {}
             }
         }
@@ -64,8 +62,8 @@ impl BackupScheduler {
     /// Creates one backup and reports the outcome in the metrics, the log and the audit log.
     async fn back_up(&self, dir: &std::path::Path) -> Result<(), ()> {
         let result = self.create_backup(dir.to_owned()).await;
-        let mut event = Event::allowed(clock::now(), Principal::Node(self.core.node), Action::CreateBackup);
-        event.resource = Text::sanitize(&format!("nodes/{}", self.core.node.0));
+        let mut event = Event::allowed(clock::now(), Principal::Node(self.unsealed.node), Action::CreateBackup);
+        event.resource = Text::sanitize(&format!("nodes/{}", self.unsealed.node.0));
         let outcome = match result {
             Ok(CompletedBackup { name, bytes, body_sha256, removed }) => {
                 self.node.metrics.backups.inc();
@@ -84,7 +82,7 @@ impl BackupScheduler {
                 Err(())
             }
         };
-        if let Err(refusal) = self.core.record_audit(event).await {
+        if let Err(refusal) = self.unsealed.record_audit(event).await {
             tracing::warn!(%refusal, "cannot write the audit record for a backup");
         }
         outcome
@@ -92,7 +90,7 @@ impl BackupScheduler {
 
     async fn create_backup(&self, dir: PathBuf) -> Result<CompletedBackup, Refusal> {
         let internal = |error: &dyn std::fmt::Display| Refusal::new(Reason::Internal, error.to_string());
-        let backup = PreparedBackup::prepare(&self.node, &self.core).await?;
+        let backup = PreparedBackup::prepare(&self.node, &self.unsealed).await?;
         let keep = self.node.config.backup.keep;
         let task = tokio::task::spawn_blocking(move || {
             let mut written = None;

@@ -4,6 +4,7 @@
 //! rotate keys without notice, and with outdated keys no machine could attest.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use audit::{Detail, Event, Outcome, Text};
@@ -12,12 +13,13 @@ use ca::{Endpoint, EndpointProfile, TrustSource};
 use futures::future::join_all;
 use state::{AttestorChange, Command, rows};
 use types::limits::{BUNDLE_REFRESH_MIN, ISSUER_KEYS_REFRESH_INTERVAL};
-use types::{Action, AttestorName, Principal, Reason, Refusal, Revision};
+use types::{Action, AttestorName, Principal, Reason, Revision};
 
+use super::https_fetch::{fetch, fetch_error, store_fetch_error};
+use super::leader::next_leader_tick;
 use crate::common::clock;
-use crate::controllers::federation::fetch_error;
-use crate::controllers::leading::LeaderController;
-use crate::node::unsealed::{StateView, node_proposal};
+use crate::node::Node;
+use crate::node::unsealed::{StateView, UnsealedNode};
 
 /// How often to check for issuers that are due for a refresh.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,74 +27,72 @@ const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The next refresh time for each attestor, valid while the attestor's revision is unchanged.
 type RefreshSchedule = BTreeMap<AttestorName, (Revision, Instant)>;
 
-impl LeaderController {
-    /// Refreshes issuer keys until the node is sealed or stopped.
-    pub(crate) async fn run_issuers(self) {
-        let mut schedule = RefreshSchedule::new();
-        while self.next_leader_tick(TICK_INTERVAL).await {
-            let state = self.unsealed.state();
-            schedule.retain(|name, _| state.attestor(name).is_some());
-            let due: Vec<_> =
-                state.attestors().filter_map(|(name, row)| Some((name, row, due(name, row, &schedule)?))).collect();
-            let refreshes = due.into_iter().map(|(name, row, issuer)| {
-                let refresh = self.refresh_issuer_keys(&state, name, row, issuer);
-                async move { (name.clone(), row.revision, refresh.await) }
-            });
-            for (name, revision, succeeded) in join_all(refreshes).await {
-                let delay = if succeeded { ISSUER_KEYS_REFRESH_INTERVAL } else { BUNDLE_REFRESH_MIN };
-                schedule.insert(name, (revision, Instant::now() + delay.to_std()));
-            }
+/// Refreshes issuer keys until the node is sealed or stopped.
+pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
+    let mut schedule = RefreshSchedule::new();
+    while next_leader_tick(&unsealed, TICK_INTERVAL).await {
+        let state = unsealed.state();
+        schedule.retain(|name, _| state.attestor(name).is_some());
+        let due: Vec<_> =
+            state.attestors().filter_map(|(name, row)| Some((name, row, due(name, row, &schedule)?))).collect();
+        let refreshes = due.into_iter().map(|(name, row, issuer)| {
+            let refresh = refresh_issuer_keys(&node, &unsealed, &state, name, row, issuer);
+            async move { (name.clone(), row.revision, refresh.await) }
+        });
+        for (name, revision, succeeded) in join_all(refreshes).await {
+            let delay = if succeeded { ISSUER_KEYS_REFRESH_INTERVAL } else { BUNDLE_REFRESH_MIN };
+            schedule.insert(name, (revision, Instant::now() + delay.to_std()));
         }
     }
+}
 
-    /// Fetches an issuer's keys and stores them if they changed. Returns whether the fetch succeeded. A failure is
-    /// written to the audit log.
-    async fn refresh_issuer_keys(
-        &self,
-        state: &StateView,
-        name: &AttestorName,
-        row: &rows::Attestor,
-        issuer: &TokenIssuer,
-    ) -> bool {
-        let fetched = self.fetch_issuer_keys(state, issuer).await;
-        let error = fetched.as_ref().err().map(|reason| fetch_error(reason));
-        if error != row.fetch_error {
-            let change = AttestorChange::SetFetchError { name: name.clone(), revision: row.revision, error };
-            self.store_fetch_error(Command::Attestors(change)).await;
-        }
-        let keys = match fetched {
-            Ok(keys) if keys == issuer.keys => return true,
-            Ok(keys) => keys,
-            Err(reason) => {
-                tracing::warn!(attestor = %name, reason, "failed to fetch an issuer's keys");
-                let mut event = Event::allowed(clock::now(), Principal::Node(self.unsealed.node), Action::LearnKeys);
-                event.resource = Text::sanitize(&format!("attestors/{name}"));
-                event.outcome = Outcome::Fail(Reason::NotFound);
-                event.detail = Detail::new().text("issuer", &issuer.issuer).text("error", &reason);
-                // No response depends on this audit record, so a failure to write it is ignored.
-                let _unrecorded = self.unsealed.record_audit(event).await;
-                return false;
-            }
-        };
-        let update = AttestorChange::UpdateKeys { name: name.clone(), revision: row.revision, keys };
-        let proposed = self.unsealed.propose(&node_proposal(self.unsealed.node, Command::Attestors(update))).await;
-        match proposed.map_err(Refusal::from).and_then(|applied| applied.reply) {
-            Ok(_) => tracing::info!(attestor = %name, "stored an issuer's new keys"),
-            Err(refusal) => tracing::debug!(attestor = %name, %refusal, "an issuer's fetched keys were not stored"),
-        }
-        true
+/// Fetches an issuer's keys and stores them if they changed. Returns whether the fetch succeeded. A failure is
+/// written to the audit log.
+async fn refresh_issuer_keys(
+    node: &Node,
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    name: &AttestorName,
+    row: &rows::Attestor,
+    issuer: &TokenIssuer,
+) -> bool {
+    let fetched = fetch_issuer_keys(node, state, issuer).await;
+    let error = fetched.as_ref().err().map(|reason| fetch_error(reason));
+    if error != row.fetch_error {
+        let change = AttestorChange::SetFetchError { name: name.clone(), revision: row.revision, error };
+        store_fetch_error(unsealed, Command::Attestors(change)).await;
     }
+    let keys = match fetched {
+        Ok(keys) if keys == issuer.keys => return true,
+        Ok(keys) => keys,
+        Err(reason) => {
+            tracing::warn!(attestor = %name, reason, "failed to fetch an issuer's keys");
+            let mut event = Event::allowed(clock::now(), Principal::Node(unsealed.node), Action::LearnKeys);
+            event.resource = Text::sanitize(&format!("attestors/{name}"));
+            event.outcome = Outcome::Fail(Reason::NotFound);
+            event.detail = Detail::new().text("issuer", &issuer.issuer).text("error", &reason);
+            // No response depends on this audit record, so a failure to write it is ignored.
+            let _unrecorded = unsealed.record_audit(event).await;
+            return false;
+        }
+    };
+    let update = AttestorChange::UpdateKeys { name: name.clone(), revision: row.revision, keys };
+    match unsealed.propose_as_leader(Command::Attestors(update)).await {
+        Ok(_) => tracing::info!(attestor = %name, "stored an issuer's new keys"),
+        Err(refusal) => tracing::debug!(attestor = %name, %refusal, "an issuer's fetched keys were not stored"),
+    }
+    true
+}
 
-    async fn fetch_issuer_keys(&self, state: &StateView, issuer: &TokenIssuer) -> Result<String, String> {
-        let endpoint = |url| Endpoint { url, profile: EndpointProfile::Web };
-        let configuration = self.fetch(state, &endpoint(issuer.configuration_url())).await;
-        let configuration = configuration.map_err(|reason| format!("discovery document: {reason}"))?;
-        let keys = endpoint(issuer.keys_url(&configuration)?);
-        keys.check().map_err(|refusal| refusal.message)?;
-        let keys = self.fetch(state, &keys).await.map_err(|reason| format!("JWKS at {}: {reason}", keys.url))?;
-        TokenIssuer::count_usable_keys(&keys).map_err(|refusal| refusal.message)?;
-        Ok(keys)
-    }
+async fn fetch_issuer_keys(node: &Node, state: &StateView, issuer: &TokenIssuer) -> Result<String, String> {
+    let endpoint = |url| Endpoint { url, profile: EndpointProfile::Web };
+    let configuration = fetch(node, state, &endpoint(issuer.configuration_url())).await;
+    let configuration = configuration.map_err(|reason| format!("discovery document: {reason}"))?;
+    let keys = endpoint(issuer.keys_url(&configuration)?);
+    keys.check().map_err(|refusal| refusal.message)?;
+    let keys = fetch(node, state, &keys).await.map_err(|reason| format!("JWKS at {}: {reason}", keys.url))?;
+    TokenIssuer::count_usable_keys(&keys).map_err(|refusal| refusal.message)?;
+    Ok(keys)
 }
 
 /// Returns the attestor's issuer if its keys are due for a refresh. A new or updated attestor is due immediately.

@@ -1,11 +1,78 @@
-//! Background loops. Each one reconciles the thing that its module is named for.
+//! The background work of an unsealed node. Each module reconciles the thing that it is named for.
+//!
+//! [`start`] lists every task. Short steps share a task: `node_loop` runs those of every node, and `leader_loop` those
+//! of the leader. A loop that only drives one component of the `node` layer is defined with that component.
 
-pub(crate) mod audit_replication;
-pub(crate) mod backup_schedule;
-pub(crate) mod duties;
-pub(crate) mod erasure;
-pub(crate) mod federation;
-pub(crate) mod issuer_keys;
-pub(crate) mod leading;
-pub(crate) mod peer_allowlist;
-pub(crate) mod root_key_rotation;
+mod admin_expiry;
+mod audit_replication;
+mod audit_threads;
+mod authn_failures;
+mod authority;
+mod backup_schedule;
+mod clock_skew;
+mod destruction;
+mod erasure;
+mod federation;
+mod https_fetch;
+mod issuer_keys;
+mod key_rotation;
+mod leader;
+mod leader_loop;
+mod lease;
+mod membership;
+mod node_loop;
+mod node_report;
+mod peer_allowlist;
+mod pruning;
+mod removal;
+mod root_key_rotation;
+
+use std::sync::Arc;
+
+use crate::node::peer_discovery::PeerDiscovery;
+use crate::node::serving::CertificateRenewer;
+use crate::node::state_machine::MachineChannels;
+use crate::node::unsealed::UnsealedNode;
+use crate::node::{Node, key_activity, quota};
+use audit_replication::AuditRecorder;
+use backup_schedule::BackupScheduler;
+use peer_allowlist::PeerPinner;
+use root_key_rotation::RootKeyRotator;
+
+/// Spawns the background tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
+pub(crate) fn start(
+    node: &Arc<Node>,
+    tasks: &Arc<UnsealedNode>,
+    channels: MachineChannels,
+    quota_fetches: quota::FetchReceiver,
+) {
+    let MachineChannels { leaves, durable_leaves, members } = channels;
+    let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
+
+    // Work that every node does.
+    tasks.spawn("audit recorder", AuditRecorder { unsealed: unsealed(), leaves, durable_leaves }.run());
+    tasks.spawn("peer key pinning", PeerPinner { node: node(), unsealed: unsealed(), members: members.clone() }.run());
+    tasks.spawn("peer discovery", PeerDiscovery { node: node(), unsealed: unsealed() }.run());
+    tasks.spawn("node controller", node_loop::run(node(), unsealed(), members));
+    tasks.spawn("serving certificate renewal", CertificateRenewer::new(node(), unsealed()).run());
+    tasks.spawn("erasure", erasure::run(unsealed()));
+    tasks.spawn("usage quota", quota::run_fetches(unsealed(), quota_fetches));
+    tasks.spawn("key activity", key_activity::run(unsealed()));
+    tasks.spawn("root key rotation", RootKeyRotator { node: node(), unsealed: unsealed() }.run());
+
+    // These return at once unless they are configured.
+    tasks.spawn_finite("scheduled backups", BackupScheduler { node: node(), unsealed: unsealed() }.run());
+    tasks.spawn_finite("revocation journal", unsealed().run_journal_sync());
+
+    // These are idle unless this node is the leader.
+    tasks.spawn("leader schedules", leader_loop::run(node(), unsealed()));
+    tasks.spawn("slow key rotation", key_rotation::run_slow_rotations(node(), unsealed()));
+    tasks.spawn("federation", federation::run(node(), unsealed()));
+    tasks.spawn("attestor key refresh", issuer_keys::run(node(), unsealed()));
+    tasks.spawn("membership", membership::run(node(), unsealed()));
+
+    // These end, and thereby stop the node, if a component with its own threads fails.
+    let raft = tasks.raft.clone();
+    tasks.spawn("raft", async move { raft.stopped().await });
+    tasks.spawn("audit threads", audit_threads::run(unsealed()));
+}

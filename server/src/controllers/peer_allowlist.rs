@@ -1,7 +1,7 @@
 //! Maintains the keys that the peer port accepts: those of Raft members, discovered peers, and admitted nodes that are
 //! not yet members.
 //!
-//! This is a separate task because the node controller waits for responses from peers, which can in turn depend on
+//! This is a separate task because the node loop waits for responses from peers, which can in turn depend on
 //! these pins.
 
 use std::collections::BTreeSet;

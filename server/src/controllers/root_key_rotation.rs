@@ -13,14 +13,14 @@ use state::rows::StagedRoot;
 use state::{Command, State};
 use types::{NodeId, Reason, Refusal, RootId};
 
+use crate::common::errors::internal;
 use crate::keystore::key_transfer;
 use crate::keystore::key_transfer::StagedKeyTransfer;
 use crate::keystore::keyring::WrappedKek;
 use crate::keystore::root_key::Root;
 use crate::keystore::seal::{SealError, ShamirParams};
-use crate::lifecycle::bootstrap;
 use crate::node::Node;
-use crate::node::unsealed::{StateView, UnsealedNode, node_proposal};
+use crate::node::unsealed::{StateView, UnsealedNode};
 
 /// Interval between checks for pending work.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -112,15 +112,21 @@ impl RootKeyRotator {
                 "sealing this node because the seal that unsealed it does not contain the active root key {epoch}; \
                  unseal it with the new shares"
             );
-            bootstrap::spawn_seal(&self.node);
+            // Use a new task, because sealing waits for this one.
+            let node = Arc::clone(&self.node);
+            self.node.spawn_finite("seal", async move {
+                if let Err(refusal) = node.lifecycle.seal(&node).await {
+                    tracing::debug!(%refusal, "could not seal the node, which is no longer unsealed");
+                }
+            });
             return Err(Refusal::new(Reason::Sealed, "this node does not have the active root key"));
         };
         if self.unsealed.seals.read(|record| record.staged() == Some((epoch, id))).await {
-            self.unsealed.seals.activate(&self.node, id).await.map_err(|error| internal(&error))?;
+            self.unsealed.seals.activate(id).await.map_err(internal)?;
             tracing::info!(epoch, "this node switched to the new root key");
         }
-        self.unsealed.storage_cipher.set_write_epoch(epoch).map_err(|error| internal(&error))?;
-        self.unsealed.ca_keys.rewrap(&self.node.data_dir, &root).map_err(|error| internal(&error))
+        self.unsealed.storage_cipher.set_write_epoch(epoch).map_err(internal)?;
+        self.unsealed.ca_keys.rewrap(&self.node.data_dir, &root).map_err(internal)
     }
 
     /// Removes from disk a staged root key that was abandoned or superseded.
@@ -128,7 +134,7 @@ impl RootKeyRotator {
         let Some((epoch, _)) = self.unsealed.seals.read(crate::keystore::seal::SealRecord::staged).await else {
             return Ok(());
         };
-        self.unsealed.seals.unstage(&self.node).await.map_err(|error| internal(&error))?;
+        self.unsealed.seals.unstage().await.map_err(internal)?;
         // A different key with the same epoch may have become active while this node was behind.
         if epoch > state.root_epoch() {
             self.unsealed.keyring.remove_root_key(epoch);
@@ -150,7 +156,7 @@ impl RootKeyRotator {
             if !on_disk {
                 self.store_staged_key(&root, staged).await?;
             }
-            self.unsealed.storage_cipher.add_root_key(&root).map_err(|error| internal(&error))?;
+            self.unsealed.storage_cipher.add_root_key(&root).map_err(internal)?;
             self.unsealed.keyring.add_root_key(root);
         }
         progress.missing_since = None;
@@ -164,13 +170,13 @@ impl RootKeyRotator {
 
     async fn store_staged_key(&self, root: &Root, staged: &StagedRoot) -> Result<(), Refusal> {
         let quorum = staged.quorum.as_deref().map(serde_json::from_slice::<ShamirParams>).transpose();
-        let quorum = quorum.map_err(|error| internal(&error))?;
+        let quorum = quorum.map_err(internal)?;
         let current_roots = self.unsealed.keyring.roots();
-        self.unsealed.seals.stage(&self.node, root, quorum, &current_roots).await.map_err(|error| {
+        self.unsealed.seals.stage(root, quorum, &current_roots).await.map_err(|error| {
             if matches!(error, SealError::TooManyEpochs) {
                 tracing::warn!(%error, epoch = staged.epoch, "this node cannot store the new root key yet");
             }
-            internal(&error)
+            internal(error)
         })
     }
 
@@ -226,27 +232,21 @@ impl RootKeyRotator {
         let lost = progress.missing_since.is_some_and(|(_, since)| since.elapsed() >= STAGED_KEY_LOST_TIMEOUT)
             && !state.has_staged_root_confirmation();
         if staged.id.is_none() || lost {
-            let root = Arc::new(Root::generate(staged.epoch).map_err(|error| internal(&error))?);
+            let root = Arc::new(Root::generate(staged.epoch).map_err(internal)?);
             let command = Command::StageRootKey { epoch: staged.epoch, id: root.id };
             progress.generated = Some(root);
             progress.missing_since = None;
-            return self.propose(command).await;
+            return self.unsealed.propose_as_leader(command).await.map(drop);
         }
         let Some(id) = staged.id.filter(|_| state.nodes_missing_staged_root().next().is_none()) else { return Ok(()) };
         let (unsealed, state) = (Arc::clone(&self.unsealed), state.clone());
         let epoch = staged.epoch;
         // Rewrapping takes two key derivations per namespace, and there may be thousands of namespaces.
         let command = tokio::task::spawn_blocking(move || build_activation(&unsealed, &state, epoch, id));
-        let command = command.await.map_err(|error| internal(&error))??;
-        self.propose(command).await?;
+        let command = command.await.map_err(internal)??;
+        self.unsealed.propose_as_leader(command).await?;
         tracing::info!(epoch, "activated the new root key");
         Ok(())
-    }
-
-    async fn propose(&self, command: Command) -> Result<(), Refusal> {
-        let proposed =
-            self.unsealed.propose(&node_proposal(self.unsealed.node, command)).await.map_err(Refusal::from)?;
-        proposed.reply.map(drop)
     }
 
     /// Discards root keys older than the active one once the log and snapshots no longer need them. This is verified
@@ -268,12 +268,12 @@ impl RootKeyRotator {
             return self.take_snapshot(progress).await;
         }
         let before = self.unsealed.storage_cipher.old_epoch_reads();
-        self.unsealed.raft.verify_storage().await.map_err(|error| internal(&error))?;
+        self.unsealed.raft.verify_storage().await.map_err(internal)?;
         if self.unsealed.storage_cipher.old_epoch_reads() != before {
             return self.take_snapshot(progress).await;
         }
         for epoch in older {
-            self.unsealed.seals.retire(&self.node, epoch).await.map_err(|error| internal(&error))?;
+            self.unsealed.seals.retire(epoch).await.map_err(internal)?;
             self.unsealed.keyring.remove_root_key(epoch);
             self.unsealed.storage_cipher.remove_epoch(epoch);
             tracing::info!(epoch, "discarded an old root key that no longer protects any data");
@@ -292,7 +292,7 @@ impl RootKeyRotator {
         }
         let result = self.unsealed.raft.trigger_snapshot(SNAPSHOT_TIMEOUT).await;
         progress.last_snapshot_failure = result.is_err().then(Instant::now);
-        result.map(drop).map_err(|error| internal(&error))
+        result.map(drop).map_err(internal)
     }
 }
 
@@ -309,8 +309,4 @@ fn build_activation(unsealed: &UnsealedNode, state: &State, epoch: u32, id: Root
     let cluster_key = unsealed.keyring.cluster_key(active, &cluster.key_wrapped)?;
     let cluster_key_wrapped = unsealed.keyring.wrap_cluster_key(epoch, &cluster_key)?;
     Ok(Command::ActivateRootKey { epoch, id, keks_wrapped, cluster_key_wrapped })
-}
-
-fn internal(error: &dyn std::fmt::Display) -> Refusal {
-    Refusal::new(Reason::Internal, error.to_string())
 }

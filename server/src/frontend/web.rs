@@ -24,7 +24,6 @@ use crate::frontend;
 use crate::frontend::ApiStream;
 use crate::node::Node;
 use crate::node::lease::ClockReading;
-use crate::run::RunError;
 
 const HTTP_1: &[u8] = b"http/1.1";
 
@@ -32,16 +31,16 @@ const HTTP_1: &[u8] = b"http/1.1";
 ///
 /// # Errors
 /// Fails if TLS cannot be set up or the listener fails.
-pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>) -> Result<(), RunError> {
+pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>) -> io::Result<()> {
     let slot = Arc::clone(&node.web_certificate);
     let tls = chancery_client::https::server_config(slot);
-    let mut tls = tls.map_err(|error| RunError::Setup(error.to_string()))?;
+    let mut tls = tls.map_err(|error| io::Error::other(error.to_string()))?;
     tls.alpn_protocols = vec![HTTP_1.to_vec()];
     let address = listener.local_addr()?;
     let incoming = frontend::incoming(listener, Arc::new(tls), &node.limiters.web, &node.supervisor);
     let connections = TlsConnections { incoming, address };
     let stopped = node.stop.clone().cancelled_owned();
-    Ok(axum::serve(connections, routes(&node)).with_graceful_shutdown(stopped).await?)
+    axum::serve(connections, routes(&node)).with_graceful_shutdown(stopped).await
 }
 
 /// Builds the routes. If the issuer URL has a path, the discovery document and the keys are served under it.

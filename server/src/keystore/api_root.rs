@@ -7,8 +7,8 @@ use state::State;
 use state::rows::ApiRoot;
 use types::{Refusal, SpkiHash, Time};
 
+use crate::common::errors::internal;
 use crate::keystore::keyring::Keyring;
-use crate::node::serving::internal;
 
 /// Generates a root and wraps its private key.
 ///

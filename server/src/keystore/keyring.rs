@@ -52,6 +52,11 @@ pub(crate) struct WrappedKek<'a> {
     pub(crate) bytes: &'a [u8],
 }
 
+/// Returns a namespace's wrapped key encryption key, with the root key epoch of `state`.
+pub(crate) fn namespace_kek<'a>(state: &state::State, row: &'a state::rows::Namespace) -> WrappedKek<'a> {
+    WrappedKek { epoch: state.root_epoch(), bytes: &row.kek_wrapped }
+}
+
 impl Keyring {
     /// Creates a keyring with the given root keys.
     #[must_use]

@@ -6,14 +6,11 @@
 
 use std::path::Path;
 
-use state::{Command, NodeChange};
 use types::{NodeId, Reason, Refusal};
 
 use crate::common::config::is_host_and_port;
 use crate::common::data_dir::{DataDir, DataDirError};
 use crate::common::node_file::{belongs_to_a_cluster, read_members, write_members};
-use crate::node::Node;
-use crate::node::unsealed::UnsealedNode;
 
 /// Sets the peer addresses that a stopped node will dial. Returns the addresses of all nodes that it knows.
 ///
@@ -55,33 +52,4 @@ pub fn set_peer_addresses(data_dir: &Path, addresses: &[(NodeId, String)]) -> Re
     }
     write_members(&dir, &members).map_err(to_refusal)?;
     Ok(members.all.into_iter().map(|(id, member)| (id, member.address)).collect())
-}
-
-/// Stores the address that a peer announced, for future connections. The caller has verified the peer's key and root
-/// key proof.
-pub(crate) fn update_peer_address(unsealed: &UnsealedNode, id: NodeId, address: &str) {
-    if !is_host_and_port(address) {
-        return;
-    }
-    if let Some(old) = unsealed.raft.peer_addresses().set(id, address.to_owned()).filter(|old| old != address) {
-        tracing::info!(node = %id, %old, new = %address, "a node announced a new peer address");
-    }
-}
-
-/// Records this node's advertised addresses in the replicated state, if they changed.
-pub(crate) async fn record_own_addresses(node: &Node, unsealed: &UnsealedNode) {
-    let state = unsealed.state();
-    let Some(row) = state.node(unsealed.node) else { return };
-    let unchanged = row.info.peer_address == node.peer_address && row.info.api_address == node.api_address;
-    // Without a lease the local state may be stale, and the leader may be unable to reach the new address.
-    if unchanged || !unsealed.has_leader_and_lease() {
-        return;
-    }
-    let change = NodeChange::Addresses { peer: node.peer_address.clone(), api: node.api_address.clone() };
-    match unsealed.propose_own(Command::UpdateNode { node: unsealed.node, change }).await {
-        Ok(_) => {
-            tracing::info!(peer = %node.peer_address, api = %node.api_address, "the cluster recorded this node's new addresses")
-        }
-        Err(refusal) => tracing::warn!(%refusal, "failed to record this node's new addresses; retrying"),
-    }
 }

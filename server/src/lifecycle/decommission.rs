@@ -7,13 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chancery_client::{Address, Client, Config as ClientConfig};
 use state::Command;
-use types::{NodeId, Refusal};
+use types::Refusal;
 
 use crate::common::node_file::write_removed;
-use crate::controllers::duties::build_node_report;
 use crate::node::key_activity;
+use crate::node::status::build_node_report;
 use crate::node::unsealed::UnsealedNode;
 use crate::node::{Node, Phase};
 
@@ -21,8 +20,6 @@ use crate::node::{Node, Phase};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A retired node resumes serving if it is not removed within this time, for example because the leader failed.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for asking the other nodes whether this node is still in the cluster.
-const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Stops accepting requests, waits for those in flight, and anchors the end of the audit log. Returns the size of the
 /// audit log.
@@ -67,60 +64,17 @@ pub(crate) async fn retire(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Re
     reported.map(|_| size)
 }
 
-/// Shuts down a removed node in a background task. The data directory is marked first, so that the node cannot start
-/// again.
-pub(crate) fn spawn_decommission(node: &Arc<Node>, id: NodeId) {
-    let node = Arc::clone(node);
-    Arc::clone(&node).spawn_finite("decommission", async move {
-        let _guard = node.phase_lock.lock().await;
-        let Phase::Unsealed(unsealed) = node.phase() else { return };
-        if let Err(error) = write_removed(&node.data_dir, unsealed.cluster, id) {
-            tracing::error!(%error, "failed to mark the data directory as removed");
-        }
-        node.set_phase(Phase::Removed(id));
-        tracing::error!(
-            "{id} was removed from the cluster: it no longer serves requests, and its data directory cannot be reused"
-        );
-        unsealed.close().await;
-    });
-}
-
-/// Detects a removal that happened while this node was offline. Returns true if the trust document, signed by the
-/// cluster key, no longer lists this node and no peer accepts its connections.
-pub(crate) async fn is_removed_per_peers(node: &Arc<Node>, unsealed: &UnsealedNode) -> bool {
-    let state = unsealed.state();
-    let Some(row) = state.cluster() else { return false };
-    let others = state.nodes().filter(|(id, _)| *id != unsealed.node);
-    let endpoints: Vec<Address> =
-        others.filter_map(|(_, other)| Address::parse(&other.info.api_address).ok()).collect();
-    if endpoints.is_empty() {
-        return false;
+/// Shuts down a removed node. The data directory is marked first, so that the node cannot start again.
+pub(super) async fn shut_down(node: &Node) {
+    let _guard = node.phase_lock.lock().await;
+    let Phase::Unsealed(unsealed) = node.phase() else { return };
+    let id = unsealed.node;
+    if let Err(error) = write_removed(&node.data_dir, unsealed.cluster, id) {
+        tracing::error!(%error, "failed to mark the data directory as removed");
     }
-    let config = ClientConfig {
-        endpoints,
-        identity: node.identity.clone(),
-        cluster_key_hash: ca::spki_hash(&row.spki),
-        trust_cache: None,
-        timeout: REMOVAL_CHECK_TIMEOUT,
-    };
-    let Ok(client) = Client::connect(config).await else { return false };
-    let trust = client.trust_document();
-    let statement = trust.statement();
-    let is_current = (statement.generation, statement.sequence) >= (row.generation.get(), state.trust_sequence());
-    let own_spki = node.identity.spki();
-    let is_listed = statement.nodes.iter().any(|trusted| trusted.spki == own_spki);
-    is_current && !is_listed && !is_accepted_by_any_peer(unsealed).await
-}
-
-/// Returns whether any peer responds to this node on the peer port.
-async fn is_accepted_by_any_peer(unsealed: &UnsealedNode) -> bool {
-    for id in unsealed.raft.membership().all.keys().copied().filter(|id| *id != unsealed.node) {
-        let Ok(mut client) = unsealed.peer_client(id) else { continue };
-        let mut request = tonic::Request::new(proto::member::v1::HelloRequest {});
-        request.set_timeout(Duration::from_millis(500));
-        if client.hello(request).await.is_ok() {
-            return true;
-        }
-    }
-    false
+    node.set_phase(Phase::Removed(id));
+    tracing::error!(
+        "{id} was removed from the cluster: it no longer serves requests, and its data directory cannot be reused"
+    );
+    unsealed.close().await;
 }

@@ -4,24 +4,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::tls::{self, Connector, PinSet, PinnedServerVerifier};
 use chancery_client::token::{JoinToken, TokenKind};
-use chancery_client::{Address, Client, Config as ClientConfig};
+use chancery_client::{Client, Config as ClientConfig};
 use proto::cluster::v1::RedeemNodeTokenRequest;
 use proto::member::v1::FetchInitialRootKeyRequest;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use raft::{Member, Members};
-use tonic::transport::Channel;
 use types::{NodeId, Reason, Refusal, RootId, SpkiHash, limits};
 
 use crate::common::config::{Config, SealKind};
-use crate::common::data_dir::DataDir;
+use crate::common::errors::log_internal;
 use crate::common::node_file::{Membership, read_members, write_members};
 use crate::keystore::key_transfer::TransferRecipient;
 use crate::keystore::root_key::Root;
 use crate::keystore::seal;
 use crate::keystore::seal::{NewSeal, SealError, ShamirParams};
-use crate::lifecycle::bootstrap::internal;
+use crate::node::peers::dial;
 use crate::node::{Node, Phase};
 
 /// Timeout for redeeming the join token, and for fetching the root key. The fetch is retried because a peer may not
@@ -81,11 +79,11 @@ pub(crate) async fn redeem(node: &Arc<Node>, token: &str) -> Result<(), Refusal>
             members.all.insert(NodeId(member.node), Member { address: member.peer_address.clone(), spki });
         }
     }
-    write_members(&node.data_dir, &members).map_err(|error| internal(&error))?;
+    write_members(&node.data_dir, &members).map_err(log_internal)?;
     let trust_domain = client.trust_document().statement().trust_domain.clone();
     let mut membership = Membership::new(parsed.cluster_id, NodeId(admitted.node), trust_domain);
     membership.seal = SealKind::parse(&admitted.seal_type);
-    membership.write(&node.data_dir).map_err(|error| internal(&error))?;
+    membership.write(&node.data_dir).map_err(log_internal)?;
     tracing::info!(node = %membership.node(), seal = %admitted.seal_type, "this node was admitted");
     node.set_phase(Phase::Admitted(membership));
     Ok(())
@@ -99,11 +97,6 @@ fn usable_seals(config: &Config) -> Vec<SealKind> {
         None if config.hsm.is_some() => vec![SealKind::Shamir, SealKind::Pkcs11, SealKind::Passphrase],
         None => vec![SealKind::Shamir, SealKind::Passphrase],
     }
-}
-
-/// Returns the seal type that a node without a seal will use, if that is known yet.
-pub(crate) fn pending_seal(config: &Config, data_dir: &DataDir) -> Option<SealKind> {
-    Membership::read(data_dir).ok().flatten().and_then(|membership| membership.seal).or(config.seal)
 }
 
 /// Returns the seal type that the node was admitted with. The configuration cannot change it afterward.
@@ -131,7 +124,7 @@ pub(crate) async fn obtain_root_key(
     let invalid = |error: &SealError| Refusal::new(Reason::InvalidArgument, error.to_string());
     let kind = admitted_seal(&node.config, membership)?;
     seal::check_passphrase(kind, passphrase).map_err(|error| invalid(&error))?;
-    let members = read_members(&node.data_dir).map_err(|error| internal(&error))?;
+    let members = read_members(&node.data_dir).map_err(log_internal)?;
     let ReceivedRootKey { root, quorum } = fetch_from_any_peer(node, membership, &members).await?;
     let new_seal = match kind {
         SealKind::File => NewSeal::File,
@@ -182,7 +175,7 @@ async fn fetch_from_peer(
     member: &Member,
 ) -> Result<ReceivedRootKey, Refusal> {
     let recipient = TransferRecipient::generate()?;
-    let channel = dial(node, member)?;
+    let channel = dial(&node.identity, member)?;
     let mut request =
         tonic::Request::new(FetchInitialRootKeyRequest { recipient_public_key: recipient.public().to_vec() });
     request.set_timeout(limits::CALL_TIMEOUT.to_std());
@@ -197,19 +190,6 @@ async fn fetch_from_peer(
     let root = recipient.decrypt(membership.cluster(), response.epoch, root_id, &response.ciphertext)?;
     let quorum = serde_json::from_str::<ShamirParams>(&response.shamir_parameters).ok().filter(ShamirParams::is_valid);
     Ok(ReceivedRootKey { root, quorum })
-}
-
-/// Creates a lazy connection to a peer port, pinned to the peer's key. Does not require Raft to be running.
-pub(crate) fn dial(node: &Arc<Node>, member: &Member) -> Result<Channel, Refusal> {
-    dial_as(&node.identity, member)
-}
-
-/// Like [`dial`], for a node that is not running.
-pub(crate) fn dial_as(identity: &tls::Identity, member: &Member) -> Result<Channel, Refusal> {
-    let address = Address::parse(&member.address).map_err(|error| internal(&error))?;
-    let tls = tls::client_config(identity, PinnedServerVerifier::new(PinSet::new([member.spki])));
-    let tls = tls.map_err(|error| internal(&error))?;
-    tls::channel(Connector::new(address, Arc::new(tls))).map_err(|error| internal(&error))
 }
 
 /// Converts a client error into a refusal for the operator who is starting this node.

@@ -16,10 +16,10 @@ use state::{Command, IdempotencyKey, SealKind, SealProof};
 use types::{Action, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, SpkiHash, Time};
 
 use crate::common::clock;
+use crate::common::errors::log_internal;
 use crate::common::resource_name;
 use crate::keystore::seal;
-use crate::keystore::seal::{SealContext, SealCredential, SealError, SealRecord, UnsealedRoots};
-use crate::lifecycle::bootstrap::{internal, seal_refusal};
+use crate::keystore::seal::{SealContext, SealCredential, SealError, SealRecord, UnsealedRoots, seal_refusal};
 use crate::node::Node;
 use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
 use crate::pipeline::authz::authorize;
@@ -90,7 +90,7 @@ async fn execute(
     let command = Command::RecoverOperator { name: name.clone(), spki, expires, seal_proof: verified_seal, root_epoch };
     let applied = propose(unsealed, &command, key).await?;
     applied.reply.map_err(RecoveryError::Audited)?;
-    unsealed.raft.await_applied(applied.index, types::limits::CALL_TIMEOUT.to_std()).await.map_err(|e| internal(&e))?;
+    unsealed.raft.await_applied(applied.index, types::limits::CALL_TIMEOUT.to_std()).await.map_err(log_internal)?;
     build_response(&unsealed.state(), &name).map_err(RecoveryError::Audited)
 }
 
@@ -128,7 +128,7 @@ async fn verify_seal_secret(
     let (task_node, cluster) = (Arc::clone(node), unsealed.cluster);
     // Argon2id and HSM calls are slow, so keep them off the async worker threads.
     let task = tokio::task::spawn_blocking(move || decrypt_seal(&record, task_node.seal_context(cluster), &secret));
-    let (decrypted, description) = task.await.map_err(|error| internal(&error))??;
+    let (decrypted, description) = task.await.map_err(log_internal)??;
     let matches_active = decrypted.roots.iter().filter(|root| root.epoch == active.epoch);
     let mut matches_active =
         matches_active.map(|root| crypto::constant_time::eq(root.dangerous_bytes(), active.dangerous_bytes()));

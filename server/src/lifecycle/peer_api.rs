@@ -11,7 +11,7 @@ use audit::{Detail, Event, LogName, Text};
 use chancery_client::journal::{JOURNAL_HEADER, JOURNAL_NONE};
 use proto::member::v1 as wire;
 use proto::member::v1::member_service_server::MemberService;
-use raft::{PeerInfo, Role};
+use raft::PeerInfo;
 use state::{Command, IdempotencyKey};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
@@ -24,13 +24,12 @@ use crate::keystore::key_transfer::StagedKeyTransfer;
 use crate::lifecycle::decommission;
 use crate::lifecycle::peer_unseal;
 use crate::node::fence::LeaseGrant;
-use crate::node::journal::JournalStatus;
 use crate::node::key_activity;
-use crate::node::lease::ClockReading;
 use crate::node::peer_auth;
 use crate::node::peer_discovery;
 use crate::node::serving::node_svid;
 use crate::node::state_machine::decode_exact;
+use crate::node::status::hello_response;
 use crate::node::unsealed::{UnsealedNode, no_leader, node_proposal, seal_holder_proposal};
 use crate::node::{Node, Phase};
 use crate::pipeline::audit_scope::outcome;
@@ -45,68 +44,6 @@ const ROOT_KEY_RELEASE_WINDOW: Millis = Millis::from_hours(1);
 #[derive(Clone, Debug)]
 pub(crate) struct PeerService {
     pub(crate) node: Arc<Node>,
-}
-
-/// Builds this node's status for a `Hello` response.
-pub(crate) fn hello(node: &Node) -> wire::HelloResponse {
-    // Low disk space makes a node unhealthy but leaves `/readyz` alone: the node still decrypts, and a load balancer
-    // would otherwise drop every node when all disks fill at the same rate.
-    let not_ready = node.check_ready().and_then(|()| node.unsealed()?.check_disk_space()).err();
-    let (ready, not_ready_reason) = (not_ready.is_none(), not_ready.map(|cause| cause.message).unwrap_or_default());
-    match node.phase() {
-        Phase::Unsealed(unsealed) => {
-            let status = unsealed.raft.status();
-            let role = match status.role {
-                Role::Leader => wire::NodeRole::Leader,
-                Role::Follower => wire::NodeRole::Follower,
-                Role::Learner => wire::NodeRole::Learner,
-                Role::Candidate => wire::NodeRole::Candidate,
-                Role::Stopped => wire::NodeRole::Unspecified,
-            };
-            wire::HelloResponse {
-                node: unsealed.node.0,
-                cluster_id: unsealed.cluster.0.to_vec(),
-                sealed: false,
-                applied_index: status.applied.unwrap_or(0),
-                role: role.into(),
-                leader: status.leader.map_or(0, |leader| leader.0),
-                term: status.term,
-                draining: node.is_draining(),
-                journal: Some(journal_status_to_proto(&unsealed.journal.status())),
-                ready,
-                not_ready_reason,
-                signers: signers(&unsealed),
-            }
-        }
-        Phase::Sealed(membership) | Phase::Admitted(membership) => wire::HelloResponse {
-            node: membership.node().0,
-            cluster_id: membership.cluster().0.to_vec(),
-            sealed: true,
-            not_ready_reason,
-            ..Default::default()
-        },
-        Phase::Empty | Phase::Removed(_) => {
-            wire::HelloResponse { sealed: true, not_ready_reason, ..Default::default() }
-        }
-    }
-}
-
-/// Returns the nodes that can sign certificates for this node. Empty if this node cannot serve.
-fn signers(unsealed: &UnsealedNode) -> Vec<u64> {
-    if unsealed.lease.check(ClockReading::now()).is_err() || unsealed.check_audit_writable().is_err() {
-        return Vec::new();
-    }
-    services::signing_nodes(unsealed).into_iter().map(|node| node.0).collect()
-}
-
-fn journal_status_to_proto(status: &JournalStatus) -> wire::JournalStatus {
-    let JournalStatus { enabled: kept, index, failure: behind } = status;
-    wire::JournalStatus {
-        enabled: *kept,
-        index: *index,
-        failure_start_ms: behind.as_ref().map_or(0, |behind| behind.since.0),
-        failure_reason: behind.as_ref().map(|behind| behind.reason.clone()).unwrap_or_default(),
-    }
 }
 
 impl PeerService {
@@ -142,7 +79,7 @@ impl PeerService {
             }
             Phase::Empty | Phase::Removed(_) => {}
         }
-        Ok(hello(&self.node))
+        Ok(hello_response(&self.node))
     }
 
     /// Sends the root key to a newly admitted node. The audit record is written before the key is sent.
@@ -386,7 +323,7 @@ impl MemberService for PeerService {
     ) -> Result<Response<wire::ListMembersResponse>, Status> {
         let caller = self.authenticate_peer(&request).map_err(|refusal| status(&refusal));
         let (unsealed, peer_id) = caller?;
-        crate::lifecycle::addresses::update_peer_address(&unsealed, peer_id, &request.get_ref().peer_address);
+        peer_discovery::update_peer_address(&unsealed, peer_id, &request.get_ref().peer_address);
         Ok(peer_discovery::list_members_response(&self.node, &unsealed, peer_id))
     }
 

@@ -19,14 +19,15 @@ use state::{AuditLeaf, NodeInfo, SealKind, State};
 use tokio::runtime::Handle;
 use types::{Generation, NodeId, Reason, Refusal, Time, limits};
 
-use super::restore::{self, GenerationParams, NewGeneration, failed};
+use super::restore::{self, failed};
 use super::staging;
 use crate::audit_store::AuditStore;
+use crate::backup::generation::{GenerationParams, NewGeneration, start_generation};
 use crate::backup::{BackupError, Reconciliation, journals};
 use crate::common::clock;
 use crate::common::config::Config;
 use crate::common::data_dir::{DataDir, DataDirError};
-use crate::common::node_file::{Membership, belongs_to_a_cluster, check_not_removed, read_members};
+use crate::common::node_file::{IDENTITY_FILE, Membership, belongs_to_a_cluster, check_not_removed, read_members};
 use crate::keystore::keyring::Keyring;
 use crate::keystore::root_key::Root;
 use crate::keystore::seal;
@@ -34,9 +35,8 @@ use crate::keystore::seal::{SealContext, SealRecord};
 use crate::keystore::storage_cipher::StorageCipher;
 use crate::lifecycle::operator_recovery;
 use crate::lifecycle::operator_recovery::SealSecret;
-use crate::lifecycle::{bootstrap, join};
+use crate::node::peers::dial;
 use crate::node::state_machine::StateMachine;
-use crate::run::IDENTITY_FILE;
 
 /// How long to wait for another node to respond before treating it as down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -138,7 +138,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
         replayed_revocations: reconciled.replayed_count,
         now,
     };
-    let generation = restore::start_generation(reconciled.state, params)?;
+    let generation = start_generation(reconciled.state, params)?;
 
     let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
     staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
@@ -190,7 +190,7 @@ fn check_quorum_is_lost(data_dir: &DataDir, membership: &Membership) -> Result<(
 }
 
 async fn is_running(identity: &Identity, membership: &Membership, id: NodeId, member: &Member) -> bool {
-    let Ok(channel) = join::dial_as(identity, member) else { return false };
+    let Ok(channel) = dial(identity, member) else { return false };
     let names = PeerHeaders { cluster: membership.cluster(), from: membership.node(), to: id };
     let mut client = MemberServiceClient::with_interceptor(channel, names);
     matches!(tokio::time::timeout(PROBE_TIMEOUT, client.hello(HelloRequest {})).await, Ok(Ok(_)))
@@ -206,7 +206,7 @@ fn unseal(
 ) -> Result<(Vec<Root>, SealKind), BackupError> {
     let input = match &config.passphrase_file {
         _ if !shares.is_empty() => SealSecret::Shares(shares),
-        Some(path) => SealSecret::Passphrase(bootstrap::read_passphrase(path).map_err(BackupError::Refused)?),
+        Some(path) => SealSecret::Passphrase(seal::read_passphrase(path).map_err(BackupError::Refused)?),
         None if record.has_kind("file") || record.has_kind("pkcs11") => SealSecret::None,
         None => {
             return Err(BackupError::Settings(format!(

@@ -15,13 +15,13 @@ use crypto::sign::P256Signer;
 use crypto::{LockedSecret, SecretBytes};
 use prost::Message as _;
 use raft::{Member, Members};
-use state::rows::QuarantineReason;
-use state::{Command, Entry, NodeInfo, Outcome, Proposal, Reply, State};
+use state::NodeInfo;
 use tokio::runtime::Handle;
-use types::{ClusterId, Generation, NodeId, Principal, SpkiHash, Time, limits};
+use types::{ClusterId, Generation, NodeId, SpkiHash, Time, limits};
 
 use super::staging;
 use crate::audit_store::AuditStore;
+use crate::backup::generation::{GenerationParams, NewGeneration, start_generation};
 use crate::backup::journals;
 use crate::backup::journals::Reconciliation;
 use crate::backup::verify::{DecryptedBackup, decrypt_and_verify};
@@ -29,15 +29,13 @@ use crate::backup::{BackupError, VerifiedBackup};
 use crate::common::clock;
 use crate::common::config::{Config, Port, SealKind};
 use crate::common::data_dir::DataDir;
-use crate::common::node_file::{Membership, write_members};
+use crate::common::node_file::{IDENTITY_FILE, Membership, write_members};
 use crate::keystore::keyring::Keyring;
 use crate::keystore::root_key::Root;
 use crate::keystore::seal;
 use crate::keystore::seal::{NewSeal, SealContext};
 use crate::keystore::storage_cipher::StorageCipher;
-use crate::lifecycle::bootstrap;
 use crate::node::trust_document;
-use crate::run::IDENTITY_FILE;
 
 /// Options for [`restore`].
 #[derive(Debug)]
@@ -202,14 +200,6 @@ pub(crate) fn restore_into(
     })
 }
 
-/// The state at the start of a new generation.
-pub(crate) struct NewGeneration {
-    pub(crate) state: State,
-    pub(crate) node: NodeId,
-    /// The audit record of the restore, which is the next leaf of the cluster log.
-    pub(crate) record: Option<Vec<u8>>,
-}
-
 /// The node's advertised addresses.
 struct Addresses {
     peer: String,
@@ -235,62 +225,6 @@ fn advertised_address(port_name: &str, port: &Port) -> Result<String, BackupErro
     }
 }
 
-/// Simulates a restore of `state` in memory and returns the resulting state.
-pub(crate) fn dry_run(state: &State) -> Result<State, BackupError> {
-    let spki = ca::spki_hash(&P256Signer::generate().spki_der());
-    let dummy_address = || "localhost:1".to_owned();
-    let info =
-        NodeInfo { spki, peer_address: dummy_address(), api_address: dummy_address(), seals: [SealKind::File].into() };
-    let params = GenerationParams {
-        latest_generation: Generation::NONE,
-        backup: None,
-        info,
-        compromised: false,
-        quarantine: Some(QuarantineReason::NoJournal),
-        replayed_revocations: 0,
-        now: clock::now(),
-    };
-    start_generation(state.clone(), params).map(|new_generation| new_generation.state)
-}
-
-/// Parameters for starting a new generation.
-pub(crate) struct GenerationParams {
-    pub(crate) latest_generation: Generation,
-    pub(crate) backup: Option<[u8; 32]>,
-    pub(crate) info: NodeInfo,
-    pub(crate) compromised: bool,
-    pub(crate) quarantine: Option<QuarantineReason>,
-    pub(crate) replayed_revocations: u64,
-    pub(crate) now: Time,
-}
-
-/// Applies the entry that starts the next generation.
-pub(crate) fn start_generation(mut state: State, params: GenerationParams) -> Result<NewGeneration, BackupError> {
-    let GenerationParams {
-        latest_generation,
-        backup,
-        info,
-        compromised,
-        quarantine,
-        replayed_revocations: accounted,
-        now,
-    } = params;
-    let command = Command::OpenGeneration {
-        generation: state.next_generation(latest_generation)?,
-        backup_hash: backup,
-        info,
-        compromised,
-        quarantine,
-        replayed_count: accounted,
-    };
-    let proposal = Proposal { actor: Principal::LocalAdmin, at: now, request: None, preconditions: None, command };
-    let Outcome { reply, record, .. } = state.apply(&Entry { index: state.index().saturating_add(1), proposal });
-    match reply.map_err(|refusal| failed(&refusal.message))? {
-        Reply::Node(node) => Ok(NewGeneration { state, node, record: record.map(|leaf| leaf.bytes) }),
-        _ => Err(failed(&"the state machine did not assign a node ID")),
-    }
-}
-
 /// Returns the seal type of the restored node: the configured one, or Shamir if shares were requested. There is no
 /// default.
 fn seal_kind(options: &RestoreOptions) -> Result<SealKind, BackupError> {
@@ -313,7 +247,7 @@ fn passphrase(config: &Config, kind: SealKind, has_shares: bool) -> Result<Secre
         }
         (SealKind::Passphrase, None, _) => Err(settings_error("the passphrase seal needs --seal-passphrase-file")),
         (SealKind::Passphrase, Some(path), _) => {
-            bootstrap::read_passphrase(path).map_err(|refusal| BackupError::Settings(refusal.message))
+            seal::read_passphrase(path).map_err(|refusal| BackupError::Settings(refusal.message))
         }
         _ => Ok(SecretBytes::from_vec(Vec::new())),
     }

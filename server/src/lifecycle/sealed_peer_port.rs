@@ -5,56 +5,39 @@ use std::sync::Arc;
 
 use chancery_client::tls::{self, CertificateSlot, PinnedClientVerifier};
 use proto::member::v1::member_service_server::MemberServiceServer;
-use tokio::sync::Mutex;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 
 use crate::common::node_file::read_members;
 use crate::lifecycle::peer_api::PeerService;
-use crate::lifecycle::unseal::{StartupError, peer_key_hash};
+use crate::lifecycle::startup::{StartupError, peer_key_hash};
 use crate::node::Node;
 
-/// Serves the peer port while Raft is not running.
-#[derive(Debug, Default)]
-pub(crate) struct SealedPeerListener(Mutex<Option<ListenerTask>>);
-
-#[derive(Debug)]
-struct ListenerTask {
-    stop: CancellationToken,
-    task: JoinHandle<()>,
+/// Starts serving. Accepts the peers listed in `members.json`.
+pub(crate) async fn start(node: &Arc<Node>) -> Result<(), StartupError> {
+    let mut serving = node.sealed_port.lock().await;
+    if serving.is_some() {
+        return Ok(());
+    }
+    node.pins.replace(read_members(&node.data_dir)?.all.values().map(|member| member.spki));
+    let slot = CertificateSlot::new(&node.identity);
+    let tls = Arc::new(tls::server_config(slot, PinnedClientVerifier::new(node.pins.clone()))?);
+    let routes = tonic::service::Routes::new(MemberServiceServer::new(PeerService { node: Arc::clone(node) }));
+    let stop = node.stop.child_token();
+    let stopped = stop.clone().cancelled_owned();
+    let listener = Arc::clone(&node.peer_listener);
+    let runtime = tokio::runtime::Handle::current();
+    let task = tokio::spawn(node.supervisor.scoped(stop.clone()).supervise("sealed peer listener", async move {
+        if let Err(error) = raft::serve_peers(listener, tls, Arc::new(peer_key_hash), routes, runtime, stopped).await {
+            tracing::warn!(%error, "the sealed node's peer listener failed");
+        }
+    }));
+    *serving = Some((task, stop));
+    Ok(())
 }
 
-impl SealedPeerListener {
-    /// Starts serving. Accepts the peers listed in `members.json`.
-    pub(crate) async fn start(&self, node: &Arc<Node>) -> Result<(), StartupError> {
-        let mut serving = self.0.lock().await;
-        if serving.is_some() {
-            return Ok(());
-        }
-        node.pins.replace(read_members(&node.data_dir)?.all.values().map(|member| member.spki));
-        let slot = CertificateSlot::new(&node.identity);
-        let tls = Arc::new(tls::server_config(slot, PinnedClientVerifier::new(node.pins.clone()))?);
-        let routes = tonic::service::Routes::new(MemberServiceServer::new(PeerService { node: Arc::clone(node) }));
-        let stop = node.stop.child_token();
-        let stopped = stop.clone().cancelled_owned();
-        let listener = Arc::clone(&node.peer_listener);
-        let runtime = tokio::runtime::Handle::current();
-        let task = tokio::spawn(node.supervisor.scoped(stop.clone()).supervise("sealed peer listener", async move {
-            if let Err(error) =
-                raft::serve_peers(listener, tls, Arc::new(peer_key_hash), routes, runtime, stopped).await
-            {
-                tracing::warn!(%error, "the sealed node's peer listener failed");
-            }
-        }));
-        *serving = Some(ListenerTask { stop, task });
-        Ok(())
-    }
-
-    /// Stops serving so that Raft can take over the port. Returns once the listener task has finished.
-    pub(crate) async fn stop(&self) {
-        if let Some(ListenerTask { stop, task }) = self.0.lock().await.take() {
-            stop.cancel();
-            let _ = task.await;
-        }
+/// Stops serving so that Raft can take over the port. Returns once the listener task has finished.
+pub(crate) async fn stop(node: &Node) {
+    if let Some((task, stop)) = node.sealed_port.lock().await.take() {
+        stop.cancel();
+        let _ = task.await;
     }
 }

@@ -1,322 +1,262 @@
-//! Starts an unsealed node from its root keys: restores Raft, verifies the audit log against its anchored head, and
-//! spawns the background tasks.
+//! Unseals and seals a node (docs/spec/seal.md). Once the root keys are decrypted, `startup` starts the components.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
 
-use audit::{Head, LogName};
-use axum::response::IntoResponse;
-use chancery_client::tls::{self, PinSet, PinnedClientVerifier, PinnedServerVerifier};
-use proto::member::v1::member_service_server::MemberServiceServer;
-use raft::{Config, Members, PeerPortConfig, RaftHandle};
-use rustls::pki_types::CertificateDer;
-use tokio_util::task::{AbortOnDropHandle, TaskTracker};
-use types::{NodeId, SpkiHash, limits};
+use audit::{Detail, Event, Text};
+use crypto::SecretBytes;
+use types::{Action, NodeId, Principal, Reason, Refusal};
 
-use crate::audit_store::{self, AuditStore};
+use crate::common::clock;
+use crate::common::errors::log_internal;
 use crate::common::node_file::{Membership, read_members};
-use crate::controllers::audit_replication::AuditRecorder;
-use crate::controllers::backup_schedule::BackupScheduler;
-use crate::controllers::duties::NodeController;
-use crate::controllers::erasure;
-use crate::controllers::leading::LeaderController;
-use crate::controllers::peer_allowlist::PeerPinner;
-use crate::controllers::root_key_rotation::RootKeyRotator;
-use crate::keystore::ca_keys::CaKeyStore;
-use crate::keystore::keyring::Keyring;
 use crate::keystore::root_key::Root;
-use crate::keystore::seal::{SealError, SealRecord, SealStore};
-use crate::keystore::storage_cipher::StorageCipher;
-use crate::lifecycle::peer_api::PeerService;
-use crate::node::Node;
-use crate::node::clock_skew::ClockMonitor;
-use crate::node::fence::LeaseTracker;
-use crate::node::journal::RevocationJournal;
-use crate::node::key_activity;
-use crate::node::key_activity::ActivityTracker;
-use crate::node::lease::Lease;
-use crate::node::peer_auth::RootKeyAuthenticator;
-use crate::node::peer_discovery::{DiscoveredPeers, PeerDiscovery};
-use crate::node::quota;
-use crate::node::quota::QuotaCache;
-use crate::node::state_machine::{MachineChannels, StateMachine};
-use crate::node::trust_document::TrustDocumentCache;
+use crate::keystore::seal;
+use crate::keystore::seal::{SealCredential, SealError, seal_refusal};
+use crate::lifecycle::startup::{begin_audit, finish_or_stop, start_raft};
+use crate::lifecycle::{join, sealed_peer_port};
 use crate::node::unsealed::UnsealedNode;
+use crate::node::{Node, Phase, UnsealInput, manual_seal};
 
-const THREAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// An error starting a node after its root keys were decrypted.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum StartupError {
-    /// Raft failed to start.
-    #[error(transparent)]
-    Raft(#[from] raft::OpenError),
-    /// The audit log cannot be read or does not match its anchored head.
-    #[error(transparent)]
-    Audit(#[from] crate::audit_store::OpenError),
-    /// The node's authority keys cannot be loaded.
-    #[error(transparent)]
-    Authority(#[from] crate::keystore::ca_keys::CaKeyStoreError),
-    /// Memory for keys cannot be locked.
-    #[error("cannot lock memory for keys: {0}")]
-    Memory(#[from] crypto::locked::LockError),
-    /// The node was unsealed with shares that the cluster has since replaced.
-    #[error(
-        "the shares that unsealed this node do not unlock the active root key {0}: they were replaced by \
-         `chancery seal reshare`, so use the new shares"
-    )]
-    OldShares(u32),
-    /// seal.json cannot be read or lacks the active root key.
-    #[error(transparent)]
-    Seal(#[from] SealError),
-    /// The data directory cannot be accessed.
-    #[error(transparent)]
-    DataDir(#[from] crate::common::data_dir::DataDirError),
-    /// TLS could not be set up.
-    #[error("TLS: {0}")]
-    Tls(#[from] rustls::Error),
-}
-
-/// A node on which only Raft has started. A node that initializes a cluster commits the first entry at this stage.
-pub(crate) struct StartedRaft {
-    pub(crate) raft: RaftHandle<StateMachine>,
-    pub(crate) keyring: Arc<Keyring>,
-    storage_cipher: Arc<StorageCipher>,
-    discovered_peers: Arc<DiscoveredPeers>,
-    record: SealRecord,
-    membership: Membership,
-    channels: MachineChannels,
-}
-
-/// Starts Raft, with storage encrypted under `roots`. seal.json determines which of the root keys is active.
+/// Unseals the node by decrypting the root key with `input`.
+///
+/// A newly admitted node instead fetches the root key from a peer and protects it with its own seal. If a share does
+/// not reach the threshold, the node keeps the share and stays sealed.
 ///
 /// # Errors
-/// Fails if a file is damaged, in use, or belongs to another node or cluster.
-pub(crate) async fn start_raft(
+/// Returns `UNSEAL_FAILED` for a wrong passphrase or share. Also fails if the node's files are damaged.
+pub(crate) async fn unseal(node: &Arc<Node>, input: UnsealInput, principal: Principal) -> Result<(), Refusal> {
+    let result = try_unseal(node, input, principal).await;
+    if result.is_err() {
+        node.failed_unseals.fetch_add(1, Ordering::Relaxed);
+    }
+    result
+}
+
+async fn try_unseal(node: &Arc<Node>, input: UnsealInput, principal: Principal) -> Result<(), Refusal> {
+    let _guard = node.phase_lock.lock().await;
+    let membership = match node.phase() {
+        Phase::Unsealed(_) => return Ok(()),
+        Phase::Empty => {
+            let text = "this node does not belong to a cluster yet, so there is nothing to unseal";
+            return Err(Refusal::new(Reason::NotInitialized, text));
+        }
+        Phase::Removed(_) => return node.unsealed().map(drop),
+        Phase::Admitted(membership) => return unseal_admitted_node(node, membership, &input, principal).await,
+        Phase::Sealed(membership) => membership,
+    };
+    check_raft_log_present(node, &membership)?;
+    let (roots, method) = match input {
+        UnsealInput::Passphrase(passphrase) => decrypt_root_keys(node, &membership, passphrase).await?,
+        UnsealInput::Share(text) => match submit_share(node, &membership, &text)? {
+            Some(decrypted) => decrypted,
+            None => return Ok(()),
+        },
+    };
+    complete_unseal(node, membership, roots, UnsealSource { principal, method: Some(method) }).await
+}
+
+/// Unseals the node with root keys received from peer `peer`. Does nothing if the node is no longer waiting for peer
+/// unseal.
+///
+/// # Errors
+/// Fails if the node cannot be unsealed with these keys.
+pub(crate) async fn unseal_from_peer(node: &Arc<Node>, roots: Vec<Root>, peer: NodeId) -> Result<(), Refusal> {
+    let _guard = node.phase_lock.lock().await;
+    // An operator may have unsealed the node in the meantime, and may even have sealed it again.
+    let Phase::Sealed(membership) = node.phase() else { return Ok(()) };
+    if !node.peer_unseal_allowed() {
+        return Ok(());
+    }
+    check_raft_log_present(node, &membership)?;
+    let method = format!("root key from nodes/{}", peer.0);
+    complete_unseal(node, membership, roots, UnsealSource { principal: Principal::Node(peer), method: Some(method) })
+        .await
+}
+
+/// Unseals a newly admitted node, which fetches the root key from a peer and protects it with its own seal.
+async fn unseal_admitted_node(
+    node: &Arc<Node>,
+    membership: Membership,
+    input: &UnsealInput,
+    principal: Principal,
+) -> Result<(), Refusal> {
+    let UnsealInput::Passphrase(passphrase) = input else {
+        return Err(seal_refusal(&SealError::NoShares));
+    };
+    let root = join::obtain_root_key(node, &membership, passphrase.expose()).await?;
+    complete_unseal(node, membership, vec![root], UnsealSource { principal, method: None }).await
+}
+
+async fn complete_unseal(
     node: &Arc<Node>,
     membership: Membership,
     roots: Vec<Root>,
-) -> Result<StartedRaft, StartupError> {
-    let (cluster, id) = (membership.cluster(), membership.node());
-    let record = crate::keystore::seal::read(&node.data_dir)?.ok_or(SealError::UnsealFailed)?;
-    let active = record.active_epoch();
-    let active_root = roots.iter().find(|root| root.epoch == active).ok_or(SealError::UnsealFailed)?;
-    let others: Vec<&Root> = roots.iter().filter(|root| root.epoch != active).collect();
-    let storage_cipher = Arc::new(StorageCipher::new(&others, active_root, id)?);
-    let keyring = Arc::new(Keyring::new(cluster, roots));
-    let (machine, channels) = StateMachine::new(node.config.state_version, keyring.key_cache());
-    let seed_members = read_members(&node.data_dir)?;
-    node.pins.replace(seed_members.all.values().map(|member| member.spki));
-    let config = Config::new(cluster, id, node.data_dir.path());
-    let authenticator = Arc::new(RootKeyAuthenticator { node_id: id, keyring: Arc::clone(&keyring) });
-    let discovered_peers = Arc::new(DiscoveredPeers::new(seed_members.clone()));
-    let peering = peering(node, seed_members.clone(), Arc::clone(&discovered_peers), authenticator)?;
-    let raft =
-        RaftHandle::open(config, machine, Arc::clone(&storage_cipher) as Arc<dyn raft::RecordCipher>, peering).await?;
-    for (peer, member) in &seed_members.all {
-        raft.peer_addresses().get_or_set(*peer, &member.address);
-    }
-    raft.peer_addresses().set(id, node.peer_address.clone());
-    Ok(StartedRaft { raft, keyring, storage_cipher, discovered_peers, record, membership, channels })
-}
-
-impl StartedRaft {
-    /// Verifies the audit log against its anchored head, spawns the background tasks, and returns the unsealed node.
-    ///
-    /// # Errors
-    /// Fails if the audit log is shorter than its anchored head, the active root key is missing, or the CA keys cannot
-    /// be loaded.
-    pub(crate) async fn finish(
-        self,
-        node: &Arc<Node>,
-        audit: audit_store::PartialAuditStore,
-    ) -> Result<Arc<UnsealedNode>, StartupError> {
-        let Self { raft, keyring, storage_cipher, discovered_peers, record, membership, channels } = self;
-        let (cluster, id) = (membership.cluster(), membership.node());
-        check_active_root_key(&raft, &keyring)?;
-        let activity = Arc::new(ActivityTracker::default());
-        let audit = finish_audit(audit, &raft, id, Arc::clone(&activity)).await?;
-        let ca_keys = open_ca_keys(node, &keyring, &record, cluster, id)?;
-        let (usage, fetches) = QuotaCache::new(node.metrics.usage.clone());
-        let stop = node.stop.child_token();
-        let unsealed = Arc::new(UnsealedNode {
-            cluster,
-            node: id,
-            raft,
-            keyring,
-            lease: Lease::default(),
-            fences: LeaseTracker::default(),
-            ca_keys,
-            clock_monitor: ClockMonitor::default(),
-            storage_cipher,
-            seals: SealStore::new(record),
-            trust_cache: TrustDocumentCache::default(),
-            discovered_peers,
-            journal: RevocationJournal::new(node.config.journal.clone(), &node.metrics),
-            quotas: usage,
-            activity,
-            connected_agents: Arc::default(),
-            audit,
-            supervisor: node.supervisor.scoped(stop.clone()),
-            stop,
-            tasks: TaskTracker::new(),
-        });
-        let MachineChannels { leaves, durable_leaves: recorded, members } = channels;
-        let recorder = AuditRecorder { unsealed: Arc::clone(&unsealed), leaves, durable_leaves: recorded };
-        unsealed.spawn("audit recorder", recorder.run());
-        let pinning = PeerPinner { node: Arc::clone(node), unsealed: Arc::clone(&unsealed), members: members.clone() };
-        unsealed.spawn("peer key pinning", pinning.run());
-        let discovery = PeerDiscovery { node: Arc::clone(node), unsealed: Arc::clone(&unsealed) };
-        unsealed.spawn("peer discovery", discovery.run());
-        let node_controller = NodeController { node: Arc::clone(node), unsealed: Arc::clone(&unsealed), members };
-        unsealed.spawn("node controller", node_controller.run());
-        unsealed.spawn(
-            "serving certificate renewal",
-            crate::node::serving::CertificateRenewer::new(Arc::clone(node), Arc::clone(&unsealed)).run(),
-        );
-        let schedule =
-            BackupScheduler { node: Arc::clone(node), core: Arc::clone(&unsealed), stop: unsealed.stop.clone() };
-        // Returns at once if no schedule is configured.
-        unsealed.spawn_finite("scheduled backups", schedule.run());
-        let leader_controller = LeaderController { node: Arc::clone(node), unsealed: Arc::clone(&unsealed) };
-        unsealed.spawn("leader schedules", leader_controller.clone().run_schedules());
-        unsealed.spawn("slow key rotation", leader_controller.clone().run_slow_rotations());
-        unsealed.spawn("federation", leader_controller.clone().run_federation());
-        unsealed.spawn("attestor key refresh", leader_controller.clone().run_issuers());
-        unsealed.spawn("membership", leader_controller.run_membership());
-        unsealed.spawn("erasure", erasure::run(Arc::clone(&unsealed)));
-        unsealed.spawn("usage quota", quota::run_fetches(Arc::clone(&unsealed), fetches));
-        unsealed.spawn("key activity", key_activity::run(Arc::clone(&unsealed)));
-        let rotation = RootKeyRotator { node: Arc::clone(node), unsealed: Arc::clone(&unsealed) };
-        unsealed.spawn("root key rotation", rotation.run());
-        // Returns at once if no journal is configured.
-        unsealed.spawn_finite("revocation journal", Arc::clone(&unsealed).run_journal_sync());
-        let raft = unsealed.raft.clone();
-        unsealed.spawn("raft", async move { raft.stopped().await });
-        unsealed.spawn("audit threads", watch_audit_threads(Arc::clone(&unsealed)));
-        Ok(unsealed)
-    }
-}
-
-/// Returns when the node is sealed or stopped, or earlier if a thread of the audit store has exited.
-async fn watch_audit_threads(unsealed: Arc<UnsealedNode>) {
-    while unsealed.stop.run_until_cancelled(tokio::time::sleep(THREAD_CHECK_INTERVAL)).await.is_some() {
-        if let Some(thread) = unsealed.audit.exited_thread() {
-            tracing::error!(thread, "a thread of the audit store has exited");
-            return;
+    source: UnsealSource,
+) -> Result<(), Refusal> {
+    sealed_peer_port::stop(node).await;
+    match start_unsealed(node, membership, roots, source).await {
+        Ok(unsealed) => {
+            node.disable_peer_unseal();
+            // Peer unseal is disabled while the marker exists, so one of the node's own seals was used.
+            manual_seal::unmark(&node.data_dir);
+            crate::node::trust_document::remove_stored(&node.data_dir);
+            node.set_phase(Phase::Unsealed(unsealed));
+        }
+        Err(refusal) => {
+            sealed_peer_port::start(node).await.map_err(log_internal)?;
+            return Err(refusal);
         }
     }
+    tracing::info!("unsealed the node");
+    Ok(())
 }
 
-/// Checks that the keyring has the root key that is active in the local state. The root key rotation task repeats the
-/// check as the node catches up.
-fn check_active_root_key(raft: &RaftHandle<StateMachine>, keyring: &Keyring) -> Result<(), StartupError> {
-    let view = raft.state();
-    let active = view.state.state.root_keys().and_then(|row| Some((row.epoch, row.id?)));
-    match active {
-        // A lagging state may name a past root key that was already discarded, so fail only if the active key is newer
-        // than all of ours.
-        Some((epoch, id))
-            if keyring.find_root_key(epoch, id).is_none()
-                && keyring.roots().last().is_some_and(|newest| newest.epoch < epoch) =>
-        {
-            Err(StartupError::OldShares(epoch))
+/// Stores a share. Once the threshold is reached, returns the decrypted root keys and a description of the shares for
+/// the audit record.
+fn submit_share(
+    node: &Node,
+    membership: &Membership,
+    text: &SecretBytes,
+) -> Result<Option<(Vec<Root>, String)>, Refusal> {
+    let cluster = membership.cluster();
+    let record = seal::read(&node.data_dir).map_err(|error| seal_refusal(&error))?;
+    let record = record.ok_or_else(no_seal_file)?;
+    let text = std::str::from_utf8(text.expose()).unwrap_or_default();
+    // Two share sets exist while the shares are being replaced. Each share identifies the set that it belongs to.
+    let mut matched = Err(SealError::NoShares);
+    for quorum in record.quorums() {
+        match quorum.parse_share(cluster, text) {
+            Ok(share) => {
+                matched = Ok((quorum, share));
+                break;
+            }
+            Err(why) => matched = Err(why.into()),
         }
-        _ => Ok(()),
     }
+    let (quorum, share) = matched.map_err(|error| seal_refusal(&error))?;
+    let mut shares = node.shares.lock().unwrap_or_else(PoisonError::into_inner);
+    let now = Instant::now();
+    shares.add(&quorum.id, share, now);
+    if shares.count(&quorum.id, now) < quorum.threshold {
+        return Ok(None);
+    }
+    let collected = shares.take(&quorum.id);
+    let numbers: Vec<_> = collected.iter().map(|share| share.index.to_string()).collect();
+    let key = quorum.combine(&collected).map_err(|_| seal_refusal(&SealError::UnsealFailed))?;
+    let seal_context = node.seal_context(cluster);
+    let decrypted =
+        seal::unseal(&record, seal_context, SealCredential::ShamirKey(&key)).map_err(|error| seal_refusal(&error))?;
+    Ok(Some((decrypted.roots, format!("seal {}, shares {}", decrypted.slot, numbers.join(", ")))))
 }
 
-fn open_ca_keys(
+/// Who unsealed the node and how, for the audit record.
+struct UnsealSource {
+    principal: Principal,
+    method: Option<String>,
+}
+
+/// Starts the node with its root keys and writes the unseal audit record. On failure, stops everything that was
+/// started.
+async fn start_unsealed(
     node: &Arc<Node>,
-    keyring: &Keyring,
-    record: &SealRecord,
-    cluster: types::ClusterId,
-    id: NodeId,
-) -> Result<CaKeyStore, StartupError> {
-    let roots = keyring.roots();
-    let active = record.active_epoch();
-    let active = roots.iter().find(|root| root.epoch == active).ok_or(SealError::UnsealFailed)?;
-    Ok(CaKeyStore::open(&node.data_dir, &roots, active, cluster, id)?)
+    membership: Membership,
+    roots: Vec<Root>,
+    source: UnsealSource,
+) -> Result<Arc<UnsealedNode>, Refusal> {
+    let id = membership.node();
+    // Both steps read a lot of data and are independent, so run them concurrently.
+    let (started, audit) = tokio::join!(start_raft(node, membership, roots), begin_audit(node, id));
+    let started = started.map_err(log_internal)?;
+    let unsealed = finish_or_stop(node, started, audit).await.map_err(log_internal)?;
+    match record_unseal(node, &unsealed, source).await {
+        Ok(()) => Ok(unsealed),
+        Err(refusal) => {
+            unsealed.close().await;
+            Err(refusal)
+        }
+    }
 }
 
-/// Runs the part of opening the audit store that does not depend on Raft.
+/// Refuses to unseal a node that has lost its Raft log and durable watermark.
 ///
-/// This creates the audit directory, which marks a node as having served a cluster. `init` must therefore call it only
-/// after writing `node.json`.
-pub(crate) async fn begin_audit(node: &Arc<Node>, id: NodeId) -> Result<audit_store::PartialAuditStore, StartupError> {
-    let (audit_dir, reserve) = (node.data_dir.join("audit"), node.config.audit_reserve_bytes);
-    Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&audit_dir, id, reserve)).await?)
-}
-
-/// Finishes opening the audit store, which must contain every record that the local state has anchored.
-async fn finish_audit(
-    partial: audit_store::PartialAuditStore,
-    raft: &RaftHandle<StateMachine>,
-    id: NodeId,
-    activity: Arc<ActivityTracker>,
-) -> Result<AuditStore, StartupError> {
-    let own_log = LogName::Node(id);
-    // Only this node's own log is checked. Replay from the last snapshot rebuilds the cluster log.
-    let anchored: Vec<Head> =
-        raft.state().state.state.audit_heads().into_iter().filter(|head| head.log == own_log).collect();
-    let observer = Box::new(move |first, events: &[audit::Event]| activity.observe(first, events));
-    Ok(run_blocking(move || partial.finish(&anchored, observer)).await?)
-}
-
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(panic) => std::panic::resume_unwind(panic.into_panic()),
+/// A voter would have forgotten its votes, and a learner the entries that the leader counts as replicated. The voter
+/// list is written as soon as Raft runs, so a node that has never run Raft passes this check.
+fn check_raft_log_present(node: &Node, membership: &Membership) -> Result<(), Refusal> {
+    let members = read_members(&node.data_dir).map_err(log_internal)?;
+    if members.voters.is_empty() || node.data_dir.join("raft.witness").exists() {
+        return Ok(());
     }
+    let (role, lost) = if members.is_voter(membership.node()) {
+        ("voter", "its votes")
+    } else {
+        ("learner", "the entries that it acknowledged")
+    };
+    let text = format!(
+        "this {role} has lost its Raft log, including {lost}: empty the data directory and join it as a new node"
+    );
+    Err(Refusal::new(Reason::PreconditionFailed, text))
 }
 
-/// Builds the peer port configuration: mutual TLS with this node's key and the pinned keys of its peers.
-fn peering(
+/// Writes the unseal audit record. It includes the number of failed attempts, which a sealed node cannot record.
+async fn record_unseal(node: &Node, unsealed: &UnsealedNode, source: UnsealSource) -> Result<(), Refusal> {
+    let mut event = Event::allowed(clock::now(), source.principal, Action::Unseal);
+    event.resource = Text::sanitize(&format!("nodes/{}", unsealed.node.0));
+    event.detail = Detail::new().count("failed_attempts", node.failed_unseals.swap(0, Ordering::Relaxed));
+    if let Some(method) = source.method {
+        event.detail = event.detail.text("unseal_method", &method);
+    }
+    unsealed.record_audit(event).await
+}
+
+async fn decrypt_root_keys(
     node: &Arc<Node>,
-    seed: Members,
-    discovered_peers: Arc<DiscoveredPeers>,
-    authenticator: Arc<RootKeyAuthenticator>,
-) -> Result<PeerPortConfig, StartupError> {
-    let slot = chancery_client::tls::CertificateSlot::new(&node.identity);
-    let server_tls = tls::server_config(slot, PinnedClientVerifier::new(node.pins.clone()))?;
-    let service = MemberServiceServer::new(PeerService { node: Arc::clone(node) })
-        .max_decoding_message_size(2 * limits::MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(2 * limits::MESSAGE_BYTES_MAX);
-    let (identity, pins) = (node.identity.clone(), node.pins.clone());
-    // Each peer gets a configuration that pins its key. If building the fallback succeeds, building those will too.
-    let fallback = Arc::new(tls::client_config(&identity, PinnedServerVerifier::new(PinSet::new([])))?);
-    let client_tls = move |_: NodeId, service: &raft::Member| {
-        let pinned = PinnedServerVerifier::new(PinSet::new([service.spki]));
-        tls::client_config(&identity, pinned).map_or_else(|_| Arc::clone(&fallback), Arc::new)
-    };
-    Ok(PeerPortConfig {
-        listener: Arc::clone(&node.peer_listener),
-        server_tls: Arc::new(server_tls),
-        client_tls: Arc::new(client_tls),
-        spki_hasher: Arc::new(peer_key_hash),
-        known_members: seed,
-        // Accept a discovered peer unless its key has since been unpinned.
-        trust: Arc::new(move |id, spki| pins.contains(spki) && discovered_peers.contains(id, spki)),
-        authenticator,
-        routes: on_current_runtime(tonic::service::Routes::new(service)),
-    })
+    membership: &Membership,
+    passphrase: SecretBytes,
+) -> Result<(Vec<Root>, String), Refusal> {
+    let record = seal::read(&node.data_dir).map_err(|error| seal_refusal(&error))?;
+    let record = record.ok_or_else(no_seal_file)?;
+    let only_shares = !["file", "passphrase", "pkcs11"].iter().any(|kind| record.has_kind(kind));
+    if let Some(quorum) = record.quorum().filter(|_| passphrase.is_empty() && only_shares) {
+        let text = format!(
+            "this node's seal needs {} shares: submit each with `chancery seal unseal --share-file FILE`",
+            quorum.threshold
+        );
+        return Err(Refusal::new(Reason::InvalidArgument, text));
+    }
+    let cluster = membership.cluster();
+    let node = Arc::clone(node);
+    // Argon2id is slow and memory-intensive, so keep it off the async worker threads.
+    let decrypted = tokio::task::spawn_blocking(move || {
+        let seal_context = node.seal_context(cluster);
+        let offer = match passphrase.is_empty() {
+            true => SealCredential::Nothing,
+            false => SealCredential::Passphrase(passphrase.expose()),
+        };
+        seal::unseal(&record, seal_context, offer)
+    });
+    let decrypted = decrypted.await.map_err(log_internal)?.map_err(|error| seal_refusal(&error))?;
+    Ok((decrypted.roots, format!("seal {}, {}", decrypted.slot, decrypted.kind)))
 }
 
-/// Runs the handlers of `routes` on the current runtime, so that they do not occupy the Raft threads that serve the
-/// peer port.
-fn on_current_runtime(routes: tonic::service::Routes) -> tonic::service::Routes {
-    let runtime = tokio::runtime::Handle::current();
-    let middleware = move |request: axum::extract::Request, next: axum::middleware::Next| {
-        let runtime = runtime.clone();
-        async move {
-            let task = AbortOnDropHandle::new(runtime.spawn(next.run(request)));
-            task.await.unwrap_or_else(|_| axum::http::StatusCode::INTERNAL_SERVER_ERROR.into_response())
-        }
-    };
-    routes.into_axum_router().layer(axum::middleware::from_fn(middleware)).into()
+fn no_seal_file() -> Refusal {
+    Refusal::new(Reason::UnsealFailed, "seal.json is missing from the data directory")
 }
 
-/// Returns the hash of the public key in a peer's certificate.
-pub(crate) fn peer_key_hash(certificate: &CertificateDer<'_>) -> Option<SpkiHash> {
-    ca::spki_hash_of_cert(certificate).ok()
+/// Seals the node: stops its tasks and Raft, and wipes all keys from memory.
+///
+/// # Errors
+/// Returns `SEALED` or `NOT_INITIALIZED` if the node is not unsealed.
+pub(crate) async fn seal_node(node: &Arc<Node>) -> Result<(), Refusal> {
+    let _guard = node.phase_lock.lock().await;
+    let unsealed = node.unsealed()?;
+    node.disable_peer_unseal();
+    let trust_domain = unsealed.state().trust_domain().cloned();
+    let trust_domain =
+        trust_domain.ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    node.set_phase(Phase::Sealed(Membership::new(unsealed.cluster, unsealed.node, trust_domain)));
+    unsealed.close().await;
+    tracing::info!("sealed the node");
+    sealed_peer_port::start(node).await.map_err(log_internal)
 }

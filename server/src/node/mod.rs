@@ -1,9 +1,18 @@
 //! The node: the resources that live as long as the process, and its phase (empty, sealed or unsealed).
 //!
 //! Everything that needs the root key is in [`UnsealedNode`], which exists only while the node is unsealed. A sealed
-//! node therefore has no way to reach a key.
+//! node therefore has no way to reach a key. The phase changes through [`Lifecycle`].
+//!
+//! The modules are the components of a node, and the operations that both request handlers and controllers need:
+//!
+//! - Replication: `state_machine`, `lease`, `fence`, `leadership`, `clock_skew` and `journal`.
+//! - Other nodes: `peers`, `peer_auth`, `peer_discovery`, `status`, `key_transfers` and `manual_seal`.
+//! - Keys: `key_generation`, `key_activity`, `quota` and `backup`.
+//! - Certificates: `authority`, `issuing`, `serving` and `trust_document`.
+//! - Clients: `connection_limits`, `connected_agents` and `authn_failures`.
 
 pub(crate) mod authn_failures;
+pub(crate) mod authority;
 pub(crate) mod backup;
 pub(crate) mod clock_skew;
 pub(crate) mod connected_agents;
@@ -12,14 +21,23 @@ pub(crate) mod fence;
 pub(crate) mod issuing;
 pub(crate) mod journal;
 pub(crate) mod key_activity;
+pub(crate) mod key_generation;
+pub(crate) mod key_transfers;
+pub(crate) mod leadership;
 pub(crate) mod lease;
+mod lifecycle;
+pub(crate) mod manual_seal;
 pub(crate) mod peer_auth;
 pub(crate) mod peer_discovery;
+pub(crate) mod peers;
 pub(crate) mod quota;
 pub(crate) mod serving;
 pub(crate) mod state_machine;
+pub(crate) mod status;
 pub(crate) mod trust_document;
 pub(crate) mod unsealed;
+
+pub(crate) use lifecycle::{Lifecycle, UnsealInput};
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,6 +49,7 @@ use daemon::Supervisor;
 use raft::Role;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use types::{Action, ClusterId, NodeId, Reason, Refusal, limits};
@@ -40,12 +59,11 @@ use crate::common::data_dir::DataDir;
 use crate::common::limiter::ConcurrencyLimiter;
 use crate::common::metrics::Metrics;
 use crate::common::node_file::Membership;
-use crate::frontend::Limiters;
 use crate::keystore::seal::{SealContext, ShareCollector};
-use crate::lifecycle::peer_unseal::{KeyTransfers, manual_seal};
-use crate::lifecycle::sealed_peer_port::SealedPeerListener;
 use crate::node::authn_failures::AuthnFailureCounter;
+use crate::node::connection_limits::Limiters;
 use crate::node::issuing::Signers;
+use crate::node::key_transfers::KeyTransfers;
 use crate::node::lease::ClockReading;
 use crate::node::serving::ServingCertificates;
 use crate::node::unsealed::UnsealedNode;
@@ -56,7 +74,7 @@ pub(crate) struct Node {
     /// The node's configuration.
     pub config: Config,
     /// The data directory.
-    pub data_dir: DataDir,
+    pub data_dir: Arc<DataDir>,
     /// The identity key.
     pub signer: P256Signer,
     /// The identity key with a self-signed certificate.
@@ -85,6 +103,8 @@ pub(crate) struct Node {
     pub(crate) reload: watch::Sender<()>,
     /// The connection limits of the listeners.
     pub(crate) limiters: Limiters,
+    /// Initializes, unseals, seals and decommissions this node.
+    pub(crate) lifecycle: &'static dyn Lifecycle,
     /// Serializes phase changes such as initializing, unsealing and sealing.
     pub(crate) phase_lock: tokio::sync::Mutex<()>,
     /// Limits remote unseal attempts to one at a time. Attempts on the local socket have their own semaphore.
@@ -101,8 +121,8 @@ pub(crate) struct Node {
     pub(crate) failed_unseals: AtomicU64,
     /// Shamir shares submitted so far, kept until the threshold is reached.
     pub(crate) shares: Mutex<ShareCollector>,
-    /// Serves the peer port while Raft is not running.
-    pub(crate) sealed_port: SealedPeerListener,
+    /// The task that serves the peer port while Raft is not running, and the token that stops it.
+    pub(crate) sealed_port: tokio::sync::Mutex<Option<(JoinHandle<()>, CancellationToken)>>,
     phase: RwLock<Phase>,
     /// In-flight requests that will write to this node's own audit log.
     pub(crate) in_flight_requests: TaskTracker,
@@ -147,6 +167,7 @@ impl Node {
             peer_listener,
             signers,
             limiters,
+            lifecycle,
             stop,
         } = parts;
         let peer_unseal_allowed = AtomicBool::new(!manual_seal::is_marked(&data_dir));
@@ -154,7 +175,7 @@ impl Node {
             certificates: ServingCertificates::new(&identity),
             web_certificate: CertificateSlot::new(&identity),
             config,
-            data_dir,
+            data_dir: Arc::new(data_dir),
             signer,
             identity,
             api_address,
@@ -166,6 +187,7 @@ impl Node {
             supervisor: Supervisor::new(stop.clone()),
             reload: watch::Sender::new(()),
             limiters,
+            lifecycle,
             stop,
             phase_lock: tokio::sync::Mutex::new(()),
             remote_unseal: Arc::new(Semaphore::new(1)),
@@ -179,7 +201,7 @@ impl Node {
             signers,
             failed_unseals: AtomicU64::new(0),
             shares: Mutex::default(),
-            sealed_port: SealedPeerListener::default(),
+            sealed_port: tokio::sync::Mutex::default(),
             phase: RwLock::new(phase),
             in_flight_requests: TaskTracker::new(),
             retired: AtomicBool::new(false),
@@ -389,5 +411,6 @@ pub(crate) struct NodeParts {
     pub(crate) peer_address: String,
     pub(crate) peer_listener: Arc<TcpListener>,
     pub(crate) limiters: Limiters,
+    pub(crate) lifecycle: &'static dyn Lifecycle,
     pub(crate) stop: CancellationToken,
 }

@@ -19,11 +19,11 @@ use tonic::Response;
 use types::limits::NODES_MAX;
 use types::{NodeId, Reason, Refusal, SpkiHash};
 
+use crate::common::config::is_host_and_port;
 use crate::common::grpc_status;
-use crate::lifecycle::addresses;
-use crate::lifecycle::join::dial;
 use crate::node::Node;
 use crate::node::peer_auth::{PeerAuthInterceptor, add_root_key_proof, has_root_key_proof};
+use crate::node::peers::dial;
 use crate::node::unsealed::{UnsealedNode, no_leader};
 
 /// How often a node without a leader or lease queries one of its known peers.
@@ -161,7 +161,7 @@ impl PeerDiscovery {
             match tokio::time::timeout(QUERY_TIMEOUT, self.fetch_members(id, &member)).await {
                 Ok(Ok(members)) => {
                     if let Some(peer) = members.get(id) {
-                        addresses::update_peer_address(&self.unsealed, id, &peer.address);
+                        update_peer_address(&self.unsealed, id, &peer.address);
                     }
                     self.unsealed.discovered_peers.set_latest(members);
                     return;
@@ -179,7 +179,7 @@ impl PeerDiscovery {
     async fn fetch_members(&self, id: NodeId, member: &Member) -> Result<Members, Refusal> {
         let names = PeerHeaders { cluster: self.unsealed.cluster, from: self.unsealed.node, to: id };
         let interceptor = PeerAuthInterceptor::new(names, &self.unsealed.keyring);
-        let mut service = MemberServiceClient::with_interceptor(dial(&self.node, member)?, interceptor)
+        let mut service = MemberServiceClient::with_interceptor(dial(&self.node.identity, member)?, interceptor)
             .max_decoding_message_size(RESPONSE_BYTES_MAX);
         let response = service.list_members(ListMembersRequest { peer_address: self.node.peer_address.clone() }).await;
         let response = response.map_err(|error| grpc_status::refusal(&error).unwrap_or_else(no_leader))?;
@@ -188,6 +188,17 @@ impl PeerDiscovery {
             return Err(Refusal::new(Reason::PermissionDenied, "the response has no valid root key proof"));
         }
         members(&response.into_inner())
+    }
+}
+
+/// Stores the address that a peer announced, for future connections. The caller has verified the peer's key and root
+/// key proof.
+pub(crate) fn update_peer_address(unsealed: &UnsealedNode, id: NodeId, address: &str) {
+    if !is_host_and_port(address) {
+        return;
+    }
+    if let Some(old) = unsealed.raft.peer_addresses().set(id, address.to_owned()).filter(|old| old != address) {
+        tracing::info!(node = %id, %old, new = %address, "a node announced a new peer address");
     }
 }
 

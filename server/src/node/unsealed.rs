@@ -152,7 +152,7 @@ impl UnsealedNode {
     /// Waits until this node has applied every entry that was acknowledged before the call.
     ///
     /// # Errors
-    /// Returns [`Reason::NoShamirSeal`] if no quorum confirms the leader in time.
+    /// Returns [`Reason::NoQuorum`] if no quorum confirms the leader in time.
     pub(crate) async fn catch_up(&self) -> Result<CaughtUp, Refusal> {
         self.fresh_state().await.map(|_| CaughtUp(()))
     }
@@ -164,7 +164,7 @@ impl UnsealedNode {
     /// from its successor and then hold a lease that the successor does not know about.
     ///
     /// # Errors
-    /// Returns [`Reason::NoShamirSeal`] if this node is not confirmed as the leader.
+    /// Returns [`Reason::NoQuorum`] if this node is not confirmed as the leader.
     pub(crate) async fn confirm_leader_caught_up(&self) -> Result<CaughtUp, Refusal> {
         let confirmed = self.raft.confirm_leadership(limits::CALL_TIMEOUT.to_std()).await;
         confirmed.map(|_| CaughtUp(())).map_err(|_| no_leader())
@@ -179,7 +179,7 @@ impl UnsealedNode {
     /// Performs a linearizable read. The returned state includes every entry that was acknowledged before the call.
     ///
     /// # Errors
-    /// Returns [`Reason::NoShamirSeal`] if no quorum confirms the leader in time.
+    /// Returns [`Reason::NoQuorum`] if no quorum confirms the leader in time.
     pub(crate) async fn fresh_state(&self) -> Result<StateView, Refusal> {
         // Rarely awaited futures are boxed. Otherwise they would enlarge the future of every request and make it
         // costlier to move.
@@ -300,14 +300,21 @@ impl UnsealedNode {
         let _ = tokio::time::timeout(timeout, known).await;
     }
 
+    /// Proposes a command on behalf of this node, which must be the leader.
+    ///
+    /// # Errors
+    /// Fails if `apply` refuses the command or the entry was not acknowledged.
+    pub(crate) async fn propose_as_leader(&self, command: Command) -> Result<Reply, Refusal> {
+        self.propose(&node_proposal(self.node, command)).await?.reply
+    }
+
     /// Proposes a command on behalf of this node, forwarding it to the leader if necessary.
     ///
     /// # Errors
     /// Fails if `apply` refuses the command or no leader accepts it.
     pub(crate) async fn propose_own(&self, command: Command) -> Result<Reply, Refusal> {
         if self.is_leader() {
-            let proposal = node_proposal(self.node, command);
-            return self.propose(&proposal).await.map_err(Refusal::from)?.reply;
+            return self.propose_as_leader(command).await;
         }
         let encoded = postcard::to_stdvec(&command)
             .map_err(|_| Refusal::new(Reason::Internal, "the command could not be encoded"))?;
@@ -347,7 +354,7 @@ impl UnsealedNode {
     /// Returns a client for the leader's peer service.
     ///
     /// # Errors
-    /// Returns [`Reason::NoShamirSeal`] if no leader is known.
+    /// Returns [`Reason::NoQuorum`] if no leader is known.
     pub(crate) fn leader_client(&self) -> Result<PeerClient, Refusal> {
         self.peer_client(self.raft.leader().ok_or_else(no_leader)?)
     }
@@ -355,7 +362,7 @@ impl UnsealedNode {
     /// Returns a client for the peer service of node `id`.
     ///
     /// # Errors
-    /// Returns [`Reason::NoShamirSeal`] if the node is unknown.
+    /// Returns [`Reason::NoQuorum`] if the node is unknown.
     pub(crate) fn peer_client(&self, id: NodeId) -> Result<PeerClient, Refusal> {
         let channel = self.raft.channel(id).ok_or_else(no_leader)?;
         let names = PeerHeaders { cluster: self.cluster, from: self.node, to: id };

@@ -26,12 +26,12 @@ use super::denied_versions::DeniedVersions;
 use super::freshness;
 use super::target::Target;
 use crate::common::clock;
+use crate::common::etag::check_etag;
 use crate::common::grpc_status::{refusal, status};
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
 use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, no_leader};
-use crate::services::wire::cluster::check_etag;
 
 /// How long to keep retrying while there is no leader. An election normally takes less.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);

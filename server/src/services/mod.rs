@@ -14,11 +14,6 @@ mod registry;
 mod seal;
 pub(crate) mod wire;
 
-pub(crate) use cluster::hello;
-pub(crate) use cluster::maintenance::transfer_leadership;
-pub(crate) use cluster::membership::close_audit_log;
-pub(crate) use identity::svid::{jwt_key_hash, signing_nodes, with_issuer};
-pub(crate) use keys::{next_version_command, pregenerate_next_version};
 pub(crate) use registry::{admin_routes, api_routes, execute_forwarded};
 
 use std::sync::Arc;

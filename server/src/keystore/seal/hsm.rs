@@ -15,7 +15,6 @@ use cryptoki::slot::Slot;
 use cryptoki::types::AuthPin;
 
 use crate::common::config::{Pkcs11Config, TokenSelector};
-use crate::lifecycle::bootstrap;
 
 /// Length of an AES-GCM nonce.
 pub(super) const NONCE_BYTES: usize = 12;
@@ -106,7 +105,7 @@ fn login(context: &Pkcs11, config: &Pkcs11Config, access: Access) -> Result<Sess
         Access::Write => context.open_rw_session(slot),
     };
     let session = session.map_err(|error| to_hsm_error(&error))?;
-    let pin = bootstrap::read_passphrase(&config.pin_file).map_err(|refusal| HsmError(refusal.message))?;
+    let pin = super::read_passphrase(&config.pin_file).map_err(|refusal| HsmError(refusal.message))?;
     let pin = std::str::from_utf8(pin.expose()).map_err(|_| HsmError("the PIN is not valid UTF-8".to_owned()))?;
     session.login(UserType::User, Some(&AuthPin::from(pin.to_owned()))).map_err(|error| {
         HsmError(format!("cannot log in to the HSM with the PIN in `{}`: {error}", config.pin_file.display()))

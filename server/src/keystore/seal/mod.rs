@@ -24,10 +24,14 @@ pub(crate) use shares::ShareCollector;
 pub(crate) use slot::{SealContext, SealCredential};
 pub(crate) use store::{SealSpec, SealStore};
 
-use types::ClusterId;
+use std::path::Path;
+
+use crypto::SecretBytes;
+use types::{ClusterId, Reason, Refusal};
 
 use crate::common::config::SealKind;
 use crate::common::data_dir::{DataDir, DataDirError};
+use crate::common::errors::log_internal;
 use crate::keystore::root_key::Root;
 use slot::SealParameters;
 
@@ -189,6 +193,38 @@ pub(crate) fn warn_if_type_differs(dir: &DataDir, configured: Option<SealKind>) 
 /// Fails if the file exists but is damaged.
 pub(crate) fn read(dir: &DataDir) -> Result<Option<SealRecord>, SealError> {
     Ok(dir.read_json(SEAL_FILE)?)
+}
+
+/// Reads the passphrase from a file, ignoring trailing whitespace.
+///
+/// # Errors
+/// Returns `UNSEAL_FAILED` if the file cannot be read or is accessible to other users.
+pub(crate) fn read_passphrase(path: &Path) -> Result<SecretBytes, Refusal> {
+    let content = chancery_client::private_file::read_secret(path);
+    let content = content.map_err(|error| Refusal::new(Reason::UnsealFailed, error.to_string()))?;
+    let content = SecretBytes::from_vec(content);
+    Ok(SecretBytes::from_vec(content.expose().trim_ascii_end().to_vec()))
+}
+
+/// Converts a seal error into a refusal whose reason distinguishes bad input from an internal failure.
+pub(crate) fn seal_refusal(error: &SealError) -> Refusal {
+    match error {
+        SealError::UnsealFailed | SealError::Share(_) | SealError::Hsm(_) | SealError::HsmNotConfigured => {
+            Refusal::new(Reason::UnsealFailed, error.to_string())
+        }
+        SealError::PassphraseMissing
+        | SealError::PassphraseTooShort
+        | SealError::NoShares
+        | SealError::NoShamirSeal => Refusal::new(Reason::InvalidArgument, error.to_string()),
+        SealError::NoSlot(_) => Refusal::new(Reason::NotFound, error.to_string()),
+        SealError::DuplicateFileSeal => Refusal::new(Reason::AlreadyExists, error.to_string()),
+        SealError::LastSlot | SealError::RootKeyStaged(_) | SealError::RootKeysChanged => {
+            Refusal::new(Reason::PreconditionFailed, error.to_string())
+        }
+        SealError::TooManySeals | SealError::TooManyEpochs => Refusal::new(Reason::LimitExceeded, error.to_string()),
+        SealError::OtherCluster { .. } => Refusal::new(Reason::AlreadyInitialized, error.to_string()),
+        SealError::Memory(_) | SealError::DataDir(_) => log_internal(error),
+    }
 }
 
 #[cfg(test)]

@@ -9,15 +9,18 @@ use types::RootId;
 use super::file::FileSeal;
 use super::record::SealRecord;
 use super::shamir::ShamirParams;
-use super::slot::SealParameters;
+use super::slot::{SealContext, SealParameters};
 use super::{NewSeal, SEAL_FILE, SealError, passphrase};
+use crate::common::config::Pkcs11Config;
+use crate::common::data_dir::DataDir;
 use crate::keystore::keyring::Keyring;
 use crate::keystore::root_key::Root;
-use crate::node::Node;
 
 /// The seals of an unsealed node.
 #[derive(Debug)]
 pub(crate) struct SealStore {
+    dir: Arc<DataDir>,
+    hsm: Option<Pkcs11Config>,
     record: Mutex<SealRecord>,
 }
 
@@ -36,8 +39,8 @@ pub(crate) enum SealSpec {
 
 impl SealStore {
     /// Creates a store from the current contents of the file.
-    pub(crate) fn new(record: SealRecord) -> Self {
-        Self { record: Mutex::new(record) }
+    pub(crate) fn new(dir: Arc<DataDir>, hsm: Option<Pkcs11Config>, record: SealRecord) -> Self {
+        Self { dir, hsm, record: Mutex::new(record) }
     }
 
     /// Calls `f` with the current record.
@@ -51,21 +54,20 @@ impl SealStore {
     /// Fails if the limit on epochs or seals is reached or the write fails. The file is then unchanged.
     pub(crate) async fn stage(
         &self,
-        node: &Arc<Node>,
         root: &Root,
         quorum: Option<ShamirParams>,
         roots: &[Arc<Root>],
     ) -> Result<(), SealError> {
         let roots = roots.iter().map(AsRef::as_ref);
-        self.update(node, |record| record.stage(root, quorum, roots)).await
+        self.update(|record| record.stage(root, quorum, roots)).await
     }
 
     /// Activates the staged root key if it has this ID. The node encrypts with it from then on.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub(crate) async fn activate(&self, node: &Arc<Node>, id: RootId) -> Result<(), SealError> {
-        self.update(node, |record| {
+    pub(crate) async fn activate(&self, id: RootId) -> Result<(), SealError> {
+        self.update(|record| {
             if record.staged().is_some_and(|(_, staged)| staged == id) {
                 record.activate();
             }
@@ -78,8 +80,8 @@ impl SealStore {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub(crate) async fn unstage(&self, node: &Arc<Node>) -> Result<(), SealError> {
-        self.update(node, |record| {
+    pub(crate) async fn unstage(&self) -> Result<(), SealError> {
+        self.update(|record| {
             record.unstage();
             Ok(())
         })
@@ -90,8 +92,8 @@ impl SealStore {
     ///
     /// # Errors
     /// Fails if the file cannot be written.
-    pub(crate) async fn retire(&self, node: &Arc<Node>, epoch: u32) -> Result<(), SealError> {
-        self.update(node, |record| {
+    pub(crate) async fn retire(&self, epoch: u32) -> Result<(), SealError> {
+        self.update(|record| {
             record.retire(epoch);
             Ok(())
         })
@@ -102,18 +104,12 @@ impl SealStore {
     ///
     /// # Errors
     /// Fails if the seal cannot be created, the seal limit is reached, or a root key is staged.
-    pub(crate) async fn add(
-        &self,
-        node: &Arc<Node>,
-        spec: SealSpec,
-        keyring: &Keyring,
-        request: [u8; 16],
-    ) -> Result<u32, SealError> {
+    pub(crate) async fn add(&self, spec: SealSpec, keyring: &Keyring, request: [u8; 16]) -> Result<u32, SealError> {
         if let Some(existing_slot) = self.read(|record| record.added_by(request)).await {
             return Ok(existing_slot);
         }
-        let parameters = self.generate(node, spec, false).await?;
-        self.update(node, |record| {
+        let parameters = self.generate(spec, false).await?;
+        self.update(|record| {
             // Read the root keys now, because they may have been rotated while the seal was being generated.
             let roots = keyring.roots();
             record.add(parameters, roots.iter().map(AsRef::as_ref), Some(request))
@@ -125,20 +121,15 @@ impl SealStore {
     ///
     /// # Errors
     /// Fails for the same reasons as [`SealStore::add`].
-    pub(crate) async fn preview_add(
-        &self,
-        node: &Arc<Node>,
-        spec: SealSpec,
-        keyring: &Keyring,
-    ) -> Result<SealRecord, SealError> {
-        let parameters = self.generate(node, spec, true).await?;
+    pub(crate) async fn preview_add(&self, spec: SealSpec, keyring: &Keyring) -> Result<SealRecord, SealError> {
+        let parameters = self.generate(spec, true).await?;
         let (mut record, roots) = (self.read(SealRecord::clone).await, keyring.roots());
         record.add(parameters, roots.iter().map(AsRef::as_ref), None)?;
         Ok(record)
     }
 
     /// Generates the parameters of a new seal without adding it to the record.
-    async fn generate(&self, node: &Arc<Node>, spec: SealSpec, dry_run: bool) -> Result<SealParameters, SealError> {
+    async fn generate(&self, spec: SealSpec, dry_run: bool) -> Result<SealParameters, SealError> {
         if let SealSpec::Passphrase(secret) = &spec {
             passphrase::check(secret.expose())?;
         }
@@ -150,7 +141,7 @@ impl SealStore {
                 return FileSeal::ephemeral().map(SealParameters::File);
             }
         }
-        let task_node = Arc::clone(node);
+        let (dir, hsm) = (Arc::clone(&self.dir), self.hsm.clone());
         let cluster = self.read(SealRecord::cluster).await;
         // argon2id is slow and uses much memory, and an HSM may be slow, so run on a blocking thread.
         let task = tokio::task::spawn_blocking(move || {
@@ -160,7 +151,7 @@ impl SealStore {
                 SealSpec::Shamir(quorum) => NewSeal::Shamir(quorum.clone()),
                 SealSpec::Pkcs11 => NewSeal::Pkcs11,
             };
-            new_seal.generate(task_node.seal_context(cluster))
+            new_seal.generate(SealContext { dir: &dir, cluster, hsm: hsm.as_ref() })
         });
         task.await.map_err(|_| SealError::UnsealFailed)?
     }
@@ -169,10 +160,10 @@ impl SealStore {
     ///
     /// # Errors
     /// Fails if it is the last seal, the slot never existed, or a root key is staged.
-    pub(crate) async fn drop_slot(&self, node: &Arc<Node>, slot: u32) -> Result<(), SealError> {
-        let dropped = self.update(node, |record| record.drop_slot(slot)).await?;
+    pub(crate) async fn drop_slot(&self, slot: u32) -> Result<(), SealError> {
+        let dropped = self.update(|record| record.drop_slot(slot)).await?;
         if let Some(SealParameters::File(_)) = dropped {
-            FileSeal::delete_key(&node.data_dir)?;
+            FileSeal::delete_key(&self.dir)?;
         }
         Ok(())
     }
@@ -188,16 +179,12 @@ impl SealStore {
     }
 
     /// Applies `change` to a copy of the record, writes the copy, and only then makes it current.
-    async fn update<T>(
-        &self,
-        node: &Arc<Node>,
-        change: impl FnOnce(&mut SealRecord) -> Result<T, SealError>,
-    ) -> Result<T, SealError> {
+    async fn update<T>(&self, change: impl FnOnce(&mut SealRecord) -> Result<T, SealError>) -> Result<T, SealError> {
         let mut record = self.record.lock().await;
         let mut next = record.clone();
         let result = change(&mut next)?;
-        let (task_node, snapshot) = (Arc::clone(node), next.clone());
-        let task = tokio::task::spawn_blocking(move || task_node.data_dir.write_json(SEAL_FILE, &snapshot));
+        let (dir, snapshot) = (Arc::clone(&self.dir), next.clone());
+        let task = tokio::task::spawn_blocking(move || dir.write_json(SEAL_FILE, &snapshot));
         match task.await {
             Ok(outcome) => outcome?,
             Err(panic) => std::panic::resume_unwind(panic.into_panic()),

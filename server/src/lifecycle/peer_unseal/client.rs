@@ -11,14 +11,14 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use types::{NodeId, Reason, Refusal, RootId, limits};
 
+use crate::common::errors::log_internal;
 use crate::common::node_file::{Membership, read_members};
 use crate::keystore::key_transfer::{PeerTransfer, TransferRecipient};
 use crate::keystore::root_key::Root;
 use crate::keystore::seal;
 use crate::keystore::seal::SealRecord;
-use crate::lifecycle::bootstrap;
-use crate::lifecycle::bootstrap::internal;
-use crate::lifecycle::join::dial;
+use crate::lifecycle::unseal::unseal_from_peer;
+use crate::node::peers::dial;
 use crate::node::{Node, Phase};
 
 /// The initial delay between rounds of requests. It doubles after each round.
@@ -64,20 +64,20 @@ pub(crate) async fn request_unseal(node: Arc<Node>) {
 
 /// Returns the other nodes in `members.json`, or none if this node is not listed as a voter.
 fn peers(node: &Arc<Node>, membership: &Membership) -> Result<Vec<Peer>, Refusal> {
-    let members = read_members(&node.data_dir).map_err(|error| internal(&error))?;
+    let members = read_members(&node.data_dir).map_err(log_internal)?;
     if !members.is_voter(membership.node()) {
         return Ok(Vec::new());
     }
     let others = members.all.iter().filter(|(id, _)| **id != membership.node());
     let peer = |(id, member): (&NodeId, &raft::Member)| {
         let names = PeerHeaders { cluster: membership.cluster(), from: membership.node(), to: *id };
-        Ok(Peer { id: *id, client: MemberServiceClient::with_interceptor(dial(node, member)?, names) })
+        Ok(Peer { id: *id, client: MemberServiceClient::with_interceptor(dial(&node.identity, member)?, names) })
     };
     others.map(peer).collect()
 }
 
 async fn unseal_via_peer(node: &Arc<Node>, membership: &Membership, peer: &mut Peer) -> Result<(), Refusal> {
-    let record = seal::read(&node.data_dir).map_err(|error| bootstrap::seal_refusal(&error))?;
+    let record = seal::read(&node.data_dir).map_err(|error| seal::seal_refusal(&error))?;
     let record =
         record.ok_or_else(|| Refusal::new(Reason::UnsealFailed, "seal.json is missing from the data directory"))?;
     let recipient = TransferRecipient::generate()?;
@@ -109,7 +109,7 @@ async fn unseal_via_peer(node: &Arc<Node>, membership: &Membership, peer: &mut P
     }
     check_complete(&record, &received)?;
     received.sort_by_key(|root| root.epoch);
-    bootstrap::unseal_from_peer(node, received, peer.id).await
+    unseal_from_peer(node, received, peer.id).await
 }
 
 /// Checks that `received` contains every root key listed in seal.json. A staged key is optional.

@@ -3,9 +3,8 @@
 //! This module checks what only the leader can observe: the connection, and which node responds at the voter's address.
 //! `apply` checks the replicated conditions, in an entry that is committed before the keys are sent.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_client::Address;
@@ -18,34 +17,11 @@ use crate::common::clock;
 use crate::keystore::key_transfer::PeerTransfer;
 use crate::keystore::root_key::Root;
 use crate::node::Node;
+use crate::node::peers::hello;
 use crate::node::unsealed::{StateView, UnsealedNode, no_leader, node_proposal};
-use crate::services::hello;
 
 /// Timeout for resolving the host name in a voter's address.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The nodes with a peer unseal request in progress. Each node may have one at a time.
-#[derive(Debug, Default)]
-pub(crate) struct KeyTransfers(Mutex<BTreeSet<NodeId>>);
-
-/// Marks a node's request as in progress until it is dropped.
-#[derive(Debug)]
-struct TransferGuard<'a>(&'a KeyTransfers, NodeId);
-
-impl KeyTransfers {
-    fn begin(&self, node: NodeId) -> Result<TransferGuard<'_>, Refusal> {
-        if self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node) {
-            return Ok(TransferGuard(self, node));
-        }
-        Err(Refusal::new(Reason::LimitExceeded, format!("a peer unseal request from {node} is already in progress")))
-    }
-}
-
-impl Drop for TransferGuard<'_> {
-    fn drop(&mut self) {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
-    }
-}
 
 /// Returns the requested root keys, encrypted for the voter, if it is allowed to have them.
 ///
@@ -220,16 +196,6 @@ mod tests {
         let short = RootKeyRef { epoch: 1, root_id: vec![1; 15], optional: false };
         let short = UnsealPeerRequest { recipient_public_key: vec![9; 32], roots: vec![short] };
         assert_eq!(count_keys(&short), Err(Reason::InvalidArgument));
-    }
-
-    #[test]
-    fn one_transfer_per_node_at_once() {
-        let transfers = KeyTransfers::default();
-        let first = transfers.begin(NodeId(2)).expect("begins");
-        assert_eq!(transfers.begin(NodeId(2)).expect_err("a request is in progress").reason, Reason::LimitExceeded);
-        transfers.begin(NodeId(3)).expect("another");
-        drop(first);
-        transfers.begin(NodeId(2)).expect("begins after the first has finished");
     }
 
     #[tokio::test]

@@ -5,7 +5,6 @@
 
 mod client;
 mod leader;
-pub(crate) mod manual_seal;
 
 pub(crate) use client::request_unseal;
-pub(crate) use leader::{KeyTransfers, release};
+pub(crate) use leader::release;

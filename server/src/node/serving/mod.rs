@@ -20,6 +20,8 @@ use state::State;
 use types::limits::SVID_BACKDATE;
 use types::{Millis, NodeId, Reason, Refusal, SpkiHash, Time};
 
+use crate::common::errors::internal;
+
 pub(crate) use crate::node::serving::renewal::CertificateRenewer;
 
 /// A published CA becomes active well within this time unless it is waiting for agents.
@@ -155,8 +157,4 @@ fn is_waiting_for_agents(state: &State) -> bool {
 /// Returns the period in which the chain's leaf is valid.
 fn validity(certified: &CertifiedKey) -> Result<Range<Time>, Refusal> {
     ca::keys::validity(certified.end_entity_cert().map_err(internal)?).map_err(internal)
-}
-
-pub(crate) fn internal(error: impl std::fmt::Display) -> Refusal {
-    Refusal::new(Reason::Internal, error.to_string())
 }

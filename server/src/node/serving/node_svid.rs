@@ -7,10 +7,11 @@ use proto::member::v1::{SignNodeSvidRequest, SignNodeSvidResponse};
 use types::limits::SVID_TTL_DEFAULT;
 use types::{NodeId, Reason, Refusal};
 
-use super::{SubjectAltNames, internal};
+use super::SubjectAltNames;
+use crate::common::errors::internal;
+use crate::node::authority::{signing_nodes, with_issuer};
 use crate::node::lease::ClockReading;
 use crate::node::unsealed::UnsealedNode;
-use crate::services::{signing_nodes, with_issuer};
 
 /// How long to wait for one voter before asking the next.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(1);

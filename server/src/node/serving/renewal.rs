@@ -9,9 +9,10 @@ use state::{ApiTlsChange, Command, State};
 use types::limits::API_CERTIFICATE_TTL;
 use types::{Refusal, SpkiHash};
 
+use crate::common::errors::internal;
 use crate::keystore::api_root;
 use crate::node::Node;
-use crate::node::serving::{Certificate, SubjectAltNames, internal, node_svid, validity};
+use crate::node::serving::{Certificate, SubjectAltNames, node_svid, validity};
 use crate::node::unsealed::UnsealedNode;
 
 /// How often the certificates are compared with the cluster state. Short, because a tainted CA can leave the bundle
@@ -25,19 +26,19 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Renews each certificate at half of its lifetime, and when its names or its issuer change.
 pub(crate) struct CertificateRenewer {
     node: Arc<Node>,
-    core: Arc<UnsealedNode>,
+    unsealed: Arc<UnsealedNode>,
     /// The SVID that the web port presents, unless the operator has supplied a certificate for it.
     bundle_endpoint: Option<Arc<Certificate>>,
 }
 
 impl CertificateRenewer {
     pub(crate) const fn new(node: Arc<Node>, unsealed: Arc<UnsealedNode>) -> Self {
-        Self { node, core: unsealed, bundle_endpoint: None }
+        Self { node, unsealed, bundle_endpoint: None }
     }
 
     /// Runs until the node is sealed or stopped.
     pub(crate) async fn run(mut self) {
-        let stop = self.core.stop.clone();
+        let stop = self.unsealed.stop.clone();
         let (mut last_success, mut last_warning) = (Instant::now(), Instant::now());
         let renewing = async {
             loop {
@@ -56,30 +57,36 @@ impl CertificateRenewer {
     }
 
     async fn reconcile(&mut self) -> Result<(), Refusal> {
-        if self.core.is_leader() && self.core.state().is_initialized() && self.core.state().api_tls().is_none() {
-            let root =
-                api_root::generate(&self.core.keyring, &self.core.state(), self.core.clock_monitor.corrected_now())?;
-            self.core.propose_own(Command::ApiTls(ApiTlsChange::Initialize(root))).await?;
+        if self.unsealed.is_leader()
+            && self.unsealed.state().is_initialized()
+            && self.unsealed.state().api_tls().is_none()
+        {
+            let root = api_root::generate(
+                &self.unsealed.keyring,
+                &self.unsealed.state(),
+                self.unsealed.clock_monitor.corrected_now(),
+            )?;
+            self.unsealed.propose_own(Command::ApiTls(ApiTlsChange::Initialize(root))).await?;
         }
-        let state = self.core.state();
+        let state = self.unsealed.state();
         // The names come from the state, which learns a changed address from this node's next report.
-        if state.node(self.core.node).is_none_or(|row| row.info.api_address != self.node.api_address) {
+        if state.node(self.unsealed.node).is_none_or(|row| row.info.api_address != self.node.api_address) {
             return Ok(());
         }
-        let names = SubjectAltNames::for_node(&state, self.core.node);
+        let names = SubjectAltNames::for_node(&state, self.unsealed.node);
         let under_api_root = self.renew_under_api_root(&state, &names);
         under_api_root.and(self.renew_svids(&state, &names).await)
     }
 
     fn renew_under_api_root(&self, state: &State, names: &SubjectAltNames) -> Result<(), Refusal> {
         let Some(root) = state.api_tls().map(|tls| &tls.active) else { return Ok(()) };
-        let now = self.core.clock_monitor.corrected_now();
+        let now = self.unsealed.clock_monitor.corrected_now();
         let existing = self.node.certificates.current().under_api_root;
         if existing.is_some_and(|existing| existing.issuer == root.id && existing.is_fresh(names, now)) {
             return Ok(());
         }
         let request = NodeSigningRequest {
-            node: self.core.node,
+            node: self.unsealed.node,
             key: &RequestedKey::from_csr(&self.csr()?)?,
             dns_names: &names.dns,
             addresses: &names.addresses,
@@ -88,14 +95,14 @@ impl CertificateRenewer {
             serial: Serial::from_random(crypto::entropy::array()),
             now,
         };
-        let issued = api_root::issue(&self.core.keyring, state, root, &request)?;
+        let issued = api_root::issue(&self.unsealed.keyring, state, root, &request)?;
         let certificate = self.certificate(issued.certificate.into_der(), root.id, names)?;
         self.node.certificates.update(|current| current.under_api_root = Some(certificate));
         Ok(())
     }
 
     async fn renew_svids(&mut self, state: &State, names: &SubjectAltNames) -> Result<(), Refusal> {
-        let now = self.core.clock_monitor.corrected_now();
+        let now = self.unsealed.clock_monitor.corrected_now();
         let is_active = |issuer| state.authority(&issuer).is_some_and(|ca| ca.state == AuthorityState::Active);
         let is_current = |existing: &Arc<Certificate>| is_active(existing.issuer) && existing.is_fresh(names, now);
         if !self.node.certificates.current().svid.as_ref().is_some_and(is_current) {
@@ -112,8 +119,9 @@ impl CertificateRenewer {
     }
 
     async fn obtain_svid(&self, names: &SubjectAltNames, bundle_endpoint: bool) -> Result<Arc<Certificate>, Refusal> {
-        let request = SignNodeSvidRequest { csr: self.csr()?, bundle_endpoint, min_index: self.core.state().index() };
-        let signed = node_svid::obtain(&self.core, request).await?;
+        let request =
+            SignNodeSvidRequest { csr: self.csr()?, bundle_endpoint, min_index: self.unsealed.state().index() };
+        let signed = node_svid::obtain(&self.unsealed, request).await?;
         let issuer = SpkiHash(signed.authority.as_slice().try_into().map_err(internal)?);
         self.certificate(signed.certificate, issuer, names)
     }
@@ -129,7 +137,7 @@ impl CertificateRenewer {
         names: &SubjectAltNames,
     ) -> Result<Arc<Certificate>, Refusal> {
         let certified = self.node.identity.with_chain(vec![der]).map_err(internal)?;
-        let (issued, not_after) = (self.core.clock_monitor.corrected_now(), validity(&certified)?.end);
+        let (issued, not_after) = (self.unsealed.clock_monitor.corrected_now(), validity(&certified)?.end);
         Ok(Arc::new(Certificate { certified, issuer, names: names.clone(), issued, not_after }))
     }
 }

@@ -12,6 +12,7 @@ use types::approvals::ApprovalKind;
 use types::{Action, Reason, Refusal, Revision};
 
 use crate::common::clock;
+use crate::common::etag::etag;
 use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::mutation;
@@ -22,7 +23,6 @@ use crate::pipeline::target::Target;
 use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
-use crate::services::wire::cluster::etag;
 use crate::services::wire::page;
 use crate::services::wire::time::timestamp;
 

@@ -9,6 +9,7 @@ use state::{Command, Reply, State};
 use tonic::{Request, Response, Status};
 use types::{Action, KeyId, NamespaceName, Refusal};
 
+use crate::common::etag::check_etag;
 use crate::common::resource_name;
 use crate::node::Node;
 use crate::node::key_activity;
@@ -81,7 +82,7 @@ impl NamespaceService for Api {
 fn check_namespace_etag(state: &State, full_name: &str, etag: &str) -> Result<NamespaceName, Refusal> {
     let name = resource_name::namespace(full_name)?;
     let row = state.namespace(&name).ok_or_else(|| Refusal::not_found("namespace", &name))?;
-    cluster::check_etag(state, etag, row.revision)?;
+    check_etag(state, etag, row.revision)?;
     Ok(name)
 }
 
@@ -140,7 +141,7 @@ impl Mutation for wire::UpdateNamespaceRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (name, namespace) = parse_update(self)?;
         let row = context.state.namespace(&name).ok_or_else(|| Refusal::not_found("namespace", &name))?;
-        cluster::check_etag(context.state, &namespace.etag, row.revision)?;
+        check_etag(context.state, &namespace.etag, row.revision)?;
         Ok(Command::UpdateNamespace { name, settings: cluster::apply_settings_update(self, &row.settings)? })
     }
 

@@ -8,8 +8,8 @@ use proto::cluster::v1::cluster_service_server::ClusterService;
 use tonic::{Request, Response, Status};
 use types::{Reason, Refusal};
 
+use crate::common::errors::log_internal;
 use crate::common::grpc_status::status;
-use crate::lifecycle::bootstrap;
 use crate::node::Node;
 use crate::node::trust_document;
 
@@ -30,8 +30,8 @@ impl ClusterService for AdminSocketApi {
         let (node, request) = (Arc::clone(&self.node), request.into_inner());
         // Spawned so that it completes even if the caller disconnects. A partial bootstrap would leave Raft running
         // without a node that owns it.
-        let task = tokio::spawn(async move { bootstrap::init_cluster(&node, request).await });
-        let result = task.await.unwrap_or_else(|error| Err(bootstrap::internal(&error)));
+        let task = tokio::spawn(async move { node.lifecycle.init(&node, request).await });
+        let result = task.await.unwrap_or_else(|error| Err(log_internal(error)));
         result.map(Response::new).map_err(|refusal| status(&refusal))
     }
 

@@ -5,14 +5,12 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use proto::cluster::v1 as wire;
-use proto::member::v1::DecommissionRequest;
 use state::{Command, Reply};
-use tonic::Request;
-use types::{Action, NodeId, Reason, Refusal, limits};
+use types::{Action, NodeId, Reason, Refusal};
 
-use super::hello;
-use super::maintenance::transfer_leadership;
 use crate::node::Node;
+use crate::node::leadership::transfer_leadership;
+use crate::node::peers::{close_audit_log, hello};
 use crate::node::unsealed::UnsealedNode;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
@@ -55,7 +53,7 @@ impl Mutation for wire::RemoveNodeRequest {
             check_majority(node, unsealed, id).await.map_err(ExecuteError::Refused)?;
         }
         match close_audit_log(unsealed, id).await {
-            Ok(prepared) => Ok(prepared),
+            Ok(size) => Ok(Prepared { audit_closed: Some(size), ..Prepared::default() }),
             Err(refusal) if self.force => {
                 tracing::warn!(node = %id, %refusal, "removing a node without closing its audit log");
                 Ok(Prepared::default())
@@ -103,21 +101,6 @@ async fn check_majority(node: &Node, unsealed: &UnsealedNode, removed: NodeId) -
         remaining.len()
     );
     Err(Refusal::new(Reason::PreconditionFailed, text))
-}
-
-/// Tells a node to stop serving and to commit the final head of its audit log.
-///
-/// # Errors
-/// Fails if the node is unreachable or its final report was not accepted.
-pub(crate) async fn close_audit_log(unsealed: &UnsealedNode, id: NodeId) -> Result<Prepared, Refusal> {
-    let mut request = Request::new(DecommissionRequest {});
-    request.set_timeout(limits::CALL_TIMEOUT.to_std());
-    let response = unsealed.peer_client(id)?.decommission(request).await;
-    let response = response.map_err(|status| {
-        let text = if status.message().is_empty() { "the node does not respond" } else { status.message() };
-        Refusal::new(Reason::NoQuorum, text)
-    })?;
-    Ok(Prepared { audit_closed: Some(response.into_inner().audit_size), ..Prepared::default() })
 }
 
 impl Mutation for wire::PromoteNodeRequest {

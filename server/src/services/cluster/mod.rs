@@ -7,8 +7,6 @@ pub(crate) mod maintenance;
 pub(crate) mod membership;
 pub(crate) mod settings;
 
-use std::time::Duration;
-
 use audit::Detail;
 use chancery_client::Address;
 use chancery_client::token::{JoinToken, TokenKind};
@@ -29,9 +27,9 @@ use super::identity::agents::{authenticate_join_token, parse_join_token};
 use super::macros::request_fields;
 use crate::common::grpc_status::status;
 use crate::common::resource_name;
-use crate::node::Node;
+use crate::node::peers::hello;
 use crate::node::trust_document;
-use crate::node::unsealed::{StateView, UnsealedNode};
+use crate::node::unsealed::StateView;
 use crate::pipeline::authn::{Caller, Credentials};
 use crate::pipeline::mutation;
 use crate::pipeline::mutation::Mutation;
@@ -40,9 +38,6 @@ use crate::pipeline::query::{Consistency, Query};
 use crate::pipeline::relay;
 use crate::pipeline::target::Target;
 use crate::services::wire::{cluster, time};
-
-/// A node that does not respond to `Hello` within this time is reported as unreachable.
-const HELLO_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[tonic::async_trait]
 impl ClusterService for Api {
@@ -427,18 +422,6 @@ fn check_health<'a>(hello: Option<&'a member::HelloResponse>, signing: &[u64]) -
 fn recovered_admins(state: &State) -> Vec<wire::Operator> {
     let names = state.recovered_admins(state.time()).take(limits::RECOVERY_RESERVE);
     names.filter_map(|name| state.operator(name).map(|row| cluster::operator(state, name, row))).collect()
-}
-
-/// Queries a node's status. Returns `None` if the node does not respond in time.
-pub(crate) async fn hello(node: &Node, unsealed: &UnsealedNode, id: NodeId) -> Option<member::HelloResponse> {
-    if id == unsealed.node {
-        return Some(crate::lifecycle::peer_api::hello(node));
-    }
-    let mut client = unsealed.peer_client(id).ok()?;
-    let mut request = Request::new(member::HelloRequest {});
-    request.set_timeout(HELLO_TIMEOUT);
-    let response = tokio::time::timeout(HELLO_TIMEOUT, client.hello(request)).await.ok()?;
-    response.ok().map(Response::into_inner)
 }
 
 fn node_status(state: &State, id: NodeId, row: &Row, hello: Option<&member::HelloResponse>) -> wire::NodeStatus {

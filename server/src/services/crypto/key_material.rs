@@ -8,10 +8,11 @@ use ::kms::{Key, KeyMaterial, KeyVersion, VersionState};
 use state::State;
 use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
 
+use crate::keystore::keyring::namespace_kek;
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::query::QueryContext;
 use crate::pipeline::target::Target;
-use crate::services::keys::{find_key, namespace_kek};
+use crate::services::keys::find_key;
 
 /// A per-call cache of one key's material. Each version is checked and unwrapped once, however many items use it.
 pub(crate) struct MaterialCache<'a> {

@@ -10,6 +10,7 @@ use types::{Action, AttestorName, Reason, Refusal, Time, limits};
 
 use super::agents::agent_response;
 use crate::common::clock;
+use crate::common::etag::etag;
 use crate::common::resource_name;
 use crate::node::connected_agents;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
@@ -21,7 +22,6 @@ use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
-use crate::services::wire::cluster::etag;
 use crate::services::wire::page;
 use crate::services::wire::time::timestamp;
 

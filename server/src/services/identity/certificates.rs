@@ -10,8 +10,9 @@ use proto::ca::v1 as wire;
 use types::limits::{AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX, DNS_NAMES_MAX, SVID_TTL_DEFAULT};
 use types::{Action, NodeId, Profile, Reason, Refusal};
 
-use super::svid::{dns_suffixes, recheck_before_signing, signing_nodes, with_issuer};
+use super::svid::{dns_suffixes, recheck_before_signing};
 use crate::common::resource_name;
+use crate::node::authority::{signing_nodes, with_issuer};
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::query;

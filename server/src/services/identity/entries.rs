@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 use types::{Action, EntryName, NamespaceName, Reason, Refusal};
 
 use super::watch_stream::{UpdateBuilder, WatchTask};
+use crate::common::etag::check_etag;
 use crate::common::resource_name;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
@@ -25,7 +26,6 @@ use crate::pipeline::target::Target;
 use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
-use crate::services::wire::cluster::check_etag;
 use crate::services::wire::{ca, page};
 
 #[tonic::async_trait]

@@ -9,6 +9,7 @@ use state::{Command, FederationChange, Reply, State, TrustChange, rows};
 use tonic::{Request, Response, Status};
 use types::{Action, Reason, Refusal, SpiffeId, TrustDomain};
 
+use crate::common::etag::etag;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::mutation;
@@ -20,7 +21,6 @@ use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::ca::parse_trust_domain;
-use crate::services::wire::cluster::etag;
 use crate::services::wire::page;
 use crate::services::wire::time::timestamp;
 

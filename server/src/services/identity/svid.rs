@@ -2,11 +2,9 @@
 //! authority relays the request to a node that has one. Issuance writes no Raft log entry, only an audit record with
 //! the serial number.
 
-use std::sync::Arc;
-
 use ::ca::{
-    Authority, AuthorityState, DnsName, Entry, Identity, IssueError, IssuedCertificate, JwtSigningRequest,
-    NamespaceGrant, Pattern, RequestedKey, Serial, SvidSigningRequest, TemplateValues,
+    DnsName, Entry, Identity, IssuedCertificate, JwtSigningRequest, NamespaceGrant, Pattern, RequestedKey, Serial,
+    SvidSigningRequest, TemplateValues,
 };
 use audit::Detail;
 use proto::ca::v1 as wire;
@@ -14,12 +12,12 @@ use proto::ca::v1::svid_service_server::SvidService;
 use state::State;
 use tonic::{Request, Response, Status};
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
-use types::{
-    Action, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, Revision, SpkiHash, Time, TrustDomain,
-};
+use types::{Action, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, Revision, SpkiHash, TrustDomain};
 
 use crate::common::resource_name;
-use crate::keystore::ca_keys::Issuer;
+use crate::node::authority::{
+    active_authority, issue_error_to_refusal, jwt_key_hash, missing_key, signing_nodes, with_issuer,
+};
 use crate::node::lease::ClockReading;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
 use crate::pipeline::authn::Caller;
@@ -83,83 +81,6 @@ impl RelayedQuery for wire::IssueJwtSvidRequest {
     fn candidate_nodes(&self, unsealed: &UnsealedNode) -> Vec<NodeId> {
         signing_nodes(unsealed)
     }
-}
-
-/// Returns the nodes to try for a signing request: this node if it can sign, otherwise the other nodes with an active
-/// authority.
-///
-/// Learners have no authority, and a new voter's is not active yet. The leader comes first because it was recently
-/// known to be up.
-pub(crate) fn signing_nodes(unsealed: &UnsealedNode) -> Vec<NodeId> {
-    let state = unsealed.state();
-    if active_authority(&state, unsealed.node)
-        .is_ok_and(|authority| matches!(load_issuer(unsealed, authority), Ok(Some(_))))
-    {
-        return vec![unsealed.node];
-    }
-    let can_sign =
-        |authority: &&Authority| authority.state == AuthorityState::Active && authority.node != unsealed.node;
-    let mut nodes: Vec<NodeId> = state.authorities().filter(can_sign).map(|authority| authority.node).collect();
-    let leader = unsealed.raft.leader();
-    nodes.sort_unstable_by_key(|id| (Some(*id) != leader, *id));
-    nodes.dedup();
-    nodes
-}
-
-/// Returns the node's newest active authority.
-///
-/// # Errors
-/// Returns [`Reason::NoAuthority`] if it has none. Another node may have one.
-pub(crate) fn active_authority(state: &State, node: NodeId) -> Result<&Authority, Refusal> {
-    let own_authorities = state.authorities().filter(|authority| authority.node == node);
-    own_authorities
-        .filter(|authority| authority.state == AuthorityState::Active)
-        .max_by_key(|authority| authority.generated)
-        .ok_or_else(|| Refusal::new(Reason::NoAuthority, "this node has no active authority: try another node"))
-}
-
-/// Calls `sign` with this node's issuer and the signing time. That time comes from the node's clock, because cluster
-/// time may be ahead of every clock.
-///
-/// # Errors
-/// Fails if the node has no active authority, its clock is skewed, the authority's key is not on its disk, or `sign`
-/// fails.
-pub(crate) fn with_issuer<T>(
-    unsealed: &UnsealedNode,
-    state: &State,
-    sign: impl FnOnce(&Issuer, Time) -> Result<T, IssueError>,
-) -> Result<T, Refusal> {
-    let authority = active_authority(state, unsealed.node)?;
-    let (issuer, now) =
-        load_issuer(unsealed, authority).map_err(issue_error_to_refusal)?.ok_or_else(|| missing_key(&authority.key))?;
-    sign(&issuer, now).map_err(issue_error_to_refusal)
-}
-
-/// Returns the authority's issuer and the signing time, or `None` if the key is not on this node's disk.
-fn load_issuer(unsealed: &UnsealedNode, authority: &Authority) -> Result<Option<(Arc<Issuer>, Time)>, IssueError> {
-    let now = unsealed.clock_monitor.signing_time()?;
-    Ok(unsealed.ca_keys.issuer(authority, now)?.map(|issuer| (issuer, now)))
-}
-
-fn missing_key(key: &SpkiHash) -> Refusal {
-    tracing::error!(%key, "a private key of an active authority is missing from this node's disk");
-    Refusal::new(Reason::NoAuthority, "this node does not have its authority's private key: try another node")
-}
-
-fn issue_error_to_refusal(error: IssueError) -> Refusal {
-    match error {
-        IssueError::Refused(refusal) => refusal,
-        IssueError::Internal(cause) => {
-            tracing::error!(%cause, "issuance failed");
-            Refusal::new(Reason::Internal, "issuance failed because of an internal error: see the node's log")
-        }
-    }
-}
-
-/// Returns the SPKI hash that identifies an authority's JWT signing key on its node's disk.
-pub(crate) fn jwt_key_hash(authority: &Authority) -> SpkiHash {
-    let point = authority.jwt_key.as_slice().try_into();
-    ::ca::spki_hash(&point.map(crypto::sign::spki_from_point).unwrap_or_default())
 }
 
 /// Returns the DNS suffixes currently granted to a namespace, ignoring any that do not parse.

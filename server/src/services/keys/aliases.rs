@@ -6,6 +6,7 @@ use state::rows::Alias;
 use state::{Command, Reply, State};
 use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal};
 
+use crate::common::etag::check_etag;
 use crate::common::resource_name;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
@@ -16,7 +17,6 @@ use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
-use crate::services::wire::cluster::check_etag;
 use crate::services::wire::{kms, page};
 
 fn find_alias<'a>(state: &'a State, ns: &NamespaceName, alias: &AliasName) -> Result<&'a Alias, Refusal> {

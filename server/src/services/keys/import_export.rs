@@ -11,9 +11,10 @@ use state::{Command, Reply, State};
 use types::approvals::{ApprovalKind, change_bytes};
 use types::{Action, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, Revision};
 
-use super::{added_version_response, check_key_etag, find_key, into_pre_active, next_version_command, target};
+use super::{added_version_response, check_key_etag, find_key, into_pre_active, target};
 use crate::common::resource_name;
 use crate::node::Node;
+use crate::node::key_generation::next_version_command;
 use crate::node::lease::ClockReading;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
 use crate::pipeline::approval;

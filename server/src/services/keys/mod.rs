@@ -18,10 +18,14 @@ use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
 
 use super::Api;
 use super::macros::request_fields;
+use crate::common::etag::{check_etag, etag};
 use crate::common::resource_name;
-use crate::keystore::keyring::{Keyring, WrappedKek};
+use crate::keystore::keyring::namespace_kek;
 use crate::node::Node;
 use crate::node::key_activity;
+use crate::node::key_generation::{
+    add_version_command, generate_material, next_version_command, pregenerate_next_version,
+};
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::approval;
 use crate::pipeline::authn::{Caller, Credentials};
@@ -31,7 +35,6 @@ use crate::pipeline::query;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
 use crate::services::filter::list_page;
-use crate::services::wire::cluster::{check_etag, etag};
 use crate::services::wire::{kms, page};
 
 #[tonic::async_trait]
@@ -168,11 +171,6 @@ pub(crate) fn key_response_with_receipts(
     let scheduled = state.versions_scheduled_for_destruction(&row.id).take(MAX_RECEIPTS);
     let scheduled_versions = scheduled.map(|(number, row)| kms::version(state, ns, key, number, row)).collect();
     Ok(wire::Key { receipts, destroy_scheduled_versions: scheduled_versions, ..kms::key(state, ns, key, row) })
-}
-
-/// Returns a namespace's wrapped key encryption key, with the root key epoch of `state`.
-pub(crate) fn namespace_kek<'a>(state: &State, row: &'a state::rows::Namespace) -> WrappedKek<'a> {
-    WrappedKek { epoch: state.root_epoch(), bytes: &row.kek_wrapped }
 }
 
 pub(crate) fn key_response(state: &State, full_name: &str) -> Result<wire::Key, Refusal> {
@@ -367,77 +365,11 @@ fn placeholder_material() -> WrappedMaterial {
     WrappedMaterial { public: vec![0], ..WrappedMaterial::symmetric(vec![0]) }
 }
 
-/// Generates key material in the background. Fails if the node is sealed first.
-async fn generate_material(unsealed: &UnsealedNode, algorithm: Algorithm) -> Result<Arc<::kms::NewMaterial>, Refusal> {
-    tokio::select! {
-        material = unsealed.keyring.generate_slow_material(algorithm) => material,
-        () = unsealed.stop.cancelled() => Err(Refusal::new(Reason::Sealed, "the node was sealed during the request")),
-    }
-}
-
 pub(crate) fn into_prepared(
     material: Result<Option<Arc<::kms::NewMaterial>>, Refusal>,
 ) -> Result<Prepared, ExecuteError> {
     let material = material.map_err(ExecuteError::Refused)?;
     Ok(Prepared { material, ..Prepared::default() })
-}
-
-/// Generates material for a key's next version if its algorithm is slow to generate. Otherwise returns `None`.
-///
-/// # Errors
-/// Fails if key generation fails or the node is sealed.
-pub(crate) async fn pregenerate_next_version(
-    unsealed: &UnsealedNode,
-    namespace: &NamespaceName,
-    name: &KeyName,
-) -> Result<Option<Arc<::kms::NewMaterial>>, Refusal> {
-    let algorithm = {
-        let state = unsealed.state();
-        let key = state.key(namespace, name).filter(|key| key.check_usable().is_ok() && key.next_version().is_ok());
-        key.map(|key| key.algorithm).filter(|algorithm| algorithm.is_slow_to_generate())
-    };
-    match algorithm {
-        Some(algorithm) => generate_material(unsealed, algorithm).await.map(Some),
-        None => Ok(None),
-    }
-}
-
-/// Builds the command that adds a key's next version. It wraps `pregenerated`, or else newly generated material, and
-/// applies only if no other version has been added since `state`.
-///
-/// # Errors
-/// Fails if the key does not exist, is not usable or has reached the version limit.
-pub(crate) fn next_version_command(
-    state: &State,
-    keyring: &Keyring,
-    (namespace, name): (&NamespaceName, &KeyName),
-    cause: ::kms::RotationCause,
-    pregenerated: Option<&::kms::NewMaterial>,
-) -> Result<Command, Refusal> {
-    add_version_command(state, (namespace, name), cause, |kek, binding| {
-        keyring.wrap_material(kek, binding, pregenerated)
-    })
-}
-
-fn add_version_command(
-    state: &State,
-    (namespace, name): (&NamespaceName, &KeyName),
-    cause: ::kms::RotationCause,
-    wrap_material: impl FnOnce(WrappedKek<'_>, MaterialWrapContext<'_>) -> Result<WrappedMaterial, Refusal>,
-) -> Result<Command, Refusal> {
-    let key = find_key(state, namespace, name)?;
-    key.check_usable()?;
-    let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found("key", name))?;
-    state.check_not_closed(namespace)?;
-    let binding =
-        MaterialWrapContext { namespace, key_id: key.id, version: key.next_version()?, algorithm: key.algorithm };
-    Ok(Command::AddKeyVersion {
-        namespace: namespace.clone(),
-        name: name.clone(),
-        expected_last_version: key.last_version,
-        cause,
-        material: wrap_material(namespace_kek(state, row), binding)?,
-    })
 }
 
 macro_rules! set_enabled {

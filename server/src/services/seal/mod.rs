@@ -19,15 +19,13 @@ use types::{Action, Principal, Reason, Refusal};
 
 use super::Api;
 use crate::common::config::SealKind;
+use crate::common::errors::log_internal;
 use crate::common::grpc_status::status;
+use crate::common::node_file::pending_seal;
 use crate::frontend::ApiConnection;
 use crate::keystore::seal;
-use crate::lifecycle::bootstrap;
-use crate::lifecycle::bootstrap::UnsealInput;
-use crate::lifecycle::operator_recovery;
-use crate::lifecycle::peer_unseal::manual_seal;
 use crate::node::unsealed::StateView;
-use crate::node::{Node, Phase};
+use crate::node::{Node, Phase, UnsealInput, manual_seal};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::mutation;
 use crate::pipeline::query;
@@ -58,9 +56,9 @@ impl SealService for Api {
         // serving.
         let task = tokio::spawn(async move {
             let _permit = permit;
-            bootstrap::unseal(&node, secret, principal).await
+            node.lifecycle.unseal(&node, secret, principal).await
         });
-        let result = task.await.unwrap_or_else(|error| Err(bootstrap::internal(&error)));
+        let result = task.await.unwrap_or_else(|error| Err(log_internal(error)));
         result.map_err(|refusal| status(&refusal))?;
         Ok(Response::new(seal_status(&self.node)))
     }
@@ -76,14 +74,14 @@ impl SealService for Api {
             };
             let marked_sealed = manual_seal::prepare_to_seal(&node).await;
             Arc::clone(&node).spawn_finite("seal", async move {
-                if let Err(refusal) = bootstrap::seal_node(&node).await {
+                if let Err(refusal) = node.lifecycle.seal(&node).await {
                     tracing::error!(%refusal, "cannot seal the node");
                 }
             });
             marked_sealed.map_err(|refusal| status(&refusal))?;
             Ok(response)
         });
-        task.await.unwrap_or_else(|error| Err(status(&bootstrap::internal(&error))))
+        task.await.unwrap_or_else(|error| Err(status(&log_internal(error))))
     }
 
     /// Unauthenticated, because the health service exposes the same information.
@@ -125,9 +123,9 @@ impl SealService for Api {
         // Spawned so that the permit is held until the attempt ends, even if the caller disconnects.
         let task = tokio::spawn(async move {
             let _permit = permit;
-            operator_recovery::recover(&node, request).await
+            node.lifecycle.recover_operator(&node, request).await
         });
-        let result = task.await.unwrap_or_else(|error| Err(bootstrap::internal(&error)));
+        let result = task.await.unwrap_or_else(|error| Err(log_internal(error)));
         result.map(Response::new).map_err(|refusal| status(&refusal))
     }
 
@@ -179,7 +177,7 @@ async fn serve_to_completion<Q: Query<Output: 'static> + 'static>(
 ) -> Result<Response<Q::Output>, Status> {
     let node = Arc::clone(node);
     let task = tokio::spawn(async move { query::serve(&node, request).await });
-    task.await.unwrap_or_else(|error| Err(status(&bootstrap::internal(&error))))
+    task.await.unwrap_or_else(|error| Err(status(&log_internal(error))))
 }
 
 /// Returns true if an unseal attempt could succeed without a secret from the caller. The `file` and `pkcs11` seals need
@@ -253,8 +251,7 @@ fn slot(slot: &seal::Slot) -> wire::SealSlot {
 }
 
 fn seal_type_name(record: Option<&seal::SealRecord>, node: &Node) -> String {
-    let pending =
-        || crate::lifecycle::join::pending_seal(&node.config, &node.data_dir).map_or("", SealKind::as_str).to_owned();
+    let pending = || pending_seal(&node.config, &node.data_dir).map_or("", SealKind::as_str).to_owned();
     record.map_or_else(pending, seal::SealRecord::kind_names)
 }
 

@@ -8,11 +8,11 @@ use state::{Command, Reply};
 use types::{Action, NodeId, Reason, Refusal};
 
 use crate::node::Node;
+use crate::node::peers::hello;
 use crate::node::unsealed::UnsealedNode;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
 use crate::pipeline::target::Target;
-use crate::services::cluster::hello;
 use crate::services::macros::request_fields;
 use crate::services::wire::time;
 

@@ -10,8 +10,7 @@ use types::{Action, Reason, Refusal, RequestId};
 
 use super::approval;
 use super::{seal_status, seal_status_with};
-use crate::keystore::seal::{SealRecord, SealSpec, ShamirParams};
-use crate::lifecycle::bootstrap::seal_refusal;
+use crate::keystore::seal::{SealRecord, SealSpec, ShamirParams, seal_refusal};
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::query;
@@ -49,11 +48,11 @@ impl Query for wire::AddSealRequest {
         };
         approval::require(context, redacted).await?;
         if self.validate_only {
-            let seals = context.unsealed.seals.preview_add(context.node, addition, &context.unsealed.keyring).await;
+            let seals = context.unsealed.seals.preview_add(addition, &context.unsealed.keyring).await;
             let status = seal_status_with(context.node, Some(&seals.map_err(|error| seal_refusal(&error))?));
             return Ok((status, mark_dry_run(Detail::new().text("seal_type", kind), true)));
         }
-        let add_seal = context.unsealed.seals.add(context.node, addition, &context.unsealed.keyring, request.0);
+        let add_seal = context.unsealed.seals.add(addition, &context.unsealed.keyring, request.0);
         let slot = add_seal.await.map_err(|error| seal_refusal(&error))?;
         tracing::warn!(slot, kind, principal = %context.caller.principal, "added a seal to this node");
         record_seal_kinds(context).await?;
@@ -83,7 +82,7 @@ impl Query for wire::DeleteSealRequest {
         if self.validate_only {
             return Ok((seal_status_with(context.node, Some(&remaining)), detail));
         }
-        context.unsealed.seals.drop_slot(context.node, self.slot).await.map_err(|error| seal_refusal(&error))?;
+        context.unsealed.seals.drop_slot(self.slot).await.map_err(|error| seal_refusal(&error))?;
         tracing::warn!(slot = self.slot, principal = %context.caller.principal, "deleted a seal from this node");
         record_seal_kinds(context).await?;
         Ok((seal_status(context.node), detail))

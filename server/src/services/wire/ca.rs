@@ -5,8 +5,8 @@ use proto::ca::v1 as wire;
 use state::{EntryBody, State, rows};
 use types::{AgentName, EntryName, Labels, NamespaceName, Reason, Refusal, Time, TrustDomain, limits};
 
-use super::cluster::etag;
 use super::time::{duration, parse_duration, time, timestamp};
+use crate::common::etag::etag;
 
 /// Maximum number of agents listed for an authority that is waiting for acknowledgments.
 const MAX_AWAITED_AGENTS: usize = 20;

@@ -3,31 +3,11 @@
 use proto::cluster::v1 as wire;
 use state::{NamespaceSettings, State, rows};
 use types::{
-    Binding, Millis, NamespaceName, OperatorName, Principal, Profile, Reason, Refusal, Revision, Role, Scope, SpiffeId,
-    limits,
+    Binding, Millis, NamespaceName, OperatorName, Principal, Profile, Reason, Refusal, Role, Scope, SpiffeId, limits,
 };
 
 use super::time::{duration, parse_duration, timestamp};
-
-/// Returns the etag for a resource revision. Etags are unique across cluster generations.
-#[must_use]
-pub(crate) fn etag(state: &State, revision: Revision) -> String {
-    format!("r{}", state.sequence_at(revision))
-}
-
-/// Checks that `given` is the etag of `revision`. An empty etag always matches (AIP-154).
-///
-/// # Errors
-/// Returns [`Reason::PreconditionFailed`] if the resource has changed.
-pub(crate) fn check_etag(state: &State, given: &str, revision: Revision) -> Result<(), Refusal> {
-    if given.is_empty() || given == etag(state, revision) {
-        return Ok(());
-    }
-    Err(Refusal::new(
-        Reason::PreconditionFailed,
-        "the resource has changed since you read it: read it again and use the new etag",
-    ))
-}
+use crate::common::etag::etag;
 
 /// Converts a namespace to wire form.
 #[must_use]
@@ -259,14 +239,5 @@ mod tests {
             assert_eq!(parse_binding(Some(&given)).map_err(|r| r.reason), Err(Reason::InvalidArgument));
         }
         assert!(parse_binding(None).is_err());
-    }
-
-    #[test]
-    fn etag_must_match_revision_or_be_empty() {
-        let state = State::new();
-        assert!(check_etag(&state, "", Revision(7)).is_ok());
-        assert!(check_etag(&state, &etag(&state, Revision(7)), Revision(7)).is_ok());
-        let other = check_etag(&state, "r6", Revision(7));
-        assert_eq!(other.map_err(|r| r.reason), Err(Reason::PreconditionFailed));
     }
 }

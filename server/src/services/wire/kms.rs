@@ -9,8 +9,8 @@ use state::rows::NamespaceLifecycle;
 use state::{ErasureReceipt, ErasureStatus, State, rows};
 use types::{AliasName, KeyId, KeyName, Labels, Millis, NamespaceName, NodeId, Reason, Refusal, limits};
 
-use super::cluster::etag;
 use super::time::{duration, parse_duration, timestamp};
+use crate::common::etag::etag;
 
 /// Formats the resource name `namespaces/{ns}/keys/{key}`.
 #[must_use]

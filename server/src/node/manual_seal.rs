@@ -10,7 +10,7 @@ use state::Command;
 use types::{Reason, Refusal};
 
 use crate::common::data_dir::{DataDir, DataDirError};
-use crate::lifecycle::bootstrap::internal;
+use crate::common::errors::log_internal;
 use crate::node::unsealed::UnsealedNode;
 use crate::node::{Node, Phase};
 
@@ -42,8 +42,8 @@ pub(crate) async fn prepare_to_seal(node: &Arc<Node>) -> Result<(), Refusal> {
     let (marked, ()) = tokio::join!(tokio::time::timeout(PREPARE_TIMEOUT, marking), try_cancel_approval(node));
     let reason = match marked {
         Ok(Ok(Ok(()))) => return Ok(()),
-        Ok(Ok(Err(error))) => internal(&error).message,
-        Ok(Err(error)) => internal(&error).message,
+        Ok(Ok(Err(error))) => log_internal(error).message,
+        Ok(Err(error)) => log_internal(error).message,
         Err(_) => "the write timed out".to_owned(),
     };
     let text = format!(

@@ -1,0 +1,74 @@
+//! Starts a new cluster generation from a recovered state. Restore and quorum recovery both end with this step.
+
+use crypto::sign::P256Signer;
+use state::rows::QuarantineReason;
+use state::{Command, Entry, NodeInfo, Outcome, Proposal, Reply, State};
+use types::{Generation, NodeId, Principal, Time};
+
+use crate::backup::BackupError;
+use crate::common::clock;
+use crate::common::config::SealKind;
+
+/// Parameters for starting a new generation.
+pub(crate) struct GenerationParams {
+    pub(crate) latest_generation: Generation,
+    pub(crate) backup: Option<[u8; 32]>,
+    pub(crate) info: NodeInfo,
+    pub(crate) compromised: bool,
+    pub(crate) quarantine: Option<QuarantineReason>,
+    pub(crate) replayed_revocations: u64,
+    pub(crate) now: Time,
+}
+
+/// The state at the start of a new generation.
+pub(crate) struct NewGeneration {
+    pub(crate) state: State,
+    pub(crate) node: NodeId,
+    /// The audit record of the restore, which is the next leaf of the cluster log.
+    pub(crate) record: Option<Vec<u8>>,
+}
+
+/// Applies the entry that starts the next generation.
+pub(crate) fn start_generation(mut state: State, params: GenerationParams) -> Result<NewGeneration, BackupError> {
+    let GenerationParams {
+        latest_generation,
+        backup,
+        info,
+        compromised,
+        quarantine,
+        replayed_revocations: accounted,
+        now,
+    } = params;
+    let command = Command::OpenGeneration {
+        generation: state.next_generation(latest_generation)?,
+        backup_hash: backup,
+        info,
+        compromised,
+        quarantine,
+        replayed_count: accounted,
+    };
+    let proposal = Proposal { actor: Principal::LocalAdmin, at: now, request: None, preconditions: None, command };
+    let Outcome { reply, record, .. } = state.apply(&Entry { index: state.index().saturating_add(1), proposal });
+    match reply.map_err(|refusal| BackupError::Failed(refusal.message))? {
+        Reply::Node(node) => Ok(NewGeneration { state, node, record: record.map(|leaf| leaf.bytes) }),
+        _ => Err(BackupError::Failed("the state machine did not assign a node ID".to_owned())),
+    }
+}
+
+/// Simulates a restore of `state` in memory and returns the resulting state.
+pub(crate) fn dry_run(state: &State) -> Result<State, BackupError> {
+    let spki = ca::spki_hash(&P256Signer::generate().spki_der());
+    let dummy_address = || "localhost:1".to_owned();
+    let info =
+        NodeInfo { spki, peer_address: dummy_address(), api_address: dummy_address(), seals: [SealKind::File].into() };
+    let params = GenerationParams {
+        latest_generation: Generation::NONE,
+        backup: None,
+        info,
+        compromised: false,
+        quarantine: Some(QuarantineReason::NoJournal),
+        replayed_revocations: 0,
+        now: clock::now(),
+    };
+    start_generation(state.clone(), params).map(|new_generation| new_generation.state)
+}

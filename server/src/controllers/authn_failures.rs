@@ -1,0 +1,34 @@
+//! Writes the counts of failed authentications to the audit log.
+
+use std::time::Duration;
+
+use crate::common::clock;
+use crate::node::Node;
+use crate::node::lease::ClockReading;
+use crate::node::unsealed::UnsealedNode;
+
+/// How often the counts are written.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The step of the node loop that writes the counts.
+#[derive(Default)]
+pub(super) struct AuthnFailureFlush {
+    last_flush: Option<ClockReading>,
+}
+
+impl AuthnFailureFlush {
+    /// Writes the accumulated authentication failures to the audit log, once a minute.
+    pub(super) async fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode) {
+        let now = ClockReading::now();
+        let since = self.last_flush.get_or_insert(now);
+        if now.boot.saturating_sub(since.boot) < FLUSH_INTERVAL {
+            return;
+        }
+        self.last_flush = Some(now);
+        for event in node.authn_failures.take(clock::now()) {
+            if let Err(refusal) = unsealed.record_audit(event).await {
+                tracing::warn!(%refusal, "failed to write authentication failures to the audit log");
+            }
+        }
+    }
+}

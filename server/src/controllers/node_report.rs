@@ -1,0 +1,50 @@
+//! Reports this node's clock, audit log head and addresses to the cluster.
+
+use state::{Command, NodeChange};
+use types::limits;
+
+use crate::node::Node;
+use crate::node::lease::ClockReading;
+use crate::node::status::build_node_report;
+use crate::node::unsealed::UnsealedNode;
+
+/// The step of the node loop that sends reports.
+#[derive(Default)]
+pub(super) struct NodeReporter {
+    last_report: Option<ClockReading>,
+}
+
+impl NodeReporter {
+    /// Reports this node's clock and anchors its audit head, once a second.
+    pub(super) async fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode) {
+        let now = ClockReading::now();
+        let interval = limits::NODE_REPORT_INTERVAL.to_std();
+        if self.last_report.is_some_and(|last| now.boot.saturating_sub(last.boot) < interval) {
+            return;
+        }
+        record_own_addresses(node, unsealed).await;
+        let report = build_node_report(node, unsealed);
+        match unsealed.propose_own(Command::ReportNode(report)).await {
+            Ok(_) => self.last_report = Some(now),
+            Err(refusal) => tracing::debug!(%refusal, "failed to anchor the audit head"),
+        }
+    }
+}
+
+/// Records this node's advertised addresses in the replicated state, if they changed.
+async fn record_own_addresses(node: &Node, unsealed: &UnsealedNode) {
+    let state = unsealed.state();
+    let Some(row) = state.node(unsealed.node) else { return };
+    let unchanged = row.info.peer_address == node.peer_address && row.info.api_address == node.api_address;
+    // Without a lease the local state may be stale, and the leader may be unable to reach the new address.
+    if unchanged || !unsealed.has_leader_and_lease() {
+        return;
+    }
+    let change = NodeChange::Addresses { peer: node.peer_address.clone(), api: node.api_address.clone() };
+    match unsealed.propose_own(Command::UpdateNode { node: unsealed.node, change }).await {
+        Ok(_) => {
+            tracing::info!(peer = %node.peer_address, api = %node.api_address, "the cluster recorded this node's new addresses")
+        }
+        Err(refusal) => tracing::warn!(%refusal, "failed to record this node's new addresses; retrying"),
+    }
+}

@@ -1,0 +1,30 @@
+//! Removes expired objects from the state. Runs on the leader.
+
+use state::{Command, State};
+
+use crate::node::unsealed::UnsealedNode;
+
+/// Maximum number of registration entries pruned per tick. Agents and keys each have the same limit.
+const PRUNED_PER_TICK: usize = 64;
+
+/// Removes registration entries that expired a while ago, agents that have been inactive for months, and the
+/// remains of keys that were destroyed long ago.
+pub(super) async fn prune(unsealed: &UnsealedNode, state: &State) {
+    let entries = state.entries_due(state.time()).take(PRUNED_PER_TICK);
+    let entries =
+        entries.map(|(namespace, name)| Command::PruneEntry { namespace: namespace.clone(), name: name.clone() });
+    let agents = state.agents_due(state.time()).take(PRUNED_PER_TICK);
+    let agents = agents.map(|(name, _)| Command::PruneAgent { name: name.clone() });
+    let keys = state.tombstones_due(state.time()).take(PRUNED_PER_TICK).map(|(namespace, name)| {
+        let (namespace, name, version) = (namespace.clone(), name.clone(), None);
+        Command::ExecuteDestruction { namespace, name, version }
+    });
+    let due: Vec<Command> = entries.chain(agents).chain(keys).collect();
+    for command in due {
+        let description = format!("{command:?}");
+        match unsealed.propose_as_leader(command).await {
+            Ok(_) => tracing::info!(description, "pruned an expired object"),
+            Err(refusal) => tracing::debug!(description, %refusal, "failed to prune an expired object"),
+        }
+    }
+}

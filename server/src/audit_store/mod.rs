@@ -10,6 +10,7 @@
 mod disk;
 mod error;
 mod files;
+mod follower;
 mod frame;
 #[cfg(fuzzing)]
 pub(crate) mod fuzzing;
@@ -38,6 +39,7 @@ use types::NodeId;
 use types::limits::{AUDIT_INDEX_BLOCK, PAGE_SIZE_MAX};
 
 pub use error::{AuditUnavailable, OpenError, ReadError};
+pub(crate) use follower::Follower;
 pub use log::{IssuanceGuard, Receipt};
 pub use proofs::InclusionProof;
 pub use search::{OutcomeKind, Page, Query};

@@ -10,6 +10,7 @@ use crypto::recipients::{self, Identity};
 use crypto::{LockedSecret, SecretBytes};
 use state::State;
 use types::{SpkiHash, limits};
+use zeroize::Zeroizing;
 
 use super::manifest::Manifest;
 use super::probe::Probe;
@@ -191,7 +192,7 @@ impl InspectedBackup {
     fn read_head(&self, body: &mut dyn Read) -> io::Result<(Vec<RootKey>, Vec<Probe>)> {
         let mut section = SectionReader::new(body);
         let mut head = SecretBytes::with_capacity(CHUNK_BYTES_MAX);
-        let mut chunk = SecretBytes::from_vec(vec![0; 1 << 16]).dangerous_into_vec();
+        let mut chunk = Zeroizing::new(vec![0; 1 << 16]);
         loop {
             let read = section.read(&mut chunk)?;
             head.extend_from_slice(chunk.get(..read).unwrap_or_default());
@@ -202,7 +203,6 @@ impl InspectedBackup {
                 return Err(invalid("the head section is too long"));
             }
         }
-        drop(SecretBytes::from_vec(chunk));
         let decode_error = || invalid("cannot decode the head section");
         let (front, rest) = head.expose().split_first_chunk::<32>().ok_or_else(decode_error)?;
         if *front != self.front_sha256 {

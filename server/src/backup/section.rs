@@ -6,7 +6,20 @@ use std::io::{self, Read, Write};
 /// Maximum length of a chunk.
 pub(crate) const CHUNK_BYTES_MAX: usize = 1 << 20;
 
-/// Writes one section. Call [`SectionWriter::finish`] to terminate it.
+/// Writes `bytes` as a complete section. They are not copied into a buffer, so they may be secret.
+pub(crate) fn write_section(out: &mut dyn Write, bytes: &[u8]) -> io::Result<()> {
+    bytes.chunks(CHUNK_BYTES_MAX).try_for_each(|chunk| write_chunk(out, chunk))?;
+    out.write_all(&0_u32.to_be_bytes())
+}
+
+fn write_chunk(out: &mut dyn Write, chunk: &[u8]) -> io::Result<()> {
+    let length = u32::try_from(chunk.len()).map_err(io::Error::other)?;
+    out.write_all(&length.to_be_bytes())?;
+    out.write_all(chunk)
+}
+
+/// Writes one section in pieces, through a buffer that is not zeroized. Call [`SectionWriter::finish`] to
+/// terminate it.
 pub(crate) struct SectionWriter<'a> {
     out: &'a mut dyn Write,
     buffer: Vec<u8>,
@@ -24,25 +37,15 @@ impl<'a> SectionWriter<'a> {
             self.buffer.extend_from_slice(head);
             bytes = rest;
             if self.buffer.len() == CHUNK_BYTES_MAX {
-                self.flush_chunk()?;
+                write_chunk(self.out, &self.buffer)?;
+                self.buffer.clear();
             }
         }
         Ok(())
     }
 
-    pub(crate) fn finish(mut self) -> io::Result<()> {
-        if !self.buffer.is_empty() {
-            self.flush_chunk()?;
-        }
-        self.out.write_all(&0_u32.to_be_bytes())
-    }
-
-    fn flush_chunk(&mut self) -> io::Result<()> {
-        let length = u32::try_from(self.buffer.len()).map_err(io::Error::other)?;
-        self.out.write_all(&length.to_be_bytes())?;
-        self.out.write_all(&self.buffer)?;
-        self.buffer.clear();
-        Ok(())
+    pub(crate) fn finish(self) -> io::Result<()> {
+        write_section(self.out, &self.buffer)
     }
 }
 
@@ -122,5 +125,25 @@ mod tests {
         for length in 0..encoded.len() {
             assert!(SectionReader::new(&mut &encoded[..length]).skip().is_err(), "truncated at {length}");
         }
+    }
+
+    #[test]
+    fn write_section_does_not_copy_its_input() {
+        /// Records the output, and the address of each write.
+        struct Recorder(Vec<u8>, Vec<*const u8>);
+        impl Write for Recorder {
+            fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+                self.1.push(bytes.as_ptr());
+                self.0.write(bytes)
+            }
+
+            fn flush(&mut self) -> io::Result<()> {
+                Ok(())
+            }
+        }
+        let (secret, mut out) = (vec![7; CHUNK_BYTES_MAX + 1], Recorder(Vec::new(), Vec::new()));
+        write_section(&mut out, &secret).expect("writes");
+        assert!(out.0 == encode_section(&secret));
+        assert!(secret.chunks(CHUNK_BYTES_MAX).all(|chunk| out.1.contains(&chunk.as_ptr())));
     }
 }

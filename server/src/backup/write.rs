@@ -11,7 +11,7 @@ use state::State;
 
 use super::manifest::Manifest;
 use super::probe::Probe;
-use super::section::SectionWriter;
+use super::section::{SectionWriter, write_section};
 use super::{END_MAGIC, MAGIC, MANIFEST_BYTES_MAX, RootKey, SIGNATURE_BYTES_MAX, TRAILER_BYTES, signed_message};
 
 /// The content of a backup, except for the audit log leaves.
@@ -86,9 +86,7 @@ fn write_head(body: &mut dyn Write, front_sha256: &[u8; 32], content: &BackupCon
         section_bytes.extend_from_slice(root.key.expose());
     }
     section_bytes.extend_from_slice(&probes);
-    let mut section = SectionWriter::new(body);
-    section.append(section_bytes.expose())?;
-    section.finish()
+    write_section(body, section_bytes.expose())
 }
 
 /// Builds the trailer: the hashes and body length, signed by the cluster key.

@@ -40,6 +40,12 @@ pub(crate) enum CaKeyStoreError {
     /// The file cannot be decrypted. It was modified, or belongs to another node or cluster.
     #[error("cannot decrypt authority.sealed: it is damaged or belongs to another node")]
     Damaged,
+    /// The file was decrypted, so it is authentic, but its contents cannot be parsed.
+    #[error("cannot parse the keys in authority.sealed: it may have been written by another version")]
+    Malformed,
+    /// The keys cannot be encoded or encrypted.
+    #[error("cannot encrypt this node's authority keys: {0}")]
+    Encrypt(String),
     /// The store already holds the maximum number of keys.
     #[error("this node already has the maximum of {KEYS_MAX} authority keys")]
     Full,
@@ -77,7 +83,7 @@ impl CaKeyStore {
                     Some((root.epoch, plain))
                 });
                 let (epoch, plain) = decrypted.ok_or(CaKeyStoreError::Damaged)?;
-                let stored: KeyFile = postcard::from_bytes(plain.expose()).map_err(|_| CaKeyStoreError::Damaged)?;
+                let stored: KeyFile = postcard::from_bytes(plain.expose()).map_err(|_| CaKeyStoreError::Malformed)?;
                 Some((epoch, stored))
             }
         };
@@ -183,10 +189,10 @@ fn write_key_file(
     aad: &[u8],
 ) -> Result<(), CaKeyStoreError> {
     let keys = keys.values().map(|signer| signer.to_pkcs8().expose().to_vec()).collect();
-    let plain = postcard::to_stdvec(&KeyFile { keys }).map_err(|_| CaKeyStoreError::Damaged)?;
+    let plain = postcard::to_stdvec(&KeyFile { keys }).map_err(|error| CaKeyStoreError::Encrypt(error.to_string()))?;
     let plain = crypto::SecretBytes::from_vec(plain);
     let ciphertext = crypto::wrap::wrap(wrapping_key.expose(), crypto::entropy::array(), aad, plain.expose());
-    data_dir.write_private(FILE, &ciphertext.map_err(|_| CaKeyStoreError::Full)?)?;
+    data_dir.write_private(FILE, &ciphertext.map_err(|error| CaKeyStoreError::Encrypt(error.to_string()))?)?;
     Ok(())
 }
 
@@ -203,7 +209,7 @@ impl Drop for KeyFile {
 }
 
 fn parse_key(pkcs8: &[u8]) -> Result<(SpkiHash, Arc<P256Signer>), CaKeyStoreError> {
-    let signer = P256Signer::from_pkcs8(pkcs8).map_err(|_| CaKeyStoreError::Damaged)?;
+    let signer = P256Signer::from_pkcs8(pkcs8).map_err(|_| CaKeyStoreError::Malformed)?;
     Ok((ca::spki_hash(&signer.spki_der()), Arc::new(signer)))
 }
 
@@ -267,5 +273,20 @@ mod tests {
         let other = add(&key_store, &data_dir, |_| false).expect("stores under the old root key");
         key_store.rewrap(&data_dir, &new).expect("seals");
         assert!(open(&both[1..], &new).expect("opens").signer(&other).is_some());
+    }
+
+    #[test]
+    fn unparsable_file_is_not_reported_as_undecryptable() {
+        let temporary = crate::common::data_dir::tests::temporary();
+        let data_dir = DataDir::open(temporary.path()).expect("opens");
+        let roots = [Arc::new(Root::generate(1).expect("locks"))];
+        let open = || CaKeyStore::open(&data_dir, &roots, &roots[0], ClusterId([1; 16]), NodeId(1));
+        let (key, aad) = (derive_wrapping_key(&roots[0]), open().expect("opens").aad);
+        let invalid_key = postcard::to_stdvec(&KeyFile { keys: vec![vec![1, 2, 3]] }).expect("encodes");
+        for plain in [vec![0xff], invalid_key] {
+            let ciphertext = crypto::wrap::wrap(key.expose(), crypto::entropy::array(), &aad, &plain).expect("wraps");
+            data_dir.write_private(FILE, &ciphertext).expect("writes");
+            assert!(matches!(open(), Err(CaKeyStoreError::Malformed)));
+        }
     }
 }

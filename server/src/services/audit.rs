@@ -16,7 +16,7 @@ use types::{Action, Principal, Reason, Refusal, Scope, limits};
 
 use super::Api;
 use super::crypto::encryption::context_pseudonym;
-use crate::audit_store::{InclusionProof, OutcomeKind, Query as Search, ReadError};
+use crate::audit_store::{Follower, InclusionProof, OutcomeKind, Query as Search, ReadError};
 use crate::common::grpc_status::status;
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::authn::Caller;
@@ -271,22 +271,22 @@ impl TailTask {
 
     async fn follow(&self) -> Result<(), Refusal> {
         let logs = [LogName::Cluster, self.unsealed.audit.node_log()];
-        let mut heads: Vec<_> = logs.iter().filter_map(|log| self.unsealed.audit.subscribe(*log)).collect();
-        let mut next: Vec<u64> = heads.iter_mut().map(|head| head.borrow_and_update().size).collect();
+        let mut followers: Vec<_> =
+            logs.iter().filter_map(|log| self.unsealed.audit.subscribe(*log)).map(Follower::new).collect();
         let mut newest = Vec::new();
-        for (log, size) in logs.iter().zip(&next) {
-            newest.extend(self.read(*log, size.saturating_sub(self.limit as u64), self.limit).await?);
+        for (log, follower) in logs.iter().zip(&followers) {
+            newest.extend(self.read(*log, follower.position().saturating_sub(self.limit as u64), self.limit).await?);
         }
         newest.sort_by_key(|record| record.event.at);
         let skipped = newest.len().saturating_sub(self.limit);
         if !self.send_all(newest.iter().skip(skipped)).await || !self.follow {
             return Ok(());
         }
-        while self.wait_for_records(&mut heads).await {
+        while self.wait_for_records(&mut followers).await {
             reauthorize(&self.unsealed.state(), &self.caller, Action::TailRecords, &Target::Cluster)?;
-            for (log, next) in logs.iter().zip(&mut next) {
-                let records = self.read(*log, *next, limits::PAGE_SIZE_MAX).await?;
-                *next += records.len() as u64;
+            for follower in &mut followers {
+                let records =
+                    follower.next_page(&self.unsealed.audit).await.map_err(|error| read_error_to_refusal(&error))?;
                 if !self.send_all(records.iter()).await {
                     return Ok(());
                 }
@@ -317,14 +317,14 @@ impl TailTask {
         }
     }
 
-    /// Waits for either log to grow. Returns false if the client has disconnected or the node is draining or stopping.
-    async fn wait_for_records(&self, heads: &mut [tokio::sync::watch::Receiver<::audit::Head>]) -> bool {
-        let any_changed = futures::future::select_all(heads.iter_mut().map(|head| Box::pin(head.changed())));
+    /// Waits for an unread record. Returns false if the client has disconnected or the node is draining or stopping.
+    async fn wait_for_records(&self, followers: &mut [Follower]) -> bool {
+        let any_unread = futures::future::select_all(followers.iter_mut().map(|follower| Box::pin(follower.wait())));
         tokio::select! {
             () = self.unsealed.stop.cancelled() => false,
             () = self.draining.cancelled() => false,
             () = self.sender.closed() => false,
-            (changed, ..) = any_changed => changed.is_ok(),
+            (has_unread, ..) = any_unread => has_unread,
         }
     }
 }

@@ -1,9 +1,11 @@
 //! Tests appending, reading, subscribing, verifying and reopening.
 
 use audit::{Finding, Frontier};
+use futures::FutureExt as _;
+use types::limits::PAGE_SIZE_MAX;
 
 use super::*;
-use crate::audit_store::ReadError;
+use crate::audit_store::{Follower, ReadError};
 
 #[tokio::test]
 async fn records_survive_restart_and_verify() {
@@ -175,4 +177,18 @@ async fn acknowledged_records_survive_unclean_shutdown() {
     }
     let after = open(copy.path(), &[store.head(LOG).expect("held")]).expect("opens");
     assert_eq!(after.head(LOG), store.head(LOG));
+}
+
+#[tokio::test]
+async fn follower_reads_backlog_larger_than_a_page_without_new_writes() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = open(dir.path(), &[]).expect("opens");
+    let mut follower = Follower::new(store.subscribe(LogName::Cluster).expect("the log exists"));
+    let leaves = (0..=PAGE_SIZE_MAX as u64).map(cluster_leaf).collect();
+    store.append_cluster(0, leaves).await.expect("queued").recorded().await.expect("recorded");
+    for expected in [PAGE_SIZE_MAX, 1] {
+        assert_eq!(tokio::time::timeout(std::time::Duration::from_secs(10), follower.wait()).await, Ok(true));
+        assert_eq!(follower.next_page(&store).await.expect("reads").len(), expected);
+    }
+    assert_eq!(follower.wait().now_or_never(), None, "no record is unread");
 }

@@ -5,7 +5,7 @@ use proto::cluster::v1 as wire;
 use proto::cluster::v1::operator_service_server::OperatorService;
 use state::{Command, Reply, State};
 use tonic::{Request, Response, Status};
-use types::{Action, Binding, OperatorName, Principal, Reason, Refusal, Scope};
+use types::{Action, Binding, OperatorName, Reason, Refusal, Scope};
 
 use crate::common::clock;
 use crate::common::resource_name;
@@ -272,9 +272,7 @@ fn binding_page_token(binding: &Binding) -> String {
 fn parse_binding_page_token(text: &str) -> Option<Binding> {
     let mut parts = text.split(' ').map(str::to_owned);
     let wire = wire::Binding { principal: parts.next()?, role: parts.next()?, scope: parts.next()? };
-    cluster::parse_binding(Some(&wire))
-        .ok()
-        .filter(|binding: &Binding| matches!(binding.principal, Principal::Operator(_) | Principal::Workload(_)))
+    cluster::parse_binding(Some(&wire)).ok()
 }
 
 impl Query for wire::ListBindingsRequest {
@@ -294,5 +292,19 @@ impl Query for wire::ListBindingsRequest {
         let next_page_token = page::token(page.next.as_ref().map(binding_page_token));
         let detail = Detail::new().count("items", page.items.len() as u64);
         Ok((wire::ListBindingsResponse { bindings: page.items, next_page_token }, detail))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn binding_page_token_round_trips_for_every_kind_of_principal() {
+        for principal in ["operators/alice", "agents/web-1", "spiffe://td/ns/a/b"] {
+            let given = wire::Binding { principal: principal.into(), role: "key-user".into(), scope: "cluster".into() };
+            let binding = cluster::parse_binding(Some(&given)).expect("parses");
+            assert_eq!(parse_binding_page_token(&binding_page_token(&binding)), Some(binding));
+        }
     }
 }

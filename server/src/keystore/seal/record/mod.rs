@@ -167,7 +167,7 @@ impl SealRecord {
     /// Decrypts the root keys with the first seal that accepts `input`.
     ///
     /// # Errors
-    /// If no seal does, returns the last HSM error, or else [`SealError::UnsealFailed`].
+    /// If no seal does, returns the last error that names a cause, or else [`SealError::UnsealFailed`].
     pub(super) fn unseal(
         &self,
         context: SealContext<'_>,
@@ -176,17 +176,17 @@ impl SealRecord {
         if self.version != VERSION {
             return Err(SealError::UnsealFailed);
         }
-        let mut hsm_error = None;
+        let mut last_error = SealError::UnsealFailed;
         for slot in &self.slots {
             let key = match slot.parameters.private_key(context, input) {
                 Ok(Some(key)) => key,
                 Ok(None) => continue,
                 // Another seal may still succeed.
-                Err(error @ (SealError::Hsm(_) | SealError::HsmNotConfigured)) => {
-                    hsm_error = Some(error);
+                Err(SealError::UnsealFailed) => continue,
+                Err(error) => {
+                    last_error = error;
                     continue;
                 }
-                Err(error) => return Err(error),
             };
             let decrypted: Option<Vec<_>> = slot.roots.iter().map(|root| root.decrypt(context.cluster, &key)).collect();
             let Some(decrypted) = decrypted.filter(|roots| !roots.is_empty()) else { continue };
@@ -198,7 +198,7 @@ impl SealRecord {
             }
             return Ok(UnsealedRoots { roots, kind: slot.parameters.kind(), slot: slot.id });
         }
-        Err(hsm_error.unwrap_or(SealError::UnsealFailed))
+        Err(last_error)
     }
 
     /// Adds a seal for `roots` and returns its slot number. If the same request has already added a seal, returns that

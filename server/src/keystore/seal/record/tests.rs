@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::common::data_dir::DataDir;
+use crate::keystore::seal::file::FileSeal;
 use crate::keystore::seal::passphrase::PassphraseSeal;
 use crate::keystore::seal::shamir::generate_shares;
 
@@ -179,4 +180,22 @@ fn limits_number_of_epochs() {
     assert!(matches!(fixture.record.stage(&root, None, &fixture.roots), Err(SealError::TooManyEpochs)));
     fixture.record.retire(1);
     assert!(fixture.record.stage(&root, None, &fixture.roots).is_ok());
+}
+
+#[test]
+fn missing_key_file_does_not_hide_later_seals() {
+    let (mut fixture, _) = fixture();
+    let keyless = FileSeal::ephemeral().expect("generates");
+    let hsm = serde_json::json!({
+        "type": "pkcs11",
+        "recipient": ::hex::encode(keyless.recipient()),
+        "nonce": "00".repeat(12),
+        "wrapped": "",
+    });
+    for seal in [SealParameters::File(keyless), serde_json::from_value(hsm).expect("valid parameters")] {
+        fixture.record.add(seal, &fixture.roots, None).expect("adds");
+    }
+    let context = SealContext { dir: &fixture.dir, cluster: CLUSTER, hsm: None };
+    let result = fixture.record.unseal(context, SealCredential::Nothing).map(drop);
+    assert!(matches!(result, Err(SealError::HsmNotConfigured)), "the pkcs11 seal was not tried: {result:?}");
 }

@@ -1,4 +1,5 @@
-//! The error type of commands. It prints as `error: <message>`, optionally followed by `  try: <hint>`.
+//! The error type of commands. It prints as `error: <message>`, optionally followed by `  try: <hint>`,
+//! or as an object with `-o json` and `-o yaml`.
 
 use chancery_client::credentials::{CredentialsError, KeyFileError};
 use chancery_client::envelope::EnvelopeError;
@@ -7,6 +8,7 @@ use chancery_client::private_file::FileError;
 use chancery_client::trust::TrustError;
 use chancery_client::workload::WorkloadError;
 use prost_types::FieldMask;
+use serde::ser::{Serialize, SerializeStruct as _, Serializer};
 use types::Reason;
 
 use crate::exit::Exit;
@@ -117,6 +119,18 @@ impl Failure {
     }
 }
 
+/// `reason` is null unless a node refused the request. `hint` is null if there is none.
+impl Serialize for Failure {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut object = serializer.serialize_struct("Failure", 4)?;
+        object.serialize_field("message", &self.message)?;
+        object.serialize_field("reason", &self.reason.map(Reason::as_str))?;
+        object.serialize_field("hint", &self.hint)?;
+        object.serialize_field("exit_code", &(self.exit as u8))?;
+        object.end()
+    }
+}
+
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "error: {}", self.message)?;
@@ -151,7 +165,10 @@ impl From<chancery_client::Error> for Failure {
             (_, Some(reason)) => Exit::from_reason(reason),
             (Error::Trust(_), None) => Exit::Untrusted,
             (Error::Setup(_), None) => Exit::Usage,
-            (Error::Unreachable { .. } | Error::Refused { .. } | Error::AllSealed { .. }, None) => Exit::Unavailable,
+            (
+                Error::Unreachable { .. } | Error::Interrupted(_) | Error::Refused { .. } | Error::AllSealed { .. },
+                None,
+            ) => Exit::Unavailable,
         };
         let hint = match (&error, reason) {
             (_, Some(Reason::Sealed)) => Some("chancery seal unseal"),
@@ -160,7 +177,7 @@ impl From<chancery_client::Error> for Failure {
             }
             (_, Some(Reason::NotInitialized)) => Some("chancery init"),
             (_, Some(Reason::NoQuorum | Reason::NodeNotReady)) => Some(NO_QUORUM_HINT),
-            (_, Some(Reason::Conflict)) => Some("run the command again"),
+            (_, Some(Reason::Conflict)) | (Error::Interrupted(_), _) => Some("run the command again"),
             (_, Some(Reason::JournalPending)) => {
                 Some("make the revocation journal writable on the leader; `chancery cluster status` shows the error")
             }
@@ -194,6 +211,18 @@ impl From<chancery_client::Error> for Failure {
 
 fn is_timeout(message: &str) -> bool {
     message.contains("Timeout expired") || message.contains("no response in time")
+}
+
+impl From<clap::Error> for Failure {
+    /// Keeps clap's first paragraph as the message, and its tips and usage line as the hint.
+    fn from(error: clap::Error) -> Self {
+        let text = error.to_string();
+        let text = text.trim().trim_start_matches("error: ");
+        match text.split_once("\n\n") {
+            Some((message, hint)) => Self::new(Exit::Usage, message).hint(hint.trim()),
+            None => Self::new(Exit::Usage, text),
+        }
+    }
 }
 
 impl From<EnvelopeError> for Failure {
@@ -329,5 +358,19 @@ mod tests {
         assert_eq!(other.to_string(), "error: key `a` is disabled (KEY_DISABLED)");
         assert_eq!(Failure::from(Error::Unreachable { failures: Vec::new() }).exit(), Exit::Unavailable);
         assert_eq!(Failure::from(Error::Setup("x".to_owned())).exit(), Exit::Usage);
+    }
+
+    #[test]
+    fn failure_serializes_all_fields() {
+        let failure = refused(Reason::NotFound, "no key").hint("chancery key list");
+        let expected = serde_json::json!({
+            "message": "no key (NOT_FOUND)", "reason": "NOT_FOUND", "hint": "chancery key list", "exit_code": 3,
+        });
+        assert_eq!(serde_json::json!(failure), expected);
+    }
+
+    #[test]
+    fn interrupted_stream_is_retryable() {
+        assert_eq!(Failure::from(Error::Interrupted("reset".to_owned())).exit(), Exit::Unavailable);
     }
 }

@@ -20,6 +20,7 @@ use std::process::ExitCode;
 use crate::args::Cli;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::output::Format;
 
 #[cfg(fuzzing)]
 #[doc(hidden)]
@@ -38,18 +39,26 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 /// it.
 fn run_with_args(arguments: Vec<OsString>) -> ExitCode {
     crypto::tls::install_provider();
-    let cli = match args::global_flags::parse(arguments) {
+    let cli = match args::global_flags::parse(&arguments) {
         Ok(cli) => cli,
         Err(error) => {
+            let format = Format::find_in(&arguments, std::env::var_os("CHANCERY_OUTPUT").as_deref());
+            if error.use_stderr() && format != Format::Table {
+                return report_failure(format, &error.into());
+            }
             // clap also returns `--help` and `--version` as errors. A failure to print has nowhere to be reported.
             let _ignored = error.print();
             return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(Exit::Usage as u8));
         }
     };
+    let format = cli.globals.output;
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            return report_failure(&Failure::new(Exit::Failed, format!("cannot start the async runtime: {error}")));
+            return report_failure(
+                format,
+                &Failure::new(Exit::Failed, format!("cannot start the async runtime: {error}")),
+            );
         }
     };
     let outcome = runtime.block_on(run_interruptible(cli));
@@ -57,7 +66,7 @@ fn run_with_args(arguments: Vec<OsString>) -> ExitCode {
     runtime.shutdown_background();
     match outcome {
         Some(Ok(())) => Exit::Success.into(),
-        Some(Err(failure)) => report_failure(&failure),
+        Some(Err(failure)) => report_failure(format, &failure),
         None => ExitCode::from(EXIT_INTERRUPTED),
     }
 }
@@ -74,12 +83,12 @@ async fn run_interruptible(cli: Cli) -> Option<Result<(), Failure>> {
     }
 }
 
-fn report_failure(failure: &Failure) -> ExitCode {
+fn report_failure(format: Format, failure: &Failure) -> ExitCode {
     if let Some(code) = failure.child_exit_code() {
         return ExitCode::from(code);
     }
     if failure.exit() != Exit::BrokenPipe {
-        output::note(&failure.to_string());
+        output::print_failure(format, failure);
     }
     failure.exit().into()
 }

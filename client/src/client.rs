@@ -515,12 +515,14 @@ impl<A> ResponseStream<A> {
     /// # Errors
     /// Fails if the node closes the stream with an error or the connection is lost.
     pub async fn next(&mut self) -> Result<Option<A>, Error> {
-        self.0.message().await.map_err(|status| match classify(&status, None) {
-            RetryDecision::Retry { refusal: None, message, .. } => {
-                Error::Setup(format!("the stream was interrupted: {message}"))
-            }
-            _ => Error::from_status(&status),
-        })
+        self.0.message().await.map_err(|status| stream_error(&status))
+    }
+}
+
+fn stream_error(status: &Status) -> Error {
+    match classify(status, None) {
+        RetryDecision::Retry { refusal: None, message, .. } => Error::Interrupted(message),
+        _ => Error::from_status(status),
     }
 }
 
@@ -555,5 +557,16 @@ async fn fetch_trust_document(config: &Config, last_known: Option<&TrustDocument
             }
         }
         retry.wait_for_retry().await?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_connection_interrupts_stream() {
+        let error = stream_error(&Status::unavailable("connection reset"));
+        assert!(matches!(error, Error::Interrupted(_)), "{error:?}");
     }
 }

@@ -31,6 +31,8 @@ pub enum Error {
         /// The last failure at each node.
         failures: Vec<NodeFailure>,
     },
+    /// A stream broke after it was opened. Its output is incomplete, and a new stream may succeed.
+    Interrupted(String),
     /// The cluster's trust document could not be verified or cached.
     Trust(TrustError),
     /// The client could not be set up. The message says what to change.
@@ -53,7 +55,7 @@ impl Error {
         match self {
             Self::Refused { refusal, .. } => Some(refusal.reason),
             Self::AllSealed { .. } => Some(Reason::Sealed),
-            Self::Unreachable { .. } | Self::Trust(_) | Self::Setup(_) => None,
+            Self::Unreachable { .. } | Self::Interrupted(_) | Self::Trust(_) | Self::Setup(_) => None,
         }
     }
 
@@ -64,6 +66,7 @@ impl Error {
             Self::Refused { refusal, code } => Self::Refused { refusal: refusal.clone(), code: *code },
             Self::AllSealed { nodes } => Self::AllSealed { nodes: *nodes },
             Self::Unreachable { failures } => Self::Unreachable { failures: failures.clone() },
+            Self::Interrupted(cause) => Self::Interrupted(cause.clone()),
             Self::Trust(error) => Self::Setup(error.to_string()),
             Self::Setup(message) => Self::Setup(message.clone()),
         }
@@ -117,6 +120,7 @@ impl std::fmt::Display for Error {
                 }
                 Ok(())
             }
+            Self::Interrupted(cause) => write!(f, "the stream was interrupted: {cause}"),
             Self::Trust(error) => write!(f, "{error}"),
             Self::Setup(message) => f.write_str(message),
         }

@@ -30,14 +30,14 @@ const VALIDATE: Flags = &["validate-only"];
 const RULES: &[(&[&str], &[Flags])] = &[
     (&["server", "dev", "dev-workload", "completions", "man", "svid"], &[]),
     (&["agent"], &[&["addr"]]),
-    (&["agent health"], &[&["timeout"]]),
+    (&["agent health"], &[OUTPUT, &["timeout"]]),
     (&["svid fetch"], &[OUTPUT, &["timeout"]]),
     (&["svid watch", "svid token", "svid validate", "backup keygen", "backup list --dir"], &[OUTPUT]),
     (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
     (&["cluster set-addresses", "cluster recover"], &[OUTPUT]),
     (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
     (&["operator key new"], &[OUTPUT, &["identity", "passphrase-file"]]),
-    (&["operator key join"], &[&["addr", "identity", "timeout"]]),
+    (&["operator key join"], &[OUTPUT, &["addr", "identity", "timeout"]]),
     (&["backup verify", "backup restore", "ledger"], &[OUTPUT, &["identity"]]),
     // Commands on the resources of a namespace.
     (&["key", "alias", "entry", "identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE, VALIDATE]),
@@ -72,7 +72,6 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &["namespace", "federation", "approval", "ca", "ca root prepare", "ca root activate", "ca root set-names"],
         &[CONNECT, OUTPUT, CHANGE, VALIDATE],
     ),
-    (&["federation delete"], &[CONNECT, CHANGE, VALIDATE]),
     (
         &[
             "cluster",
@@ -91,7 +90,6 @@ const RULES: &[(&[&str], &[Flags])] = &[
         ],
         &[CONNECT, OUTPUT, CHANGE],
     ),
-    (&["agents evict", "agents attestor delete"], &[CONNECT, CHANGE]),
     (
         &[
             "ca root",
@@ -109,7 +107,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
         ],
         &[CONNECT, OUTPUT, READ],
     ),
-    (&["federation bundle"], &[CONNECT, READ]),
+    (&["federation bundle"], &[CONNECT, OUTPUT, READ]),
     (
         &[
             "whoami",
@@ -122,7 +120,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
         ],
         &[CONNECT, OUTPUT, LOCAL_READ],
     ),
-    (&["bundle"], &[CONNECT, LOCAL_READ]),
+    (&["bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
     (&["seal", "backup", "audit tail", "cluster drain", "cluster transfer-leader"], &[CONNECT, OUTPUT]),
 ];
 
@@ -184,5 +182,23 @@ mod tests {
             });
             assert!(resolved.is_some(), "`{name}` is not a command");
         }
+    }
+
+    #[test]
+    fn every_command_with_a_result_accepts_output_flag() {
+        const EXEMPT: [&str; 7] = ["server", "agent", "dev", "dev-workload", "svid exec", "completions", "man"];
+        fn check(command: &clap::Command, path: &str) {
+            if !command.is_subcommand_required_set() && !EXEMPT.contains(&path) {
+                // A rule can depend on a flag, so try each one.
+                for flag in command.get_arguments().filter_map(Arg::get_long).chain([""]) {
+                    let (rule, allowed) = find_rule(path, &[flag]).unwrap_or_default();
+                    assert!(allowed.concat().contains(&"output"), "`{path}` rejects `-o json` (rule `{rule}`)");
+                }
+            }
+            for subcommand in command.get_subcommands().filter(|_| path != "dev-workload") {
+                check(subcommand, format!("{path} {}", subcommand.get_name()).trim_start());
+            }
+        }
+        check(&Cli::command(), "");
     }
 }

@@ -12,8 +12,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{key_display_name, short_name};
-use crate::output::views::{List, Row, format_fields, rfc3339, table_time};
-use crate::output::{Format, Show, Table, print_line};
+use crate::output::fields::{format_fields, rfc3339, table_time};
+use crate::output::{Format, List, Row, Show, Table, print_line};
 
 /// Subcommands of `alias`.
 #[derive(Subcommand, Debug)]

@@ -10,8 +10,7 @@ use chancery_client::proto::cluster::v1::{
     Approval, ApprovalRules, ApproveRequest, DeleteApprovalRequest, GetApprovalRequest, GetApprovalRulesRequest,
     ListApprovalsRequest, SetApprovalRulesRequest, Signature,
 };
-use clap::Args;
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use prost_types::Timestamp;
 use serde::Serialize;
@@ -24,8 +23,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
-use crate::output::views::{List, Row, format_fields, or_dash, rfc3339, table_time};
-use crate::output::{Format, Show, Table, note, print_line};
+use crate::output::fields::{format_fields, or_dash, rfc3339, table_time};
+use crate::output::{Format, List, Row, Show, Table, note, print_line};
 
 /// Subcommands of `approval`.
 #[derive(Subcommand, Debug)]
@@ -99,10 +98,10 @@ struct ApprovalView {
     requester: String,
     create_time: Option<String>,
     expire_time: Option<String>,
-    required: u32,
+    required_approvals: u32,
     signatures: Vec<SignatureView>,
     /// SHA-256 hash of the change, as it appears in the audit log.
-    change: String,
+    change_sha256: String,
     #[serde(skip)]
     expires: Option<Timestamp>,
 }
@@ -125,13 +124,13 @@ impl ApprovalView {
     }
 
     fn progress(&self) -> String {
-        format!("{} of {}", self.signatures.len(), self.required)
+        format!("{} of {}", self.signatures.len(), self.required_approvals)
     }
 }
 
 impl Row for ApprovalView {
     fn table() -> Table {
-        Table::new(["APPROVAL", "CALL", "OF", "REQUESTER", "APPROVED", "ENDS"])
+        Table::new(["APPROVAL", "ACTION", "TARGET", "REQUESTER", "APPROVALS", "EXPIRES"])
     }
 
     fn add_to(&self, table: &mut Table) {
@@ -152,12 +151,12 @@ impl Show for ApprovalView {
         let approvers: Vec<_> = self.signatures.iter().map(|signature| signature.operator.as_str()).collect();
         format_fields(&[
             ("name", self.name.clone()),
-            ("call", self.action.clone()),
+            ("action", self.action.clone()),
             ("request", self.request.to_string()),
             ("requester", self.requester.clone()),
-            ("approved", format!("{} {}", self.progress(), approvers.join(" ")).trim_end().to_owned()),
-            ("ends", table_time(self.expires.as_ref())),
-            ("change", self.change.clone()),
+            ("approvals", format!("{} {}", self.progress(), approvers.join(" ")).trim_end().to_owned()),
+            ("expires", table_time(self.expires.as_ref())),
+            ("change sha-256", self.change_sha256.clone()),
         ])
     }
 }
@@ -166,7 +165,7 @@ impl Show for ApprovalView {
 #[derive(Serialize, Debug)]
 struct RulesView {
     enabled: bool,
-    required: BTreeMap<String, u32>,
+    thresholds: BTreeMap<String, u32>,
     etag: String,
 }
 
@@ -175,7 +174,7 @@ impl Show for RulesView {
         if !self.enabled {
             return "no approval rules are set: no operation needs approval".to_owned();
         }
-        let describe_rule = |kind: ApprovalKind| match self.required.get(kind.as_str()) {
+        let describe_rule = |kind: ApprovalKind| match self.thresholds.get(kind.as_str()) {
             Some(1) => (kind.as_str(), "1 other admin".to_owned()),
             Some(count) => (kind.as_str(), format!("{count} other admins")),
             None => (kind.as_str(), "denied".to_owned()),
@@ -185,8 +184,8 @@ impl Show for RulesView {
 }
 
 impl From<ApprovalRules> for RulesView {
-    fn from(ApprovalRules { enabled, thresholds: required, etag }: ApprovalRules) -> Self {
-        Self { enabled, required, etag }
+    fn from(ApprovalRules { enabled, thresholds, etag }: ApprovalRules) -> Self {
+        Self { enabled, thresholds, etag }
     }
 }
 
@@ -233,9 +232,9 @@ async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
         return context.print(&details);
     }
     match &args.change {
-        Some(expected) if *expected == details.change => {}
+        Some(expected) if *expected == details.change_sha256 => {}
         Some(_) => {
-            let message = format!("{name} has a different change hash, {}; nothing was signed", details.change);
+            let message = format!("{name} has a different change hash, {}; nothing was signed", details.change_sha256);
             return Err(
                 Failure::new(Exit::Conflict, message).hint(format!("chancery approval describe {}", revision.0))
             );
@@ -245,7 +244,8 @@ async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
     let signature = signer.sign(&signed_bytes(client.trust_document().statement().cluster_id, revision, &change));
     let request = ApproveRequest { name, spki: signer.spki_der(), signature, ..ApproveRequest::default() };
     let updated = client.approvals().approve(request).await?;
-    let view = ApprovalView { signatures: signatures(&updated), required: updated.required_approvals, ..details };
+    let view =
+        ApprovalView { signatures: signatures(&updated), required_approvals: updated.required_approvals, ..details };
     if context.format() != Format::Table {
         return context.print(&view);
     }
@@ -261,7 +261,7 @@ async fn approve(args: &ApproveArgs, context: &Context) -> Result<(), Failure> {
 fn confirm(details: &ApprovalView) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
         let message = "cannot ask for confirmation: stdin is not a terminal";
-        return Err(Failure::new(Exit::Usage, message).hint(format!("--change {}", details.change)));
+        return Err(Failure::new(Exit::Usage, message).hint(format!("--change {}", details.change_sha256)));
     }
     note(&format!("{}\nApprove this request? Type yes:", details.text()));
     let mut input = String::new();
@@ -309,7 +309,7 @@ fn change(approval: &Approval) -> Result<[u8; 32], Failure> {
 
 fn to_view(approval: Approval) -> Result<ApprovalView, Failure> {
     Ok(ApprovalView {
-        change: hex::encode(change(&approval)?),
+        change_sha256: hex::encode(change(&approval)?),
         request: request_to_json(&approval.action, &approval.request).ok_or_else(|| undecodable_request(&approval))?,
         signatures: signatures(&approval),
         name: approval.name,
@@ -317,7 +317,7 @@ fn to_view(approval: Approval) -> Result<ApprovalView, Failure> {
         requester: approval.requester,
         create_time: rfc3339(approval.create_time.as_ref()),
         expire_time: rfc3339(approval.expire_time.as_ref()),
-        required: approval.required_approvals,
+        required_approvals: approval.required_approvals,
         expires: approval.expire_time,
     })
 }

@@ -9,6 +9,7 @@ use chancery_client::proto::ca::v1::{
 };
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use serde_json::json;
 use types::{AttestorName, NamespaceName, Reason, SpkiHash};
 
 use crate::context::Context;
@@ -16,8 +17,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
-use crate::output::views::{List, Row, fetch_status, rfc3339};
-use crate::output::{Format, Table, note, print_line};
+use crate::output::fields::{fetch_status, rfc3339};
+use crate::output::{List, Row, Table, note};
 
 /// Subcommands of `agents attestor`.
 #[derive(Subcommand, Debug)]
@@ -74,7 +75,7 @@ pub(crate) struct AttestorView {
     roots: usize,
     conditions: Vec<String>,
     agent_id: String,
-    delivers: Vec<String>,
+    allowed_namespaces: Vec<String>,
     update_time: Option<String>,
     etag: String,
 }
@@ -84,12 +85,12 @@ pub(crate) struct AttestorView {
 struct IssuerView {
     issuer: String,
     audience: String,
-    discovered: bool,
+    use_discovery: bool,
 }
 
 impl From<TokenIssuer> for IssuerView {
-    fn from(TokenIssuer { issuer, audience, jwks: _, use_discovery: discovered }: TokenIssuer) -> Self {
-        Self { issuer, audience, discovered }
+    fn from(TokenIssuer { issuer, audience, jwks: _, use_discovery }: TokenIssuer) -> Self {
+        Self { issuer, audience, use_discovery }
     }
 }
 
@@ -110,7 +111,7 @@ impl From<Attestor> for AttestorView {
             roots,
             conditions: wire.conditions,
             agent_id: wire.agent_id,
-            delivers: wire.allowed_namespaces,
+            allowed_namespaces: wire.allowed_namespaces,
             update_time: rfc3339(wire.update_time.as_ref()),
             etag: wire.etag,
         }
@@ -119,15 +120,15 @@ impl From<Attestor> for AttestorView {
 
 impl Row for AttestorView {
     fn table() -> Table {
-        Table::new(["NAME", "TRUSTS", "AGENT", "DELIVERS", "CONDITIONS", "STATUS"])
+        Table::new(["NAME", "TRUST SOURCE", "AGENT", "NAMESPACES", "CONDITIONS", "STATUS"])
     }
 
     fn add_to(&self, table: &mut Table) {
-        let namespaces: Vec<_> = self.delivers.iter().map(|name| short_name(name)).collect();
+        let namespaces: Vec<_> = self.allowed_namespaces.iter().map(|name| short_name(name)).collect();
         let issuer_url = self.issuer.as_ref().map(|issuer| issuer.issuer.clone());
         table.row([
             short_name(&self.name).to_owned(),
-            issuer_url.unwrap_or_else(|| format!("{} machine root CAs", self.roots)),
+            issuer_url.unwrap_or_else(|| format!("{} root CAs", self.roots)),
             self.agent_id.clone(),
             namespaces.join(" "),
             self.conditions.join(" "),
@@ -152,7 +153,7 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
             let request = DeleteAttestorRequest { name: name.clone(), ..DeleteAttestorRequest::default() };
             let deleted = agents.delete_attestor(request).await.map_err(Failure::from);
             deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agents attestor list"))?;
-            print_line(&format!("deleted {name}"))
+            context.print_as(&json!({ "name": name }), &format!("deleted {name}"))
         }
     }
 }
@@ -172,10 +173,8 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
     let request = SetAttestorRequest { attestor: Some(attestor), ..SetAttestorRequest::default() };
     let client = context.client().await?;
     let stored = client.agents().set_attestor(request).await?;
-    if context.format() != Format::Table {
-        return context.print(&List(vec![AttestorView::from(stored)]));
-    }
-    print_line(&format!("set {}", stored.name))?;
+    let view = AttestorView::from(stored);
+    context.print_as(&view, &format!("set {}", view.name))?;
     let trust = client.trust_document();
     // Print the advertised addresses, not those of `--addr`, which may be reachable only from this machine (through a
     // tunnel).
@@ -198,9 +197,9 @@ fn load_trust_source(
 ) -> Result<TrustSource, Failure> {
     match (issuer, audience, jwks, roots) {
         (Some(issuer), Some(audience), jwks, _) => {
-            let discovered = jwks.is_none();
+            let use_discovery = jwks.is_none();
             let jwks = jwks.as_deref().map(crate::input::jwks_file::read).transpose()?.unwrap_or_default();
-            Ok(TrustSource::Issuer(TokenIssuer { issuer, audience, jwks, use_discovery: discovered }))
+            Ok(TrustSource::Issuer(TokenIssuer { issuer, audience, jwks, use_discovery }))
         }
         (_, _, _, Some(path)) => {
             let certificates = PkiFile::open(&path)?.parse(crypto::pki_file::certificates)?;

@@ -9,14 +9,15 @@ use chancery_client::proto::ca::v1::{
 use clap::{Args, Subcommand};
 use prost_types::Timestamp;
 use serde::Serialize;
+use serde_json::{Value, json};
 use types::{Reason, SpiffeId, TrustDomain};
 
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::views::{List, Row, fetch_status, or_dash, rfc3339, table_time};
-use crate::output::{Format, Table, note, print_line};
+use crate::output::fields::{fetch_status, or_dash, rfc3339, table_time};
+use crate::output::{List, Row, Table, note};
 
 /// Subcommands of `federation`.
 #[derive(Subcommand, Debug)]
@@ -80,7 +81,7 @@ pub(crate) struct RelationshipView {
 impl From<Relationship> for RelationshipView {
     fn from(wire: Relationship) -> Self {
         let endpoint_profile = match wire.endpoint_profile() {
-            EndpointProfile::Unspecified => "by hand",
+            EndpointProfile::Unspecified => "manual",
             EndpointProfile::HttpsWeb => "https_web",
             EndpointProfile::HttpsSpiffe => "https_spiffe",
         };
@@ -107,8 +108,7 @@ impl Row for RelationshipView {
     }
 
     fn add_to(&self, table: &mut Table) {
-        let updated =
-            if self.update_time.is_none() { "none yet".to_owned() } else { table_time(self.updated.as_ref()) };
+        let updated = if self.update_time.is_none() { "never".to_owned() } else { table_time(self.updated.as_ref()) };
         let url = or_dash(&self.endpoint_url);
         table.row([
             self.trust_domain.clone(),
@@ -132,10 +132,7 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
                 ..SetRelationshipRequest::default()
             };
             let view = RelationshipView::from(federations.set(request).await?);
-            match context.format() {
-                Format::Table => print_line(&format!("federated with {}", view.trust_domain)),
-                _ => context.print(&List(vec![view])),
-            }
+            context.print_as(&view, &format!("federated with {}", view.trust_domain))
         }
         FederationCommand::List(args) => {
             let relationships = fetch_relationships(&federations, &args).await?;
@@ -152,9 +149,13 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
         FederationCommand::Bundle { trust_domain } => {
             let filter = FilterArgs { filter: format!("trust_domain = '{trust_domain}'") };
             let first_match = fetch_relationships(&federations, &filter).await?.into_iter().next();
-            let bundle = first_match.map(|item| item.bundle).filter(|bundle| !bundle.is_empty());
+            let stored = first_match.filter(|item| !item.bundle.is_empty());
             let missing = || Failure::new(Exit::NotFound, format!("no bundle is stored for `{trust_domain}`"));
-            print_line(&bundle.ok_or_else(missing).map_err(|failure| failure.hint("chancery federation list"))?)
+            let stored = stored.ok_or_else(|| missing().hint("chancery federation list"))?;
+            let document = serde_json::from_str::<Value>(&stored.bundle).unwrap_or_default();
+            let view =
+                json!({ "trust_domain": stored.trust_domain, "sequence": stored.sequence, "document": document });
+            context.print_as(&view, &stored.bundle)
         }
         FederationCommand::Delete { trust_domain } => {
             let request = DeleteRelationshipRequest {
@@ -163,7 +164,8 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
                 ..DeleteRelationshipRequest::default()
             };
             federations.delete(request).await.map_err(Failure::from).map_err(add_hint)?;
-            print_line(&format!("deleted federation with {trust_domain}"))
+            let view = json!({ "trust_domain": trust_domain.to_string() });
+            context.print_as(&view, &format!("deleted federation with {trust_domain}"))
         }
     }
 }

@@ -14,8 +14,8 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::views::{List, Row, rfc3339, table_time};
-use crate::output::{Format, Table, note, print_line};
+use crate::output::fields::{rfc3339, table_time};
+use crate::output::{List, Row, Table, note};
 
 /// Subcommands of `identity`.
 #[derive(Subcommand, Debug)]
@@ -108,7 +108,7 @@ impl RevocationView {
 
 impl Row for RevocationView {
     fn table() -> Table {
-        Table::new(["IDENTITY", "STATE", "SINCE", "BY", "REASON"])
+        Table::new(["IDENTITY", "STATE", "CREATED", "CREATED BY", "REASON"])
     }
 
     fn add_to(&self, table: &mut Table) {
@@ -155,10 +155,7 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
     let add_hint = |failure: Failure| failure.hint_for(Reason::PreconditionFailed, "chancery identity list");
     let view = RevocationView::from(response.map_err(Failure::from).map_err(add_hint)?);
     let spiffe_id = view.spiffe_id.clone();
-    match context.format() {
-        Format::Table => print_line(&format!("{action} {}", view.subject())),
-        _ => context.print(&List(vec![view])),
-    }?;
+    context.print_as(&view, &format!("{action} {}", view.subject()))?;
     if action != "released" && !spiffe_id.is_empty() {
         warn_if_unregistered(&spiffe_id, context).await;
     }

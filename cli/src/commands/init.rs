@@ -21,7 +21,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::passphrase;
 use crate::input::values::{format_date, from_wire_time};
-use crate::output::views::rfc3339;
+use crate::output::fields::rfc3339;
 use crate::output::{Show, note};
 
 /// Arguments of `init`.
@@ -77,7 +77,7 @@ struct InitView {
     cluster_key_hash: String,
     operator: String,
     operator_expire_time: Option<String>,
-    identity: PathBuf,
+    credentials_dir: PathBuf,
     #[serde(skip_serializing_if = "Option::is_none")]
     seal_shares_dir: Option<PathBuf>,
     #[serde(skip)]
@@ -90,9 +90,9 @@ impl Show for InitView {
         let shares = self.seal_shares_dir.as_ref().map(|dir| {
             format!("\nseal shares → {}: give each to a different person, then delete the directory", dir.display())
         });
-        let identity = self.identity.display();
+        let dir = self.credentials_dir.display();
         format!(
-            "initialized cluster {cluster_id}\n{operator} enrolled until {expires} → {identity}\nsave the cluster key hash, \
+            "initialized cluster {cluster_id}\n{operator} enrolled until {expires} → {dir}\nsave the cluster key hash, \
              which a restore needs to verify backups: {cluster_key_hash}{}",
             shares.unwrap_or_default()
         )
@@ -147,7 +147,7 @@ pub(crate) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
         cluster_key_hash: response.cluster_key_hash,
         operator: profile.name,
         operator_expire_time: rfc3339(response.operator_expire_time.as_ref()),
-        identity: credentials_dir.path().to_owned(),
+        credentials_dir: credentials_dir.path().to_owned(),
         seal_shares_dir: args.shares.seal_shares_dir,
         expires: response
             .operator_expire_time

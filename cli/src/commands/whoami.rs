@@ -3,11 +3,12 @@
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use serde::Serialize;
 
+use crate::commands::operator::views::BindingView;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::values::{format_date, from_wire_time};
 use crate::output::Show;
-use crate::output::views::{BindingView, rfc3339};
+use crate::output::fields::rfc3339;
 
 #[derive(Serialize)]
 struct WhoAmIView {

@@ -12,6 +12,7 @@ use chancery_client::{Address, Client, Config};
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
 use etcetera::BaseStrategy as _;
+use serde::Serialize;
 use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason};
 
 use crate::args::GlobalArgs;
@@ -85,6 +86,11 @@ impl Context {
     /// Prints a result in the selected output format.
     pub(crate) fn print(&self, value: &impl Show) -> Result<(), Failure> {
         output::print(self.format(), value)
+    }
+
+    /// Prints `text` in the table format, and otherwise `value` as JSON or YAML.
+    pub(crate) fn print_as(&self, value: &impl Serialize, text: &str) -> Result<(), Failure> {
+        output::print_as(self.format(), value, || text.to_owned())
     }
 
     /// Parses a key name into its full resource name.

@@ -4,9 +4,6 @@ use std::sync::LazyLock;
 
 use chancery_client::proto::kms::v1 as kms;
 use clap::builder::PossibleValuesParser;
-use serde::Serialize;
-
-use crate::output::Show;
 
 /// Returns the algorithm's name as it appears in JSON, such as `AES_256_GCM`.
 pub(crate) fn algorithm_name(algorithm: kms::Algorithm) -> String {
@@ -42,35 +39,6 @@ pub(crate) const fn purpose_description(purpose: kms::Purpose) -> &'static str {
         kms::Purpose::AsymmetricDecrypt => "decrypt data encrypted with its public key",
         kms::Purpose::Import => "unwrap imported keys",
         kms::Purpose::Unspecified => "-",
-    }
-}
-
-/// Output view of a key version's public key.
-#[derive(Serialize)]
-pub(crate) struct PublicKeyView {
-    name: String,
-    version: u32,
-    state: String,
-    algorithm: String,
-    pem: String,
-    /// The public key as a JSON Web Key.
-    jwk: serde_json::Value,
-    #[serde(skip)]
-    text: String,
-}
-
-impl PublicKeyView {
-    pub(crate) fn new(wire: &kms::PublicKey, text: String) -> Self {
-        let algorithm = algorithm_name(wire.algorithm());
-        let (pem, jwk) = (wire.pem.clone(), serde_json::from_str(&wire.jwk).unwrap_or_default());
-        let state = wire.state().as_str_name().trim_start_matches("VERSION_STATE_").to_owned();
-        Self { name: wire.name.clone(), version: wire.version, state, algorithm, pem, jwk, text }
-    }
-}
-
-impl Show for PublicKeyView {
-    fn text(&self) -> String {
-        self.text.clone()
     }
 }
 

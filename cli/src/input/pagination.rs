@@ -58,13 +58,15 @@ pub(crate) mod tests {
     use prost_reflect::DescriptorPool;
     use serde::Serialize;
 
+    use crate::commands::agent::views::AgentView;
     use crate::commands::attestor::AttestorView;
     use crate::commands::cluster::join_tokens::JoinTokenView;
+    use crate::commands::entry::views::EntryView;
     use crate::commands::federation::RelationshipView;
     use crate::commands::identity::RevocationView;
     use crate::commands::key::views::KeyView;
     use crate::commands::namespace::views::NamespaceView;
-    use crate::output::views::{BindingView, EnrolledView, EntryView};
+    use crate::commands::operator::views::{BindingView, OperatorView};
 
     /// Asserts that every field of `view` exists in the protobuf `message`, and so can be used in a filter.
     pub(crate) fn assert_fields_filterable(message: &str, view: &impl Serialize) {
@@ -80,8 +82,8 @@ pub(crate) mod tests {
     fn output_fields_are_filterable() {
         let recovery = Some(cluster::Recovery::default());
         let operator = cluster::Operator { recovery, ..cluster::Operator::default() };
-        assert_fields_filterable("chancery.cluster.v1.Operator", &EnrolledView::from(operator));
-        assert_fields_filterable("chancery.ca.v1.Agent", &EnrolledView::from(ca::Agent::default()));
+        assert_fields_filterable("chancery.cluster.v1.Operator", &OperatorView::from(operator));
+        assert_fields_filterable("chancery.ca.v1.Agent", &AgentView::from(ca::Agent::default()));
         assert_fields_filterable("chancery.ca.v1.Entry", &EntryView::from(ca::Entry::default()));
         assert_fields_filterable("chancery.ca.v1.Attestor", &AttestorView::from(ca::Attestor::default()));
         assert_fields_filterable("chancery.ca.v1.Relationship", &RelationshipView::from(ca::Relationship::default()));

@@ -1,12 +1,13 @@
 //! Prints results: human-readable tables, or JSON and YAML with stable field names. Results go to stdout and everything
 //! else to stderr.
 
+pub(crate) mod fields;
 pub(crate) mod progress;
-pub(crate) mod receipts;
-pub(crate) mod views;
 
+use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
 
+use clap::ValueEnum as _;
 use serde::Serialize;
 
 use crate::exit::Exit;
@@ -18,10 +19,25 @@ pub(crate) enum Format {
     /// Human-readable text; may change between versions.
     #[default]
     Table,
-    /// One JSON document; for audit records and streams, one document per line.
+    /// One JSON document, with lists as arrays; for streams, one document per line.
     Json,
     /// One YAML document.
     Yaml,
+}
+
+impl Format {
+    /// Finds the requested format in a command line that failed to parse. `fallback` is the environment's value.
+    pub(crate) fn find_in(arguments: &[OsString], fallback: Option<&OsStr>) -> Self {
+        let mut words = arguments.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
+        let mut name = fallback.and_then(OsStr::to_str);
+        while let Some(word) = words.next() {
+            name = match word {
+                "-o" | "--output" => words.next(),
+                _ => ["--output=", "-o=", "-o"].into_iter().find_map(|flag| word.strip_prefix(flag)).or(name),
+            };
+        }
+        name.and_then(|name| Self::from_str(name, false).ok()).unwrap_or_default()
+    }
 }
 
 /// A result that can be printed in every format. JSON and YAML come from `Serialize`, and the table format from `text`.
@@ -30,17 +46,58 @@ pub(crate) trait Show: Serialize {
     fn text(&self) -> String;
 }
 
+/// A list of resources, printed as a table or a JSON array.
+#[derive(Serialize, Debug)]
+#[serde(transparent)]
+pub(crate) struct List<T>(pub Vec<T>);
+
+/// A resource that can be printed as a table row.
+pub(crate) trait Row {
+    /// Returns an empty table with this resource's headings.
+    fn table() -> Table;
+    /// Adds this resource to the table.
+    fn add_to(&self, table: &mut Table);
+}
+
+impl<T: Row + Serialize> Show for List<T> {
+    fn text(&self) -> String {
+        let mut table = T::table();
+        for item in &self.0 {
+            item.add_to(&mut table);
+        }
+        table.text()
+    }
+}
+
 /// Prints a result in the given format.
 ///
 /// # Errors
 /// Fails if the result cannot be serialized or stdout cannot be written.
 pub(crate) fn print(format: Format, value: &impl Show) -> Result<(), Failure> {
+    print_as(format, value, || value.text())
+}
+
+/// Prints `value` as JSON or YAML, or the result of `text` in the table format.
+///
+/// # Errors
+/// Fails if the value cannot be serialized or stdout cannot be written.
+pub(crate) fn print_as(format: Format, value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), Failure> {
     let text = match format {
-        Format::Table => value.text(),
+        Format::Table => text(),
         Format::Json => serde_json::to_string_pretty(value).map_err(|error| serialization_error(&error))?,
         Format::Yaml => serde_saphyr::to_string(value).map_err(|error| serialization_error(&error))?,
     };
     print_line(text.trim_end_matches('\n'))
+}
+
+/// Prints a failure to stderr. The JSON form is a single line, so that a script can separate it from earlier notes.
+pub(crate) fn print_failure(format: Format, failure: &Failure) {
+    let structured = match format {
+        Format::Table => None,
+        Format::Json => serde_json::to_string(failure).ok(),
+        Format::Yaml => serde_saphyr::to_string(failure).ok().map(|yaml| format!("---\n{}", yaml.trim_end())),
+    };
+    note(&structured.unwrap_or_else(|| failure.to_string()));
 }
 
 /// Prints one item of a stream, on a single line if the format allows it.
@@ -153,5 +210,20 @@ mod tests {
         let value = Example { next_rotation_time: None, names: vec!["a: b".to_owned()] };
         let yaml = serde_saphyr::to_string(&value).expect("yaml");
         assert!(yaml.contains("next_rotation_time: null") && yaml.contains("names:"), "{yaml}");
+    }
+
+    #[test]
+    fn finds_format_in_invalid_command_line() {
+        for (line, fallback, expected) in [
+            ("--bogus -o json", None, Format::Json),
+            ("-ojson --bogus", None, Format::Json),
+            ("--output=yaml", Some("json"), Format::Yaml),
+            ("--out json", Some("yaml"), Format::Yaml),
+            ("-- -o json", None, Format::Table),
+            ("-o xml", None, Format::Table),
+        ] {
+            let arguments: Vec<_> = line.split(' ').map(OsString::from).collect();
+            assert_eq!(Format::find_in(&arguments, fallback.map(OsStr::new)), expected, "{line}");
+        }
     }
 }

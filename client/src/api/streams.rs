@@ -149,8 +149,7 @@ impl Crypto {
             Ok::<u64, EnvelopeError>(received)
         };
         let (sent, received) = futures::try_join!(sending, receiving)?;
-        let sent =
-            sent.ok_or_else(|| Error::Setup("the node closed the stream before all input was sent".to_owned()))?;
+        let sent = sent.ok_or_else(|| Error::Interrupted("the node closed it before all input was sent".to_owned()))?;
         Ok((sent, received))
     }
 }

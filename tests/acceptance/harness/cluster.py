@@ -91,7 +91,7 @@ class Cluster:
         node = self._new_node()
         node.start("--join", token, *(["--learner"] if learner else []))
         node.wait_until_ready()
-        wait_for(f"{node} to have its role", lambda: self.members()[node.id]["votes"] != learner)
+        wait_for(f"{node} to have its role", lambda: self.members()[node.id]["voting"] != learner)
         if replaces:
             wait_for(f"the removal of {replaces}", lambda: replaces.id not in self.members())
             replaces.process.stop()
@@ -126,7 +126,8 @@ class Cluster:
 
     def members(self):
         """The rows of `cluster status` by node ID. Fails while a node is unhealthy."""
-        return {row["node"]: row for row in self.json("cluster", "status")["nodes"]}
+        rows = self.json("cluster", "status")["nodes"]
+        return {int(row["node"].removeprefix("node-")): row for row in rows}
 
     def set_clock_offset(self, seconds):
         """Moves the clock of every process, running or not."""

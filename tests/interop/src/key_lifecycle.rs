@@ -59,7 +59,7 @@ fn destroy_and_restore_version(session: &ShellSession<'_>) {
         block.split_at(block.find("chancery key destroy").expect("block should contain the destroy command"));
     let output = session.run(before);
     assert!(
-        output.contains("namespaces/life/keys/bills\nversion   v1\n") && output.contains("decrypts  yes"),
+        output.contains("namespaces/life/keys/bills\nversion      v1\n") && output.contains("can decrypt  yes"),
         "{output}"
     );
     // Destruction is refused because the version was used recently.
@@ -68,7 +68,7 @@ fn destroy_and_restore_version(session: &ShellSession<'_>) {
     let rewrap_status = session.run("chancery key campaign bills -o json");
     let rewrap_status: Vec<Value> = serde_json::from_str(&rewrap_status).expect("output should be a JSON array");
     let old = rewrap_status.iter().find(|row| row["version"] == 1).expect("version 1 should be listed");
-    assert_eq!((old["state"].as_str(), old["rewrapped"].as_u64()), (Some("DISABLED"), Some(1)), "{old}");
+    assert_eq!((old["state"].as_str(), old["rewrap_count"].as_u64()), (Some("DISABLED"), Some(1)), "{old}");
 
     let output = session.run(&destroy.replace("--version 1", "--version 1 --force"));
     session.run_failing(DECRYPT_OLD);

@@ -2,15 +2,16 @@
 
 use chancery_client::proto::ca::v1::{DeleteAgentRequest, ListAgentsRequest, RevokeAgentRequest};
 use clap::Subcommand;
+use serde_json::json;
 use types::Reason;
 
+use crate::commands::agent::views::AgentView;
 use crate::commands::attestor;
 use crate::commands::attestor::AttestorCommand;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::views::{EnrolledView, List};
-use crate::output::{Format, print_line};
+use crate::output::List;
 
 /// Subcommands of `agents`.
 #[derive(Subcommand, Debug)]
@@ -45,24 +46,22 @@ pub(crate) async fn run(command: AgentsCommand, context: &Context) -> Result<(),
                 let request = ListAgentsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
                 agents.list(request).await.map(|page| (page.agents, page.next_page_token))
             };
-            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(EnrolledView::from).collect()))
+            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(AgentView::from).collect()))
         }
         AgentsCommand::Evict { agent } => {
             let name = Context::agent_name(&agent)?;
             let request = DeleteAgentRequest { name: name.clone(), ..DeleteAgentRequest::default() };
             let deleted = agents.delete(request).await.map_err(Failure::from);
             deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agents list"))?;
-            print_line(&format!("evicted {name}"))
+            context.print_as(&json!({ "name": name }), &format!("evicted {name}"))
         }
         AgentsCommand::Revoke { agent } => {
             let request = RevokeAgentRequest { name: Context::agent_name(&agent)?, ..RevokeAgentRequest::default() };
             let revoked = agents.revoke(request).await;
             let revoked =
                 revoked.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery agents list"))?;
-            match context.format() {
-                Format::Table => print_line(&format!("revoked {}", revoked.name)),
-                _ => context.print(&EnrolledView::from(revoked)),
-            }
+            let view = AgentView::from(revoked);
+            context.print_as(&view, &format!("banned {}", view.name))
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `chancery agent`: runs this host's agent until it is stopped, or checks the health of a running agent.
 
 pub(crate) mod manage;
+pub(crate) mod views;
 
 use std::path::{Path, PathBuf};
 
@@ -8,6 +9,7 @@ use chancery_client::private_file;
 use chancery_client::token::JoinToken;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
+use serde_json::json;
 use server::config::{LogFormat, LogSettings};
 use types::{AttestorName, ClusterId, SpkiHash};
 use zeroize::Zeroizing;
@@ -16,7 +18,6 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{parse_cluster_id, parse_key_hash};
-use crate::output::print_line;
 use crate::process::log_reload;
 
 /// Arguments of `agent`.
@@ -199,7 +200,7 @@ async fn check_health(socket: &Path, context: &Context) -> Result<(), Failure> {
     let response = timed_result.map_err(|_| Failure::new(Exit::Unavailable, "timed out waiting for the agent"))?;
     let condition =
         response.map_err(|error| Failure::from(error).hint("check `--socket` and that `chancery agent` is running"))?;
-    print_line(health_result(condition)?)
+    context.print_as(&json!({ "healthy": true }), health_result(condition)?)
 }
 
 /// Maps the agent's condition to a success message, or to a failure with a nonzero exit code.

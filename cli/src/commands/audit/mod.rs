@@ -3,6 +3,9 @@
 mod prove;
 mod search;
 
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
 use audit::verify::Verifier;
 use audit::{Hash, Head as AuditHead, LogName};
 use chancery_client::proto::audit::v1::{
@@ -11,8 +14,6 @@ use chancery_client::proto::audit::v1::{
 use chancery_client::{Client, Error};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 use types::NodeId;
 
 use crate::context::Context;
@@ -20,8 +21,9 @@ use crate::context::all_nodes::{MISSING_HINT, Nodes, ReachedNode};
 use crate::exit::Exit;
 use crate::failure::{Failure, is_request_error, node_error_message};
 use crate::input::pagination::PAGE_SIZE;
-use crate::output::views::rfc3339;
-use crate::output::{self, Format, Show, Table, note, print_line, printable};
+use crate::output;
+use crate::output::fields::rfc3339;
+use crate::output::{Format, Show, Table, note, print_line, printable};
 
 /// Delay between polls of a node that has not caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -126,10 +128,10 @@ async fn tail(args: &TailArgs, client: &Client, context: &Context) -> Result<(),
 /// Verification result for one node's copy of one log.
 #[derive(Serialize)]
 struct LogReport {
-    node: String,
+    address: String,
     log: String,
     records: u64,
-    unanchored: u64,
+    uncommitted: u64,
     gaps: u64,
     root: String,
     verified: bool,
@@ -149,13 +151,13 @@ struct VerifyReport {
 
 impl Show for VerifyReport {
     fn text(&self) -> String {
-        let mut table = Table::new(["AT", "LOG", "RECORDS", "UNANCHORED", "GAPS", "STATE"]);
+        let mut table = Table::new(["ADDRESS", "LOG", "RECORDS", "UNCOMMITTED", "GAPS", "STATE"]);
         for log in &self.logs {
             table.row([
-                log.node.clone(),
+                log.address.clone(),
                 log.log.clone(),
                 log.records.to_string(),
-                log.unanchored.to_string(),
+                log.uncommitted.to_string(),
                 log.gaps.to_string(),
                 log.state(),
             ]);
@@ -211,7 +213,7 @@ fn print_report(report: VerifyReport, context: &Context) -> Result<(), Failure> 
     }
     if findings.is_empty() {
         let unread = report.logs.iter().filter(|log| log.error.is_some());
-        let unread: Vec<String> = unread.map(|log| format!("`{}` at {}", log.log, log.node)).collect();
+        let unread: Vec<String> = unread.map(|log| format!("`{}` at {}", log.log, log.address)).collect();
         let message = format!("verification is incomplete: cannot read {}", unread.join(", "));
         return Err(Failure::new(Exit::Unavailable, message).hint(MISSING_HINT));
     }
@@ -287,10 +289,10 @@ impl LogReport {
 
     fn unreadable(address: &str, log: &str, reason: String) -> Self {
         Self {
-            node: address.to_owned(),
+            address: address.to_owned(),
             log: log.to_owned(),
             records: 0,
-            unanchored: 0,
+            uncommitted: 0,
             gaps: 0,
             root: String::new(),
             verified: false,
@@ -301,9 +303,9 @@ impl LogReport {
 
     fn state(&self) -> String {
         match (&self.error, self.verified) {
-            (Some(error), _) => format!("not read: {error}"),
+            (Some(error), _) => format!("unreadable: {error}"),
             (None, true) => "verified".to_owned(),
-            (None, false) => "DAMAGED".to_owned(),
+            (None, false) => "CORRUPT".to_owned(),
         }
     }
 }
@@ -342,10 +344,10 @@ async fn verify_log(
         )));
     }
     Ok(LogReport {
-        node: address.to_owned(),
+        address: address.to_owned(),
         log: local.log.clone(),
         records: report.head.size,
-        unanchored: report.uncommitted,
+        uncommitted: report.uncommitted,
         gaps: report.gaps,
         root: report.head.root.to_base64(),
         verified: findings.is_empty(),
@@ -370,7 +372,7 @@ mod tests {
     fn reports_unreachable_node_and_detects_lagging_log() {
         let down = LogReport::from_error("127.0.0.1:1", "-", &Error::Unreachable { failures: Vec::new() });
         let report = VerifyReport::from_logs(vec![down]);
-        assert!(!report.verified && report.text().contains("not read: no node responded"), "{}", report.text());
+        assert!(!report.verified && report.text().contains("unreadable: no node responded"), "{}", report.text());
 
         let log = LogName::parse("cluster").expect("valid log name");
         let committed = [AuditHead { log, size: 7, root: Hash([0; 32]) }];

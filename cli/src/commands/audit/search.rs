@@ -15,7 +15,7 @@ use crate::failure::{Failure, is_request_error, node_error_message};
 use crate::input::encryption_context::parse_key_value;
 use crate::input::pagination::PAGE_SIZE;
 use crate::input::values::{now, parse_past_time, to_wire_time};
-use crate::output::{self, note};
+use crate::output::{Format, note};
 
 /// Arguments of `audit search`.
 #[derive(Args, Debug)]
@@ -91,6 +91,8 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
     let mut cursors: Vec<NodeCursor> = reached.into_iter().map(to_cursor).collect();
     let mut node_errors: Vec<String> = missing.iter().map(ToString::to_string).collect();
     let mut printed_cluster_indexes = BTreeSet::new();
+    // Text is printed as it arrives. JSON and YAML are collected into one array.
+    let mut collected = Vec::new();
     while remaining > 0 {
         let mut readable = Vec::with_capacity(cursors.len());
         for mut cursor in cursors {
@@ -104,9 +106,13 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
         let Some(record) = pop_newest(cursors.iter_mut().map(|cursor| &mut cursor.records)) else { break };
         if record.log != "cluster" || printed_cluster_indexes.insert(record.index) {
             remaining -= 1;
-            output::print_item(context.format(), &RecordView::from(record))?;
+            match context.format() {
+                Format::Table => context.print(&RecordView::from(record))?,
+                Format::Json | Format::Yaml => collected.push(RecordView::from(record)),
+            }
         }
     }
+    context.print_as(&collected, "")?;
     if printed_cluster_indexes.is_empty() && remaining == limit {
         note(if lacks_kind {
             "no records found; a resource name must include its kind: --resource keys/NAME"

@@ -16,6 +16,7 @@ use crate::commands::server::NodeArgs;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::values::format_minute;
+use crate::output::fields::NodeName;
 use crate::output::progress::Progress;
 use crate::output::{Show, note};
 
@@ -53,9 +54,9 @@ pub(crate) struct RestoreArgs {
 struct RestoredView {
     cluster_id: String,
     generation: u64,
-    node: u64,
+    node: NodeName,
     data_dir: PathBuf,
-    keys: u64,
+    key_count: u64,
     versions_unwrapped: u64,
     probes_decrypted: u64,
     namespaces_quarantined: u64,
@@ -65,7 +66,7 @@ struct RestoredView {
     revocations_replayed: u64,
     #[serde(skip)]
     journal_count: usize,
-    backup_created_time: String,
+    backup_create_time: String,
     backup_index: u64,
     #[serde(skip)]
     backup_time: String,
@@ -76,9 +77,10 @@ struct RestoredView {
 
 impl Show for RestoredView {
     fn text(&self) -> String {
-        let Self { cluster_id, generation, node, data_dir, keys, namespaces_quarantined, backup_time, .. } = self;
+        let Self { cluster_id, generation, node, data_dir, key_count, namespaces_quarantined, backup_time, .. } = self;
         let mut lines = vec![format!(
-            "restored cluster {cluster_id} from the backup of {backup_time} as generation {generation}: {keys} keys, node-{node} → {}",
+            "restored cluster {cluster_id} from the backup of {backup_time} as generation {generation}: \
+             {key_count} keys, {node} → {}",
             data_dir.display()
         )];
         if let Some(dir) = &self.shares_dir {
@@ -185,16 +187,16 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     context.print(&RestoredView {
         cluster_id: manifest.cluster_id.clone(),
         generation: generation.get(),
-        node: node.0,
+        node: NodeName(node.0),
         data_dir,
-        keys: verified.keys,
+        key_count: verified.keys,
         versions_unwrapped: verified.versions,
         probes_decrypted: verified.probes,
         namespaces_quarantined: quarantined,
         quarantine_reason: reconciliation.quarantine.map(|reason| reason.as_str()),
         revocations_replayed: reconciliation.applied,
         journal_count: reconciliation.journals.len(),
-        backup_created_time: created.to_rfc3339(),
+        backup_create_time: created.to_rfc3339(),
         backup_index: manifest.index,
         backup_time: format_minute(created),
         has_admin,

@@ -10,8 +10,8 @@ use types::Time;
 use super::format_age;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::input::values::{format_minute, format_size, from_wire_time};
-use crate::output::views::{format_fields, json_duration, or_dash, table_duration};
+use crate::input::values::{format_minute, format_size, from_wire_time, to_wire_time};
+use crate::output::fields::{NodeName, format_fields, table_duration};
 use crate::output::{Show, Table};
 
 /// Output of `backup create`.
@@ -22,7 +22,7 @@ pub(crate) struct BackupView {
     body_sha256: String,
     cluster_key_hash: String,
     #[serde(flatten)]
-    manifest: Manifest,
+    manifest: ManifestView,
 }
 
 impl BackupView {
@@ -30,9 +30,9 @@ impl BackupView {
         Self {
             file: path.display().to_string(),
             size_bytes: inspected.bytes,
-            body_sha256: hex(&inspected.body_sha256),
+            body_sha256: hex::encode(inspected.body_sha256),
             cluster_key_hash: inspected.cluster_key_hash.to_hex(),
-            manifest: inspected.manifest.clone(),
+            manifest: ManifestView::from(inspected.manifest.clone()),
         }
     }
 }
@@ -40,9 +40,10 @@ impl BackupView {
 impl Show for BackupView {
     fn text(&self) -> String {
         let Self { file, size_bytes, manifest, .. } = self;
-        let Manifest { index, node, namespaces, keys, recipients, .. } = manifest;
+        let ManifestView { index, node, namespace_count, key_count, recipients, .. } = manifest;
         format!(
-            "{file}: {} at log index {index}, from node-{node}: {keys} keys in {namespaces} namespaces, encrypted to {}",
+            "{file}: {} at log index {index}, from {node}: {key_count} keys in {namespace_count} namespaces, \
+             encrypted to {}",
             format_size(*size_bytes),
             recipients.join(", ")
         )
@@ -61,7 +62,7 @@ pub(crate) struct VerifiedView {
     versions_unwrapped: Option<u64>,
     probes_decrypted: Option<u64>,
     #[serde(flatten)]
-    manifest: Manifest,
+    manifest: ManifestView,
 }
 
 impl VerifiedView {
@@ -71,11 +72,11 @@ impl VerifiedView {
             signed_by_pinned_key: pinned,
             content_verified: false,
             size_bytes: inspected.bytes,
-            body_sha256: hex(&inspected.body_sha256),
+            body_sha256: hex::encode(inspected.body_sha256),
             cluster_key_hash: inspected.cluster_key_hash.to_hex(),
             versions_unwrapped: None,
             probes_decrypted: None,
-            manifest: inspected.manifest.clone(),
+            manifest: ManifestView::from(inspected.manifest.clone()),
         }
     }
 
@@ -91,9 +92,9 @@ impl VerifiedView {
 
 impl Show for VerifiedView {
     fn text(&self) -> String {
-        let Manifest { cluster_id, trust_domain, generation, index, created_time_ms, node, keys, audit_leaves, .. } =
+        let ManifestView { cluster_id, trust_domain, generation, index, node, key_count, audit_record_count, .. } =
             &self.manifest;
-        let created = Time(*created_time_ms);
+        let created = self.manifest.created;
         let signer = if self.signed_by_pinned_key {
             "the pinned cluster key"
         } else {
@@ -101,17 +102,14 @@ impl Show for VerifiedView {
         };
         let content = match (self.versions_unwrapped, self.probes_decrypted) {
             (Some(versions), Some(probes)) => format!(
-                "verified: {keys} keys, {versions} versions unwrapped, {audit_leaves} audit records, test ciphertexts of \
-                 {probes} namespaces decrypted"
+                "verified: {key_count} keys, {versions} versions unwrapped, {audit_record_count} audit records, test \
+                 ciphertexts of {probes} namespaces decrypted"
             ),
             _ => "not verified: pass --age-identity FILE to decrypt and verify it".to_owned(),
         };
         format_fields(&[
             ("cluster", format!("{cluster_id} ({trust_domain}), generation {generation}")),
-            (
-                "made",
-                format!("{}, {}, by node-{node} at log index {index}", format_minute(created), format_age(created)),
-            ),
+            ("created", format!("{}, {}, by {node} at log index {index}", format_minute(created), format_age(created))),
             ("file", format!("{}, complete, signed by {signer}", format_size(self.size_bytes))),
             ("encrypted to", self.manifest.recipients.join(", ")),
             ("content", content),
@@ -119,91 +117,119 @@ impl Show for VerifiedView {
     }
 }
 
-/// Output of `backup list`: the backups on each node or in a local directory.
+/// A backup's manifest, with the field names of the API's `Backup` message.
+#[derive(Serialize)]
+struct ManifestView {
+    cluster_id: String,
+    trust_domain: String,
+    generation: u64,
+    cluster_spki: String,
+    index: u64,
+    term: u64,
+    cluster_time: String,
+    create_time: String,
+    node: NodeName,
+    state_version: u32,
+    root_epochs: Vec<u32>,
+    namespace_count: u64,
+    key_count: u64,
+    audit_record_count: u64,
+    recipients: Vec<String>,
+    build: String,
+    #[serde(skip)]
+    created: Time,
+}
+
+impl From<Manifest> for ManifestView {
+    fn from(manifest: Manifest) -> Self {
+        let created = Time(manifest.created_time_ms);
+        Self {
+            cluster_id: manifest.cluster_id,
+            trust_domain: manifest.trust_domain.to_string(),
+            generation: manifest.generation,
+            cluster_spki: manifest.cluster_spki,
+            index: manifest.index,
+            term: manifest.term,
+            cluster_time: Time(manifest.state_time_ms).to_rfc3339(),
+            create_time: created.to_rfc3339(),
+            node: NodeName(manifest.node),
+            state_version: manifest.state_version,
+            root_epochs: manifest.root_epochs,
+            namespace_count: manifest.namespaces,
+            key_count: manifest.keys,
+            audit_record_count: manifest.audit_leaves,
+            recipients: manifest.recipients,
+            build: manifest.build,
+            created,
+        }
+    }
+}
+
+/// Output of `backup list`. The table format adds each node's backup schedule.
 #[derive(Serialize, Default)]
+#[serde(transparent)]
 pub(crate) struct ListView {
-    nodes: Vec<NodeView>,
     backups: Vec<ItemView>,
+    #[serde(skip)]
+    schedules: Vec<String>,
     #[serde(skip)]
     node_errors: Vec<String>,
 }
 
-#[derive(Serialize)]
-struct NodeView {
-    node: u64,
-    dir: String,
-    interval: Option<String>,
-    keep: u32,
-    recipients: Vec<String>,
-    #[serde(skip)]
-    interval_text: String,
-}
-
+/// One backup file. If it is unreadable, the fields from its manifest are null.
 #[derive(Serialize)]
 struct ItemView {
     name: String,
-    /// The node that stores the backup, or `None` for a local file.
-    on_node: Option<u64>,
+    directory: String,
+    /// The node that stores the file, or null for a local directory.
+    stored_on: NodeName,
     size_bytes: u64,
-    readable: bool,
-    created_by: u64,
+    unreadable: bool,
+    /// The node that created the backup.
+    node: NodeName,
     create_time: Option<String>,
-    generation: u64,
-    index: u64,
-    keys: u64,
+    generation: Option<u64>,
+    index: Option<u64>,
+    key_count: Option<u64>,
     recipients: Vec<String>,
     #[serde(skip)]
     created: Option<Time>,
 }
 
 impl ListView {
-    /// Adds one node's backups. Every page repeats the node's settings, so they are taken from the first.
+    /// Adds the backups and the schedule of one node.
     pub(crate) fn add_node(&mut self, pages: Vec<ListBackupsResponse>) {
-        for (number, page) in pages.into_iter().enumerate() {
-            let ListBackupsResponse {
-                node,
-                directory: dir,
-                interval,
-                retain_count: keep,
-                recipients,
-                backups,
-                next_page_token: _,
-            } = page;
-            self.backups.extend(backups.into_iter().map(|backup| ItemView::from_node(node, backup)));
-            if number == 0 {
-                let (interval, interval_text) = (json_duration(interval.as_ref()), table_duration(interval.as_ref()));
-                self.nodes.push(NodeView { node, dir, interval, keep, recipients, interval_text });
-            }
+        self.schedules.extend(pages.first().map(format_schedule));
+        for ListBackupsResponse { node, directory, backups, .. } in pages {
+            self.backups.extend(backups.into_iter().map(|backup| ItemView::new(NodeName(node), &directory, backup)));
         }
     }
 
-    /// Records a node that did not respond.
+    /// Records a node whose backups could not be listed.
     pub(crate) fn add_node_error(&mut self, address: &str, reason: String) {
         self.node_errors.push(format!("{address}: {reason}"));
     }
 
-    /// Adds a backup from a local directory.
+    /// Adds a file from a local directory.
     pub(crate) fn add_file(&mut self, dir: &Path, stored: StoredBackup) {
         let StoredBackup { name, bytes, manifest } = stored;
-        let name = dir.join(name).display().to_string();
-        let created = manifest.as_ref().map(|manifest| Time(manifest.created_time_ms));
-        let manifest_field = |get: fn(&Manifest) -> u64| manifest.as_ref().map_or(0, get);
-        self.backups.push(ItemView {
-            name,
-            on_node: None,
-            size_bytes: bytes,
-            readable: manifest.is_some(),
-            created_by: manifest_field(|manifest| manifest.node),
-            create_time: created.map(Time::to_rfc3339),
-            generation: manifest_field(|manifest| manifest.generation),
-            index: manifest_field(|manifest| manifest.index),
-            keys: manifest_field(|manifest| manifest.keys),
-            recipients: manifest.map(|manifest| manifest.recipients).unwrap_or_default(),
-            created,
-        });
+        let file = Backup { name, size_bytes: bytes, ..Backup::default() };
+        let backup = match manifest {
+            None => Backup { unreadable: true, ..file },
+            Some(manifest) => Backup {
+                node: manifest.node,
+                create_time: Some(to_wire_time(Time(manifest.created_time_ms))),
+                generation: manifest.generation,
+                index: manifest.index,
+                key_count: manifest.keys,
+                recipients: manifest.recipients,
+                ..file
+            },
+        };
+        self.backups.push(ItemView::new(NodeName(0), &dir.display().to_string(), backup));
     }
 
-    /// Fails if any node did not respond.
+    /// Fails if any node's backups could not be listed.
     pub(crate) fn check_complete(&self) -> Result<(), Failure> {
         match self.node_errors.as_slice() {
             [] => Ok(()),
@@ -216,18 +242,20 @@ impl ListView {
 }
 
 impl ItemView {
-    fn from_node(node: u64, backup: Backup) -> Self {
-        let created = backup.create_time.as_ref().map(from_wire_time);
+    fn new(stored_on: NodeName, directory: &str, backup: Backup) -> Self {
+        let is_readable = !backup.unreadable;
+        let created = backup.create_time.as_ref().filter(|_| is_readable).map(from_wire_time);
         Self {
             name: backup.name,
-            on_node: Some(node),
+            directory: directory.to_owned(),
+            stored_on,
             size_bytes: backup.size_bytes,
-            readable: !backup.unreadable,
-            created_by: backup.node,
+            unreadable: backup.unreadable,
+            node: NodeName(backup.node),
             create_time: created.map(Time::to_rfc3339),
-            generation: backup.generation,
-            index: backup.index,
-            keys: backup.key_count,
+            generation: is_readable.then_some(backup.generation),
+            index: is_readable.then_some(backup.index),
+            key_count: is_readable.then_some(backup.key_count),
             recipients: backup.recipients,
             created,
         }
@@ -236,33 +264,50 @@ impl ItemView {
 
 impl Show for ListView {
     fn text(&self) -> String {
-        let mut table = Table::new(["ON", "NAME", "MADE", "SIZE", "GENERATION", "ENTRY", "KEYS"]);
+        let mut table = Table::new(["STORED ON", "NAME", "CREATED", "SIZE", "GENERATION", "LOG INDEX", "KEYS"]);
+        let number = |number: Option<u64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
         for item in &self.backups {
-            let location = item.on_node.map_or_else(|| "here".to_owned(), |node| format!("node-{node}"));
-            let created = item.created.map(format_minute).unwrap_or_default();
-            let created = if item.readable { created } else { "not a backup".to_owned() };
-            let numbers = [item.generation, item.index, item.keys].map(|number| number.to_string());
-            let [generation, index, keys] = numbers;
             table.row([
-                location,
+                if item.stored_on.0 == 0 { "local".to_owned() } else { item.stored_on.to_string() },
                 item.name.clone(),
-                or_dash(&created),
+                item.created.map_or_else(|| "unreadable".to_owned(), format_minute),
                 format_size(item.size_bytes),
-                generation,
-                index,
-                keys,
+                number(item.generation),
+                number(item.index),
+                number(item.key_count),
             ]);
         }
-        let node = |node: &NodeView| match node.dir.as_str() {
-            "" => format!("node-{}: no backup directory configured", node.node),
-            dir if node.interval_text.is_empty() => format!("node-{}: {dir}, no schedule", node.node),
-            dir => format!("node-{}: every {} to {dir}, keeps {}", node.node, node.interval_text, node.keep),
-        };
-        let nodes: Vec<_> = self.nodes.iter().map(node).collect();
-        [vec![table.text()], nodes].concat().join("\n")
+        [vec![table.text()], self.schedules.clone()].concat().join("\n")
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+fn format_schedule(page: &ListBackupsResponse) -> String {
+    let node = NodeName(page.node);
+    match (page.directory.as_str(), page.interval.as_ref()) {
+        ("", _) => format!("{node}: no backup directory configured"),
+        (dir, None) => format!("{node}: {dir}, no schedule"),
+        (dir, interval) => format!("{node}: every {} to {dir}, keeps {}", table_duration(interval), page.retain_count),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_file_has_no_node_or_counts() {
+        let mut view = ListView::default();
+        view.add_file(Path::new("/b"), StoredBackup { name: "x.chybackup".to_owned(), bytes: 3, manifest: None });
+        let item = &serde_json::json!(view)[0];
+        assert_eq!(item["unreadable"], true);
+        assert!(["node", "generation", "index", "key_count"].iter().all(|field| item[field].is_null()), "{item}");
+        let text = view.text();
+        assert!(text.contains("unreadable") && !text.contains('0'), "{text}");
+    }
+
+    #[test]
+    fn node_without_interval_has_no_schedule() {
+        let page = ListBackupsResponse { node: 2, directory: "/b".to_owned(), ..ListBackupsResponse::default() };
+        assert_eq!(format_schedule(&page), "node-2: /b, no schedule");
+    }
 }

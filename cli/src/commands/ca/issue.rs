@@ -18,7 +18,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{from_wire_time, now, parse_duration, to_wire_duration};
 use crate::output::Show;
-use crate::output::views::rfc3339;
+use crate::output::fields::rfc3339;
 
 /// Intended use of the certificate.
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -12,15 +12,16 @@ use chancery_client::proto::ca::v1::{
 };
 use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
+use serde_json::{Value, json};
 use types::Millis;
 
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::input::values::parse_duration;
+use crate::input::values::{parse_duration, parse_node_id};
+use crate::output::fields::{or_dash, rfc3339, table_time};
 use crate::output::progress::Spinner;
-use crate::output::views::{List, Row, rfc3339, table_time};
-use crate::output::{Format, Table, print_line};
+use crate::output::{Format, List, Row, Table, print_line};
 
 /// Number of characters of an authority ID that tables show. `ID_PREFIX_MIN` is the shortest prefix accepted as an
 /// argument.
@@ -90,11 +91,11 @@ struct AuthorityView {
     id: String,
     state: &'static str,
     generate_time: Option<String>,
-    state_time: Option<String>,
+    state_change_time: Option<String>,
     expire_time: Option<String>,
-    waits_for: String,
-    awaited_agents_count: u64,
-    awaited_agents: Vec<String>,
+    blocked_reason: String,
+    pending_agent_count: u64,
+    pending_agents: Vec<String>,
     #[serde(skip)]
     wire: Authority,
 }
@@ -111,18 +112,23 @@ impl From<Authority> for AuthorityView {
             AuthorityState::Unspecified => "UNSPECIFIED",
         };
         Self {
-            node: wire.node.clone(),
+            node: node_name(&wire),
             id: wire.id.clone(),
             state,
             generate_time: rfc3339(wire.generate_time.as_ref()),
-            state_time: rfc3339(wire.state_change_time.as_ref()),
+            state_change_time: rfc3339(wire.state_change_time.as_ref()),
             expire_time: rfc3339(wire.expire_time.as_ref()),
-            waits_for: waits_for(&wire),
-            awaited_agents_count: wire.pending_agent_count,
-            awaited_agents: wire.pending_agents.clone(),
+            blocked_reason: blocked_reason(&wire),
+            pending_agent_count: wire.pending_agent_count,
+            pending_agents: wire.pending_agents.clone(),
             wire,
         }
     }
+}
+
+/// Returns the authority's node as `node-2`. The API names it `nodes/2`.
+fn node_name(authority: &Authority) -> String {
+    parse_node_id(&authority.node).map_or_else(|_| authority.node.clone(), |node| node.to_string())
 }
 
 impl Row for AuthorityView {
@@ -137,13 +143,13 @@ impl Row for AuthorityView {
             table_time(self.wire.state_change_time.as_ref()),
             table_time(self.wire.expire_time.as_ref()),
             self.id.get(..ID_DISPLAY_LEN).unwrap_or(&self.id).to_owned(),
-            if self.waits_for.is_empty() { "-".to_owned() } else { self.waits_for.clone() },
+            or_dash(&self.blocked_reason),
         ]);
     }
 }
 
 /// Describes what an authority is waiting for.
-fn waits_for(authority: &Authority) -> String {
+fn blocked_reason(authority: &Authority) -> String {
     match (authority.state(), authority.pending_agent_count) {
         (AuthorityState::Tainted, 0) => "removal".to_owned(),
         (AuthorityState::Tainted, 1) => "1 agent to replace its SVIDs".to_owned(),
@@ -180,7 +186,8 @@ async fn rotate(authorities: &Authorities, wait: WaitArgs, context: &Context) ->
             candidates.iter().find(|other| other.node == current.node && other.state() == AuthorityState::Published);
         let reason = next.map_or("generation of its key", |next| next.blocked_reason.as_str());
         let reason = if reason.is_empty() { "activation" } else { reason };
-        (current.state() == AuthorityState::Active).then(|| format!("the next authority of {}: {reason}", current.node))
+        (current.state() == AuthorityState::Active)
+            .then(|| format!("the next authority of {}: {reason}", node_name(current)))
     };
     wait_for_completion(authorities, outgoing, wait, context, "is being rotated", pending_reason).await
 }
@@ -207,8 +214,9 @@ async fn taint(
         let request = TaintAuthorityRequest { name, force, validate_only, ..TaintAuthorityRequest::default() };
         tainted.push(authorities.taint(request).await?);
     }
-    let pending_reason =
-        |current: &Authority, _: &[Authority]| (current.state() == AuthorityState::Tainted).then(|| waits_for(current));
+    let pending_reason = |current: &Authority, _: &[Authority]| {
+        (current.state() == AuthorityState::Tainted).then(|| blocked_reason(current))
+    };
     wait_for_completion(authorities, tainted, wait, context, "is tainted and no longer signs", pending_reason).await
 }
 
@@ -249,7 +257,7 @@ async fn wait_for_completion(
     let is_table = context.format() == Format::Table;
     if is_table {
         for authority in &affected {
-            print_line(&format!("{} of {} {status}", authority.name, authority.node))?;
+            print_line(&format!("{} of {} {status}", authority.name, node_name(authority)))?;
         }
     }
     let started = Instant::now();
@@ -286,17 +294,26 @@ async fn wait_for_completion(
 pub(crate) async fn run_bundle(command: BundleCommand, context: &Context) -> Result<(), Failure> {
     let BundleCommand::Show { format } = command;
     let bundle = context.client().await?.bundles().get(GetBundleRequest {}).await?;
-    print_line(&render(&bundle, format))
+    let view = json!({
+        "trust_domain": bundle.trust_domain,
+        "sequence": bundle.sequence,
+        "x509_authorities": bundle.x509_authorities.iter().map(|der| to_pem(der)).collect::<Vec<_>>(),
+        "document": serde_json::from_str::<Value>(&bundle.document).unwrap_or_default(),
+    });
+    context.print_as(&view, &render(&bundle, format))
 }
 
 fn render(bundle: &Bundle, format: BundleFormat) -> String {
     match format {
         BundleFormat::Spiffe => bundle.document.clone(),
         BundleFormat::Pem => {
-            let pem = |der: &Vec<u8>| pem::encode(&pem::Pem::new("CERTIFICATE", der.as_slice()));
-            bundle.x509_authorities.iter().map(pem).collect::<String>().trim_end().to_owned()
+            bundle.x509_authorities.iter().map(|der| to_pem(der)).collect::<String>().trim_end().to_owned()
         }
     }
+}
+
+fn to_pem(der: &[u8]) -> String {
+    pem::encode(&pem::Pem::new("CERTIFICATE", der))
 }
 
 #[cfg(test)]

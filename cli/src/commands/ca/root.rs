@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::views::rfc3339;
+use crate::output::fields::rfc3339;
 use crate::output::{Format, Show, Table, note, print_line};
 
 /// The subcommands of `ca root`.

@@ -3,13 +3,13 @@
 use chancery_client::proto::cluster::v1::{JoinToken, ListJoinTokensRequest, RevokeJoinTokenRequest};
 use clap::Subcommand;
 use serde::Serialize;
-use types::{NodeId, Reason};
+use types::Reason;
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::views::{List, Row, rfc3339, table_time};
-use crate::output::{Show, Table};
+use crate::output::fields::{NodeName, or_dash, rfc3339, table_time};
+use crate::output::{List, Row, Show, Table};
 
 /// The subcommands of `cluster token`.
 #[derive(Subcommand, Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct JoinTokenView {
     name: String,
     kind: String,
     agent: String,
-    replaces: u64,
+    replaces: NodeName,
     creator: String,
     expire_time: Option<String>,
     #[serde(skip)]
@@ -69,23 +69,33 @@ impl From<JoinToken> for JoinTokenView {
     fn from(token: JoinToken) -> Self {
         let JoinToken { name, kind, agent, replaces, creator, expire_time } = token;
         let expires = table_time(expire_time.as_ref());
-        Self { name, kind, agent, replaces, creator, expire_time: rfc3339(expire_time.as_ref()), expires }
+        Self {
+            name,
+            kind,
+            agent,
+            replaces: NodeName(replaces),
+            creator,
+            expire_time: rfc3339(expire_time.as_ref()),
+            expires,
+        }
     }
 }
 
 impl Row for JoinTokenView {
     fn table() -> Table {
-        Table::new(["ID", "FOR", "CREATOR", "EXPIRES"])
+        Table::new(["ID", "KIND", "AGENT", "REPLACES", "CREATOR", "EXPIRES"])
     }
 
     fn add_to(&self, table: &mut Table) {
-        let target = match self.replaces {
-            0 if self.agent.is_empty() => self.kind.clone(),
-            0 => self.agent.clone(),
-            old => format!("node, replacing {}", NodeId(old)),
-        };
         let id = self.name.strip_prefix("tokens/").unwrap_or(&self.name).to_owned();
-        table.row([id, target, self.creator.clone(), self.expires.clone()]);
+        table.row([
+            id,
+            self.kind.clone(),
+            or_dash(&self.agent),
+            self.replaces.to_string(),
+            self.creator.clone(),
+            self.expires.clone(),
+        ]);
     }
 }
 

@@ -20,7 +20,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{format_minute, from_wire_time, now, parse_duration, parse_node_id, to_wire_duration};
-use crate::output::views::{or_dash, rfc3339};
+use crate::output::fields::{NodeName, or_dash, rfc3339};
 use crate::output::{Show, Table, printable};
 
 /// Subcommands of `cluster`.
@@ -179,11 +179,11 @@ impl Show for TokenView {
 struct StatusView {
     cluster_id: String,
     trust_domain: String,
-    leader: u64,
+    leader: NodeName,
     term: u64,
-    answered_by: u64,
+    responding_node: NodeName,
     commit_index: u64,
-    state_time: Option<String>,
+    cluster_time: Option<String>,
     failures_tolerated: u32,
     state_version: u32,
     state_version_supported: u32,
@@ -194,7 +194,7 @@ struct StatusView {
 
 #[derive(Serialize)]
 struct NodeView {
-    node: u64,
+    node: NodeName,
     role: &'static str,
     healthy: bool,
     unhealthy_reason: Option<String>,
@@ -202,8 +202,8 @@ struct NodeView {
     sealed: bool,
     draining: bool,
     voter: bool,
-    votes: bool,
-    replaces: Option<u64>,
+    voting: bool,
+    replaces: NodeName,
     applied_index: u64,
     lag: u64,
     authority_state: String,
@@ -220,8 +220,8 @@ struct NodeView {
 #[derive(Serialize)]
 struct JournalStatusView {
     index: u64,
-    behind_since: Option<String>,
-    reason: Option<String>,
+    failure_start_time: Option<String>,
+    failure_reason: Option<String>,
 }
 
 /// Runs a `cluster` subcommand.
@@ -298,11 +298,11 @@ impl From<ClusterStatus> for StatusView {
             settings: settings::SettingsView::from_status(&wire),
             cluster_id: wire.cluster_id,
             trust_domain: wire.trust_domain,
-            leader: wire.leader,
+            leader: NodeName(wire.leader),
             term: wire.term,
-            answered_by: wire.responding_node,
+            responding_node: NodeName(wire.responding_node),
             commit_index: wire.commit_index,
-            state_time: rfc3339(wire.cluster_time.as_ref()),
+            cluster_time: rfc3339(wire.cluster_time.as_ref()),
             failures_tolerated: wire.failures_tolerated,
             state_version: wire.state_version,
             state_version_supported: wire.state_version_supported,
@@ -329,7 +329,7 @@ impl From<NodeStatus> for NodeView {
             _ => or_dash(&wire.authority_state),
         };
         Self {
-            node: wire.node,
+            node: NodeName(wire.node),
             role,
             healthy: wire.healthy,
             unhealthy_reason: (!wire.healthy).then_some(wire.unhealthy_reason),
@@ -337,8 +337,8 @@ impl From<NodeStatus> for NodeView {
             sealed: wire.sealed,
             draining: wire.draining,
             voter: wire.voter,
-            votes: wire.voting,
-            replaces: Some(wire.replaces).filter(|old| *old != 0),
+            voting: wire.voting,
+            replaces: NodeName(wire.replaces),
             applied_index: wire.applied_index,
             lag: wire.lag,
             authority_expire_time: rfc3339(wire.authority_expire_time.as_ref()),
@@ -348,8 +348,8 @@ impl From<NodeStatus> for NodeView {
             spki_sha256: wire.spki_sha256,
             journal: wire.journal.map(|journal| JournalStatusView {
                 index: journal.index,
-                behind_since: rfc3339(journal.failure_start_time.as_ref()),
-                reason: Some(journal.failure_reason).filter(|reason| !reason.is_empty()),
+                failure_start_time: rfc3339(journal.failure_start_time.as_ref()),
+                failure_reason: Some(journal.failure_reason).filter(|reason| !reason.is_empty()),
             }),
             authority,
         }
@@ -360,16 +360,16 @@ impl StatusView {
     /// Fails unless every node is healthy and the cluster has a leader.
     fn check_healthy(&self) -> Result<(), Failure> {
         let unhealthy = self.nodes.iter().filter(|node| !node.healthy);
-        let unhealthy: Vec<String> = unhealthy.map(|node| NodeId(node.node).to_string()).collect();
+        let unhealthy: Vec<String> = unhealthy.map(|node| node.node.to_string()).collect();
         if !unhealthy.is_empty() {
             let failure = Failure::new(Exit::Unavailable, format!("unhealthy nodes: {}", unhealthy.join(", ")));
-            let voters = || self.nodes.iter().filter(|node| node.votes);
+            let voters = || self.nodes.iter().filter(|node| node.voting);
             let has_quorum = voters().filter(|node| node.reachable).count() * 2 > voters().count();
             let hint =
                 "start the missing nodes; if a majority is permanently lost, see `chancery cluster recover --help`";
             return Err(if has_quorum { failure } else { failure.hint(hint) });
         }
-        if self.leader == 0 {
+        if self.leader.0 == 0 {
             return Err(Failure::new(Exit::Unavailable, "the cluster has no leader").hint("repeat the command"));
         }
         Ok(())
@@ -378,9 +378,9 @@ impl StatusView {
 
 impl Show for StatusView {
     fn text(&self) -> String {
-        let mut table = Table::new(["NODE", "ROLE", "APPLIED", "LAG", "SEAL", "AUTHORITY", "HEALTH"]);
+        let mut table = Table::new(["NODE", "ROLE", "APPLIED", "LAG", "STATE", "AUTHORITY", "HEALTH"]);
         for node in &self.nodes {
-            let seal = match (node.reachable, node.sealed) {
+            let state = match (node.reachable, node.sealed) {
                 (false, _) => "unreachable",
                 (true, true) => "sealed",
                 (true, false) if node.draining => "draining",
@@ -388,11 +388,11 @@ impl Show for StatusView {
             };
             let format_if_reachable = |number: u64| if node.reachable { number.to_string() } else { or_dash("") };
             table.row([
-                format!("node-{}", node.node),
+                node.node.to_string(),
                 node.role.to_owned(),
                 format_if_reachable(node.applied_index),
                 format_if_reachable(node.lag),
-                seal.to_owned(),
+                state.to_owned(),
                 node.authority.clone(),
                 node.unhealthy_reason.as_deref().map_or_else(
                     || "healthy".to_owned(),
@@ -401,14 +401,14 @@ impl Show for StatusView {
             ]);
         }
         let healthy = self.nodes.iter().filter(|node| node.healthy).count();
-        let voters = self.nodes.iter().filter(|node| node.votes);
+        let voters = self.nodes.iter().filter(|node| node.voting);
         let (total, up) =
             voters.fold((0, 0), |(total, up), node| (total + 1, up + usize::from(node.reachable && !node.sealed)));
         let needed = total / 2 + 1;
         if up < needed {
             return format!("{}\nno quorum: {up} of {total} voters up, {needed} needed", table.text());
         }
-        let tolerance = match (self.leader, self.failures_tolerated) {
+        let tolerance = match (self.leader.0, self.failures_tolerated) {
             (0, _) => "no leader, so writes are unavailable".to_owned(),
             (_, 0) => "cannot survive a node failure".to_owned(),
             (_, 1) => "survives 1 failure".to_owned(),
@@ -416,11 +416,13 @@ impl Show for StatusView {
         };
         let mut text = format!("{}\n{healthy} of {} healthy: {tolerance}", table.text(), self.nodes.len());
         for node in &self.nodes {
-            let Some(JournalStatusView { behind_since: Some(since), reason, .. }) = &node.journal else { continue };
+            let Some(JournalStatusView { failure_start_time: Some(since), failure_reason, .. }) = &node.journal else {
+                continue;
+            };
             let consequence = if node.node == self.leader { ", so revocations are blocked" } else { "" };
-            let explanation = reason.as_deref().unwrap_or("no reason reported");
+            let explanation = failure_reason.as_deref().unwrap_or("no reason reported");
             text.push_str(&format!(
-                "\nrevocation journal of node-{} behind since {since}{consequence}: {explanation}",
+                "\nrevocation journal of {} behind since {since}{consequence}: {explanation}",
                 node.node
             ));
         }
@@ -499,7 +501,7 @@ mod tests {
             ..ClusterStatus::default()
         };
         expect_test::expect![[r#"
-            NODE    ROLE      APPLIED  LAG  SEAL         AUTHORITY  HEALTH
+            NODE    ROLE      APPLIED  LAG  STATE        AUTHORITY  HEALTH
             node-1  follower  412      0    unsealed     active     healthy
             node-2  follower  -        -    unreachable  active     unhealthy: no answer
             node-3  leader    412      0    unsealed     active     healthy

@@ -8,12 +8,14 @@ use chancery_client::proto::cluster::v1::{
     TransferLeaderRequest, UpgradeRequest,
 };
 use serde::Serialize;
+use serde_json::json;
 use tokio::time::Instant;
 use types::{NodeId, Reason};
 
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::output::fields::NodeName;
 use crate::output::{Show, note};
 
 /// Maximum time to wait for the Raft membership to reflect a committed promotion or removal.
@@ -23,27 +25,27 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
 struct LeaderView {
-    leader: u64,
+    leader: NodeName,
 }
 
 impl Show for LeaderView {
     fn text(&self) -> String {
-        format!("{} is the leader", NodeId(self.leader))
+        format!("{} is the leader", self.leader)
     }
 }
 
 #[derive(Serialize)]
 struct DrainView {
-    node: u64,
+    node: NodeName,
     draining: bool,
-    leader: u64,
+    leader: NodeName,
 }
 
 impl Show for DrainView {
     fn text(&self) -> String {
-        let node = NodeId(self.node);
+        let node = self.node;
         if self.draining {
-            let undo_command = format!("`chancery cluster drain {} --undo`", self.node);
+            let undo_command = format!("`chancery cluster drain {node} --undo`");
             format!("{node} is drained: clients use other nodes until it restarts or you run {undo_command}")
         } else {
             format!("{node} is serving requests again")
@@ -65,30 +67,32 @@ pub(crate) async fn transfer_leader(node: Option<NodeId>, context: &Context) -> 
         ..TransferLeaderRequest::default()
     };
     let response = client.cluster().transfer_leader(request).await?;
-    context.print(&LeaderView { leader: response.leader })
+    context.print(&LeaderView { leader: NodeName(response.leader) })
 }
 
 /// Runs `cluster drain`.
 pub(crate) async fn drain(node: NodeId, undo: bool, context: &Context) -> Result<(), Failure> {
     let request = DrainNodeRequest { node: node.0, undo, ..DrainNodeRequest::default() };
     let response = context.client().await?.cluster().drain_node(request).await?;
-    context.print(&DrainView { node: node.0, draining: !undo, leader: response.leader })
+    context.print(&DrainView { node: NodeName(node.0), draining: !undo, leader: NodeName(response.leader) })
 }
 
 #[derive(Serialize)]
-struct MembershipView {
-    node: u64,
-    /// The node's new state: voter or removed.
+struct RemovedView {
+    node: NodeName,
     state: &'static str,
+    /// True if some node has not confirmed the removal, so the removed node may still hold a lease.
+    propagation_pending: bool,
 }
 
-impl Show for MembershipView {
+impl Show for RemovedView {
     fn text(&self) -> String {
-        let node = NodeId(self.node);
-        match self.state {
-            "voter" => format!("{node} is now a voter"),
-            _ => format!("{node} was removed: stop it and delete its data directory, which cannot be reused"),
+        let removed =
+            format!("{} was removed: stop it and delete its data directory, which cannot be reused", self.node);
+        if self.propagation_pending {
+            return format!("{removed}\nwarning: if it is partitioned, it may serve requests until its lease expires");
         }
+        removed
     }
 }
 
@@ -112,17 +116,17 @@ pub(crate) async fn promote(node: NodeId, context: &Context) -> Result<(), Failu
         entry.is_some_and(|entry| matches!(entry.role(), NodeRole::Leader | NodeRole::Follower))
     };
     wait_for_membership(&client, is_voter, &format!("{node} is being promoted but has not caught up yet")).await?;
-    context.print(&MembershipView { node: node.0, state: "voter" })
+    context.print_as(&json!({ "node": NodeName(node.0), "state": "voter" }), &format!("{node} is now a voter"))
 }
 
 /// Runs `cluster remove`.
 pub(crate) async fn remove(node: NodeId, force: bool, compromised: bool, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let request = RemoveNodeRequest { node: node.0, force, compromised, ..RemoveNodeRequest::default() };
-    let fenced = match client.cluster().remove_node(request).await {
-        Ok(_) => true,
+    let propagation_pending = match client.cluster().remove_node(request).await {
+        Ok(_) => false,
         // The removal is committed, but the node may keep serving until its lease expires.
-        Err(error) if error.reason() == Some(Reason::PropagationPending) => false,
+        Err(error) if error.reason() == Some(Reason::PropagationPending) => true,
         Err(error) => return Err(error.into()),
     };
     let is_removed = |status: &ClusterStatus| status.nodes.iter().all(|other| other.node != node.0);
@@ -134,8 +138,7 @@ pub(crate) async fn remove(node: NodeId, force: bool, compromised: bool, context
              all keys that are not destroyed: run `chancery seal rekey`, then rotate sensitive keys",
         );
     }
-    let state = if fenced { "removed" } else { "removed; if partitioned, it may serve until its lease expires" };
-    context.print(&MembershipView { node: node.0, state })
+    context.print(&RemovedView { node: NodeName(node.0), state: "removed", propagation_pending })
 }
 
 /// Runs `cluster upgrade`.
@@ -161,5 +164,18 @@ async fn wait_for_membership(
             return Err(Failure::new(Exit::Unavailable, timeout_message.to_owned()).hint("chancery cluster status"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unconfirmed_removal_warns_about_lease() {
+        let text =
+            |propagation_pending| RemovedView { node: NodeName(2), state: "removed", propagation_pending }.text();
+        assert!(text(true).contains("until its lease expires"));
+        assert!(!text(false).contains("lease"));
     }
 }

@@ -14,8 +14,8 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::{passphrase, values};
-use crate::output::views::{List, Row};
-use crate::output::{Show, Table};
+use crate::output::fields::NodeName;
+use crate::output::{List, Row, Show, Table};
 use crate::process::private_memory;
 
 /// Arguments of `cluster set-addresses`.
@@ -70,16 +70,18 @@ struct StoppedNodeArgs {
 
 #[derive(Serialize)]
 struct AddressView {
-    node: u64,
+    node: NodeName,
     peer_address: String,
 }
 
 #[derive(Serialize)]
 struct RecoveredView {
     generation: u64,
-    node: u64,
-    state_time: String,
+    node: NodeName,
+    cluster_time: String,
     namespaces_quarantined: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quarantine_reason: Option<&'static str>,
     revocations_replayed: u64,
 }
 
@@ -88,7 +90,7 @@ pub(crate) fn set_addresses(args: SetAddressesArgs, context: &Context) -> Result
     let config = args.node.load(None)?;
     let addresses = server::set_peer_addresses(&config.data_dir, &args.peer)
         .map_err(|refusal| Failure::new(Exit::from_reason(refusal.reason), refusal.message))?;
-    let rows = addresses.into_iter().map(|(node, peer_address)| AddressView { node: node.0, peer_address });
+    let rows = addresses.into_iter().map(|(node, peer_address)| AddressView { node: NodeName(node.0), peer_address });
     context.print(&List(rows.collect()))
 }
 
@@ -106,15 +108,16 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
         latest_generation: Generation::try_from(args.seen_generation)
             .map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?,
     };
-    let RecoverOutcome { node, generation, as_of, quarantined, reconciliation: accounting } =
+    let RecoverOutcome { node, generation, as_of, quarantined, reconciliation } =
         run_blocking(move || server::quorum_recovery::recover(options).map_err(Failure::from)).await?;
-    warn_about_journals(&accounting);
+    warn_about_journals(&reconciliation);
     context.print(&RecoveredView {
         generation: generation.get(),
-        node: node.0,
-        state_time: as_of.to_rfc3339(),
+        node: NodeName(node.0),
+        cluster_time: as_of.to_rfc3339(),
         namespaces_quarantined: quarantined,
-        revocations_replayed: accounting.applied,
+        quarantine_reason: reconciliation.quarantine.map(|reason| reason.as_str()),
+        revocations_replayed: reconciliation.applied,
     })
 }
 
@@ -133,22 +136,22 @@ impl Row for AddressView {
     }
 
     fn add_to(&self, table: &mut Table) {
-        table.row([NodeId(self.node).to_string(), self.peer_address.clone()]);
+        table.row([self.node.to_string(), self.peer_address.clone()]);
     }
 }
 
 impl Show for RecoveredView {
     fn text(&self) -> String {
-        let Self { generation, node, state_time, namespaces_quarantined, .. } = self;
+        let Self { generation, node, cluster_time, namespaces_quarantined, .. } = self;
         let mut text = format!(
-            "recovered the cluster as of {state_time}: generation {generation}, with node-{node} as its only node\n\
+            "recovered the cluster as of {cluster_time}: generation {generation}, with {node} as its only node\n\
              next: start and unseal this node as usual, then join new nodes with `chancery cluster token --for node`\n\
              never start the other old nodes again"
         );
-        if *namespaces_quarantined > 0 {
+        if let Some(reason) = self.quarantine_reason.filter(|_| *namespaces_quarantined > 0) {
             text.push_str(&format!(
-                "\n{namespaces_quarantined} namespaces are quarantined, because revocations after that time are unknown: \
-                 review each, then run `chancery namespace release NAME`"
+                "\n{namespaces_quarantined} namespaces are in restore quarantine: {reason}; review each, then run \
+                 `chancery namespace release NAME`"
             ));
         }
         text
@@ -158,4 +161,23 @@ impl Show for RecoveredView {
 fn parse_node_address(text: &str) -> Result<(NodeId, String), String> {
     let (node, address) = text.split_once('=').ok_or("expected NODE=HOST:PORT, for example 2=10.0.1.2:7444")?;
     Ok((values::parse_node_id(node)?, address.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recovery_reports_quarantine_reason() {
+        let view = RecoveredView {
+            generation: 2,
+            node: NodeName(1_000),
+            cluster_time: String::new(),
+            namespaces_quarantined: 1,
+            quarantine_reason: Some("the journal is corrupt"),
+            revocations_replayed: 0,
+        };
+        assert!(view.text().contains("the journal is corrupt"), "{}", view.text());
+        assert_eq!(serde_json::json!(view)["quarantine_reason"], "the journal is corrupt");
+    }
 }

@@ -2,18 +2,18 @@
 //! status`.
 
 use chancery_client::proto::cluster::v1::{
-    ClockJump, ClusterStatus, ConfirmTimeRequest, GetStatusRequest, PendingClockJump as WireHeld, ResetTimeRequest,
-    SetLeaseRequest,
+    ClockJump, ClusterStatus, ConfirmTimeRequest, GetStatusRequest, PendingClockJump, ResetTimeRequest, SetLeaseRequest,
 };
 use clap::Subcommand;
 use serde::Serialize;
 use types::{Millis, Reason};
 
+use crate::commands::operator::views::OperatorView;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::values::{from_wire_duration, parse_duration, to_wire_duration};
 use crate::output::Show;
-use crate::output::views::{EnrolledView, json_duration, rfc3339, table_duration, table_time};
+use crate::output::fields::{json_duration, rfc3339, table_duration, table_time};
 
 /// Subcommands of `cluster lease`.
 #[derive(Subcommand, Debug)]
@@ -34,37 +34,37 @@ pub(crate) enum LeaseCommand {
 /// Cluster settings as printed by `cluster status` and `cluster lease`.
 #[derive(Serialize, Debug)]
 pub(crate) struct SettingsView {
-    lease: Option<String>,
+    lease_duration: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    lease_before: Option<String>,
+    previous_lease_duration: Option<String>,
     #[serde(skip)]
     summary: String,
     #[serde(skip)]
     is_default_lease: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pending_clock_jump: Option<ClockJumpView>,
+    pending_clock_jump: Option<PendingClockJumpView>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    time_unconfirmed: Option<TimeStepView>,
+    unconfirmed_clock_jump: Option<ClockJumpView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    recovered_operators: Vec<EnrolledView>,
+    recovered_operators: Vec<OperatorView>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    peer_unseal: bool,
+    peer_unseal_enabled: bool,
 }
 
 #[derive(Serialize, Debug)]
-struct ClockJumpView {
-    from: Option<String>,
-    to: Option<String>,
-    agreed: Option<String>,
-    needed: Option<String>,
+struct PendingClockJumpView {
+    from_time: Option<String>,
+    to_time: Option<String>,
+    agreed_duration: Option<String>,
+    required_duration: Option<String>,
     #[serde(skip)]
     text: String,
 }
 
 #[derive(Serialize, Debug)]
-struct TimeStepView {
-    from: Option<String>,
-    to: Option<String>,
+struct ClockJumpView {
+    from_time: Option<String>,
+    to_time: Option<String>,
     #[serde(skip)]
     text: String,
 }
@@ -83,25 +83,26 @@ impl SettingsView {
             }
         };
         Self {
-            lease: json_duration(lease),
-            lease_before: json_duration(previous_lease),
+            lease_duration: json_duration(lease),
+            previous_lease_duration: json_duration(previous_lease),
             summary,
             is_default_lease: previous_lease.is_none()
                 && lease.map(from_wire_duration) == Some(types::limits::NODE_LEASE_DEFAULT),
-            pending_clock_jump: wire.pending_clock_jump.as_ref().map(ClockJumpView::from_wire),
-            time_unconfirmed: wire.unconfirmed_clock_jump.as_ref().map(TimeStepView::from_wire),
-            peer_unseal: wire.peer_unseal_enabled,
-            recovered_operators: wire.recovered_operators.iter().cloned().map(EnrolledView::from).collect(),
+            pending_clock_jump: wire.pending_clock_jump.as_ref().map(PendingClockJumpView::from_wire),
+            unconfirmed_clock_jump: wire.unconfirmed_clock_jump.as_ref().map(ClockJumpView::from_wire),
+            peer_unseal_enabled: wire.peer_unseal_enabled,
+            recovered_operators: wire.recovered_operators.iter().cloned().map(OperatorView::from).collect(),
         }
     }
 
     /// Returns one line for each non-default setting or condition that needs attention.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let lease = Some(self.summary.clone()).filter(|_| !self.is_default_lease && self.lease.is_some());
+        let lease = Some(self.summary.clone()).filter(|_| !self.is_default_lease && self.lease_duration.is_some());
         let clock_jump = self.pending_clock_jump.iter().map(|clock_jump| clock_jump.text.clone());
-        let step = self.time_unconfirmed.iter().map(|step| step.text.clone());
-        let peers =
-            self.peer_unseal.then(|| "peer unseal: on (a restarted voter is unsealed automatically)".to_owned());
+        let step = self.unconfirmed_clock_jump.iter().map(|step| step.text.clone());
+        let peers = self
+            .peer_unseal_enabled
+            .then(|| "peer unseal: on (a restarted voter is unsealed automatically)".to_owned());
         lease
             .into_iter()
             .chain(clock_jump)
@@ -113,7 +114,7 @@ impl SettingsView {
 }
 
 /// Returns the warning for an admin that was created by `operator recover` and has not been reviewed.
-fn recovered_admin_warning(operator: &EnrolledView) -> Option<String> {
+fn recovered_admin_warning(operator: &OperatorView) -> Option<String> {
     let recovery = operator.recovery.as_ref()?;
     let name = &operator.name;
     Some(format!(
@@ -129,8 +130,8 @@ impl Show for SettingsView {
     }
 }
 
-impl ClockJumpView {
-    fn from_wire(wire: &WireHeld) -> Self {
+impl PendingClockJumpView {
+    fn from_wire(wire: &PendingClockJump) -> Self {
         let text = format!(
             "clock jump pending: time jumped from {} to {}; scheduled rotation, destruction and cleanup are paused until \
              a majority of clocks has agreed for {} ({} so far)",
@@ -140,16 +141,16 @@ impl ClockJumpView {
             table_duration(wire.agreed_duration.as_ref()),
         );
         Self {
-            from: rfc3339(wire.from_time.as_ref()),
-            to: rfc3339(wire.to_time.as_ref()),
-            agreed: json_duration(wire.agreed_duration.as_ref()),
-            needed: json_duration(wire.required_duration.as_ref()),
+            from_time: rfc3339(wire.from_time.as_ref()),
+            to_time: rfc3339(wire.to_time.as_ref()),
+            agreed_duration: json_duration(wire.agreed_duration.as_ref()),
+            required_duration: json_duration(wire.required_duration.as_ref()),
             text,
         }
     }
 }
 
-impl TimeStepView {
+impl ClockJumpView {
     fn from_wire(wire: &ClockJump) -> Self {
         let text = format!(
             "cluster time advanced from {} to {} in steps of more than an hour: scheduled destructions are paused until \
@@ -157,7 +158,7 @@ impl TimeStepView {
             table_time(wire.from_time.as_ref()),
             table_time(wire.to_time.as_ref()),
         );
-        Self { from: rfc3339(wire.from_time.as_ref()), to: rfc3339(wire.to_time.as_ref()), text }
+        Self { from_time: rfc3339(wire.from_time.as_ref()), to_time: rfc3339(wire.to_time.as_ref()), text }
     }
 }
 
@@ -170,10 +171,9 @@ pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<()
             let request =
                 SetLeaseRequest { lease_duration: Some(to_wire_duration(length)), ..SetLeaseRequest::default() };
             let response = cluster.set_lease(request).await?;
-            let (lease, lease_before) = (response.lease_duration, response.previous_lease_duration);
             SettingsView::from_status(&ClusterStatus {
-                lease_duration: lease,
-                previous_lease_duration: lease_before,
+                lease_duration: response.lease_duration,
+                previous_lease_duration: response.previous_lease_duration,
                 ..ClusterStatus::default()
             })
         }
@@ -183,12 +183,12 @@ pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<()
 
 #[derive(Serialize)]
 struct ResetView {
-    state_time: Option<String>,
+    cluster_time: Option<String>,
 }
 
 impl Show for ResetView {
     fn text(&self) -> String {
-        format!("cluster time was reset: {}", self.state_time.as_deref().unwrap_or("set"))
+        format!("cluster time was reset: {}", self.cluster_time.as_deref().unwrap_or("set"))
     }
 }
 
@@ -197,17 +197,17 @@ pub(crate) async fn time_reset(context: &Context) -> Result<(), Failure> {
     let response = context.client().await?.cluster().reset_time(ResetTimeRequest::default()).await;
     let response = response
         .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;
-    context.print(&ResetView { state_time: rfc3339(response.cluster_time.as_ref()) })
+    context.print(&ResetView { cluster_time: rfc3339(response.cluster_time.as_ref()) })
 }
 
 #[derive(Serialize)]
 struct ConfirmView {
-    state_time: Option<String>,
+    cluster_time: Option<String>,
 }
 
 impl Show for ConfirmView {
     fn text(&self) -> String {
-        match &self.state_time {
+        match &self.cluster_time {
             Some(time) => format!("confirmed cluster time {time}"),
             None => "there is nothing to confirm".to_owned(),
         }
@@ -218,13 +218,13 @@ impl Show for ConfirmView {
 pub(crate) async fn time_confirm(context: &Context) -> Result<(), Failure> {
     let cluster = context.client().await?.cluster();
     let Some(step) = cluster.status(GetStatusRequest {}).await?.unconfirmed_clock_jump else {
-        return context.print(&ConfirmView { state_time: None });
+        return context.print(&ConfirmView { cluster_time: None });
     };
     let request = ConfirmTimeRequest { to_time: step.to_time, ..ConfirmTimeRequest::default() };
     let response = cluster.confirm_time(request).await;
     let response = response
         .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;
-    context.print(&ConfirmView { state_time: rfc3339(response.cluster_time.as_ref()) })
+    context.print(&ConfirmView { cluster_time: rfc3339(response.cluster_time.as_ref()) })
 }
 
 #[cfg(test)]
@@ -239,7 +239,7 @@ mod tests {
         let normal = ClusterStatus { lease_duration: seconds(30), ..ClusterStatus::default() };
         assert_eq!(SettingsView::from_status(&normal).warnings(), Vec::<String>::new());
         let time = |seconds| Some(prost_types::Timestamp { seconds, nanos: 0 });
-        let clock_jump = WireHeld {
+        let clock_jump = PendingClockJump {
             from_time: time(0),
             to_time: time(172_800),
             agreed_duration: seconds(60),

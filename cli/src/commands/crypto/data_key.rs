@@ -40,7 +40,7 @@ struct DataKeyView {
     key: String,
     version: u32,
     /// The wrapped data key in base64.
-    wrapped: String,
+    ciphertext: String,
     #[serde(skip)]
     summary: String,
 }
@@ -73,13 +73,13 @@ pub(crate) async fn run(args: DataKeyArgs, context: &Context) -> Result<(), Fail
     if let Some(path) = &args.plaintext_out {
         private_file::write_new(path, plaintext.expose())?;
     }
-    let wrapped = STANDARD.encode(&response.ciphertext);
+    let ciphertext = STANDARD.encode(&response.ciphertext);
     let summary = match &args.wrapped_out {
         Some(path) => {
             private_file::write(path, &response.ciphertext)?;
             format!("generated a {}-byte data key, wrapped with {} v{}", args.bytes, args.key, response.version)
         }
-        None => wrapped.clone(),
+        None => ciphertext.clone(),
     };
-    context.print(&DataKeyView { key, version: response.version, wrapped, summary })
+    context.print(&DataKeyView { key, version: response.version, ciphertext, summary })
 }

@@ -1,20 +1,21 @@
 //! `chancery decrypt`: decrypts a file or stdin.
 
 use chancery_client::envelope::{AssociatedData, DecryptSummary, KmsKeyProvider, decrypt_to_file, verify_then_decrypt};
-use chancery_client::private_file;
+use tokio::io::AsyncWrite;
+use zeroize::Zeroizing;
+
 use chancery_client::proto::kms::v1::AsymmetricDecryptRequest;
 use clap::Args;
 use crypto::SecretBytes;
 use types::Reason;
 
-use super::encrypt::{CipherResultView, IoArgs, open_file, read_failure};
+use super::encrypt::{CipherResultView, InlineData, IoArgs, open_file, read_failure, stdout_or_buffer};
 use super::sign::add_key_hints;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::encryption_context::{DECRYPT_HINT, EncryptionContextArgs};
 use crate::input::values::{format_size, key_display_name, short_name};
-use crate::output;
 use crate::output::progress::Progress;
 
 /// Arguments of `decrypt`.
@@ -40,14 +41,17 @@ pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Fail
     }
     let binding = args.binding.to_binding(context.namespace().clone())?;
     let keys = KmsKeyProvider::decrypt_only(context.client().await?);
-    let decrypted = decrypt(&args.files, &keys, &binding).await.map_err(|failure| {
-        failure
-            .append_for(Reason::InvalidCiphertext, "nothing was written")
-            .hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)
-    })?;
+    let mut buffer = Zeroizing::new(Vec::new());
+    let decrypted =
+        decrypt(&args.files, &keys, &binding, stdout_or_buffer(context, &mut buffer)).await.map_err(|failure| {
+            failure
+                .append_for(Reason::InvalidCiphertext, "nothing was written")
+                .hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)
+        })?;
     let DecryptSummary { key, version, bytes } = decrypted;
     let summary = format!("{} decrypted with {} v{version}", format_size(bytes), short_name(&key));
-    args.files.print_result(context, CipherResultView { key, version, plaintext_bytes: bytes, summary })
+    let data = args.files.inline_base64(context, &buffer).map(InlineData::Plaintext);
+    args.files.print_result(context, CipherResultView { key, version, plaintext_bytes: bytes, data, summary })
 }
 
 /// Maximum length of an RSA ciphertext, for a 4,096-bit modulus.
@@ -68,16 +72,19 @@ async fn decrypt_asymmetric(key: &str, version: u32, files: &IoArgs, context: &C
         )
     })?;
     let plaintext = SecretBytes::from_vec(response.plaintext);
-    match &files.output {
-        Some(path) => private_file::write(path, plaintext.expose())?,
-        None => output::write_bytes(plaintext.expose())?,
-    }
+    files.write(context, plaintext.expose())?;
+    let data = files.inline_base64(context, plaintext.expose()).map(InlineData::Plaintext);
     let plaintext_bytes = plaintext.len() as u64;
     let summary = format!("{} decrypted with {} v{version}", format_size(plaintext_bytes), key_display_name(&name));
-    files.print_result(context, CipherResultView { key: name, version, plaintext_bytes, summary })
+    files.print_result(context, CipherResultView { key: name, version, plaintext_bytes, data, summary })
 }
 
-async fn decrypt(files: &IoArgs, keys: &KmsKeyProvider, binding: &AssociatedData) -> Result<DecryptSummary, Failure> {
+async fn decrypt(
+    files: &IoArgs,
+    keys: &KmsKeyProvider,
+    binding: &AssociatedData,
+    stdout: impl AsyncWrite + Unpin,
+) -> Result<DecryptSummary, Failure> {
     if let Some(path) = &files.output {
         let (input, total) = files.open_input().await?;
         let progress = Progress::new(total);
@@ -89,9 +96,7 @@ async fn decrypt(files: &IoArgs, keys: &KmsKeyProvider, binding: &AssociatedData
         Some(path) => open_file(path).await?.0,
         None => spool_stdin().await?,
     };
-    verify_then_decrypt(keys, binding, input, tokio::io::stdout(), |_| {})
-        .await
-        .map_err(|error| files.to_failure(error))
+    verify_then_decrypt(keys, binding, input, stdout, |_| {}).await.map_err(|error| files.to_failure(error))
 }
 
 /// Copies the ciphertext from stdin to an unnamed temporary file, so that it can be read twice. The file never holds

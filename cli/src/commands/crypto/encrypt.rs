@@ -2,11 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use chancery_client::envelope::{EncryptSummary, EnvelopeError, KmsKeyProvider, encrypt, encrypt_to_file};
 use chancery_client::private_file;
 use clap::Args;
 use serde::Serialize;
-use tokio::io::AsyncRead;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::sign::add_key_hints;
 use crate::context::Context;
@@ -15,7 +17,7 @@ use crate::failure::Failure;
 use crate::input::encryption_context::EncryptionContextArgs;
 use crate::input::values::{format_size, namespace_of};
 use crate::output::progress::Progress;
-use crate::output::{Format, Show, note};
+use crate::output::{Format, Show, note, write_bytes};
 
 /// Arguments of `encrypt`.
 #[derive(Args, Debug)]
@@ -46,8 +48,19 @@ pub(crate) struct CipherResultView {
     pub(crate) key: String,
     pub(crate) version: u32,
     pub(crate) plaintext_bytes: u64,
+    /// The result in base64, unless it was written to a file.
+    #[serde(flatten)]
+    pub(crate) data: Option<InlineData>,
     #[serde(skip)]
     pub(crate) summary: String,
+}
+
+/// Base64 data in JSON or YAML output. The variant is the field name.
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum InlineData {
+    Ciphertext(String),
+    Plaintext(String),
 }
 
 impl Show for CipherResultView {
@@ -63,15 +76,19 @@ pub(crate) async fn run(args: EncryptArgs, context: &Context) -> Result<(), Fail
     let (input, total) = args.files.open_input().await?;
     let keys = KmsKeyProvider::new(context.client().await?, key.clone());
     let progress = Progress::new(total);
+    let mut buffer = Vec::new();
     let encrypted = match &args.files.output {
         Some(path) => encrypt_to_file(&keys, &binding, input, path, |bytes| progress.set(bytes)).await,
-        None => encrypt(&keys, &binding, input, tokio::io::stdout(), |bytes| progress.set(bytes)).await,
+        None => {
+            encrypt(&keys, &binding, input, stdout_or_buffer(context, &mut buffer), |bytes| progress.set(bytes)).await
+        }
     };
     progress.clear();
     let EncryptSummary { version, bytes } =
         encrypted.map_err(|error| add_key_hints(args.files.to_failure(error), &args.key))?;
     let summary = format!("{} encrypted with v{version}", format_size(bytes));
-    args.files.print_result(context, CipherResultView { key, version, plaintext_bytes: bytes, summary })
+    let data = args.files.inline_base64(context, &buffer).map(InlineData::Ciphertext);
+    args.files.print_result(context, CipherResultView { key, version, plaintext_bytes: bytes, data, summary })
 }
 
 impl IoArgs {
@@ -97,17 +114,38 @@ impl IoArgs {
         error.into()
     }
 
-    /// Prints the result to stdout if the data went to a file. Otherwise prints a summary to stderr, in table format
-    /// only.
-    pub(crate) fn print_result(&self, context: &Context, view: CipherResultView) -> Result<(), Failure> {
+    /// Writes a complete result to the output file, or to stdout in the table format.
+    pub(crate) fn write(&self, context: &Context, data: &[u8]) -> Result<(), Failure> {
         match (&self.output, context.format()) {
-            (Some(_), _) => context.print(&view),
-            (None, Format::Table) => {
-                note(&view.summary);
-                Ok(())
-            }
-            (None, _) => Ok(()),
+            (Some(path), _) => Ok(private_file::write(path, data)?),
+            (None, Format::Table) => write_bytes(data),
+            (None, Format::Json | Format::Yaml) => Ok(()),
         }
+    }
+
+    /// Encodes `data` if it belongs in the JSON or YAML output, because there is no output file.
+    pub(crate) fn inline_base64(&self, context: &Context, data: &[u8]) -> Option<String> {
+        (self.output.is_none() && context.format() != Format::Table).then(|| STANDARD.encode(data))
+    }
+
+    /// Prints the result. If the raw data went to stdout, prints the summary to stderr instead.
+    pub(crate) fn print_result(&self, context: &Context, view: CipherResultView) -> Result<(), Failure> {
+        if self.output.is_none() && context.format() == Format::Table {
+            note(&view.summary);
+            return Ok(());
+        }
+        context.print(&view)
+    }
+}
+
+/// Returns the destination of streamed data when there is no output file. JSON and YAML need all of it in memory.
+pub(crate) fn stdout_or_buffer<'a>(
+    context: &Context,
+    buffer: &'a mut Vec<u8>,
+) -> Box<dyn AsyncWrite + Unpin + Send + 'a> {
+    match context.format() {
+        Format::Table => Box::new(tokio::io::stdout()),
+        Format::Json | Format::Yaml => Box::new(buffer),
     }
 }
 

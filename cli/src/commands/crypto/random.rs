@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::output::{self, Show};
+use crate::output::{self, Format, Show};
 
 /// Arguments of `random`.
 #[derive(Args, Debug)]
@@ -17,9 +17,9 @@ pub(crate) struct RandomArgs {
     /// Number of bytes
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     bytes: u32,
-    /// Output encoding
-    #[arg(long, value_name = "FORMAT", default_value = "hex")]
-    format: RandomEncoding,
+    /// Output encoding [default: hex, or base64 with `-o json` and `-o yaml`]
+    #[arg(long, value_name = "FORMAT")]
+    format: Option<RandomEncoding>,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -35,6 +35,7 @@ enum RandomEncoding {
 #[derive(Serialize)]
 struct RandomView {
     bytes: usize,
+    encoding: &'static str,
     data: String,
 }
 
@@ -49,10 +50,10 @@ pub(crate) async fn run(args: &RandomArgs, context: &Context) -> Result<(), Fail
     let request = GenerateRandomRequest { parent: context.parent(), length_bytes: args.bytes };
     let response = context.client().await?.crypto().generate_random(request).await?;
     let random = SecretBytes::from_vec(response.data);
-    let data = match args.format {
-        RandomEncoding::Hex => hex::encode(random.expose()),
-        RandomEncoding::Base64 => STANDARD.encode(random.expose()),
-        RandomEncoding::Raw => return output::write_bytes(random.expose()),
+    let (encoding, data) = match (args.format, context.format()) {
+        (Some(RandomEncoding::Raw), Format::Table) => return output::write_bytes(random.expose()),
+        (Some(RandomEncoding::Hex), _) | (None, Format::Table) => ("hex", hex::encode(random.expose())),
+        _ => ("base64", STANDARD.encode(random.expose())),
     };
-    context.print(&RandomView { bytes: random.len(), data })
+    context.print(&RandomView { bytes: random.len(), encoding, data })
 }

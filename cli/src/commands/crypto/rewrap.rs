@@ -1,14 +1,13 @@
 //! `chancery rewrap`: re-encrypts a unary ciphertext with a newer version or another key. Envelope files are not
 //! supported.
 
-use chancery_client::private_file;
 use chancery_client::proto::kms::v1::ReEncryptRequest;
 use clap::Args;
 use tokio::io::AsyncReadExt as _;
 use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
-use super::encrypt::{CipherResultView, IoArgs, read_failure};
+use super::encrypt::{CipherResultView, InlineData, IoArgs, read_failure};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -63,7 +62,8 @@ pub(crate) async fn run(args: RewrapArgs, context: &Context) -> Result<(), Failu
             .hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)
             .hint_for(Reason::NotFound, "chancery key list")
     })?;
-    write_output(&args.files, &response.ciphertext).await?;
+    args.files.write(context, &response.ciphertext)?;
+    let data = args.files.inline_base64(context, &response.ciphertext).map(InlineData::Ciphertext);
     let (from, to) = (response.source_version, response.version);
     let (source, key) = (short_name(&response.source_key), short_name(&response.key));
     let transition = match source == key {
@@ -72,20 +72,8 @@ pub(crate) async fn run(args: RewrapArgs, context: &Context) -> Result<(), Failu
     };
     let summary = format!("{transition}; the plaintext did not leave the node");
     let plaintext_bytes = response.ciphertext.len().saturating_sub(ciphertext_overhead()) as u64;
-    args.files.print_result(context, CipherResultView { key: response.key, version: to, plaintext_bytes, summary })
-}
-
-async fn write_output(files: &IoArgs, ciphertext: &[u8]) -> Result<(), Failure> {
-    use tokio::io::AsyncWriteExt as _;
-    let Some(path) = &files.output else {
-        let mut stdout = tokio::io::stdout();
-        let written = async {
-            stdout.write_all(ciphertext).await?;
-            stdout.flush().await
-        };
-        return written.await.map_err(|error| Failure::from_output_error(&error));
-    };
-    Ok(private_file::write(path, ciphertext)?)
+    args.files
+        .print_result(context, CipherResultView { key: response.key, version: to, plaintext_bytes, data, summary })
 }
 
 /// Returns the combined size of a unary ciphertext's header and tag (docs/spec/ciphertext.md).

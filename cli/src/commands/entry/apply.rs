@@ -83,7 +83,7 @@ async fn write_batches(
         let request = BatchWriteEntriesRequest { validate_only, ..batch.clone() };
         entries.batch_write(request).await.map_err(|error| (completed, Failure::from(error)))?;
         completed += batch.deletes.len() + batch.updates.len() + batch.creates.len();
-        waiting.set_message(format!("{} {completed} changes", if validate_only { "checked" } else { "made" }));
+        waiting.set_message(format!("{} {completed} changes", if validate_only { "validated" } else { "applied" }));
     }
     Ok(())
 }

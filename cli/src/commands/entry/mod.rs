@@ -2,6 +2,7 @@
 
 mod apply;
 mod prune;
+pub(crate) mod views;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,14 +16,14 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use types::{EntryName, Millis, NamespaceName, Reason, Time, TrustDomain};
 
+use crate::commands::entry::views::EntryView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::encryption_context::parse_key_value;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time};
-use crate::output::views::{EntryView, List};
-use crate::output::{Format, Show, note, print_item, print_line};
+use crate::output::{Format, List, Show, note, print_item, print_line};
 
 /// Delay before `entry watch` reconnects to another node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
@@ -279,11 +280,11 @@ fn print_changes(
     removed: Vec<String>,
 ) -> Result<(), Failure> {
     for entry in entries.into_iter().filter(|entry| known.get(&entry.name) != Some(entry)).collect::<Vec<_>>() {
-        let change = if known.insert(entry.name.clone(), entry.clone()).is_some() { "changed" } else { "there" };
+        let change = if known.insert(entry.name.clone(), entry.clone()).is_some() { "updated" } else { "added" };
         print_item(context.format(), &ChangeView { change, entry: EntryView::from(entry) })?;
     }
     for entry in removed.into_iter().filter_map(|name| known.remove(&name)) {
-        print_item(context.format(), &ChangeView { change: "gone", entry: EntryView::from(entry) })?;
+        print_item(context.format(), &ChangeView { change: "deleted", entry: EntryView::from(entry) })?;
     }
     Ok(())
 }

@@ -6,13 +6,13 @@ use types::{Millis, Time};
 
 use super::apply::validate_and_apply;
 use super::fetch_entries;
+use crate::commands::entry::views::EntryView;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::manifest::entries::Step;
 use crate::input::pagination::FilterArgs;
 use crate::input::values::{from_wire_time, now, parse_duration};
-use crate::output::note;
-use crate::output::views::{EntryView, List};
+use crate::output::{List, note};
 
 /// Arguments of `entry prune`.
 #[derive(Args, Debug)]

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::input::pagination::KeyFilterArgs;
 
 use crate::input::values::{now, parse_duration};
-use crate::output::views::List;
+use crate::output::List;
 
 /// Arguments of `key forecast`.
 #[derive(Args, Debug)]

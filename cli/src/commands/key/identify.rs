@@ -20,7 +20,7 @@ use crate::failure::Failure;
 use crate::input::algorithms::algorithm_name;
 use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
 use crate::output::Show;
-use crate::output::views::format_fields;
+use crate::output::fields::format_fields;
 
 /// Arguments of `key identify`.
 #[derive(Args, Debug)]
@@ -36,9 +36,9 @@ struct IdentifiedView {
     /// The key name, `namespaces/{ns}/keys/{key}`.
     key: String,
     version: u32,
-    suite: String,
+    algorithm: String,
     key_id: String,
-    decrypts: bool,
+    can_decrypt: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     blocked_reason: Option<&'static str>,
 }
@@ -48,8 +48,8 @@ impl Show for IdentifiedView {
         format_fields(&[
             ("key", self.key.clone()),
             ("version", format!("v{}", self.version)),
-            ("suite", self.suite.replace('_', "-")),
-            ("decrypts", self.blocked_reason.map_or_else(|| "yes".to_owned(), |reason| format!("no: {reason}"))),
+            ("algorithm", self.algorithm.replace('_', "-")),
+            ("can decrypt", self.blocked_reason.map_or_else(|| "yes".to_owned(), |reason| format!("no: {reason}"))),
             ("key id", self.key_id.clone()),
         ])
     }
@@ -68,12 +68,12 @@ pub(super) async fn run(args: IdentifyArgs, context: &Context) -> Result<(), Fai
     let namespace = client.namespaces().get(GetNamespaceRequest { name }).await?;
     let version = version(&client, &key.name, ciphertext_header.version).await?;
     let blocked_reason = decryption_blocker(&namespace, &key, version.as_ref());
-    let suite = algorithm_name(match ciphertext_header.suite {
+    let algorithm = algorithm_name(match ciphertext_header.suite {
         Suite::Aes256Gcm => Algorithm::Aes256Gcm,
         Suite::ChaCha20Poly1305 => Algorithm::Chacha20Poly1305,
     });
-    let (version, decrypts) = (ciphertext_header.version, blocked_reason.is_none());
-    context.print(&IdentifiedView { key: key.name, version, suite, key_id, decrypts, blocked_reason })
+    let (version, can_decrypt) = (ciphertext_header.version, blocked_reason.is_none());
+    context.print(&IdentifiedView { key: key.name, version, algorithm, key_id, can_decrypt, blocked_reason })
 }
 
 /// Reads up to `HEADER_BYTES` from the start of the input.

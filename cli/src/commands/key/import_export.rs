@@ -109,7 +109,7 @@ struct ExportView {
     check_value: String,
     /// The wrapped key in base64, or `None` if it was written to a file.
     #[serde(skip_serializing_if = "Option::is_none")]
-    wrapped: Option<String>,
+    wrapped_key: Option<String>,
     #[serde(skip)]
     summary: String,
 }
@@ -211,7 +211,7 @@ pub(super) async fn export(args: ExportArgs, context: &Context) -> Result<(), Fa
     let response = context.client().await?.keys().export_version(request).await;
     let response = response.map_err(|error| failure_with_versions_hint(error, &args.key))?;
     let format = response.format().as_str_name().trim_start_matches("KEY_FORMAT_");
-    let (wrapped, summary) = match &args.output {
+    let (wrapped_key, summary) = match &args.output {
         Some(path) => {
             private_file::write(path, &response.wrapped_key)?;
             let (short, version, check_value) = (short_name(&name), response.version, &response.check_value);
@@ -225,7 +225,7 @@ pub(super) async fn export(args: ExportArgs, context: &Context) -> Result<(), Fa
     };
     let algorithm = algorithm_name(response.algorithm());
     let (version, check_value) = (response.version, response.check_value);
-    context.print(&ExportView { key: name, version, algorithm, format, check_value, wrapped, summary })
+    context.print(&ExportView { key: name, version, algorithm, format, check_value, wrapped_key, summary })
 }
 
 /// Checks that `key` is a wrapping key. With an ordinary RSA key, any caller allowed to decrypt could read the imported

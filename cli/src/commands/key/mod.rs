@@ -8,6 +8,7 @@ mod forecast;
 mod identify;
 mod import_export;
 mod public_key;
+pub(crate) mod receipt;
 pub(crate) mod rewrap_status;
 pub(crate) mod views;
 
@@ -34,8 +35,7 @@ use crate::input::usage_limits::UsageArgs;
 use crate::input::values::{
     format_minute, from_wire_time, parse_duration, parse_version, short_name, to_wire_duration,
 };
-use crate::output::Show;
-use crate::output::views::List;
+use crate::output::{List, Show};
 
 /// Subcommands of `key`.
 #[derive(Subcommand, Debug)]

@@ -3,16 +3,17 @@
 use std::path::{Path, PathBuf};
 
 use chancery_client::private_file;
-use chancery_client::proto::kms::v1::GetPublicKeyRequest;
+use chancery_client::proto::kms::v1::{GetPublicKeyRequest, PublicKey};
 use clap::Args;
+use serde::Serialize;
 use types::Reason;
 
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::input::algorithms::PublicKeyView;
+use crate::input::algorithms::algorithm_name;
 use crate::input::values::{key_display_name, parse_version};
-use crate::output::{self, Format};
+use crate::output::{self, Format, Show};
 
 /// Arguments of `key public-key`.
 #[derive(Args, Debug)]
@@ -75,4 +76,33 @@ pub(super) async fn run(args: PublicKeyArgs, context: &Context) -> Result<(), Fa
 fn write_public_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     std::fs::write(path, bytes)
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot write `{}`: {error}", path.display())))
+}
+
+/// Output view of a key version's public key.
+#[derive(Serialize)]
+struct PublicKeyView {
+    name: String,
+    version: u32,
+    state: String,
+    algorithm: String,
+    pem: String,
+    /// The public key as a JSON Web Key.
+    jwk: serde_json::Value,
+    #[serde(skip)]
+    text: String,
+}
+
+impl PublicKeyView {
+    fn new(wire: &PublicKey, text: String) -> Self {
+        let algorithm = algorithm_name(wire.algorithm());
+        let (pem, jwk) = (wire.pem.clone(), serde_json::from_str(&wire.jwk).unwrap_or_default());
+        let state = wire.state().as_str_name().trim_start_matches("VERSION_STATE_").to_owned();
+        Self { name: wire.name.clone(), version: wire.version, state, algorithm, pem, jwk, text }
+    }
+}
+
+impl Show for PublicKeyView {
+    fn text(&self) -> String {
+        self.text.clone()
+    }
 }

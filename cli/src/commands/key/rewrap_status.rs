@@ -15,8 +15,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{KeyFilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{format_minute, from_wire_time, parse_duration, short_name};
-use crate::output::Table;
-use crate::output::views::{List, Row, rfc3339};
+use crate::output::fields::{or_dash, rfc3339};
+use crate::output::{List, Row, Table};
 
 /// Shorter idle times are not shown, because the usage counts lag by several seconds.
 const IDLE_DISPLAY_MIN: Millis = Millis::from_secs(60);
@@ -46,13 +46,13 @@ struct VersionUsageView {
     key_enabled: bool,
     protect_count: u64,
     process_count: u64,
-    rewrapped: u64,
-    refused: u64,
+    rewrap_count: u64,
+    refused_count: u64,
     last_use_time: Option<String>,
     /// Start of the period in which the version is known to be unused. `idle_end_time` is its end.
     idle_start_time: Option<String>,
     idle_end_time: Option<String>,
-    next: &'static str,
+    next_step: &'static str,
     #[serde(skip)]
     times: UsageTimes,
 }
@@ -96,13 +96,7 @@ async fn fetch_version_usage(keys: &Keys, key: Key) -> Result<Vec<VersionUsageVi
 impl VersionUsageView {
     fn new(version: &KeyVersion, key: &Key) -> Self {
         let activity = version.activity.unwrap_or_default();
-        let VersionActivity {
-            protect_count: made_count,
-            process_count: opened_count,
-            rewrap_count: rewrapped_count,
-            refused_count,
-            ..
-        } = activity;
+        let VersionActivity { protect_count, process_count, rewrap_count, refused_count, .. } = activity;
         let time = |time: Option<&prost_types::Timestamp>| time.map(from_wire_time);
         let last_use = time(activity.last_protect_time.as_ref()).max(time(activity.last_process_time.as_ref()));
         let (start, end) = (activity.idle_start_time.as_ref(), activity.idle_end_time.as_ref());
@@ -114,15 +108,15 @@ impl VersionUsageView {
             state: version.state().as_str_name().trim_start_matches("VERSION_STATE_").to_owned(),
             primary,
             key_enabled: key.enabled,
-            protect_count: made_count,
-            process_count: opened_count,
-            rewrapped: rewrapped_count,
-            refused: refused_count,
+            protect_count,
+            process_count,
+            rewrap_count,
+            refused_count,
             last_use_time: last_use.map(Time::to_rfc3339),
             idle_start_time: rfc3339(start),
             idle_end_time: rfc3339(end),
-            next: match version.state() {
-                _ if primary => "-",
+            next_step: match version.state() {
+                _ if primary => "",
                 // The primary version number never decreases, so this version can no longer be activated.
                 VersionState::PreActive if version.version < key.primary_version => {
                     "destroy it: a later version is primary"
@@ -154,7 +148,7 @@ fn next(
         VersionState::DestroyScheduled if activity.refused_count > 0 && idle < limits::IDLE_PERIOD => {
             "still needed: restore and enable it"
         }
-        VersionState::DestroyScheduled => "-",
+        VersionState::DestroyScheduled => "",
         VersionState::Disabled if activity.refused_count > 0 && idle < limits::IDLE_PERIOD => "still needed: enable it",
         VersionState::Enabled if can_rewrap && used && idle < limits::IDLE_PERIOD => {
             "rewrap its ciphertexts, then wait"
@@ -168,7 +162,18 @@ fn next(
 
 impl Row for VersionUsageView {
     fn table() -> Table {
-        Table::new(["KEY", "VERSION", "STATE", "MADE", "OPENED", "REWRAPPED", "REFUSED", "LAST USED", "IDLE", "NEXT"])
+        Table::new([
+            "KEY",
+            "VERSION",
+            "STATE",
+            "ENCRYPT/SIGN",
+            "DECRYPT/VERIFY",
+            "REWRAP",
+            "REFUSED",
+            "LAST USED",
+            "IDLE",
+            "NEXT STEP",
+        ])
     }
 
     fn add_to(&self, table: &mut Table) {
@@ -184,11 +189,11 @@ impl Row for VersionUsageView {
             .concat(),
             self.protect_count.to_string(),
             self.process_count.to_string(),
-            self.rewrapped.to_string(),
-            self.refused.to_string(),
+            self.rewrap_count.to_string(),
+            self.refused_count.to_string(),
             self.times.last_use.map_or_else(|| "-".to_owned(), format_minute),
             if self.times.idle < IDLE_DISPLAY_MIN { "-".to_owned() } else { self.times.idle.to_string() },
-            self.next.to_owned(),
+            or_dash(self.next_step),
         ]);
     }
 }
@@ -212,7 +217,7 @@ mod tests {
             (S::Disabled, &used, day, "wait: used in the last 7 days"),
             (S::Disabled, &refused, week, "destroy it"),
             (S::DestroyScheduled, &refused, day, "still needed: restore and enable it"),
-            (S::DestroyScheduled, &used, day, "-"),
+            (S::DestroyScheduled, &used, day, ""),
             (S::PreActive, &unused, day, "activate it"),
             (S::Enabled, &unused, day, "disable it"),
             (S::Disabled, &unused, day, "destroy it"),
@@ -232,7 +237,7 @@ mod tests {
         let key = Key { primary_version: 2, ..Key::default() };
         let next = |version| {
             let state = VersionState::PreActive.into();
-            VersionUsageView::new(&KeyVersion { version, state, ..KeyVersion::default() }, &key).next
+            VersionUsageView::new(&KeyVersion { version, state, ..KeyVersion::default() }, &key).next_step
         };
         assert_eq!((next(1), next(3)), ("destroy it: a later version is primary", "activate it"));
     }

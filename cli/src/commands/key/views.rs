@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 
 use chancery_client::proto::kms::v1 as kms;
 #[cfg(test)]
-use prost_types::Duration;
-use prost_types::Timestamp;
+use prost_types::{Duration, Timestamp};
 use serde::Serialize;
 use types::Time;
 
+use crate::commands::key::receipt::ReceiptView;
 use crate::input::algorithms::{algorithm_name, purpose_description};
 use crate::input::values::{format_minute, format_size, from_wire_time, short_name};
-use crate::output::receipts::ReceiptView;
-use crate::output::views::{Row, format_fields, json_duration, or_dash, rfc3339, state, table_duration, table_time};
-use crate::output::{Show, Table};
+use crate::output::fields::{format_fields, json_duration, or_dash, rfc3339, table_duration, table_time};
+use crate::output::{Row, Show, Table};
 
 /// Output view of a key.
 #[derive(Serialize, Debug)]
@@ -49,14 +48,20 @@ pub(crate) struct KeyView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) scheduled_destroy_time: Option<String>,
     /// Scheduled destruction times, by version number.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) scheduled_versions: BTreeMap<u32, Option<String>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    destroy_scheduled_versions: Vec<ScheduledVersionView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) destroy_time: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) receipts: Vec<ReceiptView>,
     #[serde(skip)]
     wire: kms::Key,
+}
+
+#[derive(Serialize, Debug)]
+struct ScheduledVersionView {
+    version: u32,
+    scheduled_destroy_time: Option<String>,
 }
 
 impl From<kms::Key> for KeyView {
@@ -85,9 +90,14 @@ impl From<kms::Key> for KeyView {
             usage: wire.usage.as_ref().map(UsageView::from),
             forecast: ForecastView::from_key(&wire),
             scheduled_destroy_time: rfc3339(wire.scheduled_destroy_time.as_ref()),
-            scheduled_versions: {
+            destroy_scheduled_versions: {
                 let versions = wire.destroy_scheduled_versions.iter();
-                versions.map(|row| (row.version, rfc3339(row.scheduled_destroy_time.as_ref()))).collect()
+                versions
+                    .map(|row| ScheduledVersionView {
+                        version: row.version,
+                        scheduled_destroy_time: rfc3339(row.scheduled_destroy_time.as_ref()),
+                    })
+                    .collect()
             },
             destroy_time: rfc3339(wire.destroy_time.as_ref()),
             receipts: wire.receipts.iter().map(ReceiptView::from).collect(),
@@ -98,7 +108,7 @@ impl From<kms::Key> for KeyView {
 
 impl Row for KeyView {
     fn table() -> Table {
-        Table::new(["KEY", "ALGORITHM", "VERSION", "STATE", "ROTATES", "NEXT ROTATION", "CREATED"])
+        Table::new(["KEY", "ALGORITHM", "VERSION", "STATE", "ROTATION POLICY", "NEXT ROTATION", "CREATED"])
     }
 
     fn add_to(&self, table: &mut Table) {
@@ -122,7 +132,7 @@ impl Show for KeyView {
             ("algorithm", self.algorithm.replace('_', "-")),
             ("purpose", purpose_description(self.wire.purpose()).to_owned()),
             ("primary", format!("v{}", self.primary_version)),
-            ("rotates", self.rotation_policy()),
+            ("rotation policy", self.rotation_policy()),
             ("next rotation", self.next_rotation()),
             ("usage limit per version", or_dash(&self.usage_limit.summary())),
             ("primary usage (at most)", self.usage_summary()),
@@ -154,7 +164,7 @@ impl KeyView {
             (None, None) if self.enabled && self.wire.primary_state() == kms::VersionState::Disabled => {
                 "primary disabled".to_owned()
             }
-            (None, None) => state(self.enabled),
+            (None, None) => if self.enabled { "enabled" } else { "disabled" }.to_owned(),
         }
     }
 
@@ -240,13 +250,13 @@ pub(crate) struct UsageView {
     uses: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     bytes: Option<u64>,
-    count_time: Option<String>,
+    start_time: Option<String>,
 }
 
 impl From<&kms::Usage> for UsageView {
     fn from(wire: &kms::Usage) -> Self {
         let nonzero = |amount: u64| (amount != 0).then_some(amount);
-        Self { uses: nonzero(wire.uses), bytes: nonzero(wire.bytes), count_time: rfc3339(wire.start_time.as_ref()) }
+        Self { uses: nonzero(wire.uses), bytes: nonzero(wire.bytes), start_time: rfc3339(wire.start_time.as_ref()) }
     }
 }
 
@@ -258,7 +268,7 @@ pub(crate) struct ForecastView {
     cause: &'static str,
     estimated: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
-    waits_for: String,
+    blocked_reason: String,
     #[serde(skip)]
     wire: kms::RotationForecast,
     /// The usage thresholds that trigger a rotation, formatted for display.
@@ -275,7 +285,7 @@ impl ForecastView {
             time: rfc3339(wire.time.as_ref()),
             cause: cause_name(wire.cause()),
             estimated: wire.estimated,
-            waits_for: wire.blocked_reason.clone(),
+            blocked_reason: wire.blocked_reason.clone(),
             thresholds: LimitsView::from(key.rotate_after).summary(),
             wire,
         })
@@ -296,7 +306,7 @@ impl ForecastView {
 
     /// Formats the forecast time and anything that blocks the rotation.
     fn summary(&self) -> String {
-        match self.waits_for.as_str() {
+        match self.blocked_reason.as_str() {
             "" => self.time(),
             blocker => format!("{}, but {blocker}", self.time()),
         }
@@ -305,11 +315,11 @@ impl ForecastView {
 
 impl Row for ForecastView {
     fn table() -> Table {
-        Table::new(["KEY", "ROTATES", "BY", "WAITS FOR"])
+        Table::new(["KEY", "NEXT ROTATION", "CAUSE", "BLOCKED BY"])
     }
 
     fn add_to(&self, table: &mut Table) {
-        let (cause, blocker) = (self.cause.to_ascii_lowercase(), or_dash(&self.waits_for));
+        let (cause, blocker) = (self.cause.to_ascii_lowercase(), or_dash(&self.blocked_reason));
         table.row([short_name(&self.key).to_owned(), self.time(), cause, blocker]);
     }
 }
@@ -370,7 +380,7 @@ impl VersionView {
 
 impl Row for VersionView {
     fn table() -> Table {
-        Table::new(["VERSION", "STATE", "CREATED", "BY", "CHECK VALUE"])
+        Table::new(["VERSION", "STATE", "CREATED", "CAUSE", "CHECK VALUE"])
     }
 
     fn add_to(&self, table: &mut Table) {

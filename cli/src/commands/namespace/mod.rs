@@ -18,8 +18,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::views::List;
-use crate::output::{Format, print_line};
+use crate::output::{Format, List, print_line};
 
 /// Subcommands of `namespace`.
 #[derive(Subcommand, Debug)]
@@ -313,7 +312,7 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     let summary = match &view.scheduled_destroy_time {
         Some(_) => format!(
             "namespaces/{name} ({} keys) is {}; to cancel before then, run `chancery namespace restore {name}`",
-            view.keys,
+            view.key_count,
             view.destruction_status()
         ),
         None => {

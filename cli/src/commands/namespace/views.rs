@@ -3,10 +3,10 @@
 use chancery_client::proto::cluster::v1 as cluster;
 use serde::Serialize;
 
+use crate::commands::key::receipt::ReceiptView;
 use crate::input::values::{format_minute, from_wire_time, short_name};
-use crate::output::receipts::ReceiptView;
-use crate::output::views::{Row, format_fields, json_duration, or_dash, rfc3339, table_duration, table_time};
-use crate::output::{Show, Table};
+use crate::output::fields::{format_fields, json_duration, or_dash, rfc3339, table_duration, table_time};
+use crate::output::{Row, Show, Table};
 
 /// The fields of a namespace, as printed in every output format.
 #[derive(Serialize, Debug)]
@@ -21,8 +21,8 @@ pub(crate) struct NamespaceView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) restore_quarantine: Option<QuarantineView>,
     pub(crate) min_waiting_period: Option<String>,
-    pub(crate) keys: u64,
-    pub(crate) entries: u64,
+    pub(crate) key_count: u64,
+    pub(crate) entry_count: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) max_keys: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,7 +40,7 @@ pub(crate) struct NamespaceView {
 /// Output view of a namespace's restore quarantine.
 #[derive(Serialize, Debug)]
 pub(crate) struct QuarantineView {
-    since: Option<String>,
+    start_time: Option<String>,
     reason: String,
 }
 
@@ -55,12 +55,12 @@ impl From<cluster::Namespace> for NamespaceView {
             denied_profiles: wire.denied_profiles.clone(),
             etag: wire.etag.clone(),
             restore_quarantine: wire.restore_quarantine.as_ref().map(|quarantine| QuarantineView {
-                since: rfc3339(quarantine.start_time.as_ref()),
+                start_time: rfc3339(quarantine.start_time.as_ref()),
                 reason: quarantine.reason.clone(),
             }),
             min_waiting_period: json_duration(wire.min_waiting_period.as_ref()),
-            keys: wire.key_count,
-            entries: wire.entry_count,
+            key_count: wire.key_count,
+            entry_count: wire.entry_count,
             max_keys: wire.max_keys,
             max_entries: wire.max_entries,
             scheduled_destroy_time: rfc3339(wire.scheduled_destroy_time.as_ref()),
@@ -80,8 +80,8 @@ impl Row for NamespaceView {
         table.row([
             short_name(&self.name).to_owned(),
             self.state(),
-            format_quota(self.keys, self.max_keys),
-            format_quota(self.entries, self.max_entries),
+            format_quota(self.key_count, self.max_keys),
+            format_quota(self.entry_count, self.max_entries),
             table_duration(self.wire.min_rotation_period.as_ref()),
             or_dash(&self.dns_suffixes.join(",")),
             table_time(self.wire.create_time.as_ref()),
@@ -95,8 +95,8 @@ impl Show for NamespaceView {
         let text = format_fields(&[
             ("name", self.name.clone()),
             ("state", self.state()),
-            ("keys", format_quota(self.keys, self.max_keys)),
-            ("entries", format_quota(self.entries, self.max_entries)),
+            ("keys", format_quota(self.key_count, self.max_keys)),
+            ("entries", format_quota(self.entry_count, self.max_entries)),
             ("min rotation period", table_duration(self.wire.min_rotation_period.as_ref())),
             ("min waiting period", table_duration(self.wire.min_waiting_period.as_ref())),
             ("dns suffixes", or_dash(&self.dns_suffixes.join(", "))),
@@ -119,7 +119,7 @@ impl NamespaceView {
         match &self.wire.scheduled_destroy_time {
             Some(due) => format!("closed, to be destroyed {}", format_minute(from_wire_time(due))),
             None if self.restore_quarantine.is_some() => "restore quarantine".to_owned(),
-            None => "in use".to_owned(),
+            None => "active".to_owned(),
         }
     }
 
@@ -138,6 +138,6 @@ fn format_quota(count: u64, max: Option<u32>) -> String {
 
 impl QuarantineView {
     fn text(&self) -> String {
-        format!("since {}: {}", self.since.as_deref().unwrap_or("-"), self.reason)
+        format!("since {}: {}", self.start_time.as_deref().unwrap_or("-"), self.reason)
     }
 }

@@ -1,6 +1,7 @@
 //! `chancery operator`: manages operators, their keys and role bindings.
 
 pub(crate) mod recover;
+pub(crate) mod views;
 
 use std::path::PathBuf;
 
@@ -17,10 +18,12 @@ use chancery_client::{Client, Config};
 use clap::{Args, Subcommand};
 use crypto::sign::P256Signer;
 use serde::Serialize;
+use serde_json::json;
 use types::{ClusterId, Millis, NamespaceName, OperatorName, Principal, Reason, Role, SpkiHash};
 
 use super::init::KeyProtectionArgs;
 use super::operator::recover::RecoverArgs;
+use crate::commands::operator::views::{BindingView, OperatorView};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -28,8 +31,7 @@ use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{
     from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, parse_key_hash, to_wire_duration,
 };
-use crate::output::views::{BindingView, EnrolledView, List};
-use crate::output::{Format, Show, note, print_line};
+use crate::output::{Format, List, Show, note};
 
 /// Subcommands of `operator`.
 #[derive(Subcommand, Debug)]
@@ -144,7 +146,7 @@ struct PublicKeyView {
     /// Base64 of the DER SubjectPublicKeyInfo.
     public_key: String,
     spki_sha256: String,
-    identity: PathBuf,
+    credentials_dir: PathBuf,
 }
 
 impl Show for PublicKeyView {
@@ -184,7 +186,7 @@ fn key_new(protection: &KeyProtectionArgs, context: &Context) -> Result<(), Fail
         ));
     }
     let spki_sha256 = SpkiHash(crypto::hash::sha256(&spki)).to_hex();
-    context.print(&PublicKeyView { public_key, spki_sha256, identity: credentials_dir.path().to_owned() })
+    context.print(&PublicKeyView { public_key, spki_sha256, credentials_dir: credentials_dir.path().to_owned() })
 }
 
 async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
@@ -205,7 +207,9 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
         cluster_key_hash,
         endpoints: endpoints.clone(),
     })?;
-    print_line(&format!("configured {} as {name} of cluster {cluster_id}", credentials_dir.path().display()))?;
+    let dir = credentials_dir.path().display().to_string();
+    let view = json!({ "operator": name, "cluster_id": cluster_id.to_string(), "credentials_dir": dir });
+    context.print_as(&view, &format!("configured {dir} as {name} of cluster {cluster_id}"))?;
     // Cache the trust document now: a sealed cluster cannot serve it, and unsealing needs it. Any client key may fetch
     // it.
     let identity = Identity::self_signed(&P256Signer::generate(), &name, now())
@@ -249,13 +253,11 @@ async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
             note(&format!("granted {role} in {} to {}", binding.scope, binding.principal));
         }
     }
-    if context.format() != Format::Table {
-        return context.print(&EnrolledView::from(operator));
-    }
+
     let trust = client.trust_document();
     let addresses: Vec<String> = client.addresses().map(ToString::to_string).collect();
-    let (view, statement) = (EnrolledView::from(operator), trust.statement());
-    print_line(&format!("enrolled {} until {}", view.name, view.expiry_date()))?;
+    let (view, statement) = (OperatorView::from(operator), trust.statement());
+    context.print_as(&view, &format!("enrolled {} until {}", view.name, view.expiry_date()))?;
     note(&format!(
         "on the operator's machine, run: chancery operator key join {} --cluster {} --cluster-key {} --addr {}",
         view.name,
@@ -294,7 +296,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListOperatorsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
         operators.list(request).await.map(|page| (page.operators, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(EnrolledView::from).collect()))
+    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(OperatorView::from).collect()))
 }
 
 async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
@@ -303,32 +305,28 @@ async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
         let hint = format!("chancery operator suspend {operator}, to block the operator in the meantime");
         Failure::from(error).hint_for(Reason::ApprovalRequired, hint)
     })?;
-    match context.format() {
-        Format::Table => {
-            print_line(&format!("revoked {}", revoked.name))?;
-            crate::output::note(&format!(
-                "note: operators, roles, entries and attestors that it created remain; review them with \
-                 `chancery audit search --principal {}`",
-                revoked.name
-            ));
-            Ok(())
-        }
-        _ => context.print(&EnrolledView::from(revoked)),
-    }
+    let view = OperatorView::from(revoked);
+    context.print_as(&view, &format!("revoked {}", view.name))?;
+    note(&format!(
+        "note: operators, roles, entries and attestors that it created remain; review them with \
+         `chancery audit search --principal {}`",
+        view.name
+    ));
+    Ok(())
 }
 
 async fn suspend(operator: &str, context: &Context) -> Result<(), Failure> {
     let request = SuspendOperatorRequest { name: operator_name(operator)?, ..SuspendOperatorRequest::default() };
-    let view = EnrolledView::from(context.client().await?.operators().suspend(request).await?);
+    let view = OperatorView::from(context.client().await?.operators().suspend(request).await?);
     let end = view.suspension_end_time.as_deref().unwrap_or("-");
     let text = format!("suspended {} until {end}; `chancery operator revoke` removes it permanently", view.name);
-    print_operator(context, &view, &text)
+    context.print_as(&view, &text)
 }
 
 async fn resume(operator: &str, context: &Context) -> Result<(), Failure> {
     let request = ResumeOperatorRequest { name: operator_name(operator)?, ..ResumeOperatorRequest::default() };
-    let view = EnrolledView::from(context.client().await?.operators().resume(request).await?);
-    print_operator(context, &view, &format!("resumed {}", view.name))
+    let view = OperatorView::from(context.client().await?.operators().resume(request).await?);
+    context.print_as(&view, &format!("resumed {}", view.name))
 }
 
 async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -> Result<(), Failure> {
@@ -341,12 +339,8 @@ async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -
         format!("only an admin can renew: check the name, or ask an admin to run `chancery operator renew {name}`");
     let request = RenewOperatorRequest { name, ttl: ttl.map(to_wire_duration), ..RenewOperatorRequest::default() };
     let renewed = client.operators().renew(request).await;
-    let view = EnrolledView::from(renewed.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?);
-    print_operator(context, &view, &format!("renewed {} until {}", view.name, view.expiry_date()))
-}
-
-fn print_operator(context: &Context, view: &EnrolledView, text: &str) -> Result<(), Failure> {
-    if context.format() == Format::Table { print_line(text) } else { context.print(view) }
+    let view = OperatorView::from(renewed.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?);
+    context.print_as(&view, &format!("renewed {} until {}", view.name, view.expiry_date()))
 }
 
 /// Returns the namespace in which a role applies, or `None` for the whole cluster, which is never the default.
@@ -392,7 +386,7 @@ async fn ungrant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
         binding.scope
     );
     result.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
-    print_binding(context, "took", "from", binding)
+    print_binding(context, "revoked", "from", binding)
 }
 
 async fn roles(args: FilterArgs, context: &Context) -> Result<(), Failure> {
@@ -405,12 +399,8 @@ async fn roles(args: FilterArgs, context: &Context) -> Result<(), Failure> {
 }
 
 fn print_binding(context: &Context, action: &str, preposition: &str, binding: Binding) -> Result<(), Failure> {
-    match context.format() {
-        Format::Table => {
-            print_line(&format!("{action} {} in {} {preposition} {}", binding.role, binding.scope, binding.principal))
-        }
-        _ => context.print(&BindingView::from(binding)),
-    }
+    let text = format!("{action} {} in {} {preposition} {}", binding.role, binding.scope, binding.principal);
+    context.print_as(&BindingView::from(binding), &text)
 }
 
 fn binding(principal: String, role: Role, scope: Option<NamespaceName>) -> Binding {

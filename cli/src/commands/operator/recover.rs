@@ -14,13 +14,13 @@ use crypto::SecretBytes;
 use types::{Millis, OperatorName, Reason};
 
 use crate::commands::init::{Enrollment, KeyProtectionArgs, admin_channel, save_profile};
+use crate::commands::operator::views::OperatorView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::passphrase;
 use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::views::EnrolledView;
-use crate::output::{Format, note, print_line};
+use crate::output::note;
 
 /// Arguments of `operator recover`.
 #[derive(Args, Debug)]
@@ -81,23 +81,21 @@ pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Fail
         operator: operator.name.clone(),
     };
     save_profile(&credentials_dir, &enrollment, context, &mut ClusterServiceClient::new(channel)).await?;
-    let view = EnrolledView::from(operator);
-    if context.format() != Format::Table {
-        return context.print(&view);
-    }
-    print_line(&format!(
-        "enrolled {} as admin until {} → {}",
-        view.name,
-        view.expiry_date(),
-        credentials_dir.path().display()
-    ))?;
-    note(
-        "every node has logged this recovery; `chancery cluster status` warns about it until the operator is revoked, or re-enrolled by an admin that was not itself recovered",
-    );
-    note(
-        "a person who saw the shares used for this recovery can unseal a node: replace them with `chancery seal reshare`",
-    );
+    let view = OperatorView::from(operator);
+    context.print_as(
+        &view,
+        &format!("enrolled {} as admin until {} → {}", view.name, view.expiry_date(), credentials_dir.path().display()),
+    )?;
+    note(&recovery_advice(!shares.is_empty()));
     Ok(())
+}
+
+fn recovery_advice(used_shares: bool) -> String {
+    let logged = "every node has logged this recovery; `chancery cluster status` warns about it until the operator is \
+                  revoked, or re-enrolled by an admin that was not itself recovered";
+    let replace_shares = "a person who saw the shares used for this recovery can unseal a node: replace them with \
+                          `chancery seal reshare`";
+    if used_shares { format!("{logged}\n{replace_shares}") } else { logged.to_owned() }
 }
 
 /// Reads the passphrase or shares that the node's seal requires. Both are empty for `file` and `pkcs11` seals.
@@ -126,4 +124,15 @@ fn recovery_failure(status: &tonic::Status) -> Failure {
     Failure::from(Error::from_status(status))
         .hint_for(Reason::AlreadyExists, "choose another name, or pass a new directory for the key with --identity")
         .hint_for(Reason::Sealed, "chancery seal unseal")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advises_replacing_shares_only_if_they_were_used() {
+        assert!(recovery_advice(true).contains("shares"));
+        assert!(!recovery_advice(false).contains("shares"));
+    }
 }

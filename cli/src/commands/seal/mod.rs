@@ -25,9 +25,8 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, node_error_message};
 use crate::input::passphrase;
-use crate::output::views::List;
-use crate::output::views::Row;
-use crate::output::{Format, Show as _, Table, note};
+use crate::output::fields::NodeName;
+use crate::output::{Format, List, Row, Show as _, Table, note};
 
 /// The error for a sealed node that is missing from the cached trust document, and so cannot be unsealed remotely.
 const UNVERIFIED_NODE_ERROR: &str = "sealed, and its key is not in the locally cached trust document: unseal another node first, or run \
@@ -88,16 +87,19 @@ pub(crate) struct UnsealArgs {
 pub(crate) struct NodeSealView {
     address: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    node: Option<u64>,
+    node: Option<NodeName>,
     #[serde(skip_serializing_if = "Option::is_none")]
     sealed: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     initialized: Option<bool>,
     #[serde(skip_serializing_if = "String::is_empty")]
     seal_type: String,
-    /// Number of shares submitted so far, and the threshold.
+    /// The number of shares submitted so far.
     #[serde(skip_serializing_if = "Option::is_none")]
-    shares: Option<[u32; 2]>,
+    progress: Option<u32>,
+    /// The number of shares needed to unseal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    threshold: Option<u32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     slots: Vec<SlotView>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -111,16 +113,17 @@ pub(crate) struct NodeSealView {
 struct SlotView {
     slot: u32,
     seal_type: String,
-    /// The threshold and the total number of shares.
     #[serde(skip_serializing_if = "Option::is_none")]
-    shares: Option<[u32; 2]>,
+    threshold: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    share_count: Option<u32>,
 }
 
 impl SlotView {
     fn text(&self) -> String {
-        let Self { slot, seal_type, shares } = self;
-        match shares {
-            Some([needed, total]) => format!("{slot} {seal_type} ({needed} of {total})"),
+        let Self { slot, seal_type, threshold, share_count } = self;
+        match threshold.zip(*share_count) {
+            Some((needed, total)) => format!("{slot} {seal_type} ({needed} of {total})"),
             None => format!("{slot} {seal_type}"),
         }
     }
@@ -135,13 +138,13 @@ impl Row for NodeSealView {
         let state = match (&self.error, self.sealed, self.initialized) {
             (Some(error), _, _) => error.clone(),
             (None, _, Some(false)) => "not initialized".to_owned(),
-            (None, Some(true), _) => match self.shares {
-                Some([submitted, needed]) => format!("sealed, {submitted} of {needed} shares"),
+            (None, Some(true), _) => match self.progress.zip(self.threshold) {
+                Some((submitted, needed)) => format!("sealed, {submitted} of {needed} shares"),
                 None => "sealed".to_owned(),
             },
             (None, _, _) => "unsealed".to_owned(),
         };
-        let node = self.node.map_or_else(|| "-".to_owned(), |node| format!("node-{node}"));
+        let node = self.node.map_or_else(|| "-".to_owned(), |node| node.to_string());
         let seals: Vec<String> = self.slots.iter().map(SlotView::text).collect();
         // A node without a seal yet reports its configured seal type.
         let seals = if seals.is_empty() { self.seal_type.clone() } else { seals.join(", ") };
@@ -236,7 +239,7 @@ async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
 
 /// Prints the nodes that `--addr` left out, so that the rows are not mistaken for the whole cluster.
 fn note_other_nodes(rows: &[NodeSealView], context: &Context) {
-    let is_shown = |id: &NodeId| rows.iter().any(|row| row.node == Some(id.0));
+    let is_shown = |id: &NodeId| rows.iter().any(|row| row.node == Some(NodeName(id.0)));
     let others: Vec<String> =
         context.known_nodes().iter().filter(|id| !is_shown(id)).map(ToString::to_string).collect();
     if !context.addresses().is_empty() && !others.is_empty() {
@@ -269,7 +272,7 @@ pub(crate) fn print_results(context: &Context, rows: Vec<NodeSealView>) -> Resul
     let exits: Vec<Exit> = rows.iter().filter_map(|row| row.exit).collect();
     context.print(&List(rows))?;
     let Some(exit) = combined_exit(&exits) else { return Ok(()) };
-    note("");
+
     Err(Failure::new(exit, format!("the command failed on {} of {total} nodes", exits.len())))
 }
 
@@ -284,10 +287,11 @@ impl NodeSealView {
         match status {
             Ok(status) => Self {
                 address,
-                node: (status.node != 0).then_some(status.node),
+                node: (status.node != 0).then_some(NodeName(status.node)),
                 sealed: Some(status.sealed),
                 initialized: Some(status.initialized),
-                shares: (status.threshold > 0).then_some([status.progress, status.threshold]),
+                progress: (status.threshold > 0).then_some(status.progress),
+                threshold: (status.threshold > 0).then_some(status.threshold),
                 seal_type: status.seal_type,
                 slots: status.slots.into_iter().map(SlotView::from).collect(),
                 error: None,
@@ -299,7 +303,8 @@ impl NodeSealView {
                 sealed: None,
                 initialized: None,
                 seal_type: String::new(),
-                shares: None,
+                progress: None,
+                threshold: None,
                 slots: Vec::new(),
                 error: Some(node_error_message(&error)),
                 exit: Some(Failure::from(error).exit()),
@@ -310,8 +315,13 @@ impl NodeSealView {
 
 impl From<SealSlot> for SlotView {
     fn from(slot: SealSlot) -> Self {
-        let shares = (slot.share_count > 0).then_some([slot.threshold, slot.share_count]);
-        Self { slot: slot.slot, seal_type: slot.seal_type, shares }
+        let has_shares = slot.share_count > 0;
+        Self {
+            slot: slot.slot,
+            seal_type: slot.seal_type,
+            threshold: has_shares.then_some(slot.threshold),
+            share_count: has_shares.then_some(slot.share_count),
+        }
     }
 }
 

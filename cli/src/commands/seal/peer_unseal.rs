@@ -10,7 +10,7 @@ use types::Reason;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::Show;
-use crate::output::views::rfc3339;
+use crate::output::fields::{NodeName, rfc3339};
 
 /// Subcommands of `seal peer-unseal`.
 #[derive(Subcommand, Clone, Copy, Debug)]
@@ -35,18 +35,18 @@ pub(crate) struct ApproveArgs {
 
 #[derive(Serialize)]
 struct PeerUnsealView {
-    peer_unseal: bool,
+    enabled: bool,
 }
 
 impl Show for PeerUnsealView {
     fn text(&self) -> String {
-        format!("peer unseal: {}", if self.peer_unseal { "on" } else { "off" })
+        format!("peer unseal: {}", if self.enabled { "on" } else { "off" })
     }
 }
 
 #[derive(Serialize)]
 struct ApprovedView {
-    node: u64,
+    node: NodeName,
     #[serde(skip_serializing_if = "Option::is_none")]
     expire_time: Option<String>,
 }
@@ -55,21 +55,21 @@ impl Show for ApprovedView {
     fn text(&self) -> String {
         let Self { node, expire_time } = self;
         match expire_time {
-            Some(expires) => format!("node-{node} may fetch the root key once before {expires}"),
-            None => format!("node-{node} has already used its approval"),
+            Some(expires) => format!("{node} may fetch the root key once before {expires}"),
+            None => format!("{node} has already used its approval"),
         }
     }
 }
 
 #[derive(Serialize)]
 struct CanceledView {
-    node: u64,
+    node: NodeName,
     approved: bool,
 }
 
 impl Show for CanceledView {
     fn text(&self) -> String {
-        format!("node-{} has no unseal approval and must be unsealed manually", self.node)
+        format!("{} has no unseal approval and must be unsealed manually", self.node)
     }
 }
 
@@ -85,7 +85,7 @@ pub(crate) async fn peer_unseal(command: PeerUnsealCommand, context: &Context) -
         PeerUnsealCommand::On => set(true).await?,
         PeerUnsealCommand::Off => set(false).await?,
     };
-    context.print(&PeerUnsealView { peer_unseal: enabled })
+    context.print(&PeerUnsealView { enabled })
 }
 
 /// Runs `seal approve`.
@@ -101,11 +101,11 @@ pub(crate) async fn approve(args: ApproveArgs, context: &Context) -> Result<(), 
         .approve_unseal(request)
         .await
         .map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery cluster status"))?;
-    context.print(&ApprovedView { node: args.node, expire_time: rfc3339(approved.expire_time.as_ref()) })
+    context.print(&ApprovedView { node: NodeName(args.node), expire_time: rfc3339(approved.expire_time.as_ref()) })
 }
 
 async fn cancel(node: u64, context: &Context) -> Result<(), Failure> {
     let request = CancelUnsealGrantRequest { node, ..CancelUnsealGrantRequest::default() };
     context.client().await?.seal().cancel_unseal_grant(request).await?;
-    context.print(&CanceledView { node, approved: false })
+    context.print(&CanceledView { node: NodeName(node), approved: false })
 }

@@ -17,7 +17,7 @@ use crate::commands::pending_approval::PendingFile;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::views::rfc3339;
+use crate::output::fields::{NodeName, rfc3339};
 use crate::output::{Format, Show, note};
 
 /// Interval between polls of the rotation's progress.
@@ -58,7 +58,7 @@ pub(crate) struct ReshareArgs {
 pub(crate) struct RootKeyView {
     epoch: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
-    active_time: Option<String>,
+    activate_time: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     staged: Option<StagedView>,
 }
@@ -70,8 +70,8 @@ struct StagedView {
     #[serde(skip_serializing_if = "Option::is_none")]
     request_time: Option<String>,
     new_shares: bool,
-    confirmed: Vec<u64>,
-    waiting_for: Vec<u64>,
+    confirmed_nodes: Vec<NodeName>,
+    pending_nodes: Vec<NodeName>,
 }
 
 impl From<RootKey> for RootKeyView {
@@ -81,16 +81,16 @@ impl From<RootKey> for RootKeyView {
             requested_by: staged.requested_by,
             request_time: rfc3339(staged.request_time.as_ref()),
             new_shares: staged.new_shares,
-            confirmed: staged.confirmed_nodes,
-            waiting_for: staged.pending_nodes,
+            confirmed_nodes: node_names(&staged.confirmed_nodes),
+            pending_nodes: node_names(&staged.pending_nodes),
         });
-        Self { epoch: key.epoch, active_time: rfc3339(key.activate_time.as_ref()), staged }
+        Self { epoch: key.epoch, activate_time: rfc3339(key.activate_time.as_ref()), staged }
     }
 }
 
 impl Show for RootKeyView {
     fn text(&self) -> String {
-        let active = match &self.active_time {
+        let active = match &self.activate_time {
             Some(since) => format!("root key {} has been active since {since}", self.epoch),
             None => format!("root key {} is active", self.epoch),
         };
@@ -104,7 +104,7 @@ impl Show for RootKeyView {
 impl StagedView {
     fn text(&self) -> String {
         let shares = if self.new_shares { " with new shares" } else { "" };
-        let progress = match format_nodes(&self.waiting_for).as_str() {
+        let progress = match format_nodes(&self.pending_nodes).as_str() {
             "" => "all nodes have it".to_owned(),
             names => format!("waiting for {names}"),
         };
@@ -253,10 +253,10 @@ async fn wait_until_active(client: &Client, root_key: RootKey) -> Result<RootKey
             && started.elapsed() > Duration::from_secs(2)
         {
             last_reported.clone_from(&staged.pending_nodes);
-            note(&format!("waiting for {}", format_nodes(&last_reported)));
+            note(&format!("waiting for {}", format_nodes(&node_names(&last_reported))));
         }
         if started.elapsed() >= ROTATION_TIMEOUT {
-            let names = format_nodes(&staged.pending_nodes);
+            let names = format_nodes(&node_names(&staged.pending_nodes));
             let message = format!(
                 "the rotation to root key {epoch} is still waiting for {names}; root key {} remains active",
                 latest.epoch
@@ -270,9 +270,12 @@ async fn wait_until_active(client: &Client, root_key: RootKey) -> Result<RootKey
     }
 }
 
-fn format_nodes(numbers: &[u64]) -> String {
-    let names: Vec<String> = numbers.iter().map(|number| format!("node-{number}")).collect();
-    names.join(", ")
+fn node_names(numbers: &[u64]) -> Vec<NodeName> {
+    numbers.iter().copied().map(NodeName).collect()
+}
+
+fn format_nodes(nodes: &[NodeName]) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -292,16 +295,16 @@ mod tests {
 
     #[test]
     fn rotation_status_names_pending_nodes() {
-        let view = |waiting_for: Vec<u64>| RootKeyView {
+        let view = |pending_nodes: Vec<u64>| RootKeyView {
             epoch: 1,
-            active_time: None,
+            activate_time: None,
             staged: Some(StagedView {
                 epoch: 2,
                 requested_by: "operators/root".to_owned(),
                 request_time: None,
                 new_shares: true,
-                confirmed: vec![1],
-                waiting_for,
+                confirmed_nodes: node_names(&[1]),
+                pending_nodes: node_names(&pending_nodes),
             }),
         };
         assert_eq!(

@@ -169,10 +169,9 @@ async fn fetch(args: &FetchArgs, context: &Context) -> Result<(), Failure> {
     let (_, svids) = tokio::time::timeout(context.timeout(), open_stream(&socket, args.hint.as_deref()))
         .await
         .map_err(|_| Failure::new(Exit::Unavailable, "timed out waiting for the agent"))??;
-    for svid in select_svids(&svids, args)? {
-        context.print(&write_and_describe(svid, args)?)?;
-    }
-    Ok(())
+    let views = select_svids(&svids, args)?.into_iter().map(|svid| write_and_describe(svid, args));
+    let views = views.collect::<Result<Vec<_>, _>>()?;
+    context.print_as(&views, &views.iter().map(Show::text).collect::<Vec<_>>().join("\n"))
 }
 
 async fn watch(args: &FetchArgs, context: &Context) -> Result<(), Failure> {

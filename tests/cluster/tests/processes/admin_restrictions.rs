@@ -67,7 +67,7 @@ impl Shell<'_> {
     #[track_caller]
     fn approve(&self, approval: &Value) {
         let field = |name: &str| approval[name].as_str().expect("field should be a string");
-        self.ok(&format!("approval approve {} --change {}", field("name"), field("change")));
+        self.ok(&format!("approval approve {} --change {}", field("name"), field("change_sha256")));
     }
 }
 
@@ -127,7 +127,7 @@ async fn inapplicable_flags_are_usage_errors() {
         ("key list --validate-only", "--validate-only"),
         ("key export z --recipient-key @none --validate-only", "--validate-only"),
         ("key --validate-only list", "--validate-only"),
-        ("bundle show -o json", "--output"),
+        ("completions bash -o json", "--output"),
         ("completions bash --timeout 1s", "--timeout"),
         ("seal status --socket @node-1/admin.sock --addr 127.0.0.1:1", "--addr"),
         ("seal add --type file --shares 3", "--shares"),

@@ -71,7 +71,8 @@ async fn each_request_writes_exactly_one_audit_record() {
     let records = cluster
         .cli(&cluster.root, &["audit", "search", "--principal", "operators/worker", "--limit", "9999", "-o", "json"]);
     assert!(records.status.success(), "{}", String::from_utf8_lossy(&records.stderr));
-    assert_eq!(String::from_utf8(records.stdout).expect("text").lines().count(), 7 * requests);
+    let records: Vec<serde_json::Value> = serde_json::from_slice(&records.stdout).expect("JSON array");
+    assert_eq!(records.len(), 7 * requests);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -77,7 +77,7 @@ async fn cli_creates_verifies_and_restores_backup() {
         .expect("encrypts")
         .ciphertext;
     let created = parse_json(&fixture.cli(&["backup", "create", "--out", backup, "-o", "json"]));
-    assert_eq!((created["keys"].as_u64(), created["generation"].as_u64()), (Some(1), Some(1)));
+    assert_eq!((created["key_count"].as_u64(), created["generation"].as_u64()), (Some(1), Some(1)));
     check_exit_codes(&fixture);
 
     let mut restored_node = Node::new(fixture.cluster.scratch_dir(), 9, ClusterSpec::with_nodes(1));
@@ -133,7 +133,7 @@ fn check_exit_codes(fixture: &BackupFixture) {
     std::fs::write(&fixture.backup, &original).expect("writes");
     let listing =
         parse_json(&fixture.cli(&["backup", "list", "--dir", path_str(fixture.cluster.scratch_dir()), "-o", "json"]));
-    assert_eq!(listing["backups"].as_array().map(Vec::len), Some(1));
+    assert_eq!(listing.as_array().map(Vec::len), Some(1));
 }
 
 /// Counts the files under `dir`, recursively. Tolerates concurrent changes by another process.

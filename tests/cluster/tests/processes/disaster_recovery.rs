@@ -186,7 +186,7 @@ async fn cluster_recovers_from_one_surviving_node() {
 
     cluster.nodes[1].kill();
     let recovered = parse_json(&run_offline("recover", &cluster.nodes[1], &["--no-quarantine", "-o", "json"]));
-    assert_eq!((recovered["generation"].as_u64(), recovered["node"].as_u64()), (Some(2), Some(1_000)));
+    assert_eq!((recovered["generation"].as_u64(), recovered["node"].as_str()), (Some(2), Some("node-1000")));
     assert!(cluster.nodes[1].dir().join("audit.node-2/node-2").exists(), "node's own audit log should be kept");
     cluster.nodes[1].start(&[]);
     wait_until("the old ciphertext to decrypt", async || {

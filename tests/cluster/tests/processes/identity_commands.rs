@@ -40,7 +40,7 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
     let rotated = cluster.cli(&cluster.root, &["ca", "rotate"]);
     let (message, stderr) = (String::from_utf8_lossy(&rotated.stdout), String::from_utf8_lossy(&rotated.stderr));
     assert!(
-        rotated.status.success() && message.contains(&format!("{first} of nodes/1 is being rotated")),
+        rotated.status.success() && message.contains(&format!("{first} of node-1 is being rotated")),
         "{message}{stderr}"
     );
     assert!(message.contains("done after"), "{message}");
@@ -53,7 +53,7 @@ async fn check_ca_rotate_and_taint(cluster: &Cluster) {
     let (second, before) = (wait_for_active_authority(cluster).await, bundle_roots(cluster));
     let message = run_ok(cluster, &["ca", "taint", &second[..16]]);
     assert!(
-        message.contains(&format!("{second} of nodes/1 is tainted and no longer signs"))
+        message.contains(&format!("{second} of node-1 is tainted and no longer signs"))
             && message.contains("done after"),
         "{message}"
     );

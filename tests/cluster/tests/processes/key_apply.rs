@@ -122,7 +122,7 @@ async fn prune_waits_for_required_approvals() {
     }
     let approvals = pending_approvals();
     let text = |field: &str| approvals[0][field].as_str().expect("field should be a string");
-    let approve_output = cluster.cli(&alice, &["approval", "approve", text("name"), "--change", text("change")]);
+    let approve_output = cluster.cli(&alice, &["approval", "approve", text("name"), "--change", text("change_sha256")]);
     assert!(approve_output.status.success(), "{approve_output:?}");
     assert_eq!(apply_one_key(&["--prune"]), (true, "- cards\n1 changed, 1 unchanged\n".into()));
     assert_eq!((enabled_key_count(&cluster), pending_approvals().len()), (1, 0));

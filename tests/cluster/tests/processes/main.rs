@@ -16,6 +16,7 @@ mod error_messages;
 mod health_status;
 mod host_environment;
 mod identity_commands;
+mod json_output;
 mod key_apply;
 mod key_import;
 mod key_lifecycle;

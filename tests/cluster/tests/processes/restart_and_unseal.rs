@@ -84,7 +84,7 @@ async fn sealed_node_is_unavailable_until_unsealed() {
     let result = cluster.cli(&cluster.root, &["audit", "search", "--resource", &key, "-o", "json"]);
     assert_eq!(result.status.code(), Some(8));
     let (records, stderr) = (String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
-    assert!(records.lines().count() >= 2, "expected records for creation and rotation: {records}");
+    assert!(records.matches("\"action\"").count() >= 2, "expected records for creation and rotation: {records}");
     assert!(stderr.contains("missing the records of one node") && stderr.contains(&address), "{stderr}");
 
     // The file seal needs no secret from the caller, so it cannot be unsealed remotely.

@@ -2,9 +2,8 @@
 
 use chancery_client::proto::kms::v1 as kms;
 use serde::Serialize;
-use types::NodeId;
 
-use crate::output::views::{rfc3339, table_time};
+use crate::output::fields::{NodeName, rfc3339, table_time};
 
 /// The fields of a destruction receipt, as printed in every output format.
 #[derive(Serialize, Debug)]
@@ -15,7 +14,7 @@ pub(crate) struct ReceiptView {
     erased: bool,
     erase_due_time: Option<String>,
     nodes: Vec<ErasureView>,
-    backups_before: Option<String>,
+    backup_cutoff_time: Option<String>,
     root_epoch: u32,
     #[serde(skip)]
     text: String,
@@ -23,7 +22,7 @@ pub(crate) struct ReceiptView {
 
 #[derive(Serialize, Debug)]
 struct ErasureView {
-    node: u64,
+    node: NodeName,
     state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<u64>,
@@ -40,7 +39,7 @@ impl From<&kms::DestructionReceipt> for ReceiptView {
             erased: wire.erased,
             erase_due_time: rfc3339(wire.erase_due_time.as_ref()),
             nodes: wire.nodes.iter().map(ErasureView::from).collect(),
-            backups_before: rfc3339(wire.backup_cutoff_time.as_ref()),
+            backup_cutoff_time: rfc3339(wire.backup_cutoff_time.as_ref()),
             root_epoch: wire.root_epoch,
             text: text(wire),
         }
@@ -63,22 +62,22 @@ impl From<&kms::NodeErasure> for ErasureView {
             kms::ErasureState::Unspecified => "UNSPECIFIED",
         };
         let index = (wire.index > 0).then_some(wire.index);
-        Self { node: wire.node, state, index, erase_time: rfc3339(wire.erase_time.as_ref()) }
+        Self { node: NodeName(wire.node), state, index, erase_time: rfc3339(wire.erase_time.as_ref()) }
     }
 }
 
 fn text(wire: &kms::DestructionReceipt) -> String {
     let mut lines = vec![format!(
-        "destroyed {} at {} (entry {})",
+        "destroyed {} at {} (log index {})",
         format_ranges(&wire.versions),
         table_time(wire.destroy_time.as_ref()),
         wire.index
     )];
     for node in &wire.nodes {
-        let id = NodeId(node.node);
+        let id = NodeName(node.node);
         lines.push(match node.state() {
             kms::ErasureState::Erased => {
-                format!("  {id}  erased up to entry {} at {}", node.index, table_time(node.erase_time.as_ref()))
+                format!("  {id}  erased up to log index {} at {}", node.index, table_time(node.erase_time.as_ref()))
             }
             kms::ErasureState::Removed => {
                 format!("  {id}  was removed before erasing the key material: erase or destroy its disk")
@@ -143,8 +142,8 @@ mod tests {
             root_epoch: 1,
         };
         expect_test::expect![[r#"
-            destroyed v1 to v3, v7 at 1970-01-01T00:01Z (entry 41)
-              node-1  erased up to entry 44 at 1970-01-01T00:02Z
+            destroyed v1 to v3, v7 at 1970-01-01T00:01Z (log index 41)
+              node-1  erased up to log index 44 at 1970-01-01T00:02Z
               node-2  has it on its disk, wrapped and sealed, until 1970-01-02T00:01Z at the latest
               node-3  was removed before it had erased it: erase or destroy its disk
               backups made before 1970-01-01T00:01Z may hold it, wrapped under root key epochs up to 1"#]]

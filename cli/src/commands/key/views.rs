@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use chancery_client::proto::kms::v1 as kms;
-#[cfg(test)]
-use prost_types::{Duration, Timestamp};
+use prost_types::Timestamp;
 use serde::Serialize;
 use types::Time;
 
@@ -408,6 +407,8 @@ fn state_name(state: kms::VersionState) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use prost_types::Duration;
+
     use super::*;
 
     fn key(uses: u64, forecast: Option<kms::RotationForecast>) -> KeyView {

@@ -293,7 +293,7 @@ async fn invalid_delivery_fails_at_startup() {
     for (expected, invalid) in [
         ("not absolute", FileDelivery { directory: "files".into(), ..valid.clone() }),
         ("no user", FileDelivery { user: "nobody-of-that-name".to_owned(), ..valid.clone() }),
-        ("belong together", FileDelivery { signal: Some("HUP".to_owned()), command: Vec::new(), ..valid.clone() }),
+        ("must be set together", FileDelivery { signal: Some("HUP".to_owned()), command: Vec::new(), ..valid.clone() }),
     ] {
         let config = ServeConfig { deliveries: vec![invalid], ..ServeConfig::new(dir.path().join("agent.sock")) };
         let error = agent::serve(UnreachableUpstream, config, std::future::pending()).await.expect_err("refused");

@@ -61,7 +61,7 @@ async fn update_changes_only_masked_fields() {
     assert_eq!(key.rotation_period, days(30));
 
     for (paths, expected_text) in
-        [(&[][..], "update_mask` is missing"), (&["labels", "algorithm"], "names `algorithm`")]
+        [(&[][..], "update_mask` is missing"), (&["labels", "algorithm"], "cannot include `algorithm`")]
     {
         let error = client.keys().update(update_request(paths)).await.expect_err("update mask is invalid");
         assert_eq!(error.reason(), Some(Reason::InvalidArgument));

@@ -152,7 +152,7 @@ async fn tampered_record_fails_read_verify_and_startup() {
         let (reason, text) = expect_refusal(client.audit().list(request).await);
         assert_eq!(reason, Reason::Internal);
         assert!(
-            text.contains(&format!("audit log `{log}` is damaged at record ")) && text.contains("does not verify"),
+            text.contains(&format!("audit log `{log}` is damaged at record ")) && text.contains("chain hash mismatch"),
             "{text}"
         );
         let verify_output = cluster.cli(&cluster.root, &["audit", "verify"]);
@@ -162,8 +162,7 @@ async fn tampered_record_fails_read_verify_and_startup() {
         cluster.nodes[0].start(&[]);
         let message = cluster.nodes[0].expect_startup_error();
         assert!(
-            message.contains(&format!("audit log `{log}` is damaged at record "))
-                && message.contains("does not verify"),
+            message.contains(&format!("audit log `{log}` is damaged at record ")) && message.contains("invalid record"),
             "{message}"
         );
     }

@@ -153,7 +153,7 @@ async fn learner_serves_requests_and_can_be_promoted() {
 
     let output = cluster.cli(&cluster.root, &["cluster", "promote", "2"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "node-2 votes\n");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "node-2 is now a voter\n");
     wait_until("two voters", async || voters(&client).await == [1, 2]).await;
 }
 

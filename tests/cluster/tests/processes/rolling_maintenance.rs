@@ -57,7 +57,7 @@ async fn leadership_transfer_pauses_writes_only_briefly() {
     assert_eq!(reason, Reason::NotFound, "{text}");
     let output = cluster.cli(&cluster.root, &["cluster", "transfer-leader"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert!(String::from_utf8_lossy(&output.stdout).ends_with(" leads\n"));
+    assert!(String::from_utf8_lossy(&output.stdout).ends_with(" is the leader\n"));
 }
 
 /// Rotates a key repeatedly for about a second, and returns the longest time between two responses.

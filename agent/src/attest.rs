@@ -353,7 +353,7 @@ mod tests {
         let in_time = attestor.attest(&Arc::new(Peer::from_child(&child)), AttestOptions::default()).await;
         let reused =
             attestor.attest(&Arc::new(Peer::from_child(&child).accepted_at_boot()), AttestOptions::default()).await;
-        child.kill().expect("ends");
+        child.kill().expect("should finish");
         child.wait().expect("reap child");
         assert!(in_time.is_ok() && matches!(reused, Err(AttestError::Exited)), "{in_time:?} {reused:?}");
     }

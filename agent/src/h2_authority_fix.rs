@@ -240,7 +240,7 @@ mod tests {
         });
         let mut out = Vec::new();
         AuthorityRewriter::new(server).read_to_end(&mut out).await.expect("reads");
-        writer.await.expect("ends");
+        writer.await.expect("should finish");
         out.split_off(PREFACE_BYTES)
     }
 

@@ -337,6 +337,8 @@ mod tests {
             "k8s:sa:api",
         ];
         assert_eq!(selectors, expected);
-        assert!(parse_pod_list(b"{}").expect("none").is_empty() && parse_pod_list(b"[").is_err());
+        assert!(
+            parse_pod_list(b"{}").expect("parse_pod_list should succeed").is_empty() && parse_pod_list(b"[").is_err()
+        );
     }
 }

@@ -210,7 +210,7 @@ mod tests {
         let mut child = Command::new("sleep").arg("600").spawn().expect("spawn child");
         let peer = Peer::from_child(&child);
         assert!(peer.is_alive());
-        child.kill().expect("ends");
+        child.kill().expect("should finish");
         peer.exited().await;
         assert!(!peer.is_alive());
         child.wait().expect("reap child");

@@ -72,17 +72,17 @@ mod tests {
         let parent = tempfile::tempdir().expect("create temp dir");
         let (ancestor, dir) = (parent.path().join("app"), parent.path().join("app/tls"));
         ensure_dir_strict(&dir).expect("all ancestors are safe");
-        fs::set_permissions(&ancestor, fs::Permissions::from_mode(0o777)).expect("ours");
+        fs::set_permissions(&ancestor, fs::Permissions::from_mode(0o777)).expect("set_permissions should succeed");
         ensure_dir(&dir).expect("the directory itself is safe");
         let error = ensure_dir_strict(&dir).expect_err("a world-writable ancestor should be rejected");
         assert!(error.to_string().contains("app`"), "{error}");
-        fs::set_permissions(&ancestor, fs::Permissions::from_mode(0o755)).expect("ours");
-        fs::set_permissions(&dir, fs::Permissions::from_mode(0o1777)).expect("ours");
+        fs::set_permissions(&ancestor, fs::Permissions::from_mode(0o755)).expect("set_permissions should succeed");
+        fs::set_permissions(&dir, fs::Permissions::from_mode(0o1777)).expect("set_permissions should succeed");
         assert!(
             ensure_dir(&dir).is_ok() && ensure_dir_strict(&dir).is_err(),
             "the strict check should reject a sticky directory"
         );
-        fs::set_permissions(&ancestor, fs::Permissions::from_mode(0o777)).expect("ours");
+        fs::set_permissions(&ancestor, fs::Permissions::from_mode(0o777)).expect("set_permissions should succeed");
         let link = parent.path().join("link");
         symlink(&dir, &link).expect("create symlink");
         assert!(ensure_dir_strict(&link).is_err(), "the ancestors of a symlink target should be checked");

@@ -183,7 +183,7 @@ mod tests {
         let path = dir.path().join("run/agent.sock");
         let first = Socket::bind(&path).expect("binds");
         assert_eq!(fs::metadata(&path).expect("exists").mode() & 0o777, 0o777);
-        let error = Socket::bind(&path).expect_err("taken");
+        let error = Socket::bind(&path).expect_err("bind should fail");
         assert!(error.to_string().contains("listens there already"), "{error}");
         drop(first);
         assert!(!path.exists());

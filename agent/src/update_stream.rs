@@ -206,7 +206,7 @@ mod tests {
                 "expected builds at the start and after each retry delay"
             );
         }
-        child.kill().expect("ends");
+        child.kill().expect("should finish");
         child.wait().expect("reap child");
     }
 
@@ -220,8 +220,8 @@ mod tests {
             tokio::time::timeout(Duration::from_millis(50), &mut next).await.is_err(),
             "no update should be pending"
         );
-        child.kill().expect("ends");
-        assert_eq!(next.await.expect_err("ends").code(), Code::PermissionDenied);
+        child.kill().expect("should finish");
+        assert_eq!(next.await.expect_err("should fail").code(), Code::PermissionDenied);
         // An exited process gets no updates, even if another process now holds its socket or pid.
         sender.send_replace(view(2));
         assert_eq!(updates.next().await.expect_err("ended").code(), Code::PermissionDenied);
@@ -245,7 +245,7 @@ mod tests {
         let status = updates.next().await.expect_err("the stream should close after exec");
         assert_eq!(status.code(), Code::PermissionDenied);
         assert!(status.message().contains("another program"), "{status}");
-        child.kill().expect("ends");
+        child.kill().expect("should finish");
         child.wait().expect("reap child");
     }
 }

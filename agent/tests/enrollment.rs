@@ -69,11 +69,14 @@ impl AgentHandle {
 
     async fn stop(self) {
         self.stop.send(()).expect("runs");
-        soon("the agent exits", self.task).await.expect("ends").expect("the agent should stop without an error");
+        soon("the agent exits", self.task)
+            .await
+            .expect("should finish")
+            .expect("the agent should stop without an error");
     }
 
     async fn wait_for_error(self) -> AgentError {
-        soon("the agent exits", self.task).await.expect("ends").expect_err("fails")
+        soon("the agent exits", self.task).await.expect("should finish").expect_err("fails")
     }
 }
 

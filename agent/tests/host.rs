@@ -97,9 +97,9 @@ async fn health_fails_before_unrenewed_svid_expires() {
     assert_eq!(next().await, ServingStatus::NotServing);
     assert_eq!(svids(&agent).await.len(), 1, "the existing SVID should still be served");
     let api = HealthCheckRequest { service: "SpiffeWorkloadAPI".to_owned() };
-    let response = health.check(api).await.expect("answers").into_inner();
+    let response = health.check(api).await.expect("should respond").into_inner();
     assert_eq!(response.status(), ServingStatus::Serving, "the Workload API service should stay healthy");
-    assert_eq!(check_health(&agent.socket()).await.expect("answers"), HealthStatus::RenewalOverdue);
+    assert_eq!(check_health(&agent.socket()).await.expect("should respond"), HealthStatus::RenewalOverdue);
     cluster.refuse(None);
     assert_eq!(next().await, ServingStatus::Serving);
 }
@@ -107,7 +107,7 @@ async fn health_fails_before_unrenewed_svid_expires() {
 #[tokio::test]
 async fn health_check_reports_readiness() {
     let offline = RunningAgent::start(UnreachableUpstream).await;
-    assert_eq!(check_health(&offline.socket()).await.expect("answers"), HealthStatus::NotReady);
+    assert_eq!(check_health(&offline.socket()).await.expect("should respond"), HealthStatus::NotReady);
     let agent = RunningAgent::start(Cluster::new()).await;
     let socket = agent.socket();
     eventually("the agent is healthy", || async {
@@ -354,7 +354,7 @@ async fn sds_streams_requested_secrets_after_ack() {
     cluster.delete("api");
     requests.send(request(&["ROOTCA", "spiffe://test.chancery"], "3")).await.expect("sent");
     assert_eq!(
-        soon("the stream closes", responses.message()).await.expect_err("ends").code(),
+        soon("the stream closes", responses.message()).await.expect_err("soon should fail").code(),
         tonic::Code::PermissionDenied
     );
     agent.stop().await;
@@ -367,7 +367,7 @@ async fn sds_fetch_returns_svid_and_bundle() {
     let agent = RunningAgent::start(cluster.clone()).await;
     let resource_names = vec!["default".to_owned(), "ROOTCA".to_owned()];
     let fetch_request = wire::DiscoveryRequest { resource_names, ..wire::DiscoveryRequest::default() };
-    let response = sds(&agent).await.fetch_secrets(fetch_request).await.expect("answers").into_inner();
+    let response = sds(&agent).await.fetch_secrets(fetch_request).await.expect("should respond").into_inner();
     let secrets: Vec<_> = response.resources.iter().map(secret).collect();
     let [trust, svid] = secrets.as_slice() else { panic!("{} secrets", secrets.len()) };
     assert_eq!([&trust.name, &svid.name], ["ROOTCA", "default"]);
@@ -434,6 +434,9 @@ async fn sds_delta_sends_only_changes() {
     assert_eq!(resource_names(&next().await), ["ROOTCA"], "subscribing again should resend the resource");
     let fetch_request =
         wire::DiscoveryRequest { resource_names: names(&["nothing"]), ..wire::DiscoveryRequest::default() };
-    assert_eq!(client.fetch_secrets(fetch_request).await.expect_err("nothing").code(), tonic::Code::PermissionDenied);
+    assert_eq!(
+        client.fetch_secrets(fetch_request).await.expect_err("fetch_secrets should fail").code(),
+        tonic::Code::PermissionDenied
+    );
     agent.stop().await;
 }

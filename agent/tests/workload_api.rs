@@ -213,11 +213,17 @@ async fn p72_p77_issues_jwts_for_all_or_requested_identity() {
     let agent = RunningAgent::start(cluster.clone()).await;
     drop(svids(&agent).await.expect("open SVID stream"));
     let mut client = client(&agent).await;
-    let all = client.fetch_jwtsvid(token_request(&["db", ""], "")).await.expect("two").into_inner().svids;
+    let all = client
+        .fetch_jwtsvid(token_request(&["db", ""], ""))
+        .await
+        .expect("fetch_jwtsvid should succeed")
+        .into_inner()
+        .svids;
     let actual: Vec<_> = all.iter().map(|svid| (svid.spiffe_id.as_str(), svid.hint.as_str())).collect();
     let (a, b) = ("spiffe://test.chancery/ns/default/a", "spiffe://test.chancery/ns/default/b");
     assert_eq!(actual, [(a, "x"), (b, "")]);
-    let single = client.fetch_jwtsvid(token_request(&["db"], b)).await.expect("one").into_inner().svids;
+    let single =
+        client.fetch_jwtsvid(token_request(&["db"], b)).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
     assert_eq!(single[0].svid, all[1].svid, "the token should be cached");
 
     let mut error_code = async |request| client.fetch_jwtsvid(request).await.expect_err("refused").code();
@@ -229,7 +235,8 @@ async fn p72_p77_issues_jwts_for_all_or_requested_identity() {
 
     cluster.new_authority();
     let issued = cluster.issued().len();
-    let refetched = client.fetch_jwtsvid(token_request(&["db"], b)).await.expect("one").into_inner().svids;
+    let refetched =
+        client.fetch_jwtsvid(token_request(&["db"], b)).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
     assert_eq!(
         (&refetched[0].svid, cluster.issued().len()),
         (&all[1].svid, issued),
@@ -244,7 +251,14 @@ async fn p40_p78_p79_validates_jwt_against_bundle_keys() {
     let agent = RunningAgent::start(cluster.clone()).await;
     drop(svids(&agent).await.expect("open SVID stream"));
     let mut client = client(&agent).await;
-    let svid = client.fetch_jwtsvid(token_request(&["db"], "")).await.expect("one").into_inner().svids.remove(0).svid;
+    let svid = client
+        .fetch_jwtsvid(token_request(&["db"], ""))
+        .await
+        .expect("fetch_jwtsvid should succeed")
+        .into_inner()
+        .svids
+        .remove(0)
+        .svid;
     let mut validate = async |audience: &str, svid: &str| {
         let request = wire::ValidateJwtsvidRequest { audience: audience.to_owned(), svid: svid.to_owned() };
         client.validate_jwtsvid(with_header(request)).await.map(tonic::Response::into_inner)
@@ -284,7 +298,12 @@ async fn rejects_revoked_or_quarantined_jwt() {
     let agent = RunningAgent::start(cluster.clone()).await;
     drop(svids(&agent).await.expect("open SVID stream"));
     let mut client = client(&agent).await;
-    let tokens = client.fetch_jwtsvid(token_request(&["db"], "")).await.expect("two").into_inner().svids;
+    let tokens = client
+        .fetch_jwtsvid(token_request(&["db"], ""))
+        .await
+        .expect("fetch_jwtsvid should succeed")
+        .into_inner()
+        .svids;
     let validate = |index: usize| {
         let (mut client, svid) = (client.clone(), tokens[index].svid.clone());
         let request = wire::ValidateJwtsvidRequest { audience: "db".to_owned(), svid };
@@ -312,15 +331,15 @@ async fn p69_p71_p75_every_message_contains_full_state() {
     cluster.register("b", &[own_uid()], 2, "");
     let agent = RunningAgent::start(cluster.clone()).await;
     let mut stream = svids(&agent).await.expect("opens");
-    assert_eq!(ids(&next(&mut stream).await.expect("one")), [cluster.id("b").to_string()]);
+    assert_eq!(ids(&next(&mut stream).await.expect("should be present")), [cluster.id("b").to_string()]);
     cluster.register("a", &[own_uid()], 1, "");
     assert_eq!(
-        ids(&next(&mut stream).await.expect("both")),
+        ids(&next(&mut stream).await.expect("should be present")),
         [cluster.id("a").to_string(), cluster.id("b").to_string()],
         "p75: oldest first"
     );
     cluster.delete("a");
-    assert_eq!(ids(&next(&mut stream).await.expect("one")), [cluster.id("b").to_string()]);
+    assert_eq!(ids(&next(&mut stream).await.expect("should be present")), [cluster.id("b").to_string()]);
     cluster.delete("b");
     assert_eq!(
         next(&mut stream).await.expect_err("the stream should close without entries").code(),
@@ -335,7 +354,7 @@ async fn p74_oldest_entry_keeps_duplicate_hint() {
         cluster.register(name, &[own_uid()], created, hint);
     }
     let agent = RunningAgent::start(cluster).await;
-    let message = next(&mut svids(&agent).await.expect("opens")).await.expect("five");
+    let message = next(&mut svids(&agent).await.expect("opens")).await.expect("should be present");
     let hints: Vec<_> = message.svids.iter().map(|svid| svid.hint.as_str()).collect();
     assert_eq!(hints, ["x", "y", "", "", ""]);
 }
@@ -402,8 +421,8 @@ async fn matching_callers_share_one_svid() {
     let cluster = Cluster::new();
     cluster.register("a", &[own_uid()], 1, "");
     let agent = RunningAgent::start(cluster.clone()).await;
-    let first = next(&mut svids(&agent).await.expect("opens")).await.expect("one");
-    let second = next(&mut svids(&agent).await.expect("opens")).await.expect("two");
+    let first = next(&mut svids(&agent).await.expect("opens")).await.expect("should be present");
+    let second = next(&mut svids(&agent).await.expect("opens")).await.expect("should be present");
     assert_eq!(first.svids, second.svids);
     assert_eq!(cluster.issued(), ["namespaces/default/entries/a"]);
 }
@@ -453,7 +472,14 @@ async fn tainted_svids_are_replaced_before_final_ack() {
     let mut stream = svids(&agent).await.expect("opens");
     next(&mut stream).await.expect("first message");
     let mut api = client(&agent).await;
-    let token = api.fetch_jwtsvid(token_request(&["db"], "")).await.expect("one").into_inner().svids.remove(0).svid;
+    let token = api
+        .fetch_jwtsvid(token_request(&["db"], ""))
+        .await
+        .expect("fetch_jwtsvid should succeed")
+        .into_inner()
+        .svids
+        .remove(0)
+        .svid;
     cluster.new_authority();
     let first = next(&mut stream).await.expect("receive new bundle");
     cluster.refuse(Some(UpstreamError::Unavailable("busy".to_owned())));
@@ -478,7 +504,14 @@ async fn tainted_svids_are_replaced_before_final_ack() {
     newest.roots.remove(0);
     let leaf = CertificateDer::from(replaced.svids[0].x509_svid.as_slice());
     ca::verify_peer(&[leaf], &Bundles::new([newest]), now()).expect("the new authority should have signed the SVID");
-    let refetched = api.fetch_jwtsvid(token_request(&["db"], "")).await.expect("one").into_inner().svids.remove(0).svid;
+    let refetched = api
+        .fetch_jwtsvid(token_request(&["db"], ""))
+        .await
+        .expect("fetch_jwtsvid should succeed")
+        .into_inner()
+        .svids
+        .remove(0)
+        .svid;
     assert_ne!(refetched, token);
     assert!(
         cluster.replacing().contains(&cluster.sequence()),
@@ -500,7 +533,7 @@ async fn changed_entry_gets_new_svid() {
     let mut stream = svids(&agent).await.expect("opens");
     let first = next(&mut stream).await.expect("first message");
     cluster.register_with("a", &[own_uid()], 1, "", &["a.test.example"]);
-    assert_ne!(next(&mut stream).await.expect("another").svids[0].x509_svid, first.svids[0].x509_svid);
+    assert_ne!(next(&mut stream).await.expect("should be present").svids[0].x509_svid, first.svids[0].x509_svid);
 }
 
 #[tokio::test]
@@ -520,7 +553,7 @@ async fn upstream_errors_reach_workload_until_resolved() {
     cluster.register("a", &[own_uid()], 1, "");
     cluster.refuse(Some(UpstreamError::Unavailable("no leader".to_owned())));
     let agent = RunningAgent::start(cluster.clone()).await;
-    assert_eq!(svids(&agent).await.expect_err("cannot").code(), Code::Unavailable);
+    assert_eq!(svids(&agent).await.expect_err("svids should fail").code(), Code::Unavailable);
     cluster.refuse(Some(UpstreamError::Refused("the agent is revoked".to_owned())));
     eventually("the refusal reaches the workload", || async {
         let status = svids(&agent).await.err()?;
@@ -559,7 +592,7 @@ async fn p67_health_and_reflection_need_no_header() {
         let mut health = health.clone();
         async move {
             let request = tonic_health::pb::HealthCheckRequest { service: "SpiffeWorkloadAPI".to_owned() };
-            let response = health.check(request).await.expect("answers").into_inner();
+            let response = health.check(request).await.expect("should respond").into_inner();
             (response.status == tonic_health::pb::health_check_response::ServingStatus::Serving as i32).then_some(())
         }
     })
@@ -571,9 +604,12 @@ async fn p67_health_and_reflection_need_no_header() {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
-    let mut responses =
-        reflection.server_reflection_info(futures::stream::iter([list_request])).await.expect("answers").into_inner();
-    let response = responses.message().await.expect("a message").expect("one").message_response;
+    let mut responses = reflection
+        .server_reflection_info(futures::stream::iter([list_request]))
+        .await
+        .expect("should respond")
+        .into_inner();
+    let response = responses.message().await.expect("a message").expect("should be present").message_response;
     let Some(MessageResponse::ListServicesResponse(list)) = response else { panic!("{response:?}") };
     assert!(list.service.iter().any(|service| service.name == "SpiffeWorkloadAPI"), "{list:?}");
     assert!(list.service.iter().any(|service| service.name == "grpc.health.v1.Health"), "{list:?}");
@@ -587,7 +623,7 @@ async fn streams_close_when_agent_stops() {
     let mut stream = svids(&agent).await.expect("opens");
     next(&mut stream).await.expect("first message");
     let ((), end) = tokio::join!(agent.stop(), next(&mut stream));
-    assert_eq!(end.expect_err("ends").code(), Code::Unavailable);
+    assert_eq!(end.expect_err("should fail").code(), Code::Unavailable);
 }
 
 /// Helper that the next test runs as a child process to act as a workload. Does nothing unless `WORKLOAD_SOCKET` is
@@ -598,7 +634,7 @@ async fn child_process_fetches_svids() {
     let mut client = SpiffeWorkloadApiClient::new(channel(std::path::Path::new(&socket)).await);
     match client.fetch_x509svid(with_header(wire::X509svidRequest {})).await {
         Ok(response) => {
-            let message = response.into_inner().message().await.expect("receive message").expect("one");
+            let message = response.into_inner().message().await.expect("receive message").expect("should be present");
             println!("identities: {}", ids(&message).join(" "));
         }
         Err(status) => println!("refused: {:?}", status.code()),

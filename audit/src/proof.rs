@@ -178,7 +178,7 @@ mod tests {
         let hex = |path: Vec<Hash>| path.iter().map(Hash::to_string).collect::<Vec<_>>();
         assert_eq!(head(&leaves, 8).root.to_string(), ROOTS[8]);
         assert_eq!(
-            hex(inclusion_proof(&leaves[..], 0, 8).expect("held")),
+            hex(inclusion_proof(&leaves[..], 0, 8).expect("inclusion_proof should succeed")),
             [
                 "96a296d224f285c67bee93c30f8a309157f0daa35dc5b87e410b78630a09cfc7",
                 "5f083f0a1a33ca076a95279832580db3e0ef4584bdff1f54c8a360f50de3031e",
@@ -186,7 +186,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            hex(inclusion_proof(&leaves[..], 5, 8).expect("held")),
+            hex(inclusion_proof(&leaves[..], 5, 8).expect("inclusion_proof should succeed")),
             [
                 "bc1a0643b12e4d2d7c77918f44e0f4f79a838b6cf9ec5b5c283e1f4d88599e6b",
                 "ca854ea128ed050b41b35ffc1b87b8eb2bde461e9e3b5596ece6b9d5975a0ae0",
@@ -194,7 +194,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            hex(consistency_proof(&leaves[..], 6, 8).expect("held")),
+            hex(consistency_proof(&leaves[..], 6, 8).expect("consistency_proof should succeed")),
             [
                 "0ebc5d3437fbe2db158b9f126a1d118e308181031d0a949f8dededebc558ef6a",
                 "ca854ea128ed050b41b35ffc1b87b8eb2bde461e9e3b5596ece6b9d5975a0ae0",
@@ -255,12 +255,12 @@ mod tests {
             let (index, old) = (a % size, b % (size + 1));
             let (new, old) = (head(&leaves, size), head(&leaves, old));
             let leaf = leaves[index as usize];
-            let mut path = inclusion_proof(&leaves[..], index, size).expect("held");
+            let mut path = inclusion_proof(&leaves[..], index, size).expect("inclusion_proof should succeed");
             prop_assert!(verify_inclusion(leaf, index, &new, &path));
             let mut longer = path.clone();
             longer.push(leaf);
             prop_assert!(!verify_inclusion(leaf, index, &new, &longer));
-            let mut consistency_path = consistency_proof(&leaves[..], old.size, size).expect("held");
+            let mut consistency_path = consistency_proof(&leaves[..], old.size, size).expect("consistency_proof should succeed");
             prop_assert!(verify_consistency(&old, &new, &consistency_path));
             for (path, is_inclusion) in [(&mut path, true), (&mut consistency_path, false)] {
                 let at = flip.0 % path.len().max(1);

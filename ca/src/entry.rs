@@ -468,7 +468,7 @@ mod tests {
             &[("service", "Api"), ("uid", "7")], // not a valid DNS name
         ] {
             assert_eq!(
-                entry.identity(&values(invalid)).expect_err("wrong").reason,
+                entry.identity(&values(invalid)).expect_err("identity should fail").reason,
                 Reason::InvalidArgument,
                 "{invalid:?}"
             );

@@ -168,7 +168,7 @@ mod tests {
 
     fn revocation_set(target: &str, max_sequence: Option<u64>) -> RevocationSet {
         let namespace = NamespaceName::parse("pay").expect("valid namespace");
-        [Revocation { namespace, target: RevocationTarget::parse(target).expect("whose"), max_sequence }]
+        [Revocation { namespace, target: RevocationTarget::parse(target).expect("parse should succeed"), max_sequence }]
             .into_iter()
             .collect()
     }

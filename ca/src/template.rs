@@ -200,7 +200,10 @@ mod tests {
             template.fill(&values(&[("team", "a")])).expect_err("a value is missing").reason,
             Reason::InvalidArgument
         );
-        assert_eq!(Template::parse("/a").expect("plain").fill(&TemplateValues::default()), Ok("/a".to_owned()));
+        assert_eq!(
+            Template::parse("/a").expect("parse should succeed").fill(&TemplateValues::default()),
+            Ok("/a".to_owned())
+        );
     }
 
     #[test]

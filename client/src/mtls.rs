@@ -163,7 +163,7 @@ mod tests {
             let key = P256Signer::generate();
             let request = ca::certificate_request(&key).expect("create CSR");
             let requested = RequestedKey::from_csr(&request).expect("valid CSR");
-            let identity = entry.identity(&TemplateValues::default()).expect("one");
+            let identity = entry.identity(&TemplateValues::default()).expect("should be present");
             let request_to_sign =
                 SvidSigningRequest { identity: &identity, grant, key: &requested, serial: serial(), now: clock::now() };
             let issued = Issuer::new(authority, signer, clock::now())

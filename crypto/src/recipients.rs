@@ -228,9 +228,9 @@ mod tests {
     use super::*;
 
     fn encrypt_bytes(recipients: &[Recipient], plain: &[u8]) -> Vec<u8> {
-        let mut encryptor = encrypt(recipients, Vec::new()).expect("begins");
+        let mut encryptor = encrypt(recipients, Vec::new()).expect("encrypt should succeed");
         encryptor.write_all(plain).expect("writes");
-        encryptor.finish().expect("ends")
+        encryptor.finish().expect("should finish")
     }
 
     fn decrypt_bytes(ciphertext: &[u8], identity: &Identity) -> Result<Vec<u8>, AgeDecryptError> {

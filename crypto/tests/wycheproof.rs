@@ -103,7 +103,8 @@ fn aes_256_cmac() {
     let (mut valid, mut invalid) = (0, 0);
     let full_tag_groups = set.test_groups.iter().filter(|group| group.key_size == 256 && group.tag_size == 128);
     for test in full_tag_groups.flat_map(|group| &group.tests) {
-        let tag = mac::aes_cmac(test.key.as_ref().try_into().expect("256 bits"), &test.msg).expect("makes");
+        let tag =
+            mac::aes_cmac(test.key.as_ref().try_into().expect("256 bits"), &test.msg).expect("aes_cmac should succeed");
         let is_valid = test.result == TestResult::Valid;
         assert_eq!(tag == test.tag.as_ref(), is_valid, "test {}", test.tc_id);
         if is_valid { valid += 1 } else { invalid += 1 }

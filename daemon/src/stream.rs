@@ -159,7 +159,10 @@ mod tests {
         let (writing, started) = (tokio::spawn(async move { server.write_all(&[0; 64]).await }), Instant::now());
         tokio::task::yield_now().await;
         limiter.admit(Source::Uid(2), ()).await;
-        assert_eq!(writing.await.expect("ends").expect_err("evicted").kind(), io::ErrorKind::ConnectionAborted);
+        assert_eq!(
+            writing.await.expect("should finish").expect_err("evicted").kind(),
+            io::ErrorKind::ConnectionAborted
+        );
         assert!(started.elapsed() < IDLE);
     }
 }

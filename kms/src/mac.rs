@@ -42,11 +42,11 @@ mod tests {
             [(Algorithm::HmacSha256, 32), (Algorithm::HmacSha384, 48), (Algorithm::HmacSha512, 64)]
         {
             let key = material(algorithm);
-            let tag = generate_mac(&key, b"message").expect("makes");
+            let tag = generate_mac(&key, b"message").expect("generate_mac should succeed");
             assert_eq!(tag.len(), bytes);
             assert_eq!(verify_mac(&key, b"message", &tag), Ok(()));
             for (message, tag) in [(&b"massage"[..], &tag[..]), (b"message", &tag[..bytes - 1]), (b"message", &[])] {
-                let refusal = verify_mac(&key, message, tag).expect_err("another's");
+                let refusal = verify_mac(&key, message, tag).expect_err("verify_mac should fail");
                 assert_eq!(refusal.reason, Reason::InvalidSignature);
             }
         }

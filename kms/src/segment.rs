@@ -42,8 +42,14 @@ mod tests {
     #[test]
     fn nonces_increment_flag_last_and_never_wrap() {
         let mut counter = SegmentCounter(0x0102_0304);
-        assert_eq!(counter.next_nonce(SegmentPosition::Inner).expect("room"), [0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 0]);
-        assert_eq!(counter.next_nonce(SegmentPosition::Last).expect("room"), [0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 5, 1]);
+        assert_eq!(
+            counter.next_nonce(SegmentPosition::Inner).expect("next_nonce should succeed"),
+            [0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 4, 0]
+        );
+        assert_eq!(
+            counter.next_nonce(SegmentPosition::Last).expect("next_nonce should succeed"),
+            [0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 5, 1]
+        );
         let mut counter = SegmentCounter(u32::MAX - 1);
         assert!(counter.next_nonce(SegmentPosition::Inner).is_ok());
         assert_eq!(counter.next_nonce(SegmentPosition::Last).expect_err("full").reason, Reason::LimitExceeded);

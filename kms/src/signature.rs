@@ -134,8 +134,8 @@ mod tests {
                     Ok(()),
                     "{algorithm}"
                 );
-                let refusal =
-                    verify(algorithm, &public, MessageOrDigest::Message(b"another"), &signature).expect_err("another");
+                let refusal = verify(algorithm, &public, MessageOrDigest::Message(b"another"), &signature)
+                    .expect_err("verify should fail");
                 assert_eq!(refusal.reason, Reason::InvalidSignature, "{algorithm}");
                 if let Some(hash) = algorithm.signature_scheme().expect("signs").hash() {
                     let mut hasher = MessageHasher::new(hash);

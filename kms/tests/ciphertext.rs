@@ -37,9 +37,9 @@ fn encrypt_stream(plaintext: &[u8], chunk: usize) -> Vec<u8> {
     let mut encryptor =
         with_default_binding(|b| StreamEncryptor::new(&material(1, 1, 9), b, SALT, &mut out)).expect("encrypts");
     for chunk in plaintext.chunks(chunk) {
-        encryptor.update(chunk, &mut out).expect("room");
+        encryptor.update(chunk, &mut out).expect("update should succeed");
     }
-    encryptor.finish(&mut out).expect("room");
+    encryptor.finish(&mut out).expect("finish should succeed");
     out
 }
 
@@ -224,7 +224,8 @@ fn decryptor_keeps_failing_after_corrupt_segment() {
     let mut corrupted = encrypt_stream(&vec![7; 3 * SEGMENT_BYTES], usize::MAX);
     corrupted[HEADER_BYTES + ENCRYPTED_SEGMENT_BYTES + 5] ^= 1;
     let Ciphertext { header, body } = Ciphertext::parse(&corrupted).expect("parses");
-    let mut decryptor = with_default_binding(|b| StreamDecryptor::new(&material(1, 1, 9), b, &header)).expect("begins");
+    let mut decryptor = with_default_binding(|b| StreamDecryptor::new(&material(1, 1, 9), b, &header))
+        .expect("with_default_binding should succeed");
     let mut out = Vec::new();
     assert_invalid_ciphertext(decryptor.update(body, &mut out), "corrupt segment");
     assert_eq!(out, vec![7; SEGMENT_BYTES]);
@@ -242,10 +243,10 @@ fn envelope_file(plaintext: &[u8]) -> EnvelopeFile {
     let data_key = crypto::Secret::from_bytes([5; 32]);
     let wrapped = with_default_binding(|b| encrypt(&material(1, 1, 9), b, SALT, data_key.expose())).expect("wraps");
     let mut bytes = Vec::new();
-    let mut encryptor =
-        with_default_binding(|b| envelope::encrypt_file(&data_key, &wrapped, b, [6; 32], &mut bytes)).expect("begins");
-    encryptor.update(plaintext, &mut bytes).expect("room");
-    encryptor.finish(&mut bytes).expect("room");
+    let mut encryptor = with_default_binding(|b| envelope::encrypt_file(&data_key, &wrapped, b, [6; 32], &mut bytes))
+        .expect("with_default_binding should succeed");
+    encryptor.update(plaintext, &mut bytes).expect("update should succeed");
+    encryptor.finish(&mut bytes).expect("finish should succeed");
     EnvelopeFile { wrapped, bytes }
 }
 

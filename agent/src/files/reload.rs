@@ -143,7 +143,10 @@ mod tests {
         }
         let mut child = std::process::Command::new("sleep").arg("600").spawn().expect("spawn child");
         std::fs::write(&pid_file, format!("{}\n/var/lib/postgresql/données\n", child.id())).expect("writes");
-        let set_mode = |mode| std::fs::set_permissions(&pid_file, std::fs::Permissions::from_mode(mode)).expect("ours");
+        let set_mode = |mode| {
+            std::fs::set_permissions(&pid_file, std::fs::Permissions::from_mode(mode))
+                .expect("set_permissions should succeed")
+        };
         set_mode(0o664);
         assert!(send_signal(Signal::TERM, &pid_file).is_err(), "a group-writable pid file should be rejected");
         set_mode(0o644);
@@ -151,7 +154,7 @@ mod tests {
         std::os::unix::fs::symlink(&pid_file, &link).expect("create symlink");
         assert!(send_signal(Signal::TERM, &link).is_err(), "a symlinked pid file should be rejected");
         assert!(send_signal(Signal::TERM, &pid_file).expect("sent"));
-        assert_eq!(child.wait().expect("ends").signal(), Some(15));
+        assert_eq!(child.wait().expect("should finish").signal(), Some(15));
     }
 
     #[tokio::test]
@@ -160,7 +163,7 @@ mod tests {
         let shell = async |script: &str| run_command(&["sh", "-c", script].map(str::to_owned), dir.path()).await;
         assert!(shell("exit 3").await.expect_err("fails").contains("exit status: 3"));
         let started = std::time::Instant::now();
-        shell("sleep 600 & echo $! > $CHANCERY_FILES/pid").await.expect("ends");
+        shell("sleep 600 & echo $! > $CHANCERY_FILES/pid").await.expect("should finish");
         let pid = std::fs::read_to_string(dir.path().join("pid")).expect("the command should receive CHANCERY_FILES");
         let daemon = Pid::from_raw(pid.trim().parse().expect("parse pid")).expect("nonzero pid");
         rustix::process::kill_process(daemon, Signal::KILL).expect("the daemon should still be running");

@@ -217,7 +217,7 @@ impl AgentService for Node {
         );
         let progress =
             BundleProgress { sequence: request.get_ref().sequence, replaced: !request.get_ref().replacement_pending };
-        self.cluster.acknowledge(progress).await.expect("noted");
+        self.cluster.acknowledge(progress).await.expect("acknowledge should succeed");
         Ok(Response::new(ca_wire::AckBundleResponse {}))
     }
 

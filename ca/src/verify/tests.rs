@@ -35,7 +35,7 @@ fn issued_svid_verifies() {
 #[test]
 fn p11_p12_ids_are_normalized_and_length_limited() {
     let folded = verify_modified(|p| p.subject_alt_names = vec![uri("SPIFFE://Example.ORG/ns/pay/A")]);
-    assert_eq!(folded.expect("folds").to_string(), "spiffe://example.org/ns/pay/A");
+    assert_eq!(folded.expect("should be present").to_string(), "spiffe://example.org/ns/pay/A");
     let long = format!("spiffe://example.org/{}", "a".repeat(2_048));
     let refused = verify_modified(|p| p.subject_alt_names = vec![uri(&long)]);
     assert_eq!(refused, Err(PeerRefusal::NotASpiffeId(SpiffeIdError::TooLong)));

@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn port_in_use_is_reported() {
-        let ports = *Ports::choose_from(1, 1).expect("chooses").first().expect("one");
+        let ports = *Ports::choose_from(1, 1).expect("chooses").first().expect("should be present");
         assert_eq!(ports.first_in_use(), None);
         let _listener = TcpListener::bind(ports.peer).expect("binds");
         assert_eq!(ports.first_in_use(), Some(ports.peer));

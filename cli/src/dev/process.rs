@@ -100,7 +100,7 @@ mod tests {
         let script: Vec<OsString> = ["-c", "echo starting; echo error: port in use >&2; exit 3"].map(Into::into).into();
         let log = dir.path().join("log");
         let mut process = Process::start("node-1", Path::new("sh"), &script, &log).expect("starts");
-        process.child.wait().await.expect("ends");
+        process.child.wait().await.expect("should finish");
         let message = process.check_running().expect_err("ended").to_string();
         assert!(message.contains("node-1 exited with exit status: 3: error: port in use"), "{message}");
     }

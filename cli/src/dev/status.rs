@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(not_ready_reason(&status(all_nodes.clone()), 2), None);
         let status_with = |change: fn(&mut NodeStatus)| {
             let mut nodes = all_nodes.clone();
-            change(nodes.last_mut().expect("two"));
+            change(nodes.last_mut().expect("should be present"));
             status(nodes)
         };
         let table = [

@@ -58,8 +58,8 @@ mod tests {
             polls += 1;
             Ok(if polls == 3 { PollResult::Ready(polls) } else { PollResult::Pending(String::new()) })
         });
-        assert_eq!(third.await.expect("yes"), 3);
+        assert_eq!(third.await.expect("should succeed"), 3);
         let failing = poll_until::<()>(Duration::from_secs(5), async || Err(StepError::new("node-1 ended")));
-        assert_eq!(failing.await.expect_err("ends").to_string(), "node-1 ended");
+        assert_eq!(failing.await.expect_err("should fail").to_string(), "node-1 ended");
     }
 }

@@ -80,6 +80,9 @@ mod tests {
     fn rejects_duplicate_context_keys() {
         let duplicates = vec![("a".to_owned(), "1".to_owned()), ("a".to_owned(), "2".to_owned())];
         let args = EncryptionContextArgs { context: duplicates, aad_file: None };
-        assert_eq!(args.to_binding(NamespaceName::default_namespace()).expect_err("twice").exit(), Exit::Invalid);
+        assert_eq!(
+            args.to_binding(NamespaceName::default_namespace()).expect_err("to_binding should fail").exit(),
+            Exit::Invalid
+        );
     }
 }

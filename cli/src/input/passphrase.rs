@@ -69,6 +69,6 @@ mod tests {
         assert!(read_new(Some(&path), "").is_err(), "a new passphrase must not be empty");
         use std::os::unix::fs::PermissionsExt as _;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("chmod");
-        assert!(read_existing(Some(&path), "").expect_err("loose").contains("chmod"));
+        assert!(read_existing(Some(&path), "").expect_err("read_existing should fail").contains("chmod"));
     }
 }

@@ -23,8 +23,8 @@ mod tests {
 
     #[test]
     fn protect_disables_core_dumps() {
-        protect().expect("takes");
-        assert_eq!(dumpable_behavior().expect("tells"), DumpableBehavior::NotDumpable);
+        protect().expect("protect should succeed");
+        assert_eq!(dumpable_behavior().expect("dumpable_behavior should succeed"), DumpableBehavior::NotDumpable);
         assert_eq!(getrlimit(Resource::Core), Rlimit { current: Some(0), maximum: Some(0) });
     }
 }

@@ -202,7 +202,7 @@ mod tests {
             .await
             .expect("generate data key");
         plaintext.chunks(chunk_size).for_each(|chunk_size| writer.write_all(chunk_size).expect("writes"));
-        let (file, summary) = writer.finish().expect("ends");
+        let (file, summary) = writer.finish().expect("should finish");
         assert_eq!(summary, EncryptSummary { version: 3, bytes: plaintext.len() as u64 });
         file
     }

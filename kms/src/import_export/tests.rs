@@ -44,7 +44,7 @@ fn export_then_import_round_trips() {
         let wrapped = wrap_export(&material, &recipient).expect("wraps");
         let imported = unwrap_import(wrapping, &wrapped, algorithm, KeyFormat::default_for(algorithm));
         if algorithm.purpose() == Purpose::Import {
-            assert_eq!(imported.expect_err("never").reason, Reason::InvalidArgument, "{algorithm}");
+            assert_eq!(imported.expect_err("should fail").reason, Reason::InvalidArgument, "{algorithm}");
             continue;
         }
         let imported = imported.expect("opens");

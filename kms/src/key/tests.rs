@@ -325,7 +325,7 @@ fn pre_active_version_is_unusable_until_activated() {
     );
     assert_eq!(refusal_reason(next.set_enabled(true, Revision(7)).map(drop)), Some(Reason::PreconditionFailed));
     assert_eq!(
-        key.add_pre_active(1, material(3), stamp(2_500, 7)).expect_err("seen").reason,
+        key.add_pre_active(1, material(3), stamp(2_500, 7)).expect_err("add_pre_active should fail").reason,
         Reason::PreconditionFailed
     );
 
@@ -363,7 +363,10 @@ fn versions_below_minimum_are_unusable() {
         assert_eq!(refusal.reason, Reason::InvalidArgument);
     }
     key.update(set_min_version(2), MIN_PERIODS, &two, Revision(7)).expect("raised");
-    assert_eq!(key.check_version_usable(1, &one).expect_err("below").reason, Reason::VersionTooOld);
+    assert_eq!(
+        key.check_version_usable(1, &one).expect_err("check_version_usable should fail").reason,
+        Reason::VersionTooOld
+    );
     assert_eq!(key.check_version_usable(2, &two), Ok(()));
     key.update(set_min_version(1), MIN_PERIODS, &two, Revision(8)).expect("lowered");
     assert_eq!(key.check_version_usable(1, &one), Ok(()));

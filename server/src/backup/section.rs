@@ -98,7 +98,7 @@ mod tests {
         let mut out = Vec::new();
         let mut section = SectionWriter::new(&mut out);
         bytes.chunks(7_777).for_each(|chunk| section.append(chunk).expect("writes"));
-        section.finish().expect("ends");
+        section.finish().expect("should finish");
         out
     }
 

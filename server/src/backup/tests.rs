@@ -147,7 +147,7 @@ impl TestCluster {
     }
 
     fn probes(&self) -> Vec<Probe> {
-        probe::create_all(&self.state, &self.keyring).expect("makes")
+        probe::create_all(&self.state, &self.keyring).expect("create_all should succeed")
     }
 
     /// Writes a correctly structured backup. `change` can tamper with its contents.
@@ -215,7 +215,7 @@ fn inspect_bytes(bytes: &[u8]) -> Result<super::InspectedBackup, BackupError> {
 fn backup_round_trips_state_and_keys() {
     let cluster = TestCluster::new();
     let bytes = cluster.backup(|_| {});
-    let verified = cluster.verify(&bytes).expect("holds");
+    let verified = cluster.verify(&bytes).expect("verify should succeed");
     assert_eq!((verified.keys, verified.versions, verified.probes), (1, 2, 2));
     assert_eq!(verified.audit_leaves, cluster.leaves.len() as u64);
     let (_dir, path) = write_temp_file(&bytes);
@@ -234,7 +234,7 @@ fn backup_round_trips_state_and_keys() {
 fn verify_checks_private_key_against_public_key() {
     let pair = kms::Algorithm::EcdsaP256Sha256;
     let valid = TestCluster::new().with_key((6, pair), |_| {}).with_key((7, kms::Algorithm::HmacSha512), |_| {});
-    let verified = valid.verify(&valid.backup(|_| {})).expect("holds");
+    let verified = valid.verify(&valid.backup(|_| {})).expect("verify should succeed");
     assert_eq!((verified.keys, verified.versions, verified.probes), (3, 4, 2));
     let other = kms::NewMaterial::generate(pair).expect("generates material").public;
     let invalid = TestCluster::new().with_key((6, pair), |material| material.public = other);
@@ -449,7 +449,7 @@ async fn interrupted_restore_commits_nothing_and_retry_succeeds() {
             let result = restore::restore_into(&options, &dir, &mut |step| {
                 if step == stop { Err(BackupError::Failed("died".into())) } else { Ok(()) }
             });
-            assert_eq!(result.expect_err("dies").to_string(), "died");
+            assert_eq!(result.expect_err("should fail").to_string(), "died");
             assert!(!data.join("node.json").exists(), "nothing is committed after {stop:?}");
         }
         assert!(temporary.join("node.json").exists(), "the last attempt was fully staged but not committed");
@@ -463,7 +463,7 @@ async fn interrupted_restore_commits_nothing_and_retry_succeeds() {
         assert_eq!(std::fs::read(data.join("identity.key")).expect("reads"), second);
         restored
     });
-    let restored = task.await.expect("ends");
+    let restored = task.await.expect("should finish");
     assert_eq!((restored.generation.get(), restored.quarantined), (2, 2));
 }
 
@@ -484,7 +484,7 @@ async fn failed_restore_cleans_up() {
         let damaged = restore::restore(&options, &mut |_| Ok(()));
         assert!(damaged.expect_err("damaged backup is rejected").is_damage());
     });
-    task.await.expect("ends");
+    task.await.expect("should finish");
     assert_eq!(names(dir.path()), ["one.chybackup"]);
 }
 

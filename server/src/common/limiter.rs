@@ -77,7 +77,7 @@ mod tests {
             |number, count| (0..count).map(|_| limiter.try_acquire(&caller(number))).collect::<Result<Vec<_>, _>>();
         let first = take(1, 64).expect("within the per-caller limit");
         assert!(limiter.try_acquire(&caller(1)).is_err());
-        let others: Vec<_> = (2..=4).map(|number| take(number, 64).expect("theirs")).collect();
+        let others: Vec<_> = (2..=4).map(|number| take(number, 64).expect("should be present")).collect();
         assert!(limiter.try_acquire(&caller(5)).is_err(), "the node is at its limit");
         drop((first, others));
         take(1, 64).expect("all permits were released");

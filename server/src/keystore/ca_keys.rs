@@ -236,13 +236,13 @@ mod tests {
         let key_store =
             |bytes, node| CaKeyStore::open(&data_dir, &[root(bytes)], &root(bytes), ClusterId([1; 16]), NodeId(node));
         let first = key_store([7; 32], 1).expect("opens");
-        let id = add(&first, &data_dir, |_| false).expect("keeps");
+        let id = add(&first, &data_dir, |_| false).expect("add should succeed");
         let again = key_store([7; 32], 1).expect("opens");
         assert!(again.signer(&id).is_some());
         assert!(matches!(key_store([8; 32], 1), Err(CaKeyStoreError::Damaged)));
         assert!(matches!(key_store([7; 32], 2), Err(CaKeyStoreError::Damaged)));
         for _ in 1..KEYS_MAX / 2 {
-            add(&again, &data_dir, |_| false).expect("keeps");
+            add(&again, &data_dir, |_| false).expect("add should succeed");
         }
         assert!(again.signer(&id).is_some());
         assert!(matches!(add(&again, &data_dir, |_| true), Err(CaKeyStoreError::Full)));
@@ -261,7 +261,7 @@ mod tests {
         let open =
             |roots: &[Arc<Root>], active| CaKeyStore::open(&data_dir, roots, active, ClusterId([1; 16]), NodeId(1));
         let key_store = open(&both[..1], &old).expect("opens");
-        let id = add(&key_store, &data_dir, |_| false).expect("keeps");
+        let id = add(&key_store, &data_dir, |_| false).expect("add should succeed");
         // If re-encryption was interrupted, the next start completes it.
         assert!(open(&both, &old).expect("opens").signer(&id).is_some());
         assert!(open(&both, &new).expect("opens").signer(&id).is_some());

@@ -119,7 +119,7 @@ mod tests {
             let algorithm = kms::Algorithm::RsaPss4096Sha512;
             Arc::new(KeyMaterial::new(key, version, algorithm, &[9; 2_400]).expect("locks"))
         };
-        let capacity = u32::try_from(LOCKED_BYTES_MAX / 4_096).expect("few");
+        let capacity = u32::try_from(LOCKED_BYTES_MAX / 4_096).expect("should fit");
         for version in 1..=capacity + 5 {
             assert!(cache.insert(&ns(), (key, version), &long(version)));
             assert!(cache.insert(&ns(), (key, version), &long(version)), "a second insert, as by a concurrent request");
@@ -127,7 +127,7 @@ mod tests {
         let kept = (1..=capacity + 5).filter(|version| cache.get((key, *version)).is_some()).count();
         assert_eq!(kept, capacity as usize);
         cache.wipe(key, &(1..=capacity + 5).collect::<Vec<_>>());
-        assert_eq!(cache.0.read().expect("holds").locked_bytes, 0);
+        assert_eq!(cache.0.read().expect("read should succeed").locked_bytes, 0);
     }
 
     #[test]

@@ -35,9 +35,9 @@ mod tests {
     #[test]
     fn one_transfer_per_node_at_once() {
         let transfers = KeyTransfers::default();
-        let first = transfers.begin(NodeId(2)).expect("begins");
+        let first = transfers.begin(NodeId(2)).expect("begin should succeed");
         assert_eq!(transfers.begin(NodeId(2)).expect_err("a request is in progress").reason, Reason::LimitExceeded);
-        transfers.begin(NodeId(3)).expect("another");
+        transfers.begin(NodeId(3)).expect("begin should succeed");
         drop(first);
         transfers.begin(NodeId(2)).expect("begins after the first has finished");
     }

@@ -115,7 +115,7 @@ async fn shamir_shares_recover_admin() {
     // Re-enrolling itself does not clear the operator's recovery mark.
     let re_enroll =
         wire::EnrollOperatorRequest { operator_id: "rescue".into(), spki: signer.spki_der(), ..Default::default() };
-    assert!(client.operators().enroll(re_enroll).await.expect("prolongs").recovery.is_some());
+    assert!(client.operators().enroll(re_enroll).await.expect("enroll should succeed").recovery.is_some());
     // The recovered operator has admin permissions.
     let create = wire::CreateNamespaceRequest { namespace_id: "later".into(), ..Default::default() };
     client.namespaces().create(create).await.expect("creates");

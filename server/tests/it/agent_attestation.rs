@@ -125,7 +125,7 @@ async fn jwt_attestation_enrolls_agents_and_respects_bans() {
     };
     let token = client.cluster().create_join_token(token).await.expect("create token").token;
     let token_agent = unenrolled_client(&nodes).await;
-    token_agent.agents().redeem_token(ca::RedeemTokenRequest { token, ..Default::default() }).await.expect("enrols");
+    token_agent.agents().redeem_token(ca::RedeemTokenRequest { token, ..Default::default() }).await.expect("enrolls");
     assert_eq!(reason(join(&second, platform.token("agent", "n2")).await), Err(Some(Reason::AlreadyExists)));
 
     let with_etag = ca::Attestor { etag: created.etag, ..kubernetes_attestor(&platform) };

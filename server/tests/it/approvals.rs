@@ -24,7 +24,7 @@ async fn enroll_admin(cluster: &Cluster, root: &Client, name: &str) -> (Client, 
     let signer = P256Signer::generate();
     let enroll =
         wire::EnrollOperatorRequest { operator_id: name.into(), spki: signer.spki_der(), ..Default::default() };
-    let principal = root.operators().enroll(enroll).await.expect("enrols").name;
+    let principal = root.operators().enroll(enroll).await.expect("enrolls").name;
     let identity = Identity::self_signed(&signer, &principal, now()).expect("build client identity");
     let binding = Some(wire::Binding { principal, role: "admin".into(), scope: "cluster".into() });
     let grant = wire::GrantRoleRequest { binding, ..Default::default() };
@@ -41,7 +41,7 @@ async fn approve(client: &Client, signer: &P256Signer) -> wire::Approval {
     let signature = signer.sign(&signed_bytes(client.trust_document().statement().cluster_id, number, &change));
     let (name, spki) = (pending.name.clone(), signer.spki_der());
     let approve = wire::ApproveRequest { name, spki, signature, ..Default::default() };
-    client.approvals().approve(approve).await.expect("agrees")
+    client.approvals().approve(approve).await.expect("approves")
 }
 
 /// Requires one approval from another admin for every guarded operation.

@@ -60,11 +60,12 @@ async fn search_matches_whole_context_across_root_key_rotation() {
         ..Default::default()
     };
     let batch = kms::BatchEncryptRequest { name: KEY.into(), items: vec![item(&other), item(&acme)] };
-    client.crypto().batch_encrypt(batch).await.expect("answers");
+    client.crypto().batch_encrypt(batch).await.expect("should respond");
     let start = kms::EncryptStreamStart { name: KEY.into(), context: acme.clone(), ..Default::default() };
     let first = kms::EncryptStreamRequest { start: Some(start), ..Default::default() };
     let mut raw = CryptoServiceClient::new(cluster.channel(0));
-    let mut stream = raw.encrypt_stream(tokio_stream::iter([first])).await.expect("begins").into_inner();
+    let mut stream =
+        raw.encrypt_stream(tokio_stream::iter([first])).await.expect("encrypt_stream should succeed").into_inner();
     while stream.message().await.expect("stream should continue").is_some() {}
     // Re-encrypting from one context to another counts as a use of both.
     let rewrap = kms::ReEncryptRequest {

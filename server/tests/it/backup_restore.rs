@@ -30,7 +30,7 @@ async fn create_key(client: &Client, id: &str) {
 }
 
 async fn back_up(client: &Client, path: &Path) {
-    let mut stream = client.backups().create(wire::CreateBackupRequest {}).await.expect("begins");
+    let mut stream = client.backups().create(wire::CreateBackupRequest {}).await.expect("create should succeed");
     let mut bytes = Vec::new();
     while let Some(message) = stream.next().await.expect("stream should continue") {
         bytes.extend_from_slice(&message.chunk);
@@ -71,7 +71,8 @@ async fn backups_under_load_verify_on_every_node() {
         let path = dir.path().join(format!("{node}.chybackup"));
         let before = acknowledged().await;
         back_up(&cluster.node_client(node).await, &path).await;
-        let verified = backup::verify(&path, std::slice::from_ref(&identity), None, &mut |_| {}).expect("holds");
+        let verified =
+            backup::verify(&path, std::slice::from_ref(&identity), None, &mut |_| {}).expect("verify should succeed");
         assert_eq!((verified.inspected.manifest.node, verified.probes), (node as u64 + 1, 2));
         assert!(verified.keys >= before, "backup should contain every acknowledged key: {} of {before}", verified.keys);
         assert!(verified.versions > verified.keys && verified.audit_leaves > verified.keys);
@@ -79,7 +80,7 @@ async fn backups_under_load_verify_on_every_node() {
         keys = verified.keys;
     }
     stop.store(true, Ordering::Relaxed);
-    assert!(load_task.await.expect("ends") > 0, "load task should have created keys");
+    assert!(load_task.await.expect("should finish") > 0, "load task should have created keys");
     cluster.stop_all().await;
 }
 
@@ -94,7 +95,7 @@ async fn node_without_quorum_can_be_backed_up() {
     cluster.kill(2).await;
     let path = dir.path().join("last.chybackup");
     back_up(&client, &path).await;
-    let verified = backup::verify(&path, &[identity], None, &mut |_| {}).expect("holds");
+    let verified = backup::verify(&path, &[identity], None, &mut |_| {}).expect("verify should succeed");
     assert_eq!(verified.keys, 1);
     cluster.kill(0).await;
 }
@@ -110,7 +111,7 @@ async fn scheduled_backup_is_written_and_listed() {
     assert_eq!((response.retain_count, response.recipients), (7, vec![identity.recipient().to_string()]));
     let name = response.backups.first().map(|backup| backup.name.clone()).expect("a backup should be listed");
     let path = dir.path().join("1").join(name);
-    backup::verify(&path, &[identity], None, &mut |_| {}).expect("holds");
+    backup::verify(&path, &[identity], None, &mut |_| {}).expect("verify should succeed");
     cluster.stop_all().await;
 }
 
@@ -194,7 +195,7 @@ async fn lost_cluster_is_restored_from_backup() {
     let path = dir.path().join("one.chybackup");
     back_up(&client, &path).await;
     stop.store(true, Ordering::Relaxed);
-    load_task.await.expect("ends");
+    load_task.await.expect("should finish");
     create_key(&client, "late").await;
     let last_version = rotate(&client).await;
     let lost_ciphertext = encrypt(&client, b"under a version that is lost").await;
@@ -205,7 +206,7 @@ async fn lost_cluster_is_restored_from_backup() {
 
     let (slot, config) = Cluster::reserve_slot();
     let options = restore_options(config, path, identity, lost.key_hash());
-    let result = tokio::task::spawn_blocking(move || restore(&options, &mut |_| Ok(()))).await.expect("ends");
+    let result = tokio::task::spawn_blocking(move || restore(&options, &mut |_| Ok(()))).await.expect("should finish");
     let restored = result.expect("restores");
     assert_eq!((restored.generation.get(), restored.quarantined), (2, 1));
     assert!(restored.node.0 > 3, "node IDs of the lost generation should not be reused");
@@ -283,7 +284,7 @@ async fn restore_rejects_backup_of_another_cluster() {
     let (_slot, config) = Cluster::reserve_slot();
     let data = config.data_dir.clone();
     let options = restore_options(config, path, identity, SpkiHash([7; 32]));
-    let result = tokio::task::spawn_blocking(move || restore(&options, &mut |_| Ok(()))).await.expect("ends");
+    let result = tokio::task::spawn_blocking(move || restore(&options, &mut |_| Ok(()))).await.expect("should finish");
     assert!(matches!(result, Err(BackupError::OtherCluster { .. })));
     assert!(!data.exists());
     cluster.stop_all().await;

@@ -88,11 +88,11 @@ async fn batch_items_match_single_calls_and_share_record() {
         create_key(&client, "b", Algorithm::Aes256Gcm, 0).await,
     );
     let first = unwrap_all(
-        encrypt(&client, &name, (0..40).map(|n| item(&format!("row {n}"))).collect()).await.expect("answers"),
+        encrypt(&client, &name, (0..40).map(|n| item(&format!("row {n}"))).collect()).await.expect("should respond"),
     );
     rotate(&client, &name).await;
-    let foreign = unwrap_all(encrypt(&client, &other, vec![item("elsewhere")]).await.expect("answers"));
-    let second = unwrap_all(encrypt(&client, &name, vec![item("row 40")]).await.expect("answers"));
+    let foreign = unwrap_all(encrypt(&client, &other, vec![item("elsewhere")]).await.expect("should respond"));
+    let second = unwrap_all(encrypt(&client, &name, vec![item("row 40")]).await.expect("should respond"));
     assert_eq!((first[39].version, second[0].version), (1, 2));
 
     let decrypt_item = |ciphertext: &[u8]| kms::DecryptItem {
@@ -105,7 +105,7 @@ async fn batch_items_match_single_calls_and_share_record() {
     items.push(kms::DecryptItem { context: tenant("other"), ..decrypt_item(&first[0].ciphertext) });
     items.push(decrypt_item(&second[0].ciphertext));
     items.push(kms::DecryptItem { context: tenant(&"x".repeat(2_000)), ..decrypt_item(&first[0].ciphertext) });
-    let results = decrypt(&client, &name, items.clone()).await.expect("answers");
+    let results = decrypt(&client, &name, items.clone()).await.expect("should respond");
     assert_eq!(results.len(), items.len());
     let mut outcomes: Vec<Result<kms::DecryptResponse, Refusal>> = Vec::new();
     for (n, (result, item)) in results.into_iter().zip(items).enumerate() {
@@ -161,7 +161,7 @@ async fn every_key_operation_has_batch_form() {
         let name = create_key(&client, id, algorithm, 0).await;
         let items = messages.iter().map(|message| kms::SignItem { message: message.clone(), ..Default::default() });
         let batch = kms::BatchSignRequest { name: name.clone(), version: 0, items: items.collect() };
-        let signed = unwrap_all(crypto.batch_sign(batch).await.expect("answers").results);
+        let signed = unwrap_all(crypto.batch_sign(batch).await.expect("should respond").results);
         let items = signed.iter().map(|signed| kms::VerifyItem {
             version: signed.version,
             message: messages[0].clone(),
@@ -169,7 +169,7 @@ async fn every_key_operation_has_batch_form() {
             ..Default::default()
         });
         let batch = kms::BatchVerifyRequest { name: name.clone(), items: items.collect() };
-        let outcomes = error_reasons(crypto.batch_verify(batch).await.expect("answers").results);
+        let outcomes = error_reasons(crypto.batch_verify(batch).await.expect("should respond").results);
         assert_eq!(outcomes, [None, Some(Reason::InvalidSignature)], "the second signature is for a different message");
         let details = &records(&client, &name, "CryptoService.BatchSign", 1).await[0].detail;
         assert_eq!((details["versions"].as_str(), details["messages"].len()), ("1:2", 20), "{details:?}");
@@ -178,7 +178,7 @@ async fn every_key_operation_has_batch_form() {
     let name = create_key(&client, "cookies", Algorithm::HmacSha256, 0).await;
     let items = messages.iter().map(|message| kms::GenerateMacItem { message: message.clone(), ..Default::default() });
     let batch = kms::BatchGenerateMacsRequest { name: name.clone(), version: 1, items: items.collect() };
-    let generated = unwrap_all(crypto.batch_generate_macs(batch).await.expect("answers").results);
+    let generated = unwrap_all(crypto.batch_generate_macs(batch).await.expect("should respond").results);
     let items = generated.iter().zip(&messages).map(|(generated, message)| kms::VerifyMacItem {
         version: generated.version,
         message: message.clone(),
@@ -188,7 +188,7 @@ async fn every_key_operation_has_batch_form() {
     let mut items: Vec<_> = items.collect();
     items[1].version = 0;
     let batch = kms::BatchVerifyMacsRequest { name, items };
-    let outcomes = error_reasons(crypto.batch_verify_macs(batch).await.expect("answers").results);
+    let outcomes = error_reasons(crypto.batch_verify_macs(batch).await.expect("should respond").results);
     assert_eq!(outcomes, [None, Some(Reason::InvalidArgument)]);
 
     let name = create_key(&client, "letters", Algorithm::RsaOaep2048Sha256, 0).await;
@@ -200,7 +200,7 @@ async fn every_key_operation_has_batch_form() {
         ..Default::default()
     });
     let batch = kms::BatchAsymmetricDecryptRequest { name, items: items.collect() };
-    let decrypted = unwrap_all(crypto.batch_asymmetric_decrypt(batch).await.expect("answers").results);
+    let decrypted = unwrap_all(crypto.batch_asymmetric_decrypt(batch).await.expect("should respond").results);
     assert!(decrypted.iter().map(|response| &response.plaintext).eq(&messages));
     cluster.stop_all().await;
 }
@@ -216,7 +216,7 @@ async fn data_keys_are_generated_and_rewrapped_in_batches() {
     let items = ["a", "b"].map(|name| kms::DataKeyItem { context: tenant(name), ..Default::default() }).to_vec();
     let batch =
         kms::BatchGenerateDataKeysRequest { name: old.clone(), items, length_bytes: 16, without_plaintext: false };
-    let data_keys = unwrap_all(client.crypto().batch_generate_data_keys(batch).await.expect("answers").results);
+    let data_keys = unwrap_all(client.crypto().batch_generate_data_keys(batch).await.expect("should respond").results);
     assert!(data_keys[0].plaintext.len() == 16 && data_keys[0].plaintext != data_keys[1].plaintext);
 
     let rewrap_item = |wrapped: &[u8], from: &str| kms::ReEncryptItem {
@@ -232,13 +232,13 @@ async fn data_keys_are_generated_and_rewrapped_in_batches() {
     ];
     let (name, destination_name) = (old.clone(), new.clone());
     let batch = kms::BatchReEncryptRequest { name, destination_name, items };
-    let results = client.crypto().batch_re_encrypt(batch).await.expect("answers").results;
+    let results = client.crypto().batch_re_encrypt(batch).await.expect("should respond").results;
     assert_eq!(error_reasons(results.clone()), [None, Some(Reason::InvalidCiphertext), None]);
     let rewrapped = results[2].clone().into_result().expect("item should succeed");
     assert_eq!((rewrapped.source_key.as_str(), rewrapped.source_version), (old.as_str(), 1));
     assert_eq!((rewrapped.key.as_str(), rewrapped.version), (new.as_str(), 1));
     let item = kms::DecryptItem { ciphertext: rewrapped.ciphertext, context: tenant("c"), ..Default::default() };
-    let decrypted = unwrap_all(decrypt(&client, &new, vec![item]).await.expect("answers"));
+    let decrypted = unwrap_all(decrypt(&client, &new, vec![item]).await.expect("should respond"));
     assert_eq!(decrypted[0].plaintext, data_keys[1].plaintext);
     let details = &records(&client, &old, "CryptoService.BatchReEncrypt", 1).await[0].detail;
     assert_eq!((details["source_versions"].as_str(), details["to"].as_str()), ("1:2", new.as_str()), "{details:?}");
@@ -251,14 +251,14 @@ async fn remaining_quota_goes_to_first_items() {
     let client = cluster.client().await;
     let name = create_key(&client, "cards", Algorithm::Aes256Gcm, 10).await;
     let batch = |count: usize| encrypt(&client, &name, vec![item("x"); count]);
-    assert_eq!(unwrap_all(batch(7).await.expect("answers")).len(), 7);
+    assert_eq!(unwrap_all(batch(7).await.expect("should respond")).len(), 7);
     // An item that fails for another reason does not count toward the usage limit.
     let mut items = vec![item("x"); 8];
     items[0].plaintext = vec![0; limits::UNARY_PLAINTEXT_BYTES_MAX + 1];
     let (too_long, exhausted) = (Some(Reason::LimitExceeded), Some(Reason::UsageExhausted));
     let mut expected = vec![too_long, None, None, None];
     expected.resize(8, exhausted);
-    assert_eq!(error_reasons(encrypt(&client, &name, items).await.expect("answers")), expected);
+    assert_eq!(error_reasons(encrypt(&client, &name, items).await.expect("should respond")), expected);
     assert_eq!(error_reason(batch(2).await), exhausted, "an exhausted limit should fail the whole call");
     let usage = client.keys().get(kms::GetKeyRequest { name: name.clone() }).await.expect("describes").usage;
     assert_eq!(usage.map(|usage| usage.uses), Some(10));
@@ -268,7 +268,7 @@ async fn remaining_quota_goes_to_first_items() {
         "{audit_records:?}"
     );
     rotate(&client, &name).await;
-    assert!(unwrap_all(batch(10).await.expect("answers")).iter().all(|response| response.version == 2));
+    assert!(unwrap_all(batch(10).await.expect("should respond")).iter().all(|response| response.version == 2));
     cluster.stop_all().await;
 }
 
@@ -305,12 +305,12 @@ async fn key_errors_fail_batch_version_errors_fail_items() {
     let mut items = Vec::new();
     for _ in 0..3 {
         let ciphertext =
-            unwrap_all(encrypt(&client, &name, vec![item("x")]).await.expect("answers")).remove(0).ciphertext;
+            unwrap_all(encrypt(&client, &name, vec![item("x")]).await.expect("should respond")).remove(0).ciphertext;
         items.push(kms::DecryptItem { ciphertext, context: tenant("acme"), ..Default::default() });
         rotate(&client, &name).await;
     }
     disable(&client, &name, 2).await;
-    let outcomes = error_reasons(decrypt(&client, &name, items.clone()).await.expect("answers"));
+    let outcomes = error_reasons(decrypt(&client, &name, items.clone()).await.expect("should respond"));
     assert_eq!(outcomes, [None, Some(Reason::KeyDisabled), None]);
     disable(&client, &name, 0).await;
     assert_eq!(error_reason(decrypt(&client, &name, items.clone()).await), Some(Reason::KeyDisabled));
@@ -329,7 +329,7 @@ async fn batch_limits_are_enforced_exactly() {
     let name = create_key(&client, "orders", Algorithm::Aes256Gcm, 0).await;
     let max_items = limits::BATCH_ITEMS_MAX;
     assert_eq!(
-        unwrap_all(encrypt(&client, &name, vec![item("x"); max_items]).await.expect("answers")).len(),
+        unwrap_all(encrypt(&client, &name, vec![item("x"); max_items]).await.expect("should respond")).len(),
         max_items
     );
     for count in [max_items + 1, 10 * max_items] {
@@ -349,7 +349,7 @@ async fn batch_limits_are_enforced_exactly() {
         assert_eq!(batch.encoded_len(), bytes);
         batch
     };
-    let largest = raw.batch_encrypt(batch_of_size(limits::BATCH_BYTES_MAX)).await.expect("answers").into_inner();
+    let largest = raw.batch_encrypt(batch_of_size(limits::BATCH_BYTES_MAX)).await.expect("should respond").into_inner();
     assert_eq!(unwrap_all(largest.results).len(), 9);
     let status = raw.batch_encrypt(batch_of_size(limits::BATCH_BYTES_MAX + 1)).await.expect_err("batch is too large");
     assert!(status.message().contains("524289 bytes, but the limit is 524288"), "{status:?}");
@@ -383,7 +383,7 @@ async fn checksum_mismatch_is_rejected_before_key_use() {
     let mut good = item("x");
     good.add_checksums();
     let batch = kms::BatchEncryptRequest { name, items: vec![corrupted, good.clone(), good] };
-    let results = raw.batch_encrypt(batch).await.expect("answers").into_inner().results;
+    let results = raw.batch_encrypt(batch).await.expect("should respond").into_inner().results;
     assert_eq!(
         error_reasons(results.clone()),
         [Some(Reason::ChecksumMismatch), None, None],

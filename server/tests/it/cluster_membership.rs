@@ -68,7 +68,7 @@ async fn cluster_keeps_serving_after_losing_leader() {
 async fn drain_completes_and_is_audited_after_disconnect() {
     let cluster = Cluster::form(3).await;
     let client = cluster.client().await;
-    let status = async || client.cluster().status(wire::GetStatusRequest {}).await.expect("answers");
+    let status = async || client.cluster().status(wire::GetStatusRequest {}).await.expect("should respond");
     for _ in 0..4 {
         wait_until("a leader to be elected", Duration::from_secs(20), || async { status().await.leader != 0 }).await;
         let leader = cluster.leader().await;

@@ -41,7 +41,7 @@ impl SmallDisk {
 
     /// Fills the disk until about `free_bytes` remain, accurate to a few pages.
     fn fill_until_free(&self, free_bytes: u64) {
-        let stat = rustix::fs::statvfs(self.path()).expect("looks");
+        let stat = rustix::fs::statvfs(self.path()).expect("statvfs should succeed");
         let free = stat.f_bavail * stat.f_frsize;
         let mut filler = File::options().create(true).append(true).open(self.path().join("filler")).expect("opens");
         // The write may run out of space earlier than calculated.

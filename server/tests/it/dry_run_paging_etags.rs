@@ -159,7 +159,7 @@ async fn outdated_etag_is_rejected() {
     let enroll = async || {
         let (operator_id, spki) = ("alice".to_owned(), P256Signer::generate().spki_der());
         let enroll = cluster::EnrollOperatorRequest { operator_id, spki, ..Default::default() };
-        client.operators().enroll(enroll).await.expect("enrols").etag
+        client.operators().enroll(enroll).await.expect("enrolls").etag
     };
     let revoke = async |etag| {
         let revoke = cluster::RevokeOperatorRequest { name: "operators/alice".into(), etag, ..Default::default() };

@@ -267,7 +267,7 @@ async fn p39_p55_redirect_target_must_have_expected_identity() {
         bearer_token: Some("a-token"),
         max_bytes: 100,
     };
-    assert_eq!(https::get(echo_request).await.expect("answers").body, b"bearer a-token", "p39");
+    assert_eq!(https::get(echo_request).await.expect("should respond").body, b"bearer a-token", "p39");
     local.stop_all().await;
     remote.stop_all().await;
 }

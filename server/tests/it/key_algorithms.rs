@@ -188,7 +188,7 @@ async fn signatures_verify_on_any_node_and_are_audited() {
             let signed = node.crypto().sign(sign_request(&signing_key, b"a release")).await.expect("signs");
             let mac =
                 kms::GenerateMacRequest { name: mac_key.clone(), message: b"a cookie".to_vec(), ..Default::default() };
-            let generated = node.crypto().generate_mac(mac).await.expect("makes");
+            let generated = node.crypto().generate_mac(mac).await.expect("generate_mac should succeed");
             assert_eq!((signed.version, generated.version, generated.mac.len()), (round, round, 64));
             let other = &nodes[(index + 1) % 3];
             let request = verify_request(&signing_key, signed.version, b"a release", &signed.signature);
@@ -277,7 +277,9 @@ async fn long_messages_are_signed_by_digest() {
         let (version, signature) = (signed.version, signed.signature);
         signing::verify(&client, &p384, version, message, signature.clone()).await.expect("verifies");
         let other = [message, b"x"].concat();
-        let error = signing::verify(&client, &p384, version, other.as_slice(), signature).await.expect_err("another");
+        let error = signing::verify(&client, &p384, version, other.as_slice(), signature)
+            .await
+            .expect_err("verify should fail");
         assert!(error.to_string().contains("INVALID_SIGNATURE"), "{error}");
     }
     signing::sign(&client, &ed25519, 0, &long[..65_536]).await.expect("signs");

@@ -204,7 +204,7 @@ async fn create_keys_and_aliases(client: &Client) -> SampleOutputs {
     SampleOutputs {
         ciphertext: crypto.encrypt(encrypt_request(&name("data"))).await.expect("encrypts").ciphertext,
         signature: crypto.sign(sign).await.expect("signs").signature,
-        mac: crypto.generate_mac(mac).await.expect("makes").mac,
+        mac: crypto.generate_mac(mac).await.expect("generate_mac should succeed").mac,
     }
 }
 
@@ -240,7 +240,7 @@ pub(crate) async fn enroll_operator(cluster: &Cluster, name: &str, role: Option<
     let (client, signer) = (cluster.client().await, P256Signer::generate());
     let enroll =
         wire::EnrollOperatorRequest { operator_id: name.into(), spki: signer.spki_der(), ..Default::default() };
-    client.operators().enroll(enroll).await.expect("enrols");
+    client.operators().enroll(enroll).await.expect("enrolls");
     if let Some((role, scope)) = role {
         let principal = format!("operators/{name}");
         let binding = Some(wire::Binding { principal, role: role.into(), scope: scope.into() });
@@ -310,7 +310,7 @@ async fn aliases_support_dry_run_etags_and_paging() {
     let to_green =
         kms::UpdateAliasRequest { name: created.name.clone(), key: other.name.clone(), ..Default::default() };
     let dry_run = kms::UpdateAliasRequest { validate_only: true, ..to_green.clone() };
-    assert_eq!(client.keys().update_alias(dry_run).await.expect("would").key, other.name);
+    assert_eq!(client.keys().update_alias(dry_run).await.expect("update_alias should succeed").key, other.name);
     let get = || async { client.keys().get_alias(kms::GetAliasRequest { name: created.name.clone() }).await };
     assert_eq!(get().await.expect("alias should exist"), created);
     let with_etag = kms::UpdateAliasRequest {

@@ -71,7 +71,7 @@ async fn imported_key_matches_supplied_material() {
         (1, false, &check_value)
     );
     let mac = kms::GenerateMacRequest { name: imported_key.name.clone(), message: b"m".to_vec(), ..Default::default() };
-    let mac = follower.crypto().generate_mac(mac).await.expect("makes").mac;
+    let mac = follower.crypto().generate_mac(mac).await.expect("generate_mac should succeed").mac;
     assert_eq!(
         mac,
         HashFunction::Sha256.tag(&SECRET, &[b"m"]),

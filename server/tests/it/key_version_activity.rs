@@ -141,7 +141,7 @@ async fn forged_input_does_not_count_as_use() {
     let decrypt = encrypt(&client, &key).await;
     let mac_key = create_key(&client, "cookies", kms::Algorithm::HmacSha256).await;
     let mac = kms::GenerateMacRequest { name: mac_key.clone(), message: message.clone(), ..Default::default() };
-    let mac = crypto.generate_mac(mac).await.expect("makes").mac;
+    let mac = crypto.generate_mac(mac).await.expect("generate_mac should succeed").mac;
     let signing_key = create_key(&client, "releases", kms::Algorithm::EcdsaP256Sha256).await;
     let sign = kms::SignRequest { name: signing_key.clone(), message: message.clone(), ..Default::default() };
     let signature = crypto.sign(sign).await.expect("signs").signature;

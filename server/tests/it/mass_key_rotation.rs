@@ -139,7 +139,7 @@ async fn ten_thousand_due_keys_each_rotate_once() {
     stop.store(true, Ordering::Relaxed);
     let mut uses = 0;
     for worker in workers {
-        uses += worker.await.expect("ends").expect("no operation should fail");
+        uses += worker.await.expect("should finish").expect("no operation should fail");
     }
     println!(
         "rotated {KEY_COUNT} keys in {elapsed:?}, with {initially_due} initially reported due and {uses} concurrent operations"

@@ -70,7 +70,10 @@ async fn restarted_voter_is_unsealed_by_peers_when_enabled() {
     restart_sealed(&mut cluster, restarted).await;
     let (reason, text) = expect_refusal(request_root_key_as(&cluster, restarted).await);
     assert_eq!(reason, Some(Reason::PreconditionFailed), "peer unseal should be off by default: {text}");
-    assert_eq!(approve_unseal(&cluster, restarted).await.expect_err("off").reason(), Some(Reason::PreconditionFailed));
+    assert_eq!(
+        approve_unseal(&cluster, restarted).await.expect_err("approve_unseal should fail").reason(),
+        Some(Reason::PreconditionFailed)
+    );
     assert!(cluster.is_sealed(restarted).await);
 
     // The node keeps retrying, so it unseals as soon as peer unseal is enabled.

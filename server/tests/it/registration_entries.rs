@@ -32,7 +32,7 @@ pub(crate) async fn enroll_agent(nodes: &Cluster, client: &Client, name: &str, a
     let identity = Identity::self_signed(&P256Signer::generate(), &format!("agents/{name}"), now())
         .expect("build self-signed identity");
     let agent = nodes.client_as(identity).await;
-    agent.agents().redeem_token(ca::RedeemTokenRequest { token, ..Default::default() }).await.expect("enrols");
+    agent.agents().redeem_token(ca::RedeemTokenRequest { token, ..Default::default() }).await.expect("enrolls");
     agent
 }
 
@@ -124,7 +124,7 @@ async fn agent_receives_only_entries_of_allowed_namespaces() {
         update_mask: Some(prost_types::FieldMask { paths: vec!["selectors".to_owned()] }),
         ..Default::default()
     };
-    client.namespaces().update(narrower).await.expect("narrows");
+    client.namespaces().update(narrower).await.expect("update should succeed");
     assert!(!watch.next().await);
     assert_eq!(watch.entries.len(), 1_101);
     assert!(watch.entries.values().all(|selectors| selectors.iter().any(|item| item == "unix:gid:4001")));
@@ -135,7 +135,7 @@ async fn agent_receives_only_entries_of_allowed_namespaces() {
         scope: "namespaces/pay".to_owned(),
     };
     let revoke = cluster::RevokeRoleRequest { binding: Some(binding), ..Default::default() };
-    client.operators().revoke_role(revoke).await.expect("taken");
+    client.operators().revoke_role(revoke).await.expect("revoke_role should succeed");
     watch.next().await;
     assert_eq!(watch.entries.len(), 0);
     let csr = ::ca::certificate_request(&P256Signer::generate()).expect("build CSR");
@@ -166,7 +166,7 @@ async fn entry_update_honors_mask_and_expiry() {
     assert_eq!(reason(update(name_only(), &[]).await), Err(Some(Reason::InvalidArgument)), "an update needs a mask");
     assert_eq!(reason(update(name_only(), &["etag"]).await), Err(Some(Reason::InvalidArgument)));
     let labels = [("env".to_owned(), "prod".to_owned())].into();
-    let labeled = update(ca::Entry { labels, ..name_only() }, &["labels"]).await.expect("labelled");
+    let labeled = update(ca::Entry { labels, ..name_only() }, &["labels"]).await.expect("labeled");
     assert_eq!((&labeled.selectors, &labeled.path, labeled.labels.len()), (&created.selectors, &created.path, 1));
     assert_eq!(
         reason(update(created.clone(), &["hint"]).await),
@@ -317,14 +317,16 @@ async fn tainted_authority_stops_signing_and_is_removed() {
         find_in_state(S::Active).await.is_some() && find_in_state(S::Published).await.is_some()
     })
     .await;
-    let (active, standby) =
-        (find_in_state(S::Active).await.expect("one"), find_in_state(S::Published).await.expect("one"));
+    let (active, standby) = (
+        find_in_state(S::Active).await.expect("should be present"),
+        find_in_state(S::Published).await.expect("should be present"),
+    );
     let acknowledge = async |sequence, replacing| {
         let request = ca::AckBundleRequest { sequence, replacement_pending: replacing, ..Default::default() };
-        agent.agents().ack_bundle(request).await.expect("noted");
+        agent.agents().ack_bundle(request).await.expect("ack_bundle should succeed");
     };
     let mut watch = AgentWatch::open(&agent).await;
-    let ready = find_in_state(S::Published).await.expect("one");
+    let ready = find_in_state(S::Published).await.expect("should be present");
     assert_eq!(ready.pending_agents, ["agents/edge"], "{}", ready.blocked_reason);
     acknowledge(watch.bundle.sequence, false).await;
 

@@ -65,7 +65,7 @@ async fn audit_tail_ends_when_reader_is_revoked() {
     let signer = P256Signer::generate();
     let enroll =
         wire::EnrollOperatorRequest { operator_id: "reader".into(), spki: signer.spki_der(), ..Default::default() };
-    client.operators().enroll(enroll).await.expect("enrols");
+    client.operators().enroll(enroll).await.expect("enrolls");
     let binding =
         wire::Binding { principal: "operators/reader".into(), role: "auditor".into(), scope: "cluster".into() };
     let grant = wire::GrantRoleRequest { binding: Some(binding), ..Default::default() };
@@ -73,7 +73,7 @@ async fn audit_tail_ends_when_reader_is_revoked() {
     let reader =
         Identity::self_signed(&signer, "operators/reader", crate::support::now()).expect("build client identity");
     let reader = cluster.client_as(reader).await;
-    let mut tail = reader.audit().tail(TailRequest { limit: 1, follow: true }).await.expect("follows");
+    let mut tail = reader.audit().tail(TailRequest { limit: 1, follow: true }).await.expect("tail should succeed");
     tail.next().await.expect("reads").expect("first audit record");
     let revoke = wire::RevokeOperatorRequest { name: "operators/reader".into(), ..Default::default() };
     client.operators().revoke(revoke).await.expect("revokes");
@@ -87,7 +87,7 @@ async fn audit_tail_ends_when_reader_is_revoked() {
             }
         }
     });
-    assert_eq!(ended.await.expect("ends"), Some(Reason::CredentialRejected));
+    assert_eq!(ended.await.expect("should finish"), Some(Reason::CredentialRejected));
     cluster.stop_all().await;
 }
 
@@ -187,7 +187,7 @@ async fn repeated_conflicts_abort_with_retry_delay() {
     });
     let (first, _, others) = futures::future::select_all(callers).await;
     others.iter().for_each(tokio::task::JoinHandle::abort);
-    let status = first.expect("ends").expect("sixteen concurrent callers should conflict");
+    let status = first.expect("should finish").expect("sixteen concurrent callers should conflict");
     assert_eq!(status.code(), tonic::Code::Aborted, "{status:?}");
     assert_eq!(status.get_details_error_info().map(|info| info.reason), Some("CONFLICT".to_owned()));
     let delay = status.get_details_retry_info().and_then(|info| info.retry_delay);

@@ -70,7 +70,7 @@ async fn acknowledged_disable_is_enforced_on_every_node() {
     }
     stop.store(true, Ordering::Relaxed);
     for task in load {
-        task.await.expect("ends");
+        task.await.expect("should finish");
     }
     latencies.sort();
     println!(
@@ -220,7 +220,7 @@ async fn enroll_and_revoke_operator(client: &Client) {
     let signer = P256Signer::generate();
     let enroll =
         wire::EnrollOperatorRequest { operator_id: "bob".into(), spki: signer.spki_der(), ..Default::default() };
-    client.operators().enroll(enroll).await.expect("enrols");
+    client.operators().enroll(enroll).await.expect("enrolls");
     let revoke = wire::RevokeOperatorRequest { name: "operators/bob".into(), ..Default::default() };
     client.operators().revoke(revoke).await.expect("revokes");
 }

@@ -75,7 +75,7 @@ async fn revocation_is_journaled_before_acknowledgment() {
     let key = client.keys().get(kms::GetKeyRequest { name: name.clone() }).await.expect("describes");
     assert_eq!(key.receipts.len(), 1, "the key should be destroyed even so");
     wait_until("the status to report the lagging journal", WAIT_TIMEOUT, || async {
-        let status = client.cluster().status(cluster::GetStatusRequest {}).await.expect("answers");
+        let status = client.cluster().status(cluster::GetStatusRequest {}).await.expect("should respond");
         let journals = status.nodes.into_iter().filter_map(|node| node.journal.map(|journal| (node.node, journal)));
         journals.filter(|(_, journal)| journal.failure_start_time.is_some()).any(|(node, _)| node == leader as u64 + 1)
     })

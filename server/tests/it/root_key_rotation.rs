@@ -112,7 +112,7 @@ async fn rotation_replaces_root_key_and_deletes_old_one() {
     }
     let client = cluster.client().await;
     assert_decrypts(&client, &ciphertext).await;
-    assert_eq!(root_key(&client).await.expect("answers").epoch, 2);
+    assert_eq!(root_key(&client).await.expect("should respond").epoch, 2);
     // The old root key is useless: the seal.json from before the rotation cannot decrypt this node's log.
     cluster.stop(0).await;
     let new_seal = std::fs::read(cluster.dir(0).join("seal.json")).expect("reads");

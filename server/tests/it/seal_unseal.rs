@@ -52,12 +52,12 @@ async fn failed_init_can_be_retried() {
     };
     // Make the last step fail by putting a directory where the file belongs.
     let obstacle = dir.join("node.json");
-    std::fs::create_dir(&obstacle).expect("makes");
+    std::fs::create_dir(&obstacle).expect("create_dir should succeed");
     admin.init(init.clone()).await.expect_err("fails");
     std::fs::remove_dir(&obstacle).expect("removes");
     admin.init(init).await.expect("forms");
     stop.cancel();
-    running.await.expect("ends").expect("server should exit cleanly");
+    running.await.expect("should finish").expect("server should exit cleanly");
 }
 
 /// Regression test: an interrupted unseal kept the Raft log locked and served nothing.
@@ -118,7 +118,7 @@ async fn passphrase_guesses_do_not_block_operator() {
     let guesses = guesses.map(tokio::spawn).collect::<Vec<_>>();
     let mut reasons = Vec::new();
     for guess in guesses {
-        reasons.push(guess.await.expect("ends").expect("error should have a reason"));
+        reasons.push(guess.await.expect("should finish").expect("error should have a reason"));
     }
     let failed = reasons.iter().filter(|reason| **reason == Reason::UnsealFailed).count();
     let rate_limited = reasons.iter().filter(|reason| **reason == Reason::LimitExceeded).count();

@@ -189,9 +189,10 @@ async fn stream_ends_on_disable_or_usage_limit() {
     let (ciphertext, _) = read_to_end(raw.encrypt_stream(input).await, checked_ciphertext).await;
 
     let (encrypt_tx, messages) = mpsc::channel(1);
-    let [start, chunk] = encrypt_messages(&name, [vec![7; 2 * SEGMENT_BYTES]]).try_into().expect("two");
+    let [start, chunk] = encrypt_messages(&name, [vec![7; 2 * SEGMENT_BYTES]]).try_into().expect("should fit");
     encrypt_tx.send(start).await.expect("send stream message");
-    let mut encrypted = raw.encrypt_stream(ReceiverStream::new(messages)).await.expect("begins").into_inner();
+    let mut encrypted =
+        raw.encrypt_stream(ReceiverStream::new(messages)).await.expect("encrypt_stream should succeed").into_inner();
     assert_eq!(encrypted.message().await.expect("stream should continue").expect("header").ciphertext.len(), 90);
     encrypt_tx.send(chunk.clone()).await.expect("send stream message");
     assert_eq!(
@@ -202,7 +203,8 @@ async fn stream_ends_on_disable_or_usage_limit() {
     let (decrypt_tx, messages) = mpsc::channel(1);
     let mut chunks = decrypt_messages("acme", &ciphertext).into_iter();
     decrypt_tx.send(chunks.next().expect("first chunk")).await.expect("send stream message");
-    let mut decrypted = raw.decrypt_stream(ReceiverStream::new(messages)).await.expect("begins").into_inner();
+    let mut decrypted =
+        raw.decrypt_stream(ReceiverStream::new(messages)).await.expect("decrypt_stream should succeed").into_inner();
     // The second chunk completes the first segment, but no other.
     decrypt_tx.send(chunks.next().expect("second chunk")).await.expect("send stream message");
     assert_eq!(

@@ -82,7 +82,7 @@ async fn nodes_share_usage_limit_until_rotation() {
     let workers: Vec<_> = clients.iter().map(|node| tokio::spawn(exhaust(node.clone(), name.clone()))).collect();
     let mut used = 1;
     for worker in workers {
-        let (uses, refusal_reason) = worker.await.expect("ends");
+        let (uses, refusal_reason) = worker.await.expect("should finish");
         used += uses;
         assert_eq!(refusal_reason, Some(Reason::UsageExhausted));
     }
@@ -226,10 +226,10 @@ async fn only_protecting_operations_count_toward_limit() {
     for _ in 0..5 {
         let (name, signature) = (signing_key.clone(), first.signature.clone());
         let verify = kms::VerifyRequest { name, version: 1, message: b"m".to_vec(), signature, ..Default::default() };
-        crypto.verify(verify).await.expect("good");
+        crypto.verify(verify).await.expect("verify should succeed");
     }
     for _ in 0..3 {
-        crypto.generate_mac(mac()).await.expect("makes");
+        crypto.generate_mac(mac()).await.expect("generate_mac should succeed");
     }
     assert_eq!(reason(crypto.generate_mac(mac()).await), Err(Some(Reason::UsageExhausted)));
     // Data key generation, encryption and re-encryption count as one use each.

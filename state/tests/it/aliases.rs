@@ -80,10 +80,10 @@ fn snapshot_roundtrip(state: &State) -> State {
 fn alias_is_retargeted_atomically() {
     let mut cluster = cluster_with_keys();
     assert_eq!(cluster.execute(create("default", "current", "blue")), Ok(Reply::Done));
-    let original = cluster.state.alias(&ns("default"), &alias("current")).expect("there").clone();
+    let original = cluster.state.alias(&ns("default"), &alias("current")).expect("should be present").clone();
     assert_eq!(original.revision.0, cluster.index);
     assert_eq!(cluster.execute(update("default", "current", "green")), Ok(Reply::Done));
-    let moved = cluster.state.alias(&ns("default"), &alias("current")).expect("there").clone();
+    let moved = cluster.state.alias(&ns("default"), &alias("current")).expect("should be present").clone();
     assert_eq!((moved.key.as_str(), moved.created, moved.revision.0), ("green", original.created, cluster.index));
     let loaded = snapshot_roundtrip(&cluster.state);
     assert_eq!(alias_target(&loaded, "default", "current").as_deref(), Some("green"));
@@ -138,7 +138,7 @@ fn retried_alias_update_is_idempotent() {
         refusal_reason(cluster.execute_with_id(id, 2, delete("default", "current"))),
         Some(Reason::RequestIdReused)
     );
-    let record = cluster.state.idempotency_record(&root(), id).expect("remembered");
+    let record = cluster.state.idempotency_record(&root(), id).expect("should be present");
     assert!(record.fenced, "a retry should also wait for the fence");
 }
 

@@ -138,13 +138,13 @@ fn two_approvals_authorize_one_change_once() {
         "duplicate request should return the same approval"
     );
 
-    fixture.approve("alice", approval_id).expect("agrees");
+    fixture.approve("alice", approval_id).expect("approves");
     fixture.approve("alice", approval_id).expect("repeated approval counts once");
     let refused = fixture.send(DESTROY, b"default", destroy_namespace("default")).expect_err("one approval is missing");
     assert_eq!(refused.reason, Reason::ApprovalRequired);
     assert!(refused.message.contains("1 of 2"), "{refused}");
 
-    fixture.approve("bob", approval_id).expect("agrees");
+    fixture.approve("bob", approval_id).expect("approves");
     assert_eq!(
         refusal_reason(fixture.send(DESTROY, b"other", destroy_namespace("default"))),
         Some(Reason::ApprovalRequired),
@@ -179,7 +179,7 @@ fn retry_succeeds_after_approval() {
     };
     assert_eq!(refusal_reason(submit(&mut fixture)), Some(Reason::ApprovalRequired));
     let approval_id = fixture.request_approval(DESTROY, b"default");
-    fixture.approve("alice", approval_id).expect("agrees");
+    fixture.approve("alice", approval_id).expect("approves");
     submit(&mut fixture).expect("retry with the same request ID");
 }
 
@@ -281,9 +281,9 @@ fn each_guarded_kind_uses_own_threshold() {
         prepare(&mut fixture.cluster);
         assert_needs_approval(&mut fixture, b"this", "no approval was requested");
         let approval_id = fixture.request_approval(action, b"this");
-        fixture.approve("alice", approval_id).expect("agrees");
+        fixture.approve("alice", approval_id).expect("approves");
         assert_needs_approval(&mut fixture, b"this", "only one of two approvals");
-        fixture.approve("bob", approval_id).expect("agrees");
+        fixture.approve("bob", approval_id).expect("approves");
         assert_needs_approval(&mut fixture, b"that", "approvals are for a different request");
         fixture.send(action, b"this", command.clone()).expect("approved change is executed");
         assert_eq!(fixture.cluster.state.approval(approval_id), None, "{command:?}: approval should be consumed");
@@ -312,7 +312,7 @@ fn approval_requires_signature_of_current_admin() {
     assert_eq!(refusal_reason(fixture.approve("alice", Revision(1))), Some(Reason::NotFound));
 
     // An approval no longer counts once the approver has stopped being an admin.
-    fixture.approve("alice", approval_id).expect("agrees");
+    fixture.approve("alice", approval_id).expect("approves");
     fixture
         .approve_as("alice", Command::RevokeOperator { name: operator_name("alice") })
         .expect("admins may revoke themselves");
@@ -361,7 +361,7 @@ fn single_admin_cannot_create_another_admin() {
     let binding =
         Binding { principal: Principal::Operator(operator_name("carol")), role: Role::Admin, scope: Scope::Cluster };
     let approval_id = fixture.request_approval(Action::GrantRole, b"carol");
-    fixture.approve("alice", approval_id).expect("agrees");
+    fixture.approve("alice", approval_id).expect("approves");
     fixture
         .cluster
         .execute(Command::RevokeOperator { name: operator_name("carol") })
@@ -420,9 +420,9 @@ fn peer_unseal_grant_needs_approval() {
 fn setting_rules_invalidates_node_join_tokens() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let approval_id = fixture.request_approval(Action::SetApprovalRules, b"off");
-    fixture.approve("bob", approval_id).expect("agrees");
+    fixture.approve("bob", approval_id).expect("approves");
     let rules = |required| Command::SetApprovalRules { required };
-    fixture.send(Action::SetApprovalRules, b"off", rules(None)).expect("off");
+    fixture.send(Action::SetApprovalRules, b"off", rules(None)).expect("should succeed");
     let expires = fixture.cluster.state.time().after(Millis::from_hours(1));
     let (id, secret_hash) = (TokenId([1; 16]), [1; 32]);
     fixture
@@ -467,10 +467,10 @@ fn invalid_or_redundant_changes_skip_approval() {
 fn export_consumes_approval_exactly_once() {
     let mut fixture = ApprovalFixture::with_threshold(2);
     let approval_id = fixture.request_approval(EXPORT, b"for us");
-    fixture.approve("alice", approval_id).expect("agrees");
+    fixture.approve("alice", approval_id).expect("approves");
     let refused = fixture.send(EXPORT, b"for us", consume_for_export(approval_id));
     assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired), "only one of two approvals");
-    fixture.approve("bob", approval_id).expect("agrees");
+    fixture.approve("bob", approval_id).expect("approves");
     let refused = fixture.send(EXPORT, b"for others", consume_for_export(approval_id));
     assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired), "approvals are for a different recipient");
     assert!(fixture.cluster.state.approval(approval_id).is_some(), "approval should not be consumed");
@@ -491,8 +491,8 @@ fn export_consumes_approval_exactly_once() {
     let second_approval = fixture.request_approval(EXPORT, b"for us");
     let refused = fixture.send(EXPORT, b"for us", consume_for_export(second_approval));
     assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired), "second export is not approved");
-    fixture.approve("alice", second_approval).expect("agrees");
-    fixture.approve("bob", second_approval).expect("agrees");
+    fixture.approve("alice", second_approval).expect("approves");
+    fixture.approve("bob", second_approval).expect("approves");
     assert_eq!(
         fixture.cluster.propose(first).reply,
         Ok(Reply::Approval(approval_id)),
@@ -506,7 +506,7 @@ fn export_consumes_approval_exactly_once() {
 fn approval_expires_after_ttl() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let approval_id = fixture.request_approval(DESTROY, b"default");
-    fixture.approve("bob", approval_id).expect("agrees");
+    fixture.approve("bob", approval_id).expect("approves");
     let expiry = fixture.cluster.state.time().after(APPROVAL_TTL);
     while fixture.cluster.state.time() < expiry {
         let next = fixture.cluster.state.time().after(Millis::from_secs(1_800)).min(expiry);
@@ -527,7 +527,7 @@ fn missing_threshold_denies_and_rules_stay_changeable() {
     let set = |required| Command::SetApprovalRules { required };
     let change = |fixture: &mut ApprovalFixture, request: &'static [u8], required| {
         let approval_id = fixture.request_approval(Action::SetApprovalRules, request);
-        fixture.approve("bob", approval_id).expect("agrees");
+        fixture.approve("bob", approval_id).expect("approves");
         fixture.send(Action::SetApprovalRules, request, set(required))
     };
     assert_eq!(refusal_reason(fixture.cluster.execute(set(None))), Some(Reason::ApprovalRequired));
@@ -542,7 +542,7 @@ fn missing_threshold_denies_and_rules_stay_changeable() {
         refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default"))),
         Some(Reason::PermissionDenied)
     );
-    change(&mut fixture, b"d", None).expect("off");
+    change(&mut fixture, b"d", None).expect("change should succeed");
     fixture.send(DESTROY, b"default", destroy_namespace("default")).expect("no approval is needed without rules");
     let request_command = Command::RequestApproval { action: DESTROY, request: Vec::new() };
     assert_eq!(refusal_reason(fixture.cluster.execute(request_command)), Some(Reason::PreconditionFailed));

@@ -201,7 +201,7 @@ fn versions_destroyed_per_entry_are_limited() {
     assert_eq!(version_counts, [VERSIONS_DESTROYED_MAX, 1], "newest receipt first");
 
     let upto = cluster.index;
-    report_erasure(&mut cluster, NodeId(1), upto).expect("taken");
+    report_erasure(&mut cluster, NodeId(1), upto).expect("report_erasure should succeed");
     cluster.advance_to(INIT_TIME.after(DESTROYED_KEY_RETENTION));
     execute_destruction(&mut cluster).reply.expect("remove first batch of versions");
     assert_eq!(cluster.state.all_versions(&id()).map(|(number, _)| number).collect::<Vec<_>>(), [max + 1]);
@@ -231,12 +231,12 @@ fn tombstone_is_removed_after_erasure_and_retention() {
         (due, execute_destruction(cluster).reply.map_err(|refusal| refusal.reason))
     };
     let mut early = Cluster { state: cluster.state.clone(), index: cluster.index };
-    report_erasure(&mut early, NodeId(1), destroy_index).expect("taken");
+    report_erasure(&mut early, NodeId(1), destroy_index).expect("report_erasure should succeed");
     early.advance_to(Time(retention_end.0 - 1));
     assert_eq!(try_remove(&mut early), (0, Err(Reason::NotDue)), "retention period is not over");
     cluster.advance_to(retention_end);
     assert_eq!(try_remove(&mut cluster), (0, Err(Reason::NotDue)), "erasure has not been reported");
-    report_erasure(&mut cluster, NodeId(1), destroy_index).expect("taken");
+    report_erasure(&mut cluster, NodeId(1), destroy_index).expect("report_erasure should succeed");
     assert_eq!(try_remove(&mut cluster), (1, Ok(Reply::Done)));
 
     let state = &cluster.state;
@@ -258,7 +258,7 @@ fn removed_node_does_not_block_tombstone_removal() {
     cluster.execute(disable(None)).expect("disabled");
     cluster.execute(destroy(None, false)).expect("destroyed");
     let destroy_index = cluster.index;
-    report_erasure(&mut cluster, NodeId(1), destroy_index).expect("taken");
+    report_erasure(&mut cluster, NodeId(1), destroy_index).expect("report_erasure should succeed");
     let remove = Command::RemoveNode { node: two, final_audit_size: None, forced: true, compromised: false };
     cluster.execute(remove).expect("removed");
     cluster.advance_to(INIT_TIME.after(DESTROYED_KEY_RETENTION));
@@ -276,7 +276,7 @@ fn keys_of_destroyed_namespace_are_removed() {
         Command::DestroyNamespace { name: ns(), waiting_period: Some(Millis::ZERO), urgent: false, force: false };
     cluster.execute(close).expect("destroyed");
     let destroy_index = cluster.index;
-    report_erasure(&mut cluster, NodeId(1), destroy_index).expect("taken");
+    report_erasure(&mut cluster, NodeId(1), destroy_index).expect("report_erasure should succeed");
     assert_eq!(refusal_reason(execute_destruction(&mut cluster).reply), Some(Reason::NotDue));
     cluster.advance_to(INIT_TIME.after(DESTROYED_KEY_RETENTION));
     let (namespace, name) = (ns(), orders());
@@ -320,16 +320,16 @@ fn receipt_tracks_erasure_on_every_node() {
     );
     assert_eq!(report_erasure(&mut cluster, two, destroy_index - 1), Ok(Reply::Done));
     assert_eq!(
-        cluster.state.receipt(Revision(destroy_index)).expect("one").nodes[1].1,
+        cluster.state.receipt(Revision(destroy_index)).expect("should be present").nodes[1].1,
         ErasureStatus::Pending,
         "report does not cover the destruction"
     );
     assert_eq!(report_erasure(&mut cluster, two, destroy_index), Ok(Reply::Done));
     let done = ErasureStatus::Done { through: Revision(destroy_index), at: INIT_TIME };
-    assert_eq!(cluster.state.receipt(Revision(destroy_index)).expect("one").nodes[1].1, done);
+    assert_eq!(cluster.state.receipt(Revision(destroy_index)).expect("should be present").nodes[1].1, done);
     assert_eq!(report_erasure(&mut cluster, two, destroy_index + 1), Ok(Reply::Done));
     assert_eq!(
-        cluster.state.receipt(Revision(destroy_index)).expect("one").nodes[1].1,
+        cluster.state.receipt(Revision(destroy_index)).expect("should be present").nodes[1].1,
         done,
         "first report should be kept"
     );
@@ -345,7 +345,7 @@ fn receipt_tracks_erasure_on_every_node() {
     cluster.execute(command).expect("removed");
     let remove = |node| Command::RemoveNode { node, final_audit_size: None, forced: true, compromised: false };
     cluster.execute(remove(NodeId(1))).expect("removed");
-    let nodes = cluster.state.receipt(Revision(destroy_index)).expect("one").nodes.clone();
+    let nodes = cluster.state.receipt(Revision(destroy_index)).expect("should be present").nodes.clone();
     assert_eq!(nodes, [(NodeId(1), ErasureStatus::Removed), (two, done)]);
     cluster.state.check().expect("consistent");
 }
@@ -363,7 +363,7 @@ fn only_urgent_erasure_is_due_immediately() {
     cluster.execute(destroy(Some(2), true)).expect("destroyed");
     let second = Revision(cluster.index);
     assert_eq!(cluster.state.erasure_due(one, INIT_TIME), Some(second), "both destructions should be erased together");
-    report_erasure(&mut cluster, one, second.0).expect("taken");
+    report_erasure(&mut cluster, one, second.0).expect("report_erasure should succeed");
     assert_eq!(cluster.state.erasure_due(one, types::Time::NEVER), None);
     assert!(cluster.state.receipt(first).is_some_and(|receipt| receipt.is_complete()));
 }

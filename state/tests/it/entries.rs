@@ -152,7 +152,7 @@ fn entry_batch_is_atomic() {
 fn batch_must_fit_in_its_audit_record() {
     let mut cluster = cluster_with_entries(&["web"]);
     let settings = NamespaceSettings { entries_max: Some(1_000), ..Default::default() };
-    cluster.execute(Command::UpdateNamespace { name: ns("default"), settings }).expect("room");
+    cluster.execute(Command::UpdateNamespace { name: ns("default"), settings }).expect("should succeed");
     let names: Vec<String> = (0..340).map(|n| format!("{}{n:03}", "a".repeat(50))).collect();
     let long: Vec<&str> = names.iter().map(String::as_str).collect();
     let refused = cluster.execute(Command::WriteEntries(batch(&[], &[], &long)));
@@ -230,7 +230,7 @@ fn expired_entry_is_pruned_after_one_day() {
     let expiry = INIT_TIME.after(Millis::from_secs(60));
     cluster.advance_to(expiry);
     assert_eq!(cluster.state.entries_delivered_by(&agent("edge")).count(), 0, "expired entry should not be delivered");
-    cluster.execute(write_expiring(Some(120), true)).expect("prolonged");
+    cluster.execute(write_expiring(Some(120), true)).expect("should succeed");
     assert_eq!(cluster.state.entries_delivered_by(&agent("edge")).count(), 1);
 
     // Advance in small steps, because a whole day at once would be a clock jump.
@@ -267,7 +267,7 @@ fn entry_parent_must_be_deliverer_in_namespace() {
 
     let scope = Scope::Namespace(ns("pay"));
     let binding = Binding { principal: Principal::Agent(agent("edge")), role: Role::Deliverer, scope };
-    cluster.execute(Command::RevokeRole(binding)).expect("taken");
+    cluster.execute(Command::RevokeRole(binding)).expect("should succeed");
     assert_eq!(
         cluster.state.entries_delivered_by(&agent("edge")).count(),
         0,
@@ -298,9 +298,9 @@ fn wildcard_parent_matches_agents_of_namespace() {
     let cluster_binding = Binding { principal: edge.clone(), role: Role::Deliverer, scope: Scope::Cluster };
     cluster.execute(Command::GrantRole(cluster_binding.clone())).expect("granted");
     assert_eq!(deliverers(&cluster), ["edge", "till"], "entry should be delivered once despite two bindings");
-    cluster.execute(Command::RevokeRole(cluster_binding)).expect("taken");
+    cluster.execute(Command::RevokeRole(cluster_binding)).expect("should succeed");
     let namespace_binding = Binding { principal: edge, role: Role::Deliverer, scope: Scope::Namespace(ns("pay")) };
-    cluster.execute(Command::RevokeRole(namespace_binding)).expect("taken");
+    cluster.execute(Command::RevokeRole(namespace_binding)).expect("should succeed");
     assert_eq!(deliverers(&cluster), ["till"], "edge no longer has the role");
     let entry = cluster.state.entry(&namespace, &name).expect("row exists");
     assert!(!cluster.state.is_delivered(&namespace, entry), "till has the role but never joined");
@@ -353,7 +353,7 @@ fn inactive_agent_is_pruned_after_months() {
     day(&mut cluster, 60);
     let ack =
         Command::AckBundle { agent: agent("here"), sequence: cluster.state.bundle_sequence(), tainted_replaced: true };
-    cluster.propose(proposal(Principal::Agent(agent("here")), ack)).reply.expect("noted");
+    cluster.propose(proposal(Principal::Agent(agent("here")), ack)).reply.expect("should be present");
     let expiry = cluster.state.agent(&agent("here")).expect("row exists").expires;
     assert_eq!(
         expiry,
@@ -419,11 +419,11 @@ fn reattestation_does_not_restore_revoked_roles() {
         sequence: cluster.state.bundle_sequence(),
         tainted_replaced: true,
     };
-    cluster.propose(proposal(Principal::Agent(agent("host-a")), ack)).reply.expect("noted");
+    cluster.propose(proposal(Principal::Agent(agent("host-a")), ack)).reply.expect("should be present");
     let acknowledged = cluster.state.agent(&agent("host-a")).expect("row exists").acknowledged;
     let scope = Scope::Namespace(ns("pay"));
     let binding = Binding { principal: Principal::Agent(agent("host-a")), role: Role::Deliverer, scope };
-    cluster.execute(Command::RevokeRole(binding)).expect("taken");
+    cluster.execute(Command::RevokeRole(binding)).expect("should succeed");
 
     admit_agent(&mut cluster, 1).expect("admit the same machine again");
     assert_eq!(allowed_namespaces(&cluster, "host-a"), [""; 0]);

@@ -357,7 +357,7 @@ fn tainted_authority_stays_untrusted_after_restore() {
     let mut cluster = populated_cluster();
     let generated = Time(cluster.state.time().as_unix_seconds() * 1_000);
     crate::time::publish_authority(&mut cluster, 9, generated).expect("published");
-    let authority = cluster.state.authorities().next().expect("one").key;
+    let authority = cluster.state.authorities().next().expect("should be present").key;
     let backup = cluster.state.clone();
     cluster.execute(Command::TaintAuthority { authority, force: false }).expect("tainted");
     let reconciled = reconcile(&backup, build_journal(&cluster.state, cluster.state.index()));
@@ -461,7 +461,8 @@ fn journal_of_other_cluster_is_refused() {
     for line in &mut other.lines {
         line.cluster = ClusterId([9; 16]);
     }
-    let refusal = cluster.state.reconcile_with_journals(&[(other, None)]).expect_err("another's");
+    let refusal =
+        cluster.state.reconcile_with_journals(&[(other, None)]).expect_err("reconcile_with_journals should fail");
     assert_eq!(refusal.reason, Reason::PreconditionFailed);
 }
 
@@ -533,7 +534,7 @@ fn journal_writer_gets_only_missing_records() {
         "expected three disables, three destructions, and two revoked principals with one role each"
     );
     assert!(all.is_sorted_by_key(|record| (record.generation, record.index)));
-    let third = all.get(2).expect("some").index;
+    let third = all.get(2).expect("should be present").index;
     assert_eq!(
         cluster.state.pending_journal_records((Generation::FIRST, third)),
         all.get(3..).expect("remaining records")

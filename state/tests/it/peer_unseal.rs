@@ -41,7 +41,7 @@ fn cluster() -> Cluster {
 fn report(cluster: &mut Cluster, nodes: &[u64], clock: Time) {
     for node in nodes.iter().map(|node| NodeId(*node)) {
         let report = NodeReport { node, ..node_report(clock) };
-        cluster.propose(proposal(Principal::Node(node), Command::ReportNode(report))).reply.expect("taken");
+        cluster.propose(proposal(Principal::Node(node), Command::ReportNode(report))).reply.expect("should be present");
     }
 }
 
@@ -212,7 +212,7 @@ fn leader_clock_applies_when_cluster_time_stalls() {
     let mut send_report = |node_clock: Time, leader_clock: Time| {
         let report = NodeReport { node: NodeId(2), ..node_report(node_clock) };
         let request = proposal(Principal::Node(NodeId(2)), Command::ReportNode(report));
-        cluster.propose(Proposal { at: leader_clock, ..request }).reply.expect("taken");
+        cluster.propose(Proposal { at: leader_clock, ..request }).reply.expect("should be present");
     };
     send_report(expiry, expiry);
     assert!(cluster.state.time() == stalled_time, "cluster time should be stalled");

@@ -86,7 +86,7 @@ fn recovery_refuses_used_names_and_keys() {
         Some(Reason::AlreadyExists),
         "key belongs to root"
     );
-    propose_as_seal(&mut cluster, 3, recover("rescue", KEY)).reply.expect("enrols");
+    propose_as_seal(&mut cluster, 3, recover("rescue", KEY)).reply.expect("enrolls");
     let revoke = Command::RevokeOperator { name: name("rescue") };
     cluster.execute(revoke).expect("another admin revokes the recovered admin");
     assert_eq!(cluster.state.recovered_admins(INIT_TIME).count(), 0);
@@ -118,15 +118,15 @@ fn admin_binding(operator: &str) -> Binding {
 #[test]
 fn recovery_mark_spreads_to_new_admins() {
     let mut cluster = Cluster::initialized();
-    propose_as_seal(&mut cluster, 1, recover("rescue", KEY)).reply.expect("enrols");
+    propose_as_seal(&mut cluster, 1, recover("rescue", KEY)).reply.expect("enrolls");
     // Cover an operator that was enrolled earlier, one that the recovered admin enrolls, and one whose enrollment has
     // expired.
-    cluster.execute(enroll("clerk", 80)).expect("enrols");
+    cluster.execute(enroll("clerk", 80)).expect("enrolls");
     let short_lived =
         Command::EnrollOperator { name: name("gone"), spki: SpkiHash([82; 32]), expires: INIT_TIME.after(Millis(1)) };
-    cluster.execute(short_lived).expect("enrols");
+    cluster.execute(short_lived).expect("enrolls");
     cluster.execute(Command::GrantRole(admin_binding("gone"))).expect("grants");
-    execute_as(&mut cluster, "rescue", enroll("friend", 81)).expect("enrols");
+    execute_as(&mut cluster, "rescue", enroll("friend", 81)).expect("enrolls");
     assert_eq!(cluster.state.recovery(&name("friend")), None, "not an admin yet");
     for other in ["clerk", "friend"] {
         execute_as(&mut cluster, "rescue", Command::GrantRole(admin_binding(other))).expect("grants");
@@ -142,21 +142,21 @@ fn recovery_mark_spreads_to_new_admins() {
         serves_bundle: false,
     };
     cluster.propose(proposal(Principal::Node(NodeId(1)), Command::ReportNode(report))).reply.expect("reports");
-    execute_as(&mut cluster, "rescue", enroll("gone", 83)).expect("enrols");
+    execute_as(&mut cluster, "rescue", enroll("gone", 83)).expect("enrolls");
     for marked in ["clerk", "friend", "gone"] {
         let row =
             cluster.state.recovery(&name(marked)).unwrap_or_else(|| panic!("{marked} should be marked as recovered"));
         assert_eq!((row.marked_by.clone(), row.seal_proof.slot), (Some(name("rescue")), 2), "{marked}");
         let renew =
             Command::EnrollOperator { name: name("rescue"), spki: KEY, expires: INIT_TIME.after(Millis::from_days(8)) };
-        execute_as(&mut cluster, marked, renew).expect("prolongs");
+        execute_as(&mut cluster, marked, renew).expect("should succeed");
         assert!(
             cluster.state.recovery(&name("rescue")).is_some(),
             "{marked} must not be able to clear a recovery mark"
         );
     }
     // Renewing an existing admin does not mark that admin.
-    execute_as(&mut cluster, "rescue", enroll("root", 5)).expect("prolongs");
+    execute_as(&mut cluster, "rescue", enroll("root", 5)).expect("should succeed");
     assert_eq!(cluster.state.recovery(&name("root")), None);
     cluster.execute(enroll("friend", 81)).expect("renewal by an unmarked admin");
     assert_eq!(cluster.state.recovery(&name("friend")), None);
@@ -179,14 +179,14 @@ fn recovery_requires_active_root_epoch() {
 #[test]
 fn recovery_mark_stays_until_another_admin_renews() {
     let mut cluster = Cluster::initialized();
-    propose_as_seal(&mut cluster, 1, recover("rescue", KEY)).reply.expect("enrols");
+    propose_as_seal(&mut cluster, 1, recover("rescue", KEY)).reply.expect("enrolls");
     let expires = INIT_TIME.after(Millis::from_days(60));
     let renewal = Command::EnrollOperator { name: name("rescue"), spki: KEY, expires };
     assert!(cluster.state.recovery(&name("rescue")).is_some());
     // A recovered admin cannot clear its own mark.
-    execute_as(&mut cluster, "rescue", renewal.clone()).expect("prolongs");
+    execute_as(&mut cluster, "rescue", renewal.clone()).expect("should succeed");
     assert!(cluster.state.recovery(&name("rescue")).is_some());
-    cluster.execute(renewal).expect("prolongs");
+    cluster.execute(renewal).expect("should succeed");
     assert_eq!(cluster.state.recovery(&name("rescue")), None);
     let binding_count = cluster.state.bindings_of(&Principal::Operator(name("rescue"))).count();
     assert_eq!(binding_count, 1, "admin role should be kept");

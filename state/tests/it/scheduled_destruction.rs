@@ -273,7 +273,7 @@ fn partial_time_reset_leaves_jump_unconfirmed() {
     cluster.execute(destroy(Some(1))).expect("scheduled");
     let jumped_to = INIT_TIME.after(Millis::from_days(30));
     cluster.advance_to(jumped_to);
-    let second = cluster.state.nodes().map(|(node, _)| node).last().expect("two");
+    let second = cluster.state.nodes().map(|(node, _)| node).last().expect("should be present");
     cluster.report(second, Time(jumped_to.0 - 1_000));
     cluster.execute(Command::ResetTime).expect("reset by one second");
     assert_eq!(cluster.state.time(), Time(jumped_to.0 - 1_000));
@@ -284,7 +284,7 @@ fn partial_time_reset_leaves_jump_unconfirmed() {
     );
     // Undoing the whole jump leaves nothing to confirm.
     cluster.report(second, INIT_TIME.after(Millis::from_secs(2)));
-    cluster.execute(Command::ResetTime).expect("back");
+    cluster.execute(Command::ResetTime).expect("should succeed");
     assert!(cluster.state.pending_clock_jump().is_none() && cluster.state.unconfirmed_clock_jump().is_none());
 }
 
@@ -633,7 +633,7 @@ fn namespace_quotas_limit_keys_and_entries() {
     assert_eq!(refusal_reason(cluster.execute(entry.clone())), Some(Reason::LimitExceeded));
     cluster
         .execute(Command::UpdateNamespace { name: ns("default"), settings: NamespaceSettings::default() })
-        .expect("none");
+        .expect("should succeed");
     cluster.execute(second).expect("created");
     cluster.execute(entry).expect("created");
     assert_eq!(cluster.state.key_and_entry_counts(&ns("default")), (2, 1));

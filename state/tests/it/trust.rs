@@ -17,7 +17,7 @@ fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
 }
 
 fn revocation_command(subject: &str, step: RevocationAction) -> Command {
-    let subject = RevocationTarget::parse(subject).expect("whose");
+    let subject = RevocationTarget::parse(subject).expect("parse should succeed");
     Command::Trust(TrustChange::Revocation(RevocationChange {
         namespace: NamespaceName::default_namespace(),
         target: subject,

@@ -316,7 +316,7 @@ fn restore_treats_usage_limit_as_exhausted() {
         replayed_count: 0,
     };
     cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opens");
-    let (node, last) = (cluster.state.nodes().next().expect("one").0, 65_535);
+    let (node, last) = (cluster.state.nodes().next().expect("should be present").0, 65_535);
     let request_lease = |cluster: &mut Cluster, version| {
         let command = lease_command(node.0, version, 1);
         cluster.propose(proposal(Principal::Node(node), command)).reply

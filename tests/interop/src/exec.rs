@@ -34,7 +34,7 @@ pub fn check_renewal_retries(dev: &DevCluster) {
 
     // The signal is forwarded to the program, and the program's exit status is propagated.
     kill_process(Pid::from_child(&child.0), Signal::TERM).expect("runs");
-    assert_eq!(child.0.wait().expect("ends").code(), Some(128 + 15));
+    assert_eq!(child.0.wait().expect("should finish").code(), Some(128 + 15));
     assert!(!std::path::Path::new(&file).exists(), "files should be removed on exit");
 }
 

@@ -416,7 +416,7 @@ impl RunningAgent {
 
     pub async fn stop(mut self) {
         self.stop.take().expect("runs").send(()).ok();
-        self.task.await.expect("ends").expect("agent should exit without an error");
+        self.task.await.expect("should finish").expect("agent should exit without an error");
         assert!(!self.dir.path().join("agent.sock").exists(), "socket file should be removed");
     }
 }

@@ -191,7 +191,7 @@ fn openssl(arguments: &[&str], input: &[u8]) -> Vec<u8> {
         .spawn()
         .expect("failed to run openssl");
     child.stdin.take().expect("piped").write_all(input).expect("writes");
-    let output = child.wait_with_output().expect("ends");
+    let output = child.wait_with_output().expect("should finish");
     assert!(output.status.success(), "openssl {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     output.stdout
 }

@@ -40,7 +40,7 @@ fn run_script(name: &str, arguments: &[&str], input: &str, dir: &Path) -> Option
         .spawn()
         .expect("failed to run python");
     child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("reads");
-    let output = child.wait_with_output().expect("ends");
+    let output = child.wait_with_output().expect("should finish");
     assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
     Some(String::from_utf8(output.stdout).expect("text").trim().to_owned())
 }

@@ -76,7 +76,7 @@ pub async fn py_spiffe(endpoint: &str, id: &str, rotate: impl AsyncFnOnce()) {
         }
     }
     drop(child.stdin.take());
-    assert!(child.wait().await.expect("ends").success());
+    assert!(child.wait().await.expect("should finish").success());
 }
 
 /// Checks that rust-spiffe fetches a JWT-SVID and validates it against the JWT bundle.

@@ -58,5 +58,5 @@ async fn openssl_verifies_chain_and_completes_mutual_tls() {
         openssl::mutual_tls(&path);
     })
     .await
-    .expect("holds");
+    .expect("spawn_blocking should succeed");
 }

@@ -167,8 +167,8 @@ fn encrypt_with_kms(case: &Case, plaintext_bytes: &[u8], salt: [u8; 32]) -> (Vec
             (encryptor, Some(wrapped))
         }
     };
-    encryptor.update(plaintext_bytes, &mut out).expect("room");
-    encryptor.finish(&mut out).expect("room");
+    encryptor.update(plaintext_bytes, &mut out).expect("update should succeed");
+    encryptor.finish(&mut out).expect("finish should succeed");
     (out, wrapped)
 }
 

@@ -108,7 +108,7 @@ pub fn seal_unary(suite: u8, key: &[u8; 32], plaintext: &[u8]) -> Vec<u8> {
 pub fn seal_segments(suite: u8, key: &[u8; 32], segments: &[&[u8]]) -> Vec<u8> {
     let sealed = segments.iter().enumerate().map(|(i, segment)| {
         let mut nonce = [0; 12];
-        nonce[7..11].copy_from_slice(&u32::try_from(i).expect("few").to_be_bytes());
+        nonce[7..11].copy_from_slice(&u32::try_from(i).expect("should fit").to_be_bytes());
         nonce[11] = u8::from(i + 1 == segments.len());
         seal(suite, key, nonce, segment)
     });

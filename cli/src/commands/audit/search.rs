@@ -222,7 +222,7 @@ mod tests {
         let context_pairs = build(&["tenant=acme", "table=orders"]).expect("valid request").context;
         let pairs: Vec<_> = context_pairs.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
         assert_eq!(pairs, [("table", "orders"), ("tenant", "acme")]);
-        assert_eq!(build(&["tenant=acme", "tenant=b"]).expect_err("twice").exit(), Exit::Invalid);
+        assert_eq!(build(&["tenant=acme", "tenant=b"]).expect_err("build should fail").exit(), Exit::Invalid);
     }
 
     #[test]

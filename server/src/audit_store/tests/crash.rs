@@ -60,7 +60,7 @@ async fn sample_log() -> SampleLog {
     for n in 0..10 {
         starts.push(std::fs::metadata(&files(dir.path())[0]).expect("file exists").len() as usize);
         fill(&store, n, 1).await;
-        heads.push(store.head(LOG).expect("held"));
+        heads.push(store.head(LOG).expect("should be present"));
     }
     drop(store);
     let bytes = std::fs::read(&files(dir.path())[0]).expect("reads");
@@ -149,7 +149,7 @@ async fn preallocates_and_trims_segment_space() {
     assert_eq!(len(&files(dir.path())[0]), preallocated_len, "a record that fits does not grow the file");
     let after_crash = std::fs::read(&files(dir.path())[0]).expect("reads");
     fill(&store, 2, 20).await;
-    let head = store.head(LOG).expect("held");
+    let head = store.head(LOG).expect("should be present");
     drop(store);
     assert!(files(dir.path()).iter().all(|file| len(file) < 4_000), "closed segments have no preallocated space");
     open_small(dir.path(), &[head], 2_000).expect("opens");
@@ -170,7 +170,7 @@ async fn rejects_gaps_between_segments() {
     let dir = tempfile::tempdir().expect("temp dir");
     let store = open_small(dir.path(), &[], 2_000).expect("opens");
     fill(&store, 0, 40).await;
-    let head = store.head(LOG).expect("held");
+    let head = store.head(LOG).expect("should be present");
     drop(store);
     let all = files(dir.path());
     assert!(all.len() >= 4);
@@ -201,14 +201,26 @@ async fn startup_reads_only_newest_cluster_segment() {
     let store = open_small(dir.path(), &[], 2_000).expect("opens");
     let leaf = |n: u64| event(n).into_record(LogName::Cluster, n).to_leaf();
     for n in 0..40 {
-        store.append_cluster(n, vec![leaf(n)]).await.expect("taken").recorded().await.expect("recorded");
+        store
+            .append_cluster(n, vec![leaf(n)])
+            .await
+            .expect("append_cluster should succeed")
+            .recorded()
+            .await
+            .expect("recorded");
     }
     drop(store);
     let all = segment_files(dir.path(), LogName::Cluster);
     assert!(all.len() >= 4);
     std::fs::write(&all[1], b"edited").expect("writes");
     let store = open_small(dir.path(), &[], 2_000).expect("opens");
-    store.append_cluster(40, vec![leaf(40)]).await.expect("taken").recorded().await.expect("append succeeds");
+    store
+        .append_cluster(40, vec![leaf(40)])
+        .await
+        .expect("append_cluster should succeed")
+        .recorded()
+        .await
+        .expect("append succeeds");
     assert!(store.verify(LogName::Cluster, Vec::new()).await.is_err(), "verify reads all segments");
 }
 

@@ -135,7 +135,7 @@ async fn records_share_sync_and_are_acknowledged_after() {
     plan.unblock_syncs();
     let mut indices = Vec::new();
     for append in appends {
-        indices.push(append.await.expect("ends"));
+        indices.push(append.await.expect("should finish"));
     }
     indices.sort_unstable();
     assert_eq!(indices, (0..=1_000).collect::<Vec<_>>(), "each record has a unique index");
@@ -189,7 +189,7 @@ async fn nothing_is_acknowledged_after_failed_sync() {
         .recorded()
         .await
         .expect("the cluster log is unaffected");
-    let head = store.head(LOG).expect("held");
+    let head = store.head(LOG).expect("should be present");
     drop(store);
     let store = open(dir.path(), &[head]).expect("opens after a restart");
     assert!(store.head(LOG).is_some_and(|head| head.size >= 3));
@@ -211,7 +211,7 @@ async fn full_disk_fails_writes_then_recovers() {
     }
     assert_eq!(store.reserve_left_bytes(), 0, "the reserve is exhausted before a write is refused");
     fill(&store, 4, 4).await;
-    let head = store.head(LOG).expect("held");
+    let head = store.head(LOG).expect("should be present");
     assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_valid());
     drop(store);
     assert_eq!(open(dir.path(), &[head]).expect("opens").head(LOG), Some(head));
@@ -227,7 +227,7 @@ async fn failed_truncation_disables_log() {
     plan.truncate_failures.store(1, Ordering::SeqCst);
     store.append(event(3)).await.expect_err("write and truncation fail");
     store.append(event(3)).await.expect_err("the log is disabled");
-    let head = store.head(LOG).expect("held");
+    let head = store.head(LOG).expect("should be present");
     drop(store);
     let store = open(dir.path(), &[head]).expect("the partial write is truncated at the next start");
     fill(&store, 3, 1).await;
@@ -242,7 +242,7 @@ async fn failed_rotation_continues_in_current_segment() {
     assert_eq!(files(dir.path()).len(), 1);
     fill(&store, 20, 20).await;
     assert!(files(dir.path()).len() > 1, "a new segment is created once there is space");
-    let head = store.head(LOG).expect("held");
+    let head = store.head(LOG).expect("should be present");
     assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_valid());
     drop(store);
     assert_eq!(open_small(dir.path(), &[head], 1_000).expect("opens").head(LOG), Some(head));
@@ -268,7 +268,7 @@ async fn real_full_disk_exhausts_reserve_then_recovers() {
     assert!(recorded * 2_000 > RESERVE_BYTES, "only {recorded} records were written");
     std::fs::remove_file(filler).expect("frees space");
     store.append(event(0)).await.expect("the log recovers without a restart");
-    let head = store.head(LOG).expect("held");
+    let head = store.head(LOG).expect("should be present");
     assert_eq!(head.size, recorded + 1);
     assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_valid());
     drop(store);

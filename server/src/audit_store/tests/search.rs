@@ -234,7 +234,7 @@ async fn page_token_is_bound_to_query() {
     let dir = tempfile::tempdir().expect("temp dir");
     let store = populated_store(dir.path()).await;
     let query = Query::default();
-    let token = store.search(query.clone(), 10, None).await.expect("searches").next.expect("more");
+    let token = store.search(query.clone(), 10, None).await.expect("searches").next.expect("should be present");
     let other = Query { log: Some(LOG), ..query.clone() };
     for (query, token) in
         [(other, token.clone()), (query.clone(), "nonsense".to_owned()), (query.clone(), String::new())]

@@ -12,7 +12,7 @@ async fn records_survive_restart_and_verify() {
     let dir = tempfile::tempdir().expect("temp dir");
     let store = open_small(dir.path(), &[], 4_000).expect("opens");
     fill(&store, 0, 100).await;
-    let head = store.head(LOG).expect("held");
+    let head = store.head(LOG).expect("should be present");
     assert_eq!(head.size, 100);
     drop(store);
     assert!(files(dir.path()).len() > 3, "the log has several segments");
@@ -49,7 +49,7 @@ async fn inclusion_proofs_verify_against_every_head() {
     for size in [1, 2, 255, 256, 257, 511, 512, 700, 1_025] {
         let receipt = store.append_cluster(from, leaves(from..size)).await.expect("queued");
         receipt.recorded().await.expect("recorded");
-        heads.push(store.head(LogName::Cluster).expect("held"));
+        heads.push(store.head(LogName::Cluster).expect("should be present"));
         from = size;
     }
     for head in heads {
@@ -68,7 +68,7 @@ async fn inclusion_proofs_verify_against_every_head() {
 async fn subscriber_sees_every_record_once() {
     let dir = tempfile::tempdir().expect("temp dir");
     let store = open(dir.path(), &[]).expect("opens");
-    let mut heads = store.subscribe(LOG).expect("held");
+    let mut heads = store.subscribe(LOG).expect("subscribe should succeed");
     let appending = tokio::spawn({
         let store = store.clone();
         async move { fill(&store, 0, 50).await }
@@ -93,7 +93,7 @@ async fn cluster_log_accepts_replays_and_rejects_gaps() {
         store.append_cluster(first, leaves).await.expect("queued").recorded().await.map(|_| store)
     };
     let store = append(0, leaves(0..5)).await.expect("recorded");
-    let head = store.head(LogName::Cluster).expect("held");
+    let head = store.head(LogName::Cluster).expect("should be present");
     for (first, replayed) in [(0, leaves(0..5)), (3, leaves(3..5)), (5, Vec::new()), (0, leaves(0..1))] {
         store
             .append_cluster(first, replayed)
@@ -175,7 +175,7 @@ async fn acknowledged_records_survive_unclean_shutdown() {
         std::fs::copy(&file, copy.path().join(LOG.to_string()).join(file.file_name().expect("file name")))
             .expect("copies");
     }
-    let after = open(copy.path(), &[store.head(LOG).expect("held")]).expect("opens");
+    let after = open(copy.path(), &[store.head(LOG).expect("should be present")]).expect("opens");
     assert_eq!(after.head(LOG), store.head(LOG));
 }
 

@@ -81,10 +81,10 @@ fn facts_are_written_once_across_restarts() {
     let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
     let path = temp.path().join("journal");
     let mut file = JournalFile::new(path.clone());
-    cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("begins");
+    cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append_to should succeed");
     assert!(matches!(facts(&path).as_slice(), [JournalEvent::Start(_), JournalEvent::Mark]));
     cluster.revoke();
-    let end = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells");
+    let end = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append_to should succeed");
     assert_eq!(end.last_mark, (Generation::FIRST, cluster.state.index()));
     let length = std::fs::metadata(&path).expect("file exists").len();
     assert_eq!(length, end.bytes);
@@ -94,7 +94,7 @@ fn facts_are_written_once_across_restarts() {
     let mut restarted = JournalFile::new(path.clone());
     assert_eq!(cluster.append_to(&mut restarted, MarkPolicy::WithFacts).expect("nothing to append"), end);
     cluster.revoke();
-    cluster.append_to(&mut restarted, MarkPolicy::WithFacts).expect("tells");
+    cluster.append_to(&mut restarted, MarkPolicy::WithFacts).expect("append_to should succeed");
     assert_eq!(revoked_count(&path), 2);
     // The first writer, which could be another node on a shared directory, picks up the new lines.
     let end = cluster.append_to(&mut file, MarkPolicy::Always).expect("nothing to append");
@@ -109,7 +109,7 @@ fn append_fails_when_journal_is_ahead() {
     let mut rolled_back = Cluster { state: cluster.state.clone(), signer: copy(&cluster.signer), operators: 8 };
     cluster.revoke();
     cluster.revoke();
-    let end = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells");
+    let end = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append_to should succeed");
     // The node's disks were rolled back and it continues from there. Its new revocation is below the mark but is not in
     // the journal.
     rolled_back.revoke();
@@ -135,9 +135,9 @@ fn torn_write_is_rewritten() {
     let path = temp.path().join("journal");
     let mut file = JournalFile::new(path.clone());
     cluster.revoke();
-    let before = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells").bytes;
+    let before = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append_to should succeed").bytes;
     cluster.revoke();
-    let after = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells").bytes;
+    let after = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append_to should succeed").bytes;
     let complete = std::fs::read(&path).expect("reads");
     // Also truncate at line boundaries: the second fact of an entry must not be assumed to be written.
     let lines = complete.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at as u64 + 1);
@@ -164,10 +164,10 @@ fn refuses_truncated_replaced_or_modified_journal() {
     let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
     let path = temp.path().join("journal");
     let mut file = JournalFile::new(path.clone());
-    cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("begins");
+    cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append_to should succeed");
     let copy = std::fs::read(&path).expect("reads");
     cluster.revoke();
-    cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("tells");
+    cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append_to should succeed");
     let complete = std::fs::read(&path).expect("reads");
     cluster.revoke();
     let replace_and_append = |bytes: Option<&[u8]>, file: &mut JournalFile| {
@@ -189,7 +189,8 @@ fn refuses_truncated_replaced_or_modified_journal() {
     assert!(matches!(damaged, JournalWriteError::Corrupt { .. }), "{damaged}");
     let mut other = Cluster::initialized();
     other.state = cluster.state.clone();
-    let foreign = other.append_to(&mut JournalFile::new(path.clone()), MarkPolicy::WithFacts).expect_err("another's");
+    let foreign =
+        other.append_to(&mut JournalFile::new(path.clone()), MarkPolicy::WithFacts).expect_err("append_to should fail");
     assert!(
         matches!(
             foreign,
@@ -212,7 +213,7 @@ fn superseded_generation_cannot_append() {
     let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
     let path = temp.path().join("journal");
     let mut superseded = JournalFile::new(path.clone());
-    cluster.append_to(&mut superseded, MarkPolicy::WithFacts).expect("begins");
+    cluster.append_to(&mut superseded, MarkPolicy::WithFacts).expect("append_to should succeed");
     let mut restored = Cluster {
         state: cluster.state.clone(),
         signer: P256Signer::from_pkcs8(cluster.signer.to_pkcs8().expose()).expect("valid key"),

@@ -51,7 +51,7 @@ async fn panic_does_not_affect_other_calls() {
         let (caller, call) = server.start_call(INLINE).await;
         let (panicking_caller, panicking_call) = server.start_call(path).await;
         drop(panicking_call);
-        assert_eq!(panicking_caller.await.expect("ends"), expected);
+        assert_eq!(panicking_caller.await.expect("should finish"), expected);
         assert_eq!(call.respond(caller).await, Some(Code::Ok));
     }
 }
@@ -72,7 +72,7 @@ async fn call_fails_at_deadline() {
     for path in [INLINE, SPAWNED] {
         let server = TestServer::start().await;
         let ended = tokio::time::timeout(REQUEST_TIMEOUT.to_std() / 2, server.call(path, "20m")).await;
-        assert_eq!(ended.expect("the caller's timeout applies").expect("ends"), Some(Code::DeadlineExceeded));
+        assert_eq!(ended.expect("the caller's timeout applies").expect("should finish"), Some(Code::DeadlineExceeded));
     }
 }
 
@@ -80,7 +80,7 @@ async fn call_fails_at_deadline() {
 async fn unknown_path_returns_unimplemented() {
     let server = TestServer::start().await;
     for path in ["", "test.Asking", "test.Other/Brief", "/test.Asking/Brief"] {
-        assert_eq!(server.call(path, "1M").await.expect("ends"), Some(Code::Unimplemented), "{path}");
+        assert_eq!(server.call(path, "1M").await.expect("should finish"), Some(Code::Unimplemented), "{path}");
     }
 }
 
@@ -90,10 +90,10 @@ async fn shutdown_drains_calls_in_progress() {
     let (caller, call) = server.start_call(INLINE).await;
     server.stop.cancel();
     // Wait until the client has received GOAWAY.
-    while server.call("", "1M").await.expect("ends").is_some() {}
+    while server.call("", "1M").await.expect("should finish").is_some() {}
     assert!(!server.serving.is_finished());
     assert_eq!(call.respond(caller).await, Some(Code::Ok));
-    server.serving.await.expect("ends");
+    server.serving.await.expect("should finish");
 }
 
 #[tokio::test]
@@ -134,9 +134,13 @@ async fn stalled_clients_do_not_block_complete_requests() {
     for (path, bytes) in [(SPAWNED, REQUEST_BYTES_MAX), ("test.Asking/Open", 0)] {
         let server = TestServer::start().await;
         let (callers, _ends): (Vec<_>, Vec<_>) = (0..200).map(|_| server.send_unfinished(path, bytes)).unzip();
-        assert_eq!(futures::future::select_all(callers).await.0.expect("ends"), Some(Code::Unavailable), "{path}");
         assert_eq!(
-            server.call(INLINE, "1m").await.expect("ends"),
+            futures::future::select_all(callers).await.0.expect("should finish"),
+            Some(Code::Unavailable),
+            "{path}"
+        );
+        assert_eq!(
+            server.call(INLINE, "1m").await.expect("should finish"),
             Some(Code::DeadlineExceeded),
             "a complete request is still admitted"
         );
@@ -220,7 +224,7 @@ impl TestServer {
 impl Call {
     async fn respond(self, caller: Caller) -> Option<Code> {
         self.respond_tx.send(()).expect("handler is still waiting");
-        caller.await.expect("ends")
+        caller.await.expect("should finish")
     }
 }
 

@@ -115,7 +115,7 @@ mod tests {
         response: http::Response<Body>,
     ) -> (http::StatusCode, HeaderMap, Option<HeaderMap>, Bytes) {
         let (head, body) = response.into_parts();
-        let body = body.collect().await.expect("ends");
+        let body = body.collect().await.expect("should finish");
         (head.status, head.headers, body.trailers().cloned(), body.to_bytes())
     }
 

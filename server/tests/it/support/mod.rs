@@ -260,7 +260,7 @@ impl Cluster {
     pub(crate) async fn start_and_fail(&mut self, index: usize) -> String {
         self.nodes[index].start(None);
         let (_, task) = self.nodes[index].running.take().expect("node should have been started");
-        task.await.expect("ends").expect_err("fails").to_string()
+        task.await.expect("should finish").expect_err("fails").to_string()
     }
 
     /// Returns whether a node's admin socket accepts connections.
@@ -397,7 +397,7 @@ impl Cluster {
         let address = ("127.0.0.1", self.nodes[index].ports[2]);
         let mut connection = tokio::net::TcpStream::connect(address).await.expect("connects");
         let request = b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
-        connection.write_all(request).await.expect("asks");
+        connection.write_all(request).await.expect("write_all should succeed");
         let mut response = String::new();
         connection.read_to_string(&mut response).await.expect("reads");
         response
@@ -407,7 +407,7 @@ impl Cluster {
     pub(crate) async fn stop(&mut self, index: usize) {
         let (stop, task) = self.nodes[index].running.take().expect("runs");
         stop.cancel();
-        task.await.expect("ends").expect("node should exit cleanly");
+        task.await.expect("should finish").expect("node should exit cleanly");
     }
 
     /// Restarts a stopped node.
@@ -453,7 +453,7 @@ impl Cluster {
                 return;
             }
             let (_, task) = self.nodes[index].running.take().expect("node should have been started");
-            let error = task.await.expect("ends").expect_err("fails").to_string();
+            let error = task.await.expect("should finish").expect_err("fails").to_string();
             assert!(error.contains("in use"), "killed node failed to restart: {error}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

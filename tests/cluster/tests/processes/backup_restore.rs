@@ -160,7 +160,7 @@ fn restore_with_kills(fixture: &BackupFixture, restore: &[&str], data: &Path) ->
         }
         // The process may have exited already.
         let _ = child.kill();
-        let output = child.wait_with_output().expect("ends");
+        let output = child.wait_with_output().expect("should finish");
         if output.status.success() {
             assert!(data.join("node.json").exists());
             return parse_json(&output);

@@ -94,11 +94,11 @@ async fn run_crash_rounds(choose: impl Fn(usize, &mut SeededRng) -> usize) {
     }
     load.stop.store(true, Ordering::Relaxed);
     for reader in readers {
-        reader.await.expect("ends");
+        reader.await.expect("should finish");
     }
     let mut acknowledged = BTreeMap::new();
     for writer in writers {
-        acknowledged.extend(writer.await.expect("ends"));
+        acknowledged.extend(writer.await.expect("should finish"));
     }
     assert!(load.errors.lock().expect("consistent").is_empty(), "seed {}: {}", rng.seed, load.report());
     assert!(load.reads.load(Ordering::Relaxed) > u64::from(ROUNDS) * 10, "{}", load.report());

@@ -120,7 +120,7 @@ async fn reflection_describes_api_services_and_error_details() {
     let mut query = async |request| {
         let request = ServerReflectionRequest { host: String::new(), message_request: Some(request) };
         let responses = reflection.server_reflection_info(tonic::codegen::tokio_stream::once(request)).await;
-        let response = responses.expect("answers").into_inner().message().await;
+        let response = responses.expect("should respond").into_inner().message().await;
         response.ok().flatten().and_then(|response| response.message_response)
     };
     let Some(MessageResponse::ListServicesResponse(list)) = query(MessageRequest::ListServices(String::new())).await

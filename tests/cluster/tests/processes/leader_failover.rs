@@ -40,7 +40,7 @@ where
         let task = tokio::spawn(change(client.clone(), step));
         tokio::time::sleep(max_duration * step * 5 / 4 / steps).await;
         cluster.nodes[leader].kill();
-        let first = task.await.expect("ends").expect("request should succeed after failover");
+        let first = task.await.expect("should finish").expect("request should succeed after failover");
         cluster.nodes[leader].start(&[]);
         // A retry must return the same result, regardless of which node handles it.
         let retried = change(client.clone(), step).await.expect("retry should return the stored response");

@@ -245,7 +245,7 @@ async fn enroll_agent_with_entry(cluster: &Cluster, client: &Client) -> Operator
         .agents()
         .redeem_token(ca_wire::RedeemTokenRequest { token, ..Default::default() })
         .await
-        .expect("enrols");
+        .expect("enrolls");
     let entry = ca_wire::Entry {
         path: "/ns/default/api".into(),
         parent_agent: "agents/edge".into(),

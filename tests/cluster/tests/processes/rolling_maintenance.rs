@@ -46,7 +46,7 @@ async fn leadership_transfer_pauses_writes_only_briefly() {
             node_client.cluster().transfer_leader(request).await.expect("repeated transfer should succeed").leader,
             new_leader
         );
-        gaps.push(writer.await.expect("ends").expect("writes"));
+        gaps.push(writer.await.expect("should finish").expect("writes"));
     }
     gaps.sort_unstable();
     print_stderr(&format!("longest time without an acknowledged write, per transfer: {gaps:?}"));
@@ -109,11 +109,11 @@ async fn rolling_restart_causes_no_client_errors() {
     }
     load.stop.store(true, Ordering::Relaxed);
     for reader in readers {
-        reader.await.expect("ends");
+        reader.await.expect("should finish");
     }
     let mut acknowledged = BTreeMap::new();
     for writer in writers {
-        acknowledged.extend(writer.await.expect("ends"));
+        acknowledged.extend(writer.await.expect("should finish"));
     }
     print_stderr(&load.report());
     assert!(load.errors.lock().expect("consistent").is_empty(), "{}", load.report());

@@ -82,7 +82,7 @@ async fn snapshots_contain_no_secrets() {
     let client = cluster.client().await;
     let writers: Vec<_> = (0..WRITERS).map(|n| tokio::spawn(grow_log(client.clone(), n))).collect();
     for writer in writers {
-        writer.await.expect("ends");
+        writer.await.expect("should finish");
     }
     let snapshots = cluster.nodes[0].dir().join("raft/snapshots");
     let is_snapshot = |file: &std::path::PathBuf| file.extension().is_some_and(|extension| extension == "snapshot");

@@ -71,7 +71,7 @@ async fn usage_limit_holds_despite_node_crashes() {
         kills += 1;
     }
     for caller in callers {
-        caller.await.expect("ends");
+        caller.await.expect("should finish");
     }
     let used = used.load(Ordering::Relaxed);
     let describe = kms::GetKeyRequest { name: name.clone() };

@@ -93,7 +93,7 @@ impl Model {
     }
 
     fn primary(&self, key: usize) -> u32 {
-        self.keys[key].1.len().try_into().expect("few")
+        self.keys[key].1.len().try_into().expect("should fit")
     }
 
     /// Returns a change that creates a key. Keys at even indexes are imported, so that they accept imported versions.

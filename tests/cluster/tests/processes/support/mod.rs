@@ -144,7 +144,7 @@ impl Cluster {
             ttl: ttl_secs.map(seconds),
             ..Default::default()
         };
-        self.client().await.operators().enroll(request).await.expect("enrols");
+        self.client().await.operators().enroll(request).await.expect("enrolls");
         operator.save_profile(self.id, self.key_hash, &self.nodes);
         operator
     }

@@ -203,7 +203,7 @@ impl Node {
     pub(crate) fn kill(&mut self) {
         let mut child = self.child.take().expect("runs");
         child.kill().expect("kills");
-        child.wait().expect("ends");
+        child.wait().expect("should finish");
     }
 
     /// Pauses the node with SIGSTOP, and waits until all of its threads have stopped. The node must not be paused
@@ -241,7 +241,7 @@ impl Node {
             }
             if started.elapsed() > WAIT_TIMEOUT {
                 child.kill().expect("kills");
-                child.wait().expect("ends");
+                child.wait().expect("should finish");
                 panic!("timed out waiting for the node to exit:\n{}", tail(&self.log()));
             }
             std::thread::sleep(Duration::from_millis(10));

@@ -106,8 +106,8 @@ impl IoArgs {
     pub(crate) fn to_failure(&self, mut error: EnvelopeError) -> Failure {
         if let EnvelopeError::Io { context: description, .. } = &mut error {
             for (stream, path) in [("the input", &self.input), ("the output", &self.output)] {
-                if let (Some(rest), Some(path)) = (description.strip_prefix(stream), path) {
-                    *description = format!("`{}`{rest}", path.display());
+                if let (Some(action), Some(path)) = (description.strip_suffix(stream), path) {
+                    *description = format!("{action}`{}`", path.display());
                 }
             }
         }

@@ -43,7 +43,7 @@ pub enum AgentError {
     },
     /// The agent is not enrolled and has neither a join token nor attestation evidence.
     #[error(
-        "this agent is not enrolled: create a join token with `chancery cluster token --for agent` and start the \
+        "this agent is not enrolled: create a join token with `chancery cluster token create --for agent` and start the \
          agent with it; if the agent was revoked, use a new data directory and a new name"
     )]
     NotEnrolled,
@@ -62,7 +62,7 @@ pub enum AgentError {
         attestor: AttestorName,
     },
     /// The join token is for a node, not an agent.
-    #[error("this join token is for a node, not an agent: create one with `chancery cluster token --for agent`")]
+    #[error("this join token is for a node, not an agent: create one with `chancery cluster token create --for agent`")]
     TokenForNode,
     /// The join token is malformed.
     #[error(transparent)]
@@ -70,7 +70,7 @@ pub enum AgentError {
     /// The cluster rejected the join token.
     #[error(
         "the join token for `{name}` was refused: it has been used, has expired or does not exist; \
-         create a new one with `chancery cluster token --for agent`"
+         create a new one with `chancery cluster token create --for agent`"
     )]
     TokenRejected {
         /// The agent name in the token.

@@ -194,7 +194,7 @@ impl From<chancery_client::Error> for Failure {
                 Some(NO_QUORUM_HINT)
             }
             (Error::Trust(TrustError::Outdated { .. }), _) => Some(
-                "if the cluster was restored, restore it again with `--seen-generation` set to the previously seen generation",
+                "if the cluster was restored, restore it again with `--latest-generation` set to the previously seen generation",
             ),
             (Error::Unreachable { .. }, _) => Some("check `--addr` and that the nodes are running"),
             (Error::Trust(_), _) => Some("check that `--addr` and `--identity` belong to the same cluster"),

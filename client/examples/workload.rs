@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! chancery entry create /ns/default/billing --parent agents/dev --selector unix:uid:$(id -u)
-//! chancery operator grant spiffe://dev.chancery/ns/default/billing key-user --namespace default
+//! chancery role grant spiffe://dev.chancery/ns/default/billing key-user --namespace default
 //! export CLUSTER_KEY=$(jq -r .cluster_key_hash "$CHANCERY_IDENTITY/identity.json")
 //! SPIFFE_ENDPOINT_SOCKET=unix:///run/chancery/agent.sock CHANCERY_ADDR=… \
 //!     cargo run -p chancery-client --example workload -- namespaces/default/keys/orders

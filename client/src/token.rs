@@ -56,7 +56,9 @@ pub enum TokenError {
     #[error("this is not a join token: join tokens start with `chy1.`")]
     NotAToken,
     /// The token is truncated, mistyped or not canonically encoded.
-    #[error("the join token is damaged: copy the complete token, or create a new one with `chancery cluster token`")]
+    #[error(
+        "the join token is damaged: copy the complete token, or create a new one with `chancery cluster token create`"
+    )]
     Damaged,
 }
 

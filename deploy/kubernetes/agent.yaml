@@ -41,6 +41,7 @@ spec:
           image: chancery
           args:
             - agent
+            - run
             # Use a subdirectory: Kubernetes makes the hostPath world-readable, and the agent rejects a data directory
             # that other users can access.
             - --data-dir=/var/lib/chancery-agent/data

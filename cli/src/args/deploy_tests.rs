@@ -105,7 +105,7 @@ fn manifests_match_embedded_configuration() {
     let mount = items(&node["volumeMounts"]).find(|mount| mount["name"] == *volume).expect("data volume is mounted");
     let mount = mount["mountPath"].as_str().expect("mountPath is a string");
     assert!(config.data_dir.starts_with(mount), "data directory must be on the persistent volume");
-    assert!(PAGE.contains(&format!("chancery init --dir {} ", config.data_dir.display())));
+    assert!(PAGE.contains(&format!("chancery init --data-dir {} ", config.data_dir.display())));
     for probe in ["readinessProbe", "livenessProbe"] {
         assert_eq!(node[probe]["httpGet"]["port"], config.health.listen.port(), "{probe}");
     }

@@ -18,36 +18,36 @@ const CONNECT: Flags = &["addr", "identity", "passphrase-file", "timeout"];
 const OUTPUT: Flags = &["output"];
 const NAMESPACE: Flags = &["namespace"];
 /// For a command that changes the cluster's state.
-const CHANGE: Flags = &["show-index"];
+const CHANGE: Flags = &["dry-run", "show-index"];
 /// For a read that a node serves from its local state.
 const LOCAL_READ: Flags = &["after", "show-index"];
 /// For a read that is linearizable unless `--stale` is given.
 const READ: Flags = &["stale", "after", "show-index"];
-const VALIDATE: Flags = &["validate-only"];
 
 /// Commands and their global flags. The longest name that is a prefix of the command wins. A name that ends with a flag
 /// matches only when that flag is given.
 const RULES: &[(&[&str], &[Flags])] = &[
-    (&["server", "dev", "dev-workload", "completions", "man", "svid"], &[]),
-    (&["agent"], &[&["addr"]]),
+    (&["server", "dev-workload", "completions", "man", "svid"], &[]),
+    (&["dev", "version"], &[OUTPUT]),
+    (&["agent run"], &[&["addr"]]),
     (&["agent health"], &[OUTPUT, &["timeout"]]),
     (&["svid fetch"], &[OUTPUT, &["timeout"]]),
     (&["svid watch", "svid token", "svid validate", "backup keygen", "backup list --dir"], &[OUTPUT]),
     (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
     (&["cluster set-addresses", "cluster recover"], &[OUTPUT]),
     (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
-    (&["operator key new"], &[OUTPUT, &["identity", "passphrase-file"]]),
+    (&["operator key create"], &[OUTPUT, &["identity", "passphrase-file"]]),
     (&["operator key join"], &[OUTPUT, &["addr", "identity", "timeout"]]),
-    (&["backup verify", "backup restore", "ledger"], &[OUTPUT, &["identity"]]),
+    (&["backup verify", "backup restore", "journal"], &[OUTPUT, &["identity"]]),
     // Commands on the resources of a namespace.
-    (&["key", "alias", "entry", "identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE, VALIDATE]),
+    (&["key", "alias", "entry", "identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (
         &[
             "key list",
             "key describe",
             "key versions",
             "key forecast",
-            "key campaign",
+            "key rewrap-status",
             "key identify",
             "key public-key",
             "alias list",
@@ -63,30 +63,26 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ],
     ),
     (&["entry watch", "ca issue"], &[CONNECT, OUTPUT, NAMESPACE]),
-    (
-        &["operator grant", "operator ungrant", "operator enroll --role", "agents attestor set"],
-        &[CONNECT, OUTPUT, NAMESPACE, CHANGE],
-    ),
+    (&["role", "operator enroll --role", "attestor set"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     // Commands on the cluster, and those whose scope another flag sets.
     (
         &["namespace", "federation", "approval", "ca", "ca root prepare", "ca root activate", "ca root set-names"],
-        &[CONNECT, OUTPUT, CHANGE, VALIDATE],
+        &[CONNECT, OUTPUT, CHANGE],
     ),
     (
         &[
             "cluster",
             "operator",
-            "agents",
+            "agent",
+            "attestor",
+            "seal rotate-root-key",
             "seal rekey",
-            "seal reshare",
             "seal approve",
             "seal peer-unseal",
-            "operator grant --in",
-            "operator grant --cluster-wide",
-            "operator ungrant --in",
-            "operator ungrant --cluster-wide",
+            "role grant --cluster-wide",
+            "role revoke --cluster-wide",
             "operator enroll --cluster-wide",
-            "agents attestor set --delivers",
+            "attestor set --allowed-namespace",
         ],
         &[CONNECT, OUTPUT, CHANGE],
     ),
@@ -101,9 +97,9 @@ const RULES: &[(&[&str], &[Flags])] = &[
             "approval describe",
             "approval rules",
             "operator list",
-            "operator roles",
-            "agents list",
-            "agents attestor list",
+            "role list",
+            "agent list",
+            "attestor list",
         ],
         &[CONNECT, OUTPUT, READ],
     ),
@@ -111,6 +107,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (
         &[
             "whoami",
+            "status",
             "cluster status",
             "cluster lease show",
             "ca status",
@@ -121,7 +118,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[CONNECT, OUTPUT, LOCAL_READ],
     ),
     (&["bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
-    (&["seal", "backup", "audit tail", "cluster drain", "cluster transfer-leader"], &[CONNECT, OUTPUT]),
+    (&["seal", "backup", "audit tail"], &[CONNECT, OUTPUT]),
+    (&["seal add", "seal delete", "cluster drain", "cluster transfer-leader"], &[CONNECT, OUTPUT, &["dry-run"]]),
 ];
 
 /// Parses the command line and rejects global flags that the command does not use.
@@ -186,7 +184,7 @@ mod tests {
 
     #[test]
     fn every_command_with_a_result_accepts_output_flag() {
-        const EXEMPT: [&str; 7] = ["server", "agent", "dev", "dev-workload", "svid exec", "completions", "man"];
+        const EXEMPT: [&str; 6] = ["server", "agent run", "dev-workload", "svid exec", "completions", "man"];
         fn check(command: &clap::Command, path: &str) {
             if !command.is_subcommand_required_set() && !EXEMPT.contains(&path) {
                 // A rule can depend on a flag, so try each one.

@@ -1,5 +1,6 @@
 //! Definition of the command line. Parsing, help, completions and man pages are all derived from it.
 
+mod examples;
 pub(crate) mod global_flags;
 
 use std::path::PathBuf;
@@ -9,11 +10,10 @@ use chancery_client::freshness::IndexToken;
 use clap::{Args, Parser, Subcommand};
 use types::{Millis, NamespaceName};
 
-use crate::commands::agent::manage;
 use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, rewrap, sign};
 use crate::commands::{
-    agent, alias, approval, audit, backup, ca, cluster, completions, entry, federation, identity, init, journal, key,
-    man, namespace, operator, seal, server, svid,
+    agent, alias, approval, attestor, audit, backup, ca, cluster, completions, entry, federation, identity, init,
+    journal, key, man, namespace, operator, role, seal, server, svid,
 };
 use crate::dev;
 use crate::input::values;
@@ -24,7 +24,7 @@ use crate::output::Format;
 #[command(
     name = "chancery",
     version,
-    disable_help_subcommand = true,
+    mut_subcommands = |command| examples::add_to_help(command, "chancery"),
     max_term_width = 100,
     after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 denied, 5 conflict, 6 invalid value, \
                   7 verification failed, 8 unavailable (retryable), 9 untrusted cluster."
@@ -59,6 +59,9 @@ pub(crate) struct GlobalArgs {
     /// Time limit for a request, including retries [default: 10s, or 1m to create an RSA key]
     #[arg(long, global = true, env = "CHANCERY_TIMEOUT", value_name = "DURATION", value_parser = values::parse_duration)]
     pub(crate) timeout: Option<Millis>,
+    /// Validate a change without applying it
+    #[arg(long, global = true)]
+    pub(crate) dry_run: bool,
     /// Allow reads from a node's local state without contacting the leader; the maximum staleness is printed to stderr
     #[arg(long, global = true, env = "CHANCERY_STALE")]
     pub(crate) stale: bool,
@@ -73,16 +76,6 @@ pub(crate) struct GlobalArgs {
     pub(crate) passphrase_file: Option<PathBuf>,
 }
 
-/// A group of subcommands that all accept `--validate-only`.
-#[derive(Args, Debug)]
-pub(crate) struct CommandGroup<T: Subcommand> {
-    #[command(subcommand)]
-    pub(crate) verb: T,
-    /// Validate the change without applying it
-    #[arg(long, global = true)]
-    pub(crate) validate_only: bool,
-}
-
 /// Top-level commands.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -90,17 +83,22 @@ pub(crate) enum Command {
     Init(init::InitArgs),
     /// Run a node
     Server(server::ServerArgs),
-    /// Run the workload agent on this host
-    Agent(agent::AgentArgs),
+    /// Show the status of the cluster; short for `cluster status`
+    Status,
+    /// Run the workload agent, or manage the enrolled agents
+    #[command(subcommand)]
+    Agent(agent::AgentCommand),
     /// Run a local cluster and a tour of its features; for development only
     Dev(dev::DevArgs),
     /// Run a workload for the `dev` tour; for internal use
     #[command(hide = true)]
     DevWorkload(dev::workload::WorkloadArgs),
     /// Create, rotate, describe and destroy keys
-    Key(CommandGroup<key::KeyCommand>),
+    #[command(subcommand)]
+    Key(key::KeyCommand),
     /// Manage aliases: alternative key names that can be moved to another key
-    Alias(CommandGroup<alias::AliasCommand>),
+    #[command(subcommand)]
+    Alias(alias::AliasCommand),
     /// Encrypt a file or stdin
     Encrypt(encrypt::EncryptArgs),
     /// Decrypt a file or stdin
@@ -119,27 +117,35 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Mac(mac::MacCommand),
     /// Manage namespaces (tenants)
-    Namespace(CommandGroup<namespace::NamespaceCommand>),
-    /// Manage workload registration entries
-    Entry(CommandGroup<entry::EntryCommand>),
-    /// Quarantine, release or revoke workload identities
-    Identity(CommandGroup<identity::IdentityCommand>),
-    /// Manage federation with other trust domains
-    Federation(CommandGroup<federation::FederationCommand>),
-    /// Manage enrolled agents and attestors
     #[command(subcommand)]
-    Agents(manage::AgentsCommand),
+    Namespace(namespace::NamespaceCommand),
+    /// Manage workload registration entries
+    #[command(subcommand)]
+    Entry(entry::EntryCommand),
+    /// Quarantine, release or revoke workload identities
+    #[command(subcommand)]
+    Identity(identity::IdentityCommand),
+    /// Manage federation with other trust domains
+    #[command(subcommand)]
+    Federation(federation::FederationCommand),
+    /// Manage attestors, which let agents join without a join token
+    #[command(subcommand)]
+    Attestor(attestor::AttestorCommand),
     /// Get SVIDs for this process from the local agent
     #[command(subcommand)]
     Svid(svid::SvidCommand),
     /// Inspect and manage the cluster and its nodes
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Manage operators and role bindings
+    /// Manage operators and their keys
     #[command(subcommand)]
     Operator(operator::OperatorCommand),
+    /// Grant, revoke and list roles
+    #[command(subcommand)]
+    Role(role::RoleCommand),
     /// Manage changes that need approval from several admins
-    Approval(CommandGroup<approval::ApprovalCommand>),
+    #[command(subcommand)]
+    Approval(approval::ApprovalCommand),
     /// Seal and unseal nodes
     #[command(subcommand)]
     Seal(seal::SealCommand),
@@ -151,9 +157,10 @@ pub(crate) enum Command {
     Backup(backup::BackupCommand),
     /// Inspect the revocation journal, which is replayed after a restore
     #[command(subcommand)]
-    Ledger(journal::LedgerCommand),
+    Journal(journal::JournalCommand),
     /// Manage the certificate authorities that sign SVIDs
-    Ca(CommandGroup<ca::CaCommand>),
+    #[command(subcommand)]
+    Ca(ca::CaCommand),
     /// Show the trust bundle that workloads use to verify SVIDs
     #[command(subcommand)]
     Bundle(ca::BundleCommand),
@@ -163,27 +170,20 @@ pub(crate) enum Command {
     Completions(completions::CompletionsArgs),
     /// Generate man pages
     Man(man::ManArgs),
+    /// Print the version of this program
+    Version,
 }
 
 impl Command {
-    /// Returns true if `--validate-only` was given.
-    pub(crate) fn is_dry_run(&self) -> bool {
-        match self {
-            Self::Key(CommandGroup { validate_only, .. }) => *validate_only,
-            Self::Alias(CommandGroup { validate_only, .. }) => *validate_only,
-            Self::Namespace(CommandGroup { validate_only, .. }) => *validate_only,
-            Self::Entry(CommandGroup { validate_only, .. }) => *validate_only,
-            Self::Identity(CommandGroup { validate_only, .. }) => *validate_only,
-            Self::Federation(CommandGroup { validate_only, .. }) => *validate_only,
-            Self::Approval(CommandGroup { validate_only, .. }) => *validate_only,
-            Self::Ca(CommandGroup { validate_only, .. }) => *validate_only,
-            _ => false,
-        }
-    }
-
     /// Returns true if the command handles Ctrl-C itself and shuts down gracefully.
     pub(crate) fn handles_signals(&self) -> bool {
-        matches!(self, Self::Server(_) | Self::Agent(_) | Self::Dev(_) | Self::Svid(svid::SvidCommand::Exec(_)))
+        matches!(
+            self,
+            Self::Server(_)
+                | Self::Agent(agent::AgentCommand::Run(_))
+                | Self::Dev(_)
+                | Self::Svid(svid::SvidCommand::Exec(_))
+        )
     }
 }
 

@@ -31,7 +31,7 @@ fn no_argument_shadows_global_option() {
 fn rsa_has_longer_default_timeout() {
     let timeouts = |flags: &[&str]| {
         let cli = Cli::try_parse_from([&["chancery"], flags, &["key", "list"]].concat()).expect("parses");
-        let context = Context::new(cli.globals, false);
+        let context = Context::new(cli.globals);
         [context.timeout(), context.rsa_timeout()].map(|time| time.as_secs())
     };
     assert_eq!(timeouts(&[]), [10, 60]);
@@ -60,23 +60,8 @@ fn describe(command: &clap::Command, path: &str, lines: &mut Vec<String>) {
         None => arg.get_value_names().into_iter().flatten().map(|name| name.as_str()).collect::<Vec<_>>().join(" "),
     });
     lines.push(format!("{} {}", path.trim(), words.collect::<Vec<_>>().join(" ")).trim_end().to_owned());
-    for sub in command.get_subcommands() {
+    for sub in command.get_subcommands().filter(|sub| sub.get_name() != "help") {
         describe(sub, &path, lines);
-    }
-}
-
-#[test]
-fn agent_requires_exactly_one_kind_of_evidence() {
-    let (cluster, key) = ("0".repeat(32), "0".repeat(64));
-    let line = format!("chancery agent --attestor k8s --cluster {cluster} --cluster-key {key}");
-    for (evidence, is_valid) in [
-        ("--evidence-token t", true),
-        ("--evidence-cert c --evidence-key k", true),
-        ("--evidence-cert c", false),
-        ("--evidence-cert c --evidence-key k --evidence-token t", false),
-    ] {
-        let parsed = Cli::try_parse_from(format!("{line} {evidence}").split(' '));
-        assert_eq!(parsed.is_ok(), is_valid, "{evidence}");
     }
 }
 
@@ -84,10 +69,10 @@ fn agent_requires_exactly_one_kind_of_evidence() {
 fn valid_command_lines_parse() {
     for line in [
         "chancery whoami",
-        "chancery agent",
-        "chancery agent --join-token-file token",
+        "chancery agent run",
+        "chancery agent run --join token",
         "chancery agent health --socket /run/chancery/agent.sock",
-        "chancery ca taint nodes/2 --force --wait 0s",
+        "chancery ca taint node-2 --force --wait 0s",
         "chancery key create invoices --rotation-period 90d",
         "chancery key create invoices --rotation-period 90d --rotation-jitter 7d --rotate-after-uses 5000 --max-bytes 1TiB",
         "chancery key update invoices --waiting-period 7d",
@@ -100,30 +85,48 @@ fn valid_command_lines_parse() {
         "chancery decrypt --in q3.pdf.chy --out q3.pdf --context tenant=acme",
         "chancery key rotate namespaces/default/keys/invoices -o json",
         "chancery entry create /ns/default/billing --parent agents/dev --selector unix:uid:1000 --ttl 1h",
-        "chancery svid fetch --write ./id",
+        "chancery svid fetch --out ./id",
         "chancery svid token --audience spiffe://example.org/ns/pay/db",
         "chancery svid validate --audience vault",
         "chancery audit tail --limit 2 --follow",
         "chancery audit search --context tenant=acme --context table=orders",
         "chancery --addr 127.0.0.1:7443,127.0.0.1:7453 cluster status",
-        "chancery cluster token --for agent --agent dev --delivers pay --delivers web",
+        "chancery cluster token create --for agent --agent dev --allowed-namespace pay --allowed-namespace web",
         "chancery namespace update pay --remove-selector unix:gid:7",
         "chancery namespace update pay --deny-profile jwt-svid --allow-profile x509-svid",
         "chancery entry update web --expires 30d --label env=prod",
-        "chancery entry update web --never-expires",
+        "chancery entry update web --no-expiry",
         "chancery entry apply -f entries.yaml --dry-run --prune",
         "chancery entry prune --older-than 90d --dry-run",
         "chancery alias create current --key orders",
-        "chancery alias move current --key orders-2 -o json",
+        "chancery alias update current --key orders-2 -o json",
         "chancery encrypt alias/current",
         "chancery cluster lease show",
-        "chancery cluster lease set --for 4h",
-        "chancery cluster time-reset",
-        "chancery operator grant operators/alice key-user --in pay",
-        "chancery operator grant agents/dev deliverer --in pay",
-        "chancery init --dir /tmp/x --trust-domain example.org",
+        "chancery cluster lease set 4h",
+        "chancery cluster reset-time",
+        "chancery role grant operators/alice key-user --namespace pay",
+        "chancery role grant agents/dev deliverer --namespace pay",
+        "chancery init --data-dir /tmp/x --trust-domain example.org",
     ] {
         global_flags::parse(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
+    }
+}
+
+#[test]
+fn help_command_shows_example() {
+    let help = global_flags::parse(["chancery", "help", "key", "create"]).expect_err("help is not a command");
+    assert_eq!(help.exit_code(), 0);
+    assert!(help.to_string().contains("\n  chancery key create invoices"), "{help}");
+}
+
+#[test]
+fn dry_run_applies_only_to_changes() {
+    let parse = |line: &str| global_flags::parse(format!("chancery {line} --dry-run").split(' '));
+    for change in ["agent ban a", "cluster drain node-2", "role grant operators/a auditor", "seal delete 1"] {
+        assert!(parse(change).is_ok_and(|cli| cli.globals.dry_run), "{change}");
+    }
+    for other in ["agent run", "status", "role list", "seal seal", "cluster recover", "operator key create"] {
+        assert!(parse(other).is_err(), "{other}");
     }
 }
 
@@ -143,19 +146,18 @@ fn invalid_command_lines_are_rejected() {
         "chancery key update a --no-rotation --rotation-jitter 1h",
         "chancery key create a --rotation-jitter 1h",
         "chancery alias create alias/a --key b",
-        "chancery alias move a",
-        "chancery cluster token --for agent",
-        "chancery agent --attestor k8s",
-        "chancery agent --data-dir d health",
-        "chancery agent --evidence-token file",
-        "chancery agents attestor set k8s --agent a --condition a=b --issuer i",
-        "chancery operator grant nodes/1 admin",
-        "chancery operator grant operators/a root",
+        "chancery alias update a",
+        "chancery cluster token create --for agent",
+        "chancery agent",
+        "chancery seal approve two",
+        "chancery attestor set k8s --agent a --condition a=b --issuer i",
+        "chancery role grant nodes/1 admin",
+        "chancery role grant operators/a root",
         "chancery encrypt a --context tenant",
         "chancery audit search --context tenant",
         "chancery --addr nonsense:x whoami",
         "chancery init --trust-domain example.org",
-        "chancery init --dir /tmp/x --trust-domain Ex/ample",
+        "chancery init --data-dir /tmp/x --trust-domain Ex/ample",
     ] {
         assert!(Cli::try_parse_from(line.split(' ')).is_err(), "{line}");
     }

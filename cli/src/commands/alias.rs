@@ -25,7 +25,7 @@ pub(crate) enum AliasCommand {
     /// When the command returns, no node resolves the alias to the previous key. Existing ciphertexts still decrypt,
     /// because a ciphertext identifies its key. Signatures and MACs do not: verify them with the key and version that
     /// `sign` reported, not with the alias.
-    Move(MoveArgs),
+    Update(UpdateArgs),
     /// List the aliases in the namespace
     List(FilterArgs),
     /// Show which key an alias points to
@@ -44,9 +44,9 @@ pub(crate) struct CreateArgs {
     key: String,
 }
 
-/// Arguments of `alias move`.
+/// Arguments of `alias update`.
 #[derive(Args, Debug)]
-pub(crate) struct MoveArgs {
+pub(crate) struct UpdateArgs {
     /// Short name, or namespaces/NAMESPACE/aliases/NAME
     name: String,
     /// New target key, in the same namespace
@@ -104,7 +104,7 @@ impl Show for AliasView {
 pub(crate) async fn run(command: AliasCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
         AliasCommand::Create(args) => create(args, context).await,
-        AliasCommand::Move(args) => move_alias(args, context).await,
+        AliasCommand::Update(args) => update(args, context).await,
         AliasCommand::List(args) => list(args, context).await,
         AliasCommand::Describe(args) => describe(&args.name, context).await,
         AliasCommand::Delete(args) => delete(&args.name, context).await,
@@ -113,7 +113,7 @@ pub(crate) async fn run(command: AliasCommand, context: &Context) -> Result<(), 
         failure
             .hint_for(Reason::NotFound, "chancery alias list")
             .hint_if_mentions(Reason::NotFound, "key `", "chancery key list")
-            .hint_for(Reason::AlreadyExists, "chancery alias move")
+            .hint_for(Reason::AlreadyExists, "chancery alias update")
     })
 }
 
@@ -129,7 +129,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     print_result(context, "created", alias)
 }
 
-async fn move_alias(args: MoveArgs, context: &Context) -> Result<(), Failure> {
+async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     let request = UpdateAliasRequest {
         name: context.alias_name(&args.name)?,
         key: context.key_name(&args.key)?,

@@ -1,4 +1,4 @@
-//! `chancery agents attestor`: manages attestors, which let agents join without a join token.
+//! `chancery attestor`: manages attestors, which let agents join without a join token.
 
 use std::path::PathBuf;
 
@@ -18,9 +18,9 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
 use crate::output::fields::{fetch_status, rfc3339};
-use crate::output::{List, Row, Table, note};
+use crate::output::{List, Row, Table, note, print_line};
 
-/// Subcommands of `agents attestor`.
+/// Subcommands of `attestor`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum AttestorCommand {
     /// Create or replace an attestor
@@ -34,7 +34,7 @@ pub(crate) enum AttestorCommand {
     },
 }
 
-/// Arguments of `agents attestor set`.
+/// Arguments of `attestor set`.
 #[derive(Args, Debug)]
 pub(crate) struct SetArgs {
     /// Name of the attestor
@@ -59,8 +59,8 @@ pub(crate) struct SetArgs {
     #[arg(long, value_name = "NAME")]
     agent: String,
     /// Namespace whose identities these agents may serve; may be repeated [default: the value of --namespace]
-    #[arg(long, value_name = "NAMESPACE")]
-    delivers: Vec<NamespaceName>,
+    #[arg(long = "allowed-namespace", value_name = "NAMESPACE")]
+    allowed_namespaces: Vec<NamespaceName>,
 }
 
 /// Output form of an `Attestor`.
@@ -150,9 +150,13 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
         }
         AttestorCommand::Delete { attestor } => {
             let name = format!("attestors/{attestor}");
-            let request = DeleteAttestorRequest { name: name.clone(), ..DeleteAttestorRequest::default() };
+            let request = DeleteAttestorRequest {
+                name: name.clone(),
+                validate_only: context.dry_run(),
+                ..DeleteAttestorRequest::default()
+            };
             let deleted = agents.delete_attestor(request).await.map_err(Failure::from);
-            deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agents attestor list"))?;
+            deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery attestor list"))?;
             context.print_as(&json!({ "name": name }), &format!("deleted {name}"))
         }
     }
@@ -161,7 +165,8 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
 async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
     let evidence_flags =
         if args.roots.is_some() { "--evidence-cert FILE --evidence-key FILE" } else { "--evidence-token FILE" };
-    let namespaces = if args.delivers.is_empty() { vec![context.namespace().clone()] } else { args.delivers };
+    let namespaces =
+        if args.allowed_namespaces.is_empty() { vec![context.namespace().clone()] } else { args.allowed_namespaces };
     let attestor = Attestor {
         name: format!("attestors/{}", args.attestor),
         conditions: args.conditions,
@@ -170,7 +175,11 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
         trust_source: Some(load_trust_source(args.issuer, args.audience, args.jwks, args.roots)?),
         ..Attestor::default()
     };
-    let request = SetAttestorRequest { attestor: Some(attestor), ..SetAttestorRequest::default() };
+    let request = SetAttestorRequest {
+        attestor: Some(attestor),
+        validate_only: context.dry_run(),
+        ..SetAttestorRequest::default()
+    };
     let client = context.client().await?;
     let stored = client.agents().set_attestor(request).await?;
     let view = AttestorView::from(stored);
@@ -180,7 +189,7 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
     // tunnel).
     let addresses: Vec<String> = trust.statement().nodes.iter().map(|node| node.api_address.to_string()).collect();
     note(&format!(
-        "on each machine, run: chancery agent --attestor {} --cluster {} --cluster-key {} --addr {} {evidence_flags}",
+        "on each machine, run: chancery agent run --attestor {} --cluster {} --cluster-key {} --addr {} {evidence_flags}",
         args.attestor,
         trust.statement().cluster_id,
         SpkiHash(crypto::hash::sha256(&trust.wire().cluster_spki)),

@@ -42,9 +42,9 @@ pub(crate) enum IdentityCommand {
 pub(crate) struct IdentityArgs {
     /// SPIFFE ID, its path (/ns/NAMESPACE/…), or NAME as short for /ns/NAMESPACE/NAME; may contain {variables}
     #[arg(value_name = "IDENTITY", required_unless_present = "entry")]
-    whose: Option<String>,
+    spiffe_id: Option<String>,
     /// Select all identities of this entry
-    #[arg(long, value_name = "ENTRY", conflicts_with = "subject")]
+    #[arg(long, value_name = "ENTRY", conflicts_with = "spiffe_id")]
     entry: Option<String>,
     /// Reason to record with the change
     #[arg(long, value_name = "TEXT", default_value = "")]
@@ -56,12 +56,12 @@ pub(crate) struct IdentityArgs {
 pub(crate) struct RevokeArgs {
     /// SPIFFE ID, its path (/ns/NAMESPACE/…), or NAME as short for /ns/NAMESPACE/NAME; may contain {variables}
     #[arg(value_name = "IDENTITY", required_unless_present_any = ["entry", "serial"])]
-    whose: Option<String>,
+    spiffe_id: Option<String>,
     /// Select all identities of this entry
-    #[arg(long, value_name = "ENTRY", conflicts_with_all = ["whose", "serial"])]
+    #[arg(long, value_name = "ENTRY", conflicts_with_all = ["spiffe_id", "serial"])]
     entry: Option<String>,
     /// Revoke only the certificate with this serial number (40 hexadecimal digits, as in the audit log)
-    #[arg(long, value_name = "HEX", conflicts_with = "subject")]
+    #[arg(long, value_name = "HEX", conflicts_with = "spiffe_id")]
     serial: Option<String>,
     /// Reason to record with the change
     #[arg(long, value_name = "TEXT", default_value = "")]
@@ -132,19 +132,19 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
             };
             return context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(RevocationView::from).collect()));
         }
-        IdentityCommand::Quarantine(IdentityArgs { whose: identity, entry, reason }) => {
+        IdentityCommand::Quarantine(IdentityArgs { spiffe_id: identity, entry, reason }) => {
             let spiffe_id = spiffe_id(identity, entry, context).await?;
             let request =
                 QuarantineIdentityRequest { parent, spiffe_id, reason, validate_only, request_id: String::new() };
             ("quarantined", client.identities().quarantine(request).await)
         }
-        IdentityCommand::Release(IdentityArgs { whose: identity, entry, reason }) => {
+        IdentityCommand::Release(IdentityArgs { spiffe_id: identity, entry, reason }) => {
             let spiffe_id = spiffe_id(identity, entry, context).await?;
             let request =
                 ReleaseIdentityRequest { parent, spiffe_id, reason, validate_only, request_id: String::new() };
             ("released", client.identities().release(request).await)
         }
-        IdentityCommand::Revoke(RevokeArgs { whose: identity, entry, serial, reason }) => {
+        IdentityCommand::Revoke(RevokeArgs { spiffe_id: identity, entry, serial, reason }) => {
             let spiffe_id = if serial.is_some() { String::new() } else { spiffe_id(identity, entry, context).await? };
             let serial = serial.unwrap_or_default();
             let request =

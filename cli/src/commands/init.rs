@@ -29,9 +29,9 @@ use crate::output::{Show, note};
 pub(crate) struct InitArgs {
     /// Data directory of the first node, which contains its admin.sock
     #[arg(long, value_name = "DIR", required_unless_present = "socket")]
-    dir: Option<PathBuf>,
-    /// Path of the admin socket, instead of --dir
-    #[arg(long, value_name = "PATH", conflicts_with = "dir")]
+    data_dir: Option<PathBuf>,
+    /// Path of the admin socket, instead of --data-dir
+    #[arg(long, value_name = "PATH", conflicts_with = "data_dir")]
     socket: Option<PathBuf>,
     /// SPIFFE trust domain, for example example.org; cannot be changed later
     #[arg(long, value_name = "NAME", value_parser = TrustDomain::parse)]
@@ -101,7 +101,7 @@ impl Show for InitView {
 
 /// Initializes the cluster. The operator's key is generated locally, and only the public key is sent.
 pub(crate) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure> {
-    let socket = args.socket.clone().or_else(|| args.dir.as_ref().map(|dir| dir.join("admin.sock")));
+    let socket = args.socket.clone().or_else(|| args.data_dir.as_ref().map(|dir| dir.join("admin.sock")));
     let socket = socket.unwrap_or_default();
     let channel = admin_channel(&socket).await?;
     let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
@@ -199,7 +199,7 @@ fn init_failure(status: &tonic::Status, has_passphrase: bool) -> Failure {
 pub(crate) async fn admin_channel(socket: &Path) -> Result<Channel, Failure> {
     tls::unix_channel(socket).await.map_err(|error| {
         Failure::new(Exit::Unavailable, format!("cannot connect to the admin socket `{}`: {error}", socket.display()))
-            .hint("check `--dir`, that `chancery server` is running, and that you are the user it runs as")
+            .hint("check `--data-dir`, that `chancery server` is running, and that you are the user it runs as")
     })
 }
 

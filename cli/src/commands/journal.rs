@@ -1,4 +1,4 @@
-//! `chancery ledger`: verifies a revocation journal offline. The journal lists the revocations that a restore must
+//! `chancery journal`: verifies a revocation journal offline. The journal lists the revocations that a restore must
 //! replay.
 
 use std::path::{Path, PathBuf};
@@ -14,9 +14,9 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::Show;
 
-/// Subcommands of `ledger`.
+/// Subcommands of `journal`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum LedgerCommand {
+pub(crate) enum JournalCommand {
     /// Verify a revocation journal offline
     ///
     /// Truncation cannot be detected from the file alone: compare the hash of the last line with one that you recorded
@@ -93,9 +93,9 @@ impl Show for JournalView {
     }
 }
 
-/// Runs a `ledger` subcommand.
-pub(crate) fn run(command: LedgerCommand, context: &Context) -> Result<(), Failure> {
-    let LedgerCommand::Verify { file, origin } = command;
+/// Runs a `journal` subcommand.
+pub(crate) fn run(command: JournalCommand, context: &Context) -> Result<(), Failure> {
+    let JournalCommand::Verify { file, origin } = command;
     let pinned = origin.pinned_key(context)?;
     context.print(&verify(&file, pinned)?)
 }

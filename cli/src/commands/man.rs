@@ -14,16 +14,16 @@ use crate::output;
 pub(crate) struct ManArgs {
     /// Output directory; one page is written per command
     #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
+    out: PathBuf,
 }
 
 /// Writes the man pages.
 pub(crate) fn run(args: &ManArgs) -> Result<(), Failure> {
     let failed = |error: std::io::Error| {
-        Failure::new(Exit::Failed, format!("cannot write to `{}`: {error}", args.dir.display()))
+        Failure::new(Exit::Failed, format!("cannot write to `{}`: {error}", args.out.display()))
     };
-    std::fs::create_dir_all(&args.dir).map_err(failed)?;
-    clap_mangen::generate_to(Cli::command(), &args.dir).map_err(failed)?;
-    output::note(&format!("man pages → {}", args.dir.display()));
+    std::fs::create_dir_all(&args.out).map_err(failed)?;
+    clap_mangen::generate_to(Cli::command(), &args.out).map_err(failed)?;
+    output::note(&format!("man pages → {}", args.out.display()));
     Ok(())
 }

@@ -23,9 +23,11 @@ pub(crate) mod man;
 pub(crate) mod namespace;
 pub(crate) mod operator;
 mod pending_approval;
+pub(crate) mod role;
 pub(crate) mod seal;
 pub(crate) mod server;
 pub(crate) mod svid;
+mod version;
 pub(crate) mod whoami;
 
 use types::Reason;
@@ -37,15 +39,16 @@ use crate::failure::Failure;
 
 /// Runs the parsed command.
 pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
-    let context = Context::new(cli.globals, cli.command.is_dry_run());
+    let context = Context::new(cli.globals);
     let result = match cli.command {
         Command::Init(args) => init::run(args, &context).await,
         Command::Server(args) => server::run(args).await,
-        Command::Agent(args) => agent::run(args, &context).await,
-        Command::Dev(args) => dev::run(args).await,
+        Command::Status => cluster::run(cluster::ClusterCommand::Status, &context).await,
+        Command::Agent(command) => agent::run(command, &context).await,
+        Command::Dev(args) => dev::run(args, context.format()).await,
         Command::DevWorkload(args) => dev::workload::run(args).await,
-        Command::Key(command) => key::run(command.verb, &context).await,
-        Command::Alias(command) => alias::run(command.verb, &context).await,
+        Command::Key(command) => key::run(command, &context).await,
+        Command::Alias(command) => alias::run(command, &context).await,
         Command::Encrypt(args) => crypto::encrypt::run(args, &context).await,
         Command::Decrypt(args) => crypto::decrypt::run(args, &context).await,
         Command::Rewrap(args) => crypto::rewrap::run(args, &context).await,
@@ -54,24 +57,26 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Sign(args) => crypto::sign::run(args, &context).await,
         Command::Verify(args) => crypto::sign::run_verify(args, &context).await,
         Command::Mac(command) => crypto::mac::run(command, &context).await,
-        Command::Namespace(command) => namespace::run(command.verb, &context).await,
-        Command::Entry(command) => entry::run(command.verb, &context).await,
-        Command::Identity(command) => identity::run(command.verb, &context).await,
-        Command::Federation(command) => federation::run(command.verb, &context).await,
-        Command::Agents(command) => agent::manage::run(command, &context).await,
+        Command::Namespace(command) => namespace::run(command, &context).await,
+        Command::Entry(command) => entry::run(command, &context).await,
+        Command::Identity(command) => identity::run(command, &context).await,
+        Command::Federation(command) => federation::run(command, &context).await,
+        Command::Attestor(command) => attestor::run(command, &context).await,
         Command::Svid(command) => svid::run(command, &context).await,
         Command::Cluster(command) => cluster::run(command, &context).await,
-        Command::Approval(command) => approval::run(command.verb, &context).await,
+        Command::Approval(command) => approval::run(command, &context).await,
         Command::Operator(command) => operator::run(command, &context).await,
+        Command::Role(command) => role::run(command, &context).await,
         Command::Seal(command) => seal::run(command, &context).await,
         Command::Audit(command) => audit::run(command, &context).await,
-        Command::Ledger(command) => journal::run(command, &context),
+        Command::Journal(command) => journal::run(command, &context),
         Command::Backup(command) => backup::run(command, &context).await,
-        Command::Ca(command) => ca::run(command.verb, &context).await,
+        Command::Ca(command) => ca::run(command, &context).await,
         Command::Bundle(command) => ca::run_bundle(command, &context).await,
         Command::Whoami => whoami::run(&context).await,
         Command::Completions(args) => completions::run(&args),
         Command::Man(args) => man::run(&args),
+        Command::Version => version::run(&context),
     };
     if result.is_ok() {
         context.update_trust_cache().await;

@@ -27,7 +27,7 @@ use crate::process::private_memory;
 pub(crate) struct ServerArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// File (mode 0600) with a join token from `chancery cluster token --for node`; needed only for the first start
+    /// File (mode 0600) with a join token from `chancery cluster token create --for node`; needed only for the first start
     #[arg(long, value_name = "FILE")]
     join: Option<PathBuf>,
     /// Join as a learner, which serves reads and cryptographic operations but does not vote until `chancery cluster

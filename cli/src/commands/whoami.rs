@@ -3,7 +3,7 @@
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use serde::Serialize;
 
-use crate::commands::operator::views::BindingView;
+use crate::commands::role::BindingView;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::values::{format_date, from_wire_time};

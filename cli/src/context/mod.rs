@@ -31,20 +31,18 @@ const REFRESH_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 #[derive(Debug)]
 pub(crate) struct Context {
     globals: GlobalArgs,
-    /// Whether changes are only validated, not applied.
-    dry_run: bool,
     /// The command's client, once created. It tracks how fresh the responses were.
     client: OnceLock<Client>,
 }
 
 impl Context {
-    pub(crate) fn new(globals: GlobalArgs, dry_run: bool) -> Self {
-        Self { globals, dry_run, client: OnceLock::new() }
+    pub(crate) fn new(globals: GlobalArgs) -> Self {
+        Self { globals, client: OnceLock::new() }
     }
 
     /// Returns the value for the `validate_only` field of mutating requests.
     pub(crate) fn dry_run(&self) -> bool {
-        self.dry_run
+        self.globals.dry_run
     }
 
     /// Returns the output format.
@@ -147,7 +145,7 @@ impl Context {
         let dir = CredentialsDir::open(&path).map_err(|error| {
             if error.is_missing() {
                 Failure::new(Exit::Usage, format!("no credentials found in `{}`", path.display()))
-                    .hint("set CHANCERY_IDENTITY, or create credentials with `chancery operator key new`")
+                    .hint("set CHANCERY_IDENTITY, or create credentials with `chancery operator key create`")
             } else {
                 error.into()
             }
@@ -190,7 +188,7 @@ impl Context {
     /// index.
     pub(crate) fn print_notes(&self) {
         let Some(client) = self.client.get() else { return };
-        if self.dry_run {
+        if self.globals.dry_run {
             output::note("note: dry run: nothing was changed");
         }
         if let Some(age) = client.staleness().filter(|_| self.globals.stale) {

@@ -157,6 +157,7 @@ impl DevCluster {
         let endpoints: Vec<_> = self.nodes.iter().map(|node| node.ports.api.to_string()).collect();
         let mut arguments: Vec<OsString> = vec![
             "agent".into(),
+            "run".into(),
             "--until-stdin-closes".into(),
             "--data-dir".into(),
             self.layout.path(DevPrincipal::Agent.dir_name()).into(),
@@ -166,7 +167,7 @@ impl DevCluster {
             endpoints.join(",").into(),
         ];
         if let Some(file) = join_token_file {
-            arguments.extend(["--join-token-file".into(), file.into()]);
+            arguments.extend(["--join".into(), file.into()]);
         }
         let log = self.layout.path("logs").join("agent.log");
         self.agent = Some(Process::start("agent", &self.program, &arguments, &log)?);

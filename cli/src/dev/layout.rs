@@ -63,7 +63,7 @@ impl Layout {
         let root = root.canonicalize().map_err(|error| dir_error(&root, &error))?;
         if root.join(LONGEST_SOCKET).as_os_str().len() > SOCKET_PATH_BYTES_MAX {
             let message = format!("the path `{}` is too long for the Unix sockets under it", root.display());
-            return Err(Failure::new(Exit::Usage, message).hint("--dir with a shorter path, or a shorter TMPDIR"));
+            return Err(Failure::new(Exit::Usage, message).hint("--data-dir with a shorter path, or a shorter TMPDIR"));
         }
         let lock = lock(&root)?;
         for name in ["logs", "bin", "work"] {
@@ -95,7 +95,7 @@ impl Layout {
             Err(error) => return Err(error.into()),
         };
         let invalid = |reason: String| {
-            Failure::new(Exit::Failed, format!("`{}` is invalid: {reason}", path.display())).hint("another --dir")
+            Failure::new(Exit::Failed, format!("`{}` is invalid: {reason}", path.display())).hint("another --data-dir")
         };
         let saved_state: SavedState = serde_json::from_slice(&content).map_err(|error| invalid(error.to_string()))?;
         if saved_state.version != VERSION {
@@ -126,7 +126,7 @@ fn prepare_dir(dir: &Path) -> Result<PathBuf, Failure> {
         return Ok(dir.to_owned());
     }
     let message = format!("`{}` is not empty and does not contain a development cluster", dir.display());
-    Err(Failure::new(Exit::Usage, message).hint("--dir with an empty or new directory"))
+    Err(Failure::new(Exit::Usage, message).hint("--data-dir with an empty or new directory"))
 }
 
 /// Locks the directory, so that two runs cannot manage the same cluster.
@@ -134,7 +134,7 @@ fn lock(root: &Path) -> Result<FileLock, Failure> {
     let lock = FileLock::try_acquire(&root.join(LOCK_FILE)).map_err(|error| dir_error(root, &error))?;
     lock.ok_or_else(|| {
         let message = format!("another `chancery dev` is running in `{}`", root.display());
-        Failure::new(Exit::Conflict, message).hint("stop it, or use another --dir")
+        Failure::new(Exit::Conflict, message).hint("stop it, or use another --data-dir")
     })
 }
 

@@ -31,6 +31,7 @@ use self::ports::Ports;
 use self::report::{ReportFormat, Reporter, TourReport, print_line};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::output::Format;
 use crate::output::note;
 
 /// Default number of nodes.
@@ -43,16 +44,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct DevArgs {
     /// Store the cluster in this directory and reuse it on later runs [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
+    data_dir: Option<PathBuf>,
     /// Keep the temporary directory on exit
-    #[arg(long, conflicts_with = "dir")]
+    #[arg(long, conflicts_with = "data_dir")]
     keep: bool,
     /// Exit after the tour, with code 0 only if no step failed
     #[arg(long)]
     once: bool,
-    /// Print the tour's results as one JSON document
-    #[arg(long)]
-    json: bool,
     /// Number of nodes: 1, 3 or 5; with 1, the failover step is skipped [default: 3]
     #[arg(long, value_name = "N", value_parser = parse_node_count)]
     nodes: Option<u8>,
@@ -62,7 +60,7 @@ pub(crate) struct DevArgs {
 }
 
 /// Runs the tour, then waits for a signal unless `--once` is given. All child processes have exited when this returns.
-pub(crate) async fn run(args: DevArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: DevArgs, format: Format) -> Result<(), Failure> {
     let shutdown = shutdown_signal()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot install signal handlers: {error}")))?;
     tokio::pin!(shutdown);
@@ -70,8 +68,10 @@ pub(crate) async fn run(args: DevArgs) -> Result<(), Failure> {
         check_readable(file)?;
     }
     let mut cluster = open_cluster(&args)?;
-    let report_format = if args.json { ReportFormat::Json } else { ReportFormat::Lines };
-    print_banner(&cluster, &args);
+    let report_format = if format == Format::Table { ReportFormat::Lines } else { ReportFormat::Json };
+    if format == Format::Table {
+        print_banner(&cluster, &args);
+    }
     let mut reporter = Reporter::new(report_format);
     let finished = tokio::select! {
         () = tour::run(&mut cluster, &mut reporter, args.file.as_deref()) => true,
@@ -115,7 +115,7 @@ fn check_readable(file: &Path) -> Result<(), Failure> {
 
 /// Opens the cluster's directory and loads the state of an earlier run, if there is one.
 fn open_cluster(args: &DevArgs) -> Result<DevCluster, Failure> {
-    let layout = Layout::open(args.dir.as_deref(), args.keep)?;
+    let layout = Layout::open(args.data_dir.as_deref(), args.keep)?;
     let saved_state = match layout.load_state()? {
         Some(saved_state) => check_node_count(saved_state, args.nodes)?,
         None => {
@@ -136,19 +136,18 @@ fn check_node_count(saved_state: SavedState, requested: Option<u8>) -> Result<Sa
     match requested {
         Some(requested) if usize::from(requested) != existing => {
             let message = format!("the cluster in this directory has {existing} nodes, not {requested}");
-            Err(Failure::new(Exit::Conflict, message).hint("omit `--nodes`, or use another --dir"))
+            Err(Failure::new(Exit::Conflict, message).hint("omit `--nodes`, or use another --data-dir"))
         }
         _ => Ok(saved_state),
     }
 }
 
 fn print_banner(cluster: &DevCluster, args: &DevArgs) {
-    if args.json {
-        return;
-    }
     let root = cluster.layout.root().display();
-    match (cluster.layout.is_temporary(), args.dir.is_some()) {
-        (true, _) => print_line("chancery dev   data in a temporary directory (removed on exit; use --dir to keep it)"),
+    match (cluster.layout.is_temporary(), args.data_dir.is_some()) {
+        (true, _) => {
+            print_line("chancery dev   data in a temporary directory (removed on exit; use --data-dir to keep it)")
+        }
         (false, true) => print_line(&format!("chancery dev   data in {root}")),
         (false, false) => print_line(&format!("chancery dev   data in {root} (kept)")),
     }

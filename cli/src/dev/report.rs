@@ -19,7 +19,7 @@ pub(crate) struct StepReport {
     pub(crate) detail: String,
 }
 
-/// The results of the whole tour, as printed by `--json`.
+/// The results of the whole tour, as printed by `-o json`.
 #[derive(Debug, Serialize)]
 pub(crate) struct TourReport {
     /// True only if no step failed.

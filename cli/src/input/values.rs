@@ -39,7 +39,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Millis, String> {
 pub(crate) fn parse_node_id(text: &str) -> Result<NodeId, String> {
     let number = text.strip_prefix("node-").or_else(|| text.strip_prefix("nodes/")).unwrap_or(text);
     let number = number.parse().ok().filter(|number| *number != 0);
-    number.map(NodeId).ok_or_else(|| format!("`{text}` is not a node: use its number, for example 2 or node-2"))
+    number.map(NodeId).ok_or_else(|| format!("`{text}` is not a node: expected a name such as node-2"))
 }
 
 /// Converts a duration to its protobuf form.

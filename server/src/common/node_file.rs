@@ -126,7 +126,7 @@ pub(crate) fn check_not_removed(dir: &DataDir) -> Result<Result<(), Refusal>, Da
     let Some(RemovedFile { cluster, node, .. }) = removed else { return Ok(Ok(())) };
     let text = format!(
         "this data directory belongs to {}, which was removed from cluster {cluster} and cannot rejoin: \
-         join as a new node with an empty directory and a token from `chancery cluster token --for node`",
+         join as a new node with an empty directory and a token from `chancery cluster token create --for node`",
         NodeId(node)
     );
     Ok(Err(Refusal::new(Reason::Removed, text)))

@@ -53,7 +53,8 @@ pub(crate) async fn redeem(node: &Arc<Node>, token: &str) -> Result<(), Refusal>
     }
     let parsed = parsed?;
     if parsed.kind != TokenKind::Node {
-        let text = "this join token is for an agent: create one for a node with `chancery cluster token --for node`";
+        let text =
+            "this join token is for an agent: create one for a node with `chancery cluster token create --for node`";
         return Err(Refusal::new(Reason::TokenRejected, text));
     }
     let config = ClientConfig {

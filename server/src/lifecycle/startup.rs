@@ -52,7 +52,7 @@ pub(crate) enum StartupError {
     /// The node was unsealed with shares that the cluster has since replaced.
     #[error(
         "the shares that unsealed this node do not unlock the active root key {0}: they were replaced by \
-         `chancery seal reshare`, so use the new shares"
+         `chancery seal rekey`, so use the new shares"
     )]
     OldShares(u32),
     /// seal.json cannot be read or lacks the active root key.

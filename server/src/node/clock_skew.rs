@@ -106,7 +106,7 @@ impl ClockMonitor {
         let (seconds, direction) = (skew_ms.unsigned_abs() / 1_000, if skew_ms > 0 { "ahead of" } else { "behind" });
         let text = format!(
             "this node cannot sign because its clock is {seconds} s {direction} cluster time: correct the clock, or reset \
-             cluster time with `chancery cluster time-reset`"
+             cluster time with `chancery cluster reset-time`"
         );
         Err(Refusal::new(Reason::NoAuthority, text))
     }

@@ -35,8 +35,7 @@ pub(crate) async fn choose_successor(
         Some(to) if unsealed.state().node(to).is_none() => return Err(Refusal::not_found("node", &to)),
         Some(to) if !unsealed.raft.membership().is_voter(to) => {
             return Err(precondition_failed(format!(
-                "{to} is a learner: promote it first with `chancery cluster promote {}`",
-                to.0
+                "{to} is a learner: promote it first with `chancery cluster promote {to}`"
             )));
         }
         Some(to) => vec![to],

@@ -46,7 +46,7 @@ pub(crate) fn authorize(
     if let Some(scope) = scope_to_report(action, target) {
         let text = format!(
             "you have no role that allows {} in {scope}: `chancery whoami` lists your roles, and an admin grants one with \
-             `chancery operator grant`",
+             `chancery role grant`",
             action.as_str()
         );
         return Err(Refusal::new(Reason::PermissionDenied, text));

@@ -155,7 +155,7 @@ pub(crate) fn version_capacity(state: &State, cause: RotationCause, max: usize) 
     }
     let message = format!(
         "the cluster has reached its limit with {count} key versions (not counting first versions) and allows only automatic \
-         rotations: destroy old versions; `chancery key campaign` lists the unused ones"
+         rotations: destroy old versions; `chancery key rewrap-status` lists the unused ones"
     );
     Err(Refusal::new(Reason::LimitExceeded, message))
 }

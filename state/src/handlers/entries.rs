@@ -171,13 +171,13 @@ fn check_parent(ctx: &ApplyContext<'_>, namespace: &NamespaceName, parent: &Pare
         return Ok(());
     }
     let problem = format!("agent `{agent}` is not allowed to deliver identities of namespace `{namespace}`");
-    let grant = format!("`chancery operator grant agents/{agent} deliverer --namespace {namespace}`");
+    let grant = format!("`chancery role grant agents/{agent} deliverer --namespace {namespace}`");
     let message = match (ctx.state.has_admin_role(ctx.actor), ctx.state.agent(agent)) {
         (false, _) => format!("{problem}: check the name, or ask an admin to run {grant}"),
         (true, Some(_)) => format!("{problem}: run {grant}"),
         (true, None) => format!(
-            "agent `{agent}` is not enrolled: check the name with `chancery agents list`, or create its join token first \
-             with `chancery cluster token --for agent --agent {agent} --delivers {namespace}`"
+            "agent `{agent}` is not enrolled: check the name with `chancery agent list`, or create its join token first \
+             with `chancery cluster token create --for agent --agent {agent} --allowed-namespace {namespace}`"
         ),
     };
     refuse(Reason::OutsideNamespace, message)

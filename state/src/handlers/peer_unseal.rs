@@ -110,7 +110,7 @@ fn authorize_transfer(state: &State, transfer: &KeyTransfer, leader_time: Time) 
         return refuse(Reason::PermissionDenied, format!("{node} cannot transfer the root key to itself"));
     }
     let deny = |message: String| {
-        let message = format!("{message}: an admin can allow it with `chancery seal approve {}`", node.0);
+        let message = format!("{message}: an admin can allow it with `chancery seal approve {node}`");
         refuse(Reason::PermissionDenied, message)
     };
     // During a pending clock jump, neither the time offline nor a grant's expiry is reliable.

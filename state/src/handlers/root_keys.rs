@@ -33,7 +33,7 @@ fn begin(ctx: &mut ApplyContext<'_>, quorum: Option<&[u8]>) -> HandlerResult {
     if let Some(staged) = &row.staged {
         let message = format!(
             "the rotation to root key {} is already in progress{}: see `chancery seal status`, or cancel it with \
-             `chancery seal rekey --cancel`",
+             `chancery seal rotate-root-key --cancel`",
             staged.epoch,
             waiting_suffix(ctx)
         );

@@ -61,7 +61,7 @@ class Cluster:
         first = self._new_node()
         first.start()
         wait_for("the admin socket", (first.data / "admin.sock").exists)
-        self.cli("init", "--dir", first.data, "--trust-domain", TRUST_DOMAIN, "--dangerous-unencrypted-key")
+        self.cli("init", "--data-dir", first.data, "--trust-domain", TRUST_DOMAIN, "--dangerous-unencrypted-key")
         first.wait_until_ready()
         self.add_node()
         self.add_node()
@@ -74,7 +74,7 @@ class Cluster:
         """
         self.cli("key", "create", "retired")
         self.cli("key", "disable", "retired")
-        public_key = self.cli("operator", "key", "new", "--dangerous-unencrypted-key", identity="former")
+        public_key = self.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity="former")
         self.cli("operator", "enroll", "former", "--role", "admin", "--cluster-wide", input=public_key)
         self.cli("operator", "revoke", "operators/former")
         self.add_node(replaces=self.nodes[1])
@@ -87,7 +87,7 @@ class Cluster:
         if replaces:
             self.cli("cluster", "replace", replaces.id, "--out", token)
         else:
-            self.cli("cluster", "token", "--for", "node", "--out", token)
+            self.cli("cluster", "token", "create", "--for", "node", "--out", token)
         node = self._new_node()
         node.start("--join", token, *(["--learner"] if learner else []))
         node.wait_until_ready()
@@ -99,15 +99,15 @@ class Cluster:
         return node
 
     def add_agent(self, name, files=()):
-        """Starts an agent and returns its socket. Each item of `files` is a `[[program]]` table for `--files`."""
+        """Starts an agent and returns its socket. Each item of `files` is a `[[program]]` table for `--config`."""
         token, socket = self.directory / f"{name}.token", self.directory / f"{name}.sock"
-        self.cli("cluster", "token", "--for", "agent", "--agent", name, "--out", token)
-        command = ["agent", "--data-dir", self.directory / name, "--socket", socket, "--join-token-file", token]
+        self.cli("cluster", "token", "create", "--for", "agent", "--agent", name, "--out", token)
+        command = ["agent", "run", "--data-dir", self.directory / name, "--socket", socket, "--join", token]
         if files:
             lines = []
             for table in files:
                 lines += ["[[program]]", *(f"{key} = {json.dumps(value, default=str)}" for key, value in table.items())]
-            command += ["--files", self.write(f"{name}.toml", "\n".join(lines))]
+            command += ["--config", self.write(f"{name}.toml", "\n".join(lines))]
         agent = self.spawn(name, [tools.chancery(), *command], env=self.env)
         wait_for(f"agent {name}", lambda: agent.assert_running() or self.cli("agent", "health", "--socket", socket))
         return socket

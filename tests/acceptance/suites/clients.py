@@ -112,13 +112,13 @@ class Workloads(unittest.TestCase):
         for name, *flags in [
             ("go", "--selector", f"unix:path:{go[0]}"),
             ("java", "--selector", f"unix:path:{java[0]}"),
-            ("shop", "--selector", f"unix:uid:{os.geteuid()}", "--dns-name", DATABASE_ROLE),
-            ("postgresql", "--selector", f"unix:uid:{self.database.uid}", "--dns-name", "db.example.org"),
+            ("shop", "--selector", f"unix:uid:{os.geteuid()}", "--dns", DATABASE_ROLE),
+            ("postgresql", "--selector", f"unix:uid:{self.database.uid}", "--dns", "db.example.org"),
         ]:
             # A new CA starts to sign one SVID lifetime after it is published, so use the shortest lifetime.
             cluster.cli("entry", "create", name, "--parent", "agents/host", "--ttl", "60s", *flags)
         for name in ("go", "java", "shop"):
-            cluster.cli("operator", "grant", spiffe_id(name), "key-user", "--namespace", "default")
+            cluster.cli("role", "grant", spiffe_id(name), "key-user", "--namespace", "default")
 
         self.database.start(DATABASE_ROLE)
         wait_for("the application's files", (self.app_files / "bundle.pem").exists)

@@ -16,7 +16,7 @@ pub fn check_alias_commands(dev: &DevCluster, dir: &Path) {
     assert_eq!(created.trim(), "created alias/payments → payments-2026");
     assert_eq!(dev.admin_fails(&["alias", "create", "payments", "--key", "payments-2027"]), 5, "taken");
     dev.admin(&["encrypt", "alias/payments", "--in", &message, "--out", &old]);
-    let moved = dev.admin(&["alias", "move", "payments", "--key", "payments-2027"]);
+    let moved = dev.admin(&["alias", "update", "payments", "--key", "payments-2027"]);
     assert_eq!(moved.trim(), "moved alias/payments → payments-2027");
     let described = dev.admin(&["key", "describe", "alias/payments", "-o", "json"]);
     assert!(described.contains("namespaces/default/keys/payments-2027"), "{described}");

@@ -35,7 +35,7 @@ impl DevCluster {
         };
         let dir = tempfile::tempdir().expect("failed to create temp dir");
         let mut child = Command::new(&program)
-            .args(["dev", "--dir"])
+            .args(["dev", "--data-dir"])
             .arg(dir.path())
             .stdout(Stdio::piped())
             .stdin(Stdio::null())
@@ -64,9 +64,9 @@ impl DevCluster {
         let mut other = Self { processes: vec![node], dir, program, addresses: String::new() };
         eventually("the node to listen", || ready(UnixStream::connect(&admin_socket).ok())).await;
         other.addresses = other.listen_address("api");
-        other.admin(&["init", "--dir", &data, "--trust-domain", trust_domain, "--dangerous-unencrypted-key"]);
-        other.admin(&["cluster", "token", "--for", "agent", "--agent", "edge", "--out", &token]);
-        let agent = ["agent", "--data-dir", &state, "--socket", &socket, "--join-token-file", &token];
+        other.admin(&["init", "--data-dir", &data, "--trust-domain", trust_domain, "--dangerous-unencrypted-key"]);
+        other.admin(&["cluster", "token", "create", "--for", "agent", "--agent", "edge", "--out", &token]);
+        let agent = ["agent", "run", "--data-dir", &state, "--socket", &socket, "--join", &token];
         let agent = start(&mut other.command(&agent));
         other.processes.push(agent);
         other
@@ -171,7 +171,7 @@ impl DevCluster {
 
     /// Writes `svid.pem`, `key.pem` and `bundle.pem` to `dir` using the CLI.
     pub fn fetch_files(&self, dir: &Path) {
-        self.admin(&["svid", "fetch", "--write", dir.to_str().expect("text")]);
+        self.admin(&["svid", "fetch", "--out", dir.to_str().expect("text")]);
     }
 }
 

@@ -64,9 +64,8 @@ async fn check_workload_client(dev: &DevCluster, cluster_key: &str, id: &str, ke
     let try_call = || async { workload::run(client.clone(), key).await.ok() };
     let refusal = async || workload::run(client.clone(), key).await.err()?.downcast_ref::<EnvelopeError>()?.reason();
     assert_eq!(refusal().await, Some(Reason::NotFound), "workload has no role yet");
-    let warns =
-        |role| dev.shell(&format!("chancery operator grant {id} {role} 2>&1"), Path::new("/")).contains("warning");
-    assert_eq!(["key-user --in default", "key-verifier --cluster-wide"].map(warns), [false, true]);
+    let warns = |role| dev.shell(&format!("chancery role grant {id} {role} 2>&1"), Path::new("/")).contains("warning");
+    assert_eq!(["key-user --namespace default", "key-verifier --cluster-wide"].map(warns), [false, true]);
     assert_eq!(try_call().await, Some(()));
     dev.admin(&["identity", "revoke", id, "--reason", "a test"]);
     eventually("a call to succeed with the next SVID", try_call).await;

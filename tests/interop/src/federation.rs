@@ -22,7 +22,7 @@ pub async fn check_trust_until_deleted(dev: &DevCluster) {
     let uid = format!("unix:uid:{}", rustix::process::geteuid().as_raw());
     foreign.admin(&["entry", "create", "api", "--parent", "agents/-", "--selector", &uid]);
     dev.admin(&["entry", "create", "web", "--parent", "agents/-", "--selector", &uid]);
-    let mut fetch = foreign.command(&["svid", "fetch", "--write", files.to_str().expect("text")]);
+    let mut fetch = foreign.command(&["svid", "fetch", "--out", files.to_str().expect("text")]);
     let mut try_fetch = || fetch.output().expect("runs").status.success();
     eventually("the foreign workload to get an SVID", || ready(try_fetch().then_some(()))).await;
     // Wait for the bundle endpoint's certificate, because a failed fetch is not retried for minutes.

@@ -64,8 +64,8 @@ fn destroy_and_restore_version(session: &ShellSession<'_>) {
     );
     // Destruction is refused because the version was used recently.
     let error = session.run_failing(destroy);
-    assert!(error.contains("VERSION_IN_USE") && error.contains("try: chancery key campaign bills"), "{error}");
-    let rewrap_status = session.run("chancery key campaign bills -o json");
+    assert!(error.contains("VERSION_IN_USE") && error.contains("try: chancery key rewrap-status bills"), "{error}");
+    let rewrap_status = session.run("chancery key rewrap-status bills -o json");
     let rewrap_status: Vec<Value> = serde_json::from_str(&rewrap_status).expect("output should be a JSON array");
     let old = rewrap_status.iter().find(|row| row["version"] == 1).expect("version 1 should be listed");
     assert_eq!((old["state"].as_str(), old["rewrap_count"].as_u64()), (Some("DISABLED"), Some(1)), "{old}");
@@ -115,7 +115,7 @@ fn check_misleading_states_are_reported(session: &ShellSession<'_>) {
 
 fn destroy_version_permanently(session: &ShellSession<'_>) {
     let output = session.run(
-        "chancery namespace update life --waiting-period-floor 0s
+        "chancery namespace update life --min-waiting-period 0s
          chancery key update bills --waiting-period 0s
          chancery key disable bills --version 1
          chancery key destroy bills --version 1 --force",

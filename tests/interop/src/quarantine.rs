@@ -36,7 +36,7 @@ pub async fn check_quarantine_and_revocation(dev: &DevCluster) {
     let files = tempfile::tempdir().expect("failed to create temp dir");
     let certificate = || {
         let dir = files.path().to_str().expect("text");
-        let fetched = dev.command(&["svid", "fetch", "--hint", "suspect", "--write", dir]).output().expect("runs");
+        let fetched = dev.command(&["svid", "fetch", "--hint", "suspect", "--out", dir]).output().expect("runs");
         fetched.status.success().then(|| std::fs::read(files.path().join("svid.pem")).expect("svid.pem should exist"))
     };
     let first = eventually("the identity to be restored", || ready(certificate())).await;

@@ -1,4 +1,4 @@
-//! `chancery agents`: lists, bans and evicts agents. Join tokens for new agents come from `cluster token`.
+//! `chancery agent list`, `ban` and `evict`. Join tokens for new agents come from `cluster token create`.
 
 use chancery_client::proto::ca::v1::{DeleteAgentRequest, ListAgentsRequest, RevokeAgentRequest};
 use clap::Subcommand;
@@ -6,60 +6,62 @@ use serde_json::json;
 use types::Reason;
 
 use crate::commands::agent::views::AgentView;
-use crate::commands::attestor;
-use crate::commands::attestor::AttestorCommand;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::output::List;
 
-/// Subcommands of `agents`.
+/// Subcommands of `agent` that manage the enrolled agents through the API.
 #[derive(Subcommand, Debug)]
-pub(crate) enum AgentsCommand {
+pub(crate) enum ManageCommand {
     /// List the agents
     List(FilterArgs),
     /// Ban an agent permanently; it receives no more SVIDs, and neither its key nor its name can enroll again
-    Revoke {
+    Ban {
         /// Short name, or agents/NAME
         agent: String,
     },
     /// Evict an agent; it receives no SVIDs until it joins again
     ///
     /// Use this if the agent's machine is gone or must be attested again. An agent that uses an attestor rejoins
-    /// automatically. Any other agent must be restarted with a new join token (`cluster token --for agent`).
+    /// automatically. Any other agent must be restarted with a new join token (`cluster token create --for agent`).
     Evict {
         /// Short name, or agents/NAME
         agent: String,
     },
-    /// Manage attestors, which let agents join without a join token
-    #[command(subcommand)]
-    Attestor(AttestorCommand),
 }
 
-/// Runs an `agents` subcommand.
-pub(crate) async fn run(command: AgentsCommand, context: &Context) -> Result<(), Failure> {
+/// Runs `agent list`, `agent ban` or `agent evict`.
+pub(crate) async fn run(command: ManageCommand, context: &Context) -> Result<(), Failure> {
     let agents = context.client().await?.agents();
     match command {
-        AgentsCommand::Attestor(command) => attestor::run(command, context).await,
-        AgentsCommand::List(args) => {
+        ManageCommand::List(args) => {
             let fetch = async |page_token| {
                 let request = ListAgentsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
                 agents.list(request).await.map(|page| (page.agents, page.next_page_token))
             };
             context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(AgentView::from).collect()))
         }
-        AgentsCommand::Evict { agent } => {
+        ManageCommand::Evict { agent } => {
             let name = Context::agent_name(&agent)?;
-            let request = DeleteAgentRequest { name: name.clone(), ..DeleteAgentRequest::default() };
+            let request = DeleteAgentRequest {
+                name: name.clone(),
+                validate_only: context.dry_run(),
+                ..DeleteAgentRequest::default()
+            };
             let deleted = agents.delete(request).await.map_err(Failure::from);
-            deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agents list"))?;
+            deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agent list"))?;
             context.print_as(&json!({ "name": name }), &format!("evicted {name}"))
         }
-        AgentsCommand::Revoke { agent } => {
-            let request = RevokeAgentRequest { name: Context::agent_name(&agent)?, ..RevokeAgentRequest::default() };
+        ManageCommand::Ban { agent } => {
+            let request = RevokeAgentRequest {
+                name: Context::agent_name(&agent)?,
+                validate_only: context.dry_run(),
+                ..RevokeAgentRequest::default()
+            };
             let revoked = agents.revoke(request).await;
             let revoked =
-                revoked.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery agents list"))?;
+                revoked.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery agent list"))?;
             let view = AgentView::from(revoked);
             context.print_as(&view, &format!("banned {}", view.name))
         }

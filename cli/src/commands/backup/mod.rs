@@ -94,7 +94,7 @@ pub(crate) struct SignerArgs {
     cluster_key: Option<SpkiHash>,
     /// Accept a file signed by any cluster
     #[arg(long, conflicts_with = "cluster_key")]
-    other_cluster: bool,
+    any_cluster: bool,
 }
 
 #[derive(Serialize)]
@@ -140,7 +140,7 @@ async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
     let dir = out.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::NamedTempFile::new_in(dir).map_err(failed)?;
     let client = context.client().await?;
-    let pinned = SignerArgs { cluster_key: None, other_cluster: false }.pinned_key(context)?;
+    let pinned = SignerArgs { cluster_key: None, any_cluster: false }.pinned_key(context)?;
     let mut stream = client.backups().create(CreateBackupRequest {}).await?;
     let (progress, mut bytes) = (Progress::new(None), 0_u64);
     while let Some(message) = stream.next().await? {
@@ -238,7 +238,7 @@ impl DecryptionArgs {
 impl SignerArgs {
     /// Returns the hash of the cluster key that must have signed the file, or `None` if any signer is accepted.
     pub(crate) fn pinned_key(&self, context: &Context) -> Result<Option<SpkiHash>, Failure> {
-        if self.other_cluster || self.cluster_key.is_some() {
+        if self.any_cluster || self.cluster_key.is_some() {
             return Ok(self.cluster_key);
         }
         let path = context.credentials_dir()?;
@@ -251,7 +251,7 @@ impl SignerArgs {
             let text =
                 "cannot verify the signer: no cluster key was given, and there are no local credentials for a cluster";
             return Err(Failure::new(Exit::Usage, text)
-                .hint("--cluster-key with the hash that `chancery init` printed, or --other-cluster"));
+                .hint("--cluster-key with the hash that `chancery init` printed, or --any-cluster"));
         };
         Ok(Some(profile.cluster_key_hash))
     }
@@ -298,10 +298,10 @@ impl From<BackupError> for Failure {
         };
         let failure = Self::new(exit, error.to_string());
         match &error {
-            BackupError::OtherCluster { .. } => failure.hint("pass that cluster's credentials with `--identity`, or use --other-cluster"),
+            BackupError::OtherCluster { .. } => failure.hint("pass that cluster's credentials with `--identity`, or use --any-cluster"),
             BackupError::Journal { .. } => failure
                 .hint("pass this cluster's revocation journal; or omit it, which quarantines every namespace until it is released"),
-            BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --clock-is-right if it is correct"),
+            BackupError::Clock { .. } => failure.hint("correct the system clock, or pass --trust-clock if it is correct"),
             BackupError::Damaged(_) => failure.hint("use another backup; see `chancery backup list`"),
             BackupError::NoIdentity { .. } => failure.hint("use the age identity for a recipient listed above"),
             _ => failure,

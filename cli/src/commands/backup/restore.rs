@@ -29,10 +29,10 @@ pub(crate) struct RestoreArgs {
     /// Revocation journal to replay, so that anything destroyed or revoked after the backup stays that way; repeat for
     /// every surviving journal. Nothing is quarantined if the journals are complete
     #[arg(long, value_name = "FILE")]
-    ledger: Vec<PathBuf>,
+    journal: Vec<PathBuf>,
     /// Accept this machine's clock even if it is behind the backup or far ahead of it
     #[arg(long)]
-    clock_is_right: bool,
+    trust_clock: bool,
     #[command(flatten)]
     decryption: DecryptionArgs,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub(crate) struct RestoreArgs {
     /// The cluster's latest generation, if it was restored or recovered after this backup [default: the latest seen by
     /// the local credentials]
     #[arg(long, value_name = "N", default_value_t = 0)]
-    seen_generation: u64,
+    latest_generation: u64,
 }
 
 #[derive(Serialize)]
@@ -99,7 +99,7 @@ impl Show for RestoredView {
         }
         if !self.has_admin {
             lines.push(
-                "the restored cluster has no admin: start it, then run `chancery operator recover NAME --dir DATA_DIR`"
+                "the restored cluster has no admin: start it, then run `chancery operator recover NAME --data-dir DATA_DIR`"
                     .to_owned(),
             );
         }
@@ -135,24 +135,23 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     crate::process::private_memory::protect()?;
     let RestoreArgs {
         backup,
-        ledger: journals,
-        clock_is_right,
+        journal: journals,
+        trust_clock: trusts_clock,
         decryption,
         signer,
         node,
         shares,
         compromised,
-        seen_generation,
+        latest_generation,
     } = args;
     let pinned = signer.pinned_key(context)?;
     let config = node.load(Settings::default())?;
     let identities = decryption.require_identities().await?;
-    let seen = Generation::try_from(seen_generation.max(last_seen_generation(context, pinned)))
+    let seen = Generation::try_from(latest_generation.max(last_seen_generation(context, pinned)))
         .map_err(|error| Failure::new(crate::exit::Exit::Invalid, error.to_string()))?;
     shares.create_dir()?;
     let counts = shares.seal_shares_dir.is_some().then_some((shares.seal_shares, shares.seal_threshold));
     let progress = Progress::new(std::fs::metadata(&backup).map(|metadata| metadata.len()).ok());
-    let trusts_clock = clock_is_right;
     let options = RestoreOptions {
         config,
         backup,
@@ -179,7 +178,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     warn_about_journals(&reconciliation);
     save_shares(shares.seal_shares_dir.as_deref(), new_shares);
     if pinned.is_none() {
-        note("note: the backup's signer was not checked (--other-cluster)");
+        note("note: the backup's signer was not checked (--any-cluster)");
     }
     let Config { data_dir, .. } = options.config;
     let manifest = &verified.inspected.manifest;

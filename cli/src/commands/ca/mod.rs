@@ -38,7 +38,6 @@ pub(crate) enum CaCommand {
     /// Issue a TLS server or client certificate for a program that does not use SPIFFE
     Issue(issue::IssueArgs),
     /// Print the CA file that verifies the API, or rotate the API root
-    #[command(after_help = "Example:\n  chancery ca root > chancery-ca.pem")]
     Root {
         #[command(subcommand)]
         command: Option<root::RootCommand>,
@@ -47,7 +46,7 @@ pub(crate) enum CaCommand {
     Rotate(WaitArgs),
     /// Mark an authority as compromised: replace everything it signed, then stop trusting it
     Taint {
-        /// Authority ID from `ca status`, or a prefix of it; nodes/N selects all authorities of a node
+        /// Authority ID from `ca status`, or a prefix of it; a node, for example node-2, selects all its authorities
         authority: String,
         /// Stop trusting the authority immediately; certificates not yet replaced stop working
         #[arg(long)]

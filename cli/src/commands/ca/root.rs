@@ -26,7 +26,6 @@ pub(crate) enum RootCommand {
         id: String,
     },
     /// Set the extra names in every node's certificate, such as a load balancer's
-    #[command(after_help = "Example:\n  chancery ca root set-names kms.example.org 192.0.2.10")]
     SetNames {
         /// DNS names and IP addresses; they replace the current ones
         #[arg(value_name = "NAME", required_unless_present = "clear")]

@@ -1,19 +1,29 @@
-//! `chancery cluster token list` and `chancery cluster token revoke`.
+//! `chancery cluster token` and `chancery cluster replace`: create, list and revoke join tokens.
 
-use chancery_client::proto::cluster::v1::{JoinToken, ListJoinTokensRequest, RevokeJoinTokenRequest};
-use clap::Subcommand;
+use std::path::PathBuf;
+
+use chancery_client::private_file;
+use chancery_client::proto::cluster::v1::{
+    CreateJoinTokenRequest, JoinToken, JoinTokenKind, ListJoinTokensRequest, RevokeJoinTokenRequest,
+};
+use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
-use types::Reason;
+use types::{AgentName, Millis, NamespaceName, NodeId, Reason};
+use zeroize::Zeroizing;
 
 use crate::context::Context;
+use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{format_minute, from_wire_time, parse_duration, parse_node_id, to_wire_duration};
 use crate::output::fields::{NodeName, or_dash, rfc3339, table_time};
 use crate::output::{List, Row, Show, Table};
 
 /// The subcommands of `cluster token`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum TokenCommand {
+    /// Create a one-time join token for a node or an agent
+    Create(CreateArgs),
     /// List the unused, unexpired join tokens, without their secrets
     List(FilterArgs),
     /// Revoke an unused join token
@@ -22,6 +32,74 @@ pub(crate) enum TokenCommand {
         #[arg(value_name = "ID")]
         id: String,
     },
+}
+
+/// Arguments of `cluster token create`.
+#[derive(Args, Debug)]
+pub(crate) struct CreateArgs {
+    /// Whether the token is for a node or an agent
+    #[arg(long = "for", value_name = "KIND")]
+    kind: TokenKind,
+    /// Name of the agent that will join
+    #[arg(long, value_name = "NAME", required_if_eq("kind", "agent"))]
+    agent: Option<AgentName>,
+    /// Namespace whose identities the agent may serve; may be repeated [default: the agent's current namespaces, or
+    /// `default`]
+    #[arg(long = "allowed-namespace", value_name = "NAMESPACE", requires = "agent")]
+    allowed_namespaces: Vec<NamespaceName>,
+    /// Lifetime of the token, at most 24h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
+    ttl: Millis,
+    /// Write the token to this file (mode 0600) instead of stdout
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// Arguments of `cluster replace`.
+#[derive(Args, Debug)]
+pub(crate) struct ReplaceArgs {
+    /// Node to replace, for example node-3
+    #[arg(value_name = "NODE", value_parser = parse_node_id)]
+    old: NodeId,
+    /// Lifetime of the token, at most 24h
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
+    ttl: Millis,
+    /// Write the token to this file (mode 0600) instead of stdout
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// The kind of client that a join token admits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum TokenKind {
+    /// A cluster node
+    Node,
+    /// A workload agent
+    Agent,
+}
+
+#[derive(Serialize)]
+struct TokenView {
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    expire_time: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    written_to: Option<PathBuf>,
+    #[serde(skip)]
+    expires: String,
+}
+
+impl Show for TokenView {
+    fn text(&self) -> String {
+        match (&self.token, &self.written_to) {
+            (_, Some(path)) => {
+                format!("join token → {} (0600), valid for one use until {}", path.display(), self.expires)
+            }
+            (Some(token), None) => token.clone(),
+            (None, None) => "the join token can be created".to_owned(),
+        }
+    }
 }
 
 /// Output form of a join token, without its secret.
@@ -44,10 +122,10 @@ struct RevokedView {
 
 /// Runs a `cluster token` subcommand.
 pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), Failure> {
-    let client = context.client().await?;
     match command {
+        TokenCommand::Create(args) => create(args, context).await,
         TokenCommand::List(FilterArgs { filter }) => {
-            let (client, filter) = (&client, &filter);
+            let (client, filter) = (&context.client().await?, &filter);
             let tokens = fetch_all_pages(|page_token| async move {
                 let request = ListJoinTokensRequest { page_size: PAGE_SIZE, page_token, filter: filter.clone() };
                 let page = client.cluster().list_join_tokens(request).await?;
@@ -57,12 +135,65 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
         }
         TokenCommand::Revoke { id } => {
             let name = format!("tokens/{}", id.strip_prefix("tokens/").unwrap_or(&id));
-            let request = RevokeJoinTokenRequest { name: name.clone(), ..RevokeJoinTokenRequest::default() };
-            let revoked = client.cluster().revoke_join_token(request).await;
+            let request = RevokeJoinTokenRequest {
+                name: name.clone(),
+                validate_only: context.dry_run(),
+                ..RevokeJoinTokenRequest::default()
+            };
+            let revoked = context.client().await?.cluster().revoke_join_token(request).await;
             revoked.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery cluster token list"))?;
             context.print(&RevokedView { name })
         }
     }
+}
+
+async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
+    let kind = match args.kind {
+        TokenKind::Node if args.agent.is_some() => {
+            return Err(Failure::new(Exit::Usage, "`--agent` applies only to `--for agent`"));
+        }
+        TokenKind::Node => JoinTokenKind::Node,
+        TokenKind::Agent => JoinTokenKind::Agent,
+    };
+    let request = CreateJoinTokenRequest {
+        kind: kind.into(),
+        agent_id: args.agent.map(|name| name.to_string()).unwrap_or_default(),
+        allowed_namespaces: args.allowed_namespaces.iter().map(|name| format!("namespaces/{name}")).collect(),
+        ttl: Some(to_wire_duration(args.ttl)),
+        ..CreateJoinTokenRequest::default()
+    };
+    create_token(request, args.out, context).await
+}
+
+/// Runs `cluster replace`.
+pub(crate) async fn replace(args: ReplaceArgs, context: &Context) -> Result<(), Failure> {
+    let request = CreateJoinTokenRequest {
+        kind: JoinTokenKind::Node.into(),
+        replaces: args.old.0,
+        ttl: Some(to_wire_duration(args.ttl)),
+        ..CreateJoinTokenRequest::default()
+    };
+    create_token(request, args.out, context).await
+}
+
+async fn create_token(request: CreateJoinTokenRequest, out: Option<PathBuf>, context: &Context) -> Result<(), Failure> {
+    if let Some(path) = &out {
+        private_file::check_replaceable(path)?; // fail before creating a token that could not be saved
+    }
+    let request = CreateJoinTokenRequest { validate_only: context.dry_run(), ..request };
+    let response = context.client().await?.cluster().create_join_token(request).await?;
+    let token = Zeroizing::new(response.token);
+    let out = out.filter(|_| !context.dry_run());
+    if let Some(path) = &out {
+        private_file::write(path, format!("{}\n", token.as_str()).as_bytes())?;
+    }
+    context.print(&TokenView {
+        name: response.name,
+        token: (out.is_none() && !context.dry_run()).then(|| token.as_str().to_owned()),
+        expire_time: rfc3339(response.expire_time.as_ref()),
+        written_to: out,
+        expires: response.expire_time.as_ref().map(|time| format_minute(from_wire_time(time))).unwrap_or_default(),
+    })
 }
 
 impl From<JoinToken> for JoinTokenView {

@@ -5,21 +5,15 @@ pub(crate) mod nodes;
 pub(crate) mod offline;
 pub(crate) mod settings;
 
-use std::path::PathBuf;
-
-use chancery_client::private_file;
-use chancery_client::proto::cluster::v1::{
-    ClusterStatus, CreateJoinTokenRequest, GetStatusRequest, JoinTokenKind, NodeRole, NodeStatus,
-};
-use clap::{Args, Subcommand, ValueEnum};
+use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
+use clap::Subcommand;
 use serde::Serialize;
-use types::{AgentName, Millis, NamespaceName, NodeId};
-use zeroize::Zeroizing;
+use types::NodeId;
 
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::input::values::{format_minute, from_wire_time, now, parse_duration, parse_node_id, to_wire_duration};
+use crate::input::values::{from_wire_time, now, parse_node_id};
 use crate::output::fields::{NodeName, or_dash, rfc3339};
 use crate::output::{Show, Table, printable};
 
@@ -30,11 +24,12 @@ pub(crate) enum ClusterCommand {
     ///
     /// Exits with 8 unless the cluster has a leader and every node is healthy, that is, ready to serve requests.
     Status,
-    /// Create a one-time join token, or list and revoke join tokens
-    Token(TokenArgs),
+    /// Create, list and revoke one-time join tokens
+    #[command(subcommand)]
+    Token(join_tokens::TokenCommand),
     /// Promote a learner to voter and wait until the change takes effect
     Promote {
-        /// Node to promote, for example 4 or node-4
+        /// Node to promote, for example node-4
         #[arg(value_name = "NODE", value_parser = parse_node_id)]
         node: NodeId,
     },
@@ -43,7 +38,7 @@ pub(crate) enum ClusterCommand {
     /// The node's ID, key and data directory can never be used again. A running node first stops serving and commits
     /// the final head of its audit log.
     Remove {
-        /// Node to remove, for example 3 or node-3
+        /// Node to remove, for example node-3
         #[arg(value_name = "NODE", value_parser = parse_node_id)]
         node: NodeId,
         /// Remove the node even if it is unreachable (the end of its audit log stays unknown), or if less than a
@@ -62,7 +57,7 @@ pub(crate) enum ClusterCommand {
     ///
     /// Start the new node with `chancery server --join FILE`. Once it is a voter, the old node is removed, whether or
     /// not it is reachable.
-    Replace(ReplaceArgs),
+    Replace(join_tokens::ReplaceArgs),
     /// Update a stopped node's peer addresses after all nodes have moved
     ///
     /// Run this on each node, as the node's user, then start the nodes with their new `--peer-advertise`. It is not
@@ -78,7 +73,7 @@ pub(crate) enum ClusterCommand {
     Upgrade,
     /// Transfer leadership to another voter
     TransferLeader {
-        /// New leader, for example 2 or node-2 [default: the most up-to-date voter]
+        /// New leader, for example node-2 [default: the most up-to-date voter]
         #[arg(value_name = "NODE", value_parser = parse_node_id)]
         node: Option<NodeId>,
     },
@@ -86,93 +81,22 @@ pub(crate) enum ClusterCommand {
     #[command(subcommand)]
     Lease(settings::LeaseCommand),
     /// Reset cluster time to the majority of the nodes' clocks, after clocks ran ahead
-    TimeReset,
+    ResetTime,
     /// Confirm that a jump in cluster time of more than an hour was correct
     ///
     /// Cluster time jumps after the cluster was down for a while, or when most clocks run ahead. Scheduled destructions
-    /// are paused until an admin runs this command (the jump was correct) or `time-reset` (the clocks were wrong).
+    /// are paused until an admin runs this command (the jump was correct) or `reset-time` (the clocks were wrong).
     /// `cluster status` shows whether a confirmation is needed.
-    TimeConfirm,
+    ConfirmTime,
     /// Move clients and leadership away from a node before stopping it
     Drain {
-        /// Node to drain, for example 2 or node-2
+        /// Node to drain, for example node-2
         #[arg(value_name = "NODE", value_parser = parse_node_id)]
         node: NodeId,
         /// Stop draining, so that the node serves requests again; a restart has the same effect
         #[arg(long)]
         undo: bool,
     },
-}
-
-/// Arguments of `cluster token`.
-#[derive(Args, Debug)]
-#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-pub(crate) struct TokenArgs {
-    #[command(subcommand)]
-    command: Option<join_tokens::TokenCommand>,
-    /// Whether the token is for a node or an agent
-    #[arg(long = "for", value_name = "KIND", required = true)]
-    kind: Option<TokenKind>,
-    /// Name of the agent that will join
-    #[arg(long, value_name = "NAME", required_if_eq("kind", "agent"))]
-    agent: Option<AgentName>,
-    /// Namespace whose identities the agent may serve; may be repeated [default: the agent's current namespaces, or
-    /// `default`]
-    #[arg(long, value_name = "NAMESPACE", requires = "agent")]
-    delivers: Vec<NamespaceName>,
-    /// Lifetime of the token, at most 24h
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
-    ttl: Millis,
-    /// Write the token to this file (mode 0600) instead of stdout
-    #[arg(long, value_name = "FILE")]
-    out: Option<PathBuf>,
-}
-
-/// Arguments of `cluster replace`.
-#[derive(Args, Debug)]
-pub(crate) struct ReplaceArgs {
-    /// Node to replace, for example 3 or node-3
-    #[arg(value_name = "OLD", value_parser = parse_node_id)]
-    old: NodeId,
-    /// Lifetime of the token, at most 24h
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
-    ttl: Millis,
-    /// Write the token to this file (mode 0600) instead of stdout
-    #[arg(long, value_name = "FILE")]
-    out: Option<PathBuf>,
-}
-
-/// The kind of client that a join token admits.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum TokenKind {
-    /// A cluster node
-    Node,
-    /// A workload agent
-    Agent,
-}
-
-#[derive(Serialize)]
-struct TokenView {
-    name: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    token: Option<String>,
-    expire_time: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    written_to: Option<PathBuf>,
-    #[serde(skip)]
-    expires: String,
-}
-
-impl Show for TokenView {
-    fn text(&self) -> String {
-        match (&self.token, &self.written_to) {
-            (_, Some(path)) => {
-                format!("join token → {} (0600), valid for one use until {}", path.display(), self.expires)
-            }
-            (Some(token), None) => token.clone(),
-            (None, None) => String::new(),
-        }
-    }
 }
 
 #[derive(Serialize)]
@@ -233,63 +157,19 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
             context.print(&status)?;
             status.check_healthy()
         }
-        ClusterCommand::Token(TokenArgs { command: Some(command), .. }) => join_tokens::run(command, context).await,
-        ClusterCommand::Token(args) => {
-            if args.kind == Some(TokenKind::Node) && args.agent.is_some() {
-                return Err(Failure::new(crate::exit::Exit::Usage, "`--agent` applies only to `--for agent`"));
-            }
-            let kind = match args.kind {
-                Some(TokenKind::Node) => JoinTokenKind::Node,
-                Some(TokenKind::Agent) => JoinTokenKind::Agent,
-                None => JoinTokenKind::Unspecified,
-            };
-            let request = CreateJoinTokenRequest {
-                kind: kind.into(),
-                agent_id: args.agent.map(|name| name.to_string()).unwrap_or_default(),
-                allowed_namespaces: args.delivers.iter().map(|name| format!("namespaces/{name}")).collect(),
-                ttl: Some(to_wire_duration(args.ttl)),
-                ..CreateJoinTokenRequest::default()
-            };
-            token(request, args.out, context).await
-        }
-        ClusterCommand::Replace(args) => {
-            let request = CreateJoinTokenRequest {
-                kind: JoinTokenKind::Node.into(),
-                replaces: args.old.0,
-                ttl: Some(to_wire_duration(args.ttl)),
-                ..CreateJoinTokenRequest::default()
-            };
-            token(request, args.out, context).await
-        }
+        ClusterCommand::Token(command) => join_tokens::run(command, context).await,
+        ClusterCommand::Replace(args) => join_tokens::replace(args, context).await,
         ClusterCommand::Promote { node } => nodes::promote(node, context).await,
         ClusterCommand::Remove { node, force, compromised } => nodes::remove(node, force, compromised, context).await,
         ClusterCommand::SetAddresses(args) => offline::set_addresses(args, context),
         ClusterCommand::Recover(args) => offline::recover(args, context).await,
         ClusterCommand::Upgrade => nodes::upgrade(context).await,
         ClusterCommand::Lease(command) => settings::lease(command, context).await,
-        ClusterCommand::TimeReset => settings::time_reset(context).await,
-        ClusterCommand::TimeConfirm => settings::time_confirm(context).await,
+        ClusterCommand::ResetTime => settings::reset_time(context).await,
+        ClusterCommand::ConfirmTime => settings::confirm_time(context).await,
         ClusterCommand::TransferLeader { node } => nodes::transfer_leader(node, context).await,
         ClusterCommand::Drain { node, undo } => nodes::drain(node, undo, context).await,
     }
-}
-
-async fn token(request: CreateJoinTokenRequest, out: Option<PathBuf>, context: &Context) -> Result<(), Failure> {
-    if let Some(path) = &out {
-        private_file::check_replaceable(path)?; // fail before creating a token that could not be saved
-    }
-    let response = context.client().await?.cluster().create_join_token(request).await?;
-    let token = Zeroizing::new(response.token);
-    if let Some(path) = &out {
-        private_file::write(path, format!("{}\n", token.as_str()).as_bytes())?;
-    }
-    context.print(&TokenView {
-        name: response.name,
-        token: out.is_none().then(|| token.as_str().to_owned()),
-        expire_time: rfc3339(response.expire_time.as_ref()),
-        written_to: out,
-        expires: response.expire_time.as_ref().map(|time| format_minute(from_wire_time(time))).unwrap_or_default(),
-    })
 }
 
 impl From<ClusterStatus> for StatusView {

@@ -64,6 +64,7 @@ pub(crate) async fn transfer_leader(node: Option<NodeId>, context: &Context) -> 
     let request = TransferLeaderRequest {
         node: node.map_or(0, |node| node.0),
         expected_leader: from,
+        validate_only: context.dry_run(),
         ..TransferLeaderRequest::default()
     };
     let response = client.cluster().transfer_leader(request).await?;
@@ -72,7 +73,8 @@ pub(crate) async fn transfer_leader(node: Option<NodeId>, context: &Context) -> 
 
 /// Runs `cluster drain`.
 pub(crate) async fn drain(node: NodeId, undo: bool, context: &Context) -> Result<(), Failure> {
-    let request = DrainNodeRequest { node: node.0, undo, ..DrainNodeRequest::default() };
+    let request =
+        DrainNodeRequest { node: node.0, undo, validate_only: context.dry_run(), ..DrainNodeRequest::default() };
     let response = context.client().await?.cluster().drain_node(request).await?;
     context.print(&DrainView { node: NodeName(node.0), draining: !undo, leader: NodeName(response.leader) })
 }
@@ -110,19 +112,34 @@ impl Show for VersionView {
 /// Runs `cluster promote`.
 pub(crate) async fn promote(node: NodeId, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    client.cluster().promote_node(PromoteNodeRequest { node: node.0, ..PromoteNodeRequest::default() }).await?;
+    client
+        .cluster()
+        .promote_node(PromoteNodeRequest {
+            node: node.0,
+            validate_only: context.dry_run(),
+            ..PromoteNodeRequest::default()
+        })
+        .await?;
     let is_voter = |status: &ClusterStatus| {
         let entry = status.nodes.iter().find(|other| other.node == node.0);
         entry.is_some_and(|entry| matches!(entry.role(), NodeRole::Leader | NodeRole::Follower))
     };
-    wait_for_membership(&client, is_voter, &format!("{node} is being promoted but has not caught up yet")).await?;
+    if !context.dry_run() {
+        wait_for_membership(&client, is_voter, &format!("{node} is being promoted but has not caught up yet")).await?;
+    }
     context.print_as(&json!({ "node": NodeName(node.0), "state": "voter" }), &format!("{node} is now a voter"))
 }
 
 /// Runs `cluster remove`.
 pub(crate) async fn remove(node: NodeId, force: bool, compromised: bool, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let request = RemoveNodeRequest { node: node.0, force, compromised, ..RemoveNodeRequest::default() };
+    let request = RemoveNodeRequest {
+        node: node.0,
+        force,
+        compromised,
+        validate_only: context.dry_run(),
+        ..RemoveNodeRequest::default()
+    };
     let propagation_pending = match client.cluster().remove_node(request).await {
         Ok(_) => false,
         // The removal is committed, but the node may keep serving until its lease expires.
@@ -130,12 +147,14 @@ pub(crate) async fn remove(node: NodeId, force: bool, compromised: bool, context
         Err(error) => return Err(error.into()),
     };
     let is_removed = |status: &ClusterStatus| status.nodes.iter().all(|other| other.node != node.0);
-    wait_for_membership(&client, is_removed, &format!("{node} was removed but is still in the Raft membership"))
-        .await?;
-    if compromised {
+    if !context.dry_run() {
+        wait_for_membership(&client, is_removed, &format!("{node} was removed but is still in the Raft membership"))
+            .await?;
+    }
+    if compromised && !context.dry_run() {
         note(
             "the node's authority is tainted, and other nodes are reissuing its certificates; the node had the root key and \
-             all keys that are not destroyed: run `chancery seal rekey`, then rotate sensitive keys",
+             all keys that are not destroyed: run `chancery seal rotate-root-key`, then rotate sensitive keys",
         );
     }
     context.print(&RemovedView { node: NodeName(node.0), state: "removed", propagation_pending })
@@ -144,7 +163,8 @@ pub(crate) async fn remove(node: NodeId, force: bool, compromised: bool, context
 /// Runs `cluster upgrade`.
 pub(crate) async fn upgrade(context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
-    let response = client.cluster().upgrade(UpgradeRequest::default()).await?;
+    let response =
+        client.cluster().upgrade(UpgradeRequest { validate_only: context.dry_run(), ..Default::default() }).await?;
     context.print(&VersionView { state_version: response.version })
 }
 

@@ -23,7 +23,7 @@ use crate::process::private_memory;
 pub(crate) struct SetAddressesArgs {
     #[command(flatten)]
     node: StoppedNodeArgs,
-    /// New peer address of a node, for example 2=10.0.1.2:7444; repeat for each node
+    /// New peer address of a node, for example node-2=10.0.1.2:7444; repeat for each node
     #[arg(long, value_name = "NODE=HOST:PORT", required = true, value_parser = parse_node_address)]
     peer: Vec<(NodeId, String)>,
 }
@@ -41,7 +41,7 @@ pub(crate) struct RecoverArgs {
     share_file: Vec<PathBuf>,
     /// Revocation journal of a lost node, to be replayed; may be repeated
     #[arg(long, value_name = "FILE")]
-    ledger: Vec<PathBuf>,
+    journal: Vec<PathBuf>,
     /// Do not quarantine the namespaces. Use this only if the node was connected until the others were lost: otherwise
     /// it may have missed a disabled key or a revoked operator
     #[arg(long)]
@@ -51,10 +51,10 @@ pub(crate) struct RecoverArgs {
     compromised: bool,
     /// Accept this machine's clock even if it is behind the node's log or far ahead of it
     #[arg(long)]
-    clock_is_right: bool,
+    trust_clock: bool,
     /// The latest generation of the cluster, if it was restored or recovered elsewhere since this node last ran
     #[arg(long, value_name = "N", default_value_t = 0)]
-    seen_generation: u64,
+    latest_generation: u64,
 }
 
 /// Options that locate a stopped node's data directory.
@@ -101,11 +101,11 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
     let options = RecoverOptions {
         shares: shares.collect::<Result<_, _>>().map_err(|reason| Failure::new(Exit::Denied, reason))?,
         config: args.node.load(args.seal_passphrase_file)?,
-        journals: args.ledger,
+        journals: args.journal,
         up_to_date: args.no_quarantine,
-        trusts_clock: args.clock_is_right,
+        trusts_clock: args.trust_clock,
         compromised: args.compromised,
-        latest_generation: Generation::try_from(args.seen_generation)
+        latest_generation: Generation::try_from(args.latest_generation)
             .map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?,
     };
     let RecoverOutcome { node, generation, as_of, quarantined, reconciliation } =
@@ -145,7 +145,7 @@ impl Show for RecoveredView {
         let Self { generation, node, cluster_time, namespaces_quarantined, .. } = self;
         let mut text = format!(
             "recovered the cluster as of {cluster_time}: generation {generation}, with {node} as its only node\n\
-             next: start and unseal this node as usual, then join new nodes with `chancery cluster token --for node`\n\
+             next: start and unseal this node as usual, then join new nodes with `chancery cluster token create --for node`\n\
              never start the other old nodes again"
         );
         if let Some(reason) = self.quarantine_reason.filter(|_| *namespaces_quarantined > 0) {
@@ -159,7 +159,7 @@ impl Show for RecoveredView {
 }
 
 fn parse_node_address(text: &str) -> Result<(NodeId, String), String> {
-    let (node, address) = text.split_once('=').ok_or("expected NODE=HOST:PORT, for example 2=10.0.1.2:7444")?;
+    let (node, address) = text.split_once('=').ok_or("expected NODE=HOST:PORT, for example node-2=10.0.1.2:7444")?;
     Ok((values::parse_node_id(node)?, address.to_owned()))
 }
 

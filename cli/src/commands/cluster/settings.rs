@@ -1,4 +1,4 @@
-//! `chancery cluster lease`, `cluster time-reset` and `cluster time-confirm`, and the related warnings in `cluster
+//! `chancery cluster lease`, `cluster reset-time` and `cluster confirm-time`, and the related warnings in `cluster
 //! status`.
 
 use chancery_client::proto::cluster::v1::{
@@ -26,7 +26,7 @@ pub(crate) enum LeaseCommand {
     /// keeps its current lease.
     Set {
         /// Lease duration, from 5s to 24h; a new cluster uses 30s
-        #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
+        #[arg(value_name = "DURATION", value_parser = parse_duration)]
         length: Millis,
     },
 }
@@ -154,7 +154,7 @@ impl ClockJumpView {
     fn from_wire(wire: &ClockJump) -> Self {
         let text = format!(
             "cluster time advanced from {} to {} in steps of more than an hour: scheduled destructions are paused until \
-             `chancery cluster time-confirm`, or `time-reset` if the clocks were wrong",
+             `chancery cluster confirm-time`, or `reset-time` if the clocks were wrong",
             table_time(wire.from_time.as_ref()),
             table_time(wire.to_time.as_ref()),
         );
@@ -168,8 +168,11 @@ pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<()
     let view = match command {
         LeaseCommand::Show => SettingsView::from_status(&cluster.status(GetStatusRequest {}).await?),
         LeaseCommand::Set { length } => {
-            let request =
-                SetLeaseRequest { lease_duration: Some(to_wire_duration(length)), ..SetLeaseRequest::default() };
+            let request = SetLeaseRequest {
+                lease_duration: Some(to_wire_duration(length)),
+                validate_only: context.dry_run(),
+                ..SetLeaseRequest::default()
+            };
             let response = cluster.set_lease(request).await?;
             SettingsView::from_status(&ClusterStatus {
                 lease_duration: response.lease_duration,
@@ -192,9 +195,14 @@ impl Show for ResetView {
     }
 }
 
-/// Runs `cluster time-reset`.
-pub(crate) async fn time_reset(context: &Context) -> Result<(), Failure> {
-    let response = context.client().await?.cluster().reset_time(ResetTimeRequest::default()).await;
+/// Runs `cluster reset-time`.
+pub(crate) async fn reset_time(context: &Context) -> Result<(), Failure> {
+    let response = context
+        .client()
+        .await?
+        .cluster()
+        .reset_time(ResetTimeRequest { validate_only: context.dry_run(), ..Default::default() })
+        .await;
     let response = response
         .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;
     context.print(&ResetView { cluster_time: rfc3339(response.cluster_time.as_ref()) })
@@ -214,13 +222,14 @@ impl Show for ConfirmView {
     }
 }
 
-/// Runs `cluster time-confirm`.
-pub(crate) async fn time_confirm(context: &Context) -> Result<(), Failure> {
+/// Runs `cluster confirm-time`.
+pub(crate) async fn confirm_time(context: &Context) -> Result<(), Failure> {
     let cluster = context.client().await?.cluster();
     let Some(step) = cluster.status(GetStatusRequest {}).await?.unconfirmed_clock_jump else {
         return context.print(&ConfirmView { cluster_time: None });
     };
-    let request = ConfirmTimeRequest { to_time: step.to_time, ..ConfirmTimeRequest::default() };
+    let request =
+        ConfirmTimeRequest { to_time: step.to_time, validate_only: context.dry_run(), ..ConfirmTimeRequest::default() };
     let response = cluster.confirm_time(request).await;
     let response = response
         .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;
@@ -267,7 +276,7 @@ mod tests {
         expect_test::expect![[r#"
             node lease: 30s (a node that is away may still hold one of 1d)
             time is held: it went from 1970-01-01T00:00Z to 1970-01-03T00:00Z at once, nothing is rotated by schedule, destroyed or cleaned up until a majority of the clocks has agreed for 10m (1m so far)
-            state time went from 1970-01-01T00:00Z to 1970-01-03T00:00Z in steps of more than an hour: nothing that waits for its destruction is destroyed until `chancery cluster time-confirm`, or `time-reset` if the clocks were wrong
+            state time went from 1970-01-01T00:00Z to 1970-01-03T00:00Z in steps of more than an hour: nothing that waits for its destruction is destroyed until `chancery cluster confirm-time`, or `reset-time` if the clocks were wrong
             operators/eve is admin by seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: `chancery operator revoke` it if nobody knows why; if all do, an admin who is none by a seal enrols it again, `chancery operator enroll`
             operators/mal is admin by operators/eve, who is one by seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: `chancery operator revoke` it if nobody knows why; if all do, an admin who is none by a seal enrols it again, `chancery operator enroll`"#]]
         .assert_eq(&SettingsView::from_status(&degraded).warnings().join("\n"));

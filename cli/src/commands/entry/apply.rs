@@ -22,9 +22,6 @@ pub(crate) struct ApplyArgs {
     /// Manifest in YAML or JSON, or - for stdin; see docs/operate/identities.md for the format
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// Show the changes and have the cluster validate them, without applying them
-    #[arg(long)]
-    dry_run: bool,
     /// Delete entries of the same owner that are no longer in the file
     #[arg(long)]
     prune: bool,
@@ -39,14 +36,14 @@ pub(super) async fn run(args: ApplyArgs, context: &Context) -> Result<(), Failur
     let existing = fetch_entries(&FilterArgs::default(), context).await?;
     let steps = plan(&declared, context.namespace(), existing, args.prune)
         .map_err(|problems| Failure::new(Exit::Invalid, format!("nothing was changed: {}", problems.join("\n  "))))?;
-    validate_and_apply(&steps, args.dry_run, context).await?;
+    validate_and_apply(&steps, context).await?;
     let changed = steps.iter().filter(|step| !matches!(step, Step::Delete(_))).count();
     let unchanged = declared.entries.len().saturating_sub(changed);
     context.print(&ApplyReport { steps: steps.into_iter().map(AppliedStep::from).collect(), unchanged })
 }
 
 /// Validates all steps, then applies them unless this is a dry run. A validation error changes nothing.
-pub(super) async fn validate_and_apply(steps: &[Step], dry_run: bool, context: &Context) -> Result<(), Failure> {
+pub(super) async fn validate_and_apply(steps: &[Step], context: &Context) -> Result<(), Failure> {
     let batches = batches(context.namespace(), steps);
     let client = context.client().await?;
     if batches.len() > 1 {
@@ -58,7 +55,7 @@ pub(super) async fn validate_and_apply(steps: &[Step], dry_run: bool, context: &
     }
     let entries = client.entries();
     write_batches(&entries, &batches, true).await.map_err(|(_, failure)| failure.append("nothing was changed"))?;
-    if !(dry_run || context.dry_run()) {
+    if !context.dry_run() {
         let progress = |completed| {
             format!(
                 "at least {completed} of {} changes were applied; repeat the command to apply the rest",

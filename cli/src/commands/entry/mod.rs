@@ -114,8 +114,8 @@ const CHANGE_ARG_IDS: [&str; 11] = [
     "expires",
     "labels",
     "federates_with",
-    "never_expires",
-    "federates_with_nobody",
+    "no_expiry",
+    "no_federation",
     "removed_labels",
 ];
 
@@ -130,10 +130,10 @@ pub(crate) struct EntryChangeArgs {
     fields: EntryFieldArgs,
     /// Remove the entry's expiry time
     #[arg(long, conflicts_with = "expires")]
-    never_expires: bool,
+    no_expiry: bool,
     /// Remove all federated trust domains from the entry
     #[arg(long, conflicts_with = "federates_with")]
-    federates_with_nobody: bool,
+    no_federation: bool,
     /// Remove this label; may be repeated
     #[arg(long = "remove-label", value_name = "KEY")]
     removed_labels: Vec<String>,
@@ -313,7 +313,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     // The fetched entry includes its etag, so the update fails if the entry changes concurrently.
     let mut entry = entries.get(GetEntryRequest { name }).await?;
     let mut paths = Vec::new();
-    let EntryChangeArgs { parent, fields, never_expires, federates_with_nobody, removed_labels } = args.changes;
+    let EntryChangeArgs { parent, fields, no_expiry, no_federation, removed_labels } = args.changes;
     let EntryFieldArgs { selectors, ttl, dns_names, hint, expires, labels, federates_with } = fields;
     let mut changes = |path: &str, changes: bool| {
         paths.extend(changes.then(|| path.to_owned()));
@@ -328,7 +328,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         }
         entry.labels.extend(labels);
     }
-    if changes("expire_time", expires.is_some() || never_expires) {
+    if changes("expire_time", expires.is_some() || no_expiry) {
         entry.expire_time = expires.map(to_wire_time);
     }
     if changes("selectors", !selectors.is_empty()) {
@@ -337,7 +337,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     if changes("dns_names", !dns_names.is_empty()) {
         entry.dns_names = dns_names;
     }
-    if changes("federates_with", !federates_with.is_empty() || federates_with_nobody) {
+    if changes("federates_with", !federates_with.is_empty() || no_federation) {
         entry.federates_with = federates_with.iter().map(ToString::to_string).collect();
     }
     if changes("svid_ttl", ttl.is_some()) {

@@ -20,9 +20,6 @@ pub(crate) struct PruneArgs {
     /// Only delete entries at least this old
     #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_duration)]
     older_than: Millis,
-    /// List the entries and have the cluster validate the deletion, without deleting them
-    #[arg(long)]
-    dry_run: bool,
 }
 
 /// Deletes orphaned entries.
@@ -30,12 +27,11 @@ pub(crate) struct PruneArgs {
 /// Each delete includes the entry's etag, so it fails if the entry was changed since, for example moved to another
 /// agent. An agent that joins concurrently is treated as if it had joined after the prune.
 pub(super) async fn run(args: PruneArgs, context: &Context) -> Result<(), Failure> {
-    let is_dry_run = args.dry_run || context.dry_run();
     let orphans = orphans(fetch_entries(&FilterArgs::default(), context).await?, now().before(args.older_than));
     let steps: Vec<Step> = orphans.iter().cloned().map(Step::delete).collect();
-    validate_and_apply(&steps, args.dry_run, context).await?;
+    validate_and_apply(&steps, context).await?;
     context.print(&List(orphans.into_iter().map(EntryView::from).collect()))?;
-    let label = if is_dry_run { "entries that would be deleted" } else { "deleted entries" };
+    let label = if context.dry_run() { "entries that would be deleted" } else { "deleted entries" };
     note(&format!("{label}: {}", steps.len()));
     Ok(())
 }

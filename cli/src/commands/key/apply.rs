@@ -28,14 +28,11 @@ pub(crate) struct ApplyArgs {
     /// Manifest in YAML or JSON, or - for stdin; see docs/operate/keys.md for the format
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// Show the changes and have the cluster validate them, without applying them
-    #[arg(long)]
-    dry_run: bool,
     /// Disable keys of the same owner that are no longer in the file, and schedule their destruction
     #[arg(long)]
     prune: bool,
     /// Prune keys or raise min_version even if an affected version was used in the last 7 days (see `chancery key
-    /// campaign`)
+    /// rewrap-status`)
     #[arg(long)]
     force: bool,
 }
@@ -59,7 +56,7 @@ pub(crate) async fn run(args: ApplyArgs, context: &Context) -> Result<(), Failur
     for step in &steps {
         execute_step(&keys, step, true, args.force).await.map_err(|failure| failure.append("nothing was changed"))?;
     }
-    if !(args.dry_run || context.dry_run()) {
+    if !context.dry_run() {
         request_approvals(&client, &steps, args.force).await?;
         for (applied, step) in steps.iter().enumerate() {
             let progress =
@@ -96,7 +93,7 @@ async fn execute_step(keys: &Keys, step: &Step, validate_only: bool, force: bool
             (name, result)
         }
     };
-    let hint = format!("chancery key campaign {name}");
+    let hint = format!("chancery key rewrap-status {name}");
     result.map(drop).map_err(|error| Failure::from(error).with_prefix(&name).hint_for(Reason::VersionInUse, hint))
 }
 

@@ -23,7 +23,7 @@ use serde::Serialize;
 use types::{KeyName, Millis, Reason};
 
 use super::key::apply::ApplyArgs;
-use super::key::rewrap_status::CampaignArgs;
+use super::key::rewrap_status::RewrapStatusArgs;
 use crate::commands::key::views::{KeyView, VersionView};
 use crate::context::Context;
 use crate::exit::Exit;
@@ -61,7 +61,7 @@ pub(crate) enum KeyCommand {
     /// When the command returns, no node serves the key or version. `key restore` cancels the destruction until the
     /// waiting period ends (`key describe` shows when). After that, its ciphertexts can never be decrypted. The public
     /// key of a key pair is kept, so its signatures can still be verified. The wrapped, encrypted key material is
-    /// erased from the nodes' disks within 24 hours of destruction, or immediately with --now. The receipt in `key
+    /// erased from the nodes' disks within 24 hours of destruction, or immediately with --erase-now. The receipt in `key
     /// describe` tracks which nodes have erased it and which backups may still contain it.
     Destroy(DestroyArgs),
     /// Cancel the scheduled destruction of a key or version, leaving it disabled
@@ -79,7 +79,7 @@ pub(crate) enum KeyCommand {
     ///
     /// The counts cover all nodes and lag by several seconds. A version unused for a week is considered safe to retire.
     /// This cannot detect data that is read less often, such as archives.
-    Campaign(CampaignArgs),
+    RewrapStatus(RewrapStatusArgs),
     /// Show which key and version encrypted a ciphertext, and whether it can still be decrypted
     Identify(identify::IdentifyArgs),
     /// Print a version's public key, for verifying or encrypting offline
@@ -176,8 +176,8 @@ pub(crate) struct DestroyArgs {
     target: KeyOrVersionArgs,
     /// Erase the key material from all nodes' disks immediately after destruction, instead of within 24 hours
     #[arg(long)]
-    now: bool,
-    /// Destroy even if it was, or may have been, used in the last 7 days (see `chancery key campaign`)
+    erase_now: bool,
+    /// Destroy even if it was, or may have been, used in the last 7 days (see `chancery key rewrap-status`)
     #[arg(long)]
     force: bool,
 }
@@ -274,7 +274,7 @@ pub(crate) async fn run(command: KeyCommand, context: &Context) -> Result<(), Fa
         KeyCommand::Forecast(args) => forecast::run(args, context).await,
         KeyCommand::Identify(args) => identify::run(args, context).await,
         KeyCommand::PublicKey(args) => public_key::run(args, context).await,
-        KeyCommand::Campaign(args) => rewrap_status::run(args, context).await,
+        KeyCommand::RewrapStatus(args) => rewrap_status::run(args, context).await,
         KeyCommand::Apply(args) => apply::run(args, context).await,
         KeyCommand::Import(args) => import_export::import(args, context).await,
         KeyCommand::Export(args) => import_export::export(args, context).await,
@@ -482,12 +482,11 @@ async fn set_enabled(args: KeyOrVersionArgs, context: &Context, toggle: Toggle) 
 }
 
 async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
-    let DestroyArgs { target, now, force } = args;
+    let DestroyArgs { target, erase_now, force } = args;
     let validate_only = context.dry_run();
     let (name, keys) = (context.key_name(&target.key)?, context.client().await?.keys());
     let version = target.version.unwrap_or(0);
-    let request =
-        DestroyKeyRequest { name, version, erase_now: now, force, validate_only, ..DestroyKeyRequest::default() };
+    let request = DestroyKeyRequest { name, version, erase_now, force, validate_only, ..DestroyKeyRequest::default() };
     let response = keys.destroy(request).await.map_err(|error| {
         let disable = target.version.map_or_else(
             || format!("chancery key disable {}", target.key),
@@ -592,7 +591,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
 
 /// Returns the hint for a version that is still in use: the command that shows what to rewrap first.
 fn version_usage_hint(key: &str) -> String {
-    format!("chancery key campaign {key}")
+    format!("chancery key rewrap-status {key}")
 }
 
 fn parse_on_off(text: &str) -> Result<bool, String> {

@@ -1,4 +1,4 @@
-//! `chancery key campaign`: reports which old key versions are still in use and recommends the next step for each.
+//! `chancery key rewrap-status`: reports which old key versions are still in use and recommends the next step for each.
 
 use chancery_client::Error;
 use chancery_client::api::Keys;
@@ -23,9 +23,9 @@ const IDLE_DISPLAY_MIN: Millis = Millis::from_secs(60);
 /// Maximum number of keys whose versions are fetched concurrently.
 const CONCURRENT_KEYS_MAX: usize = 16;
 
-/// Arguments of `key campaign`.
+/// Arguments of `key rewrap-status`.
 #[derive(Args, Debug)]
-pub(crate) struct CampaignArgs {
+pub(crate) struct RewrapStatusArgs {
     /// Short name, or namespaces/NAMESPACE/keys/NAME; if omitted, shows the old versions of all keys in the namespace
     key: Option<String>,
     /// Only versions that have not been used on any node for this long, for example 30d
@@ -63,7 +63,7 @@ struct UsageTimes {
     idle: Millis,
 }
 
-pub(crate) async fn run(args: CampaignArgs, context: &Context) -> Result<(), Failure> {
+pub(crate) async fn run(args: RewrapStatusArgs, context: &Context) -> Result<(), Failure> {
     let keys = context.client().await?.keys();
     let (selected, old_only) = match &args.key {
         Some(key) => (vec![keys.get(GetKeyRequest { name: context.key_name(key)? }).await?], false),

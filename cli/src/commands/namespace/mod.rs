@@ -68,7 +68,7 @@ pub(crate) struct DestroyArgs {
     waiting_period: Option<Millis>,
     /// Erase the key material from all nodes' disks immediately after destruction, instead of within 24 hours
     #[arg(long)]
-    now: bool,
+    erase_now: bool,
     /// Destroy even if one of its keys was, or may have been, used in the last 7 days; requests for its keys fail
     /// immediately
     #[arg(long)]
@@ -293,11 +293,11 @@ async fn release(name: &NamespaceName, context: &Context) -> Result<(), Failure>
 }
 
 async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
-    let DestroyArgs { name, waiting_period, now, force } = args;
+    let DestroyArgs { name, waiting_period, erase_now, force } = args;
     let request = DestroyNamespaceRequest {
         name: format!("namespaces/{name}"),
         waiting_period: waiting_period.map(to_wire_duration),
-        erase_now: now,
+        erase_now,
         force,
         validate_only: context.dry_run(),
         ..DestroyNamespaceRequest::default()

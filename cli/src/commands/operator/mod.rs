@@ -1,4 +1,4 @@
-//! `chancery operator`: manages operators, their keys and role bindings.
+//! `chancery operator`: manages operators and their keys.
 
 pub(crate) mod recover;
 pub(crate) mod views;
@@ -9,9 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::credentials::{CredentialsDir, Profile};
 use chancery_client::proto::cluster::v1::{
-    Binding, EnrollOperatorRequest, GrantRoleRequest, ListBindingsRequest, ListOperatorsRequest, Operator,
-    RenewOperatorRequest, ResumeOperatorRequest, RevokeOperatorRequest, RevokeRoleRequest, SuspendOperatorRequest,
-    WhoAmIRequest,
+    EnrollOperatorRequest, GrantRoleRequest, ListOperatorsRequest, Operator, RenewOperatorRequest,
+    ResumeOperatorRequest, RevokeOperatorRequest, SuspendOperatorRequest, WhoAmIRequest,
 };
 use chancery_client::tls::Identity;
 use chancery_client::{Client, Config};
@@ -19,11 +18,12 @@ use clap::{Args, Subcommand};
 use crypto::sign::P256Signer;
 use serde::Serialize;
 use serde_json::json;
-use types::{ClusterId, Millis, NamespaceName, OperatorName, Principal, Reason, Role, SpkiHash};
+use types::{ClusterId, Millis, OperatorName, Reason, Role, SpkiHash};
 
 use super::init::KeyProtectionArgs;
 use super::operator::recover::RecoverArgs;
-use crate::commands::operator::views::{BindingView, OperatorView};
+use super::role::{binding, parse_role, role_scope};
+use crate::commands::operator::views::OperatorView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -74,19 +74,13 @@ pub(crate) enum OperatorCommand {
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         ttl: Option<Millis>,
     },
-    /// Grant a role
-    Grant(RoleArgs),
-    /// Revoke a role
-    Ungrant(RoleArgs),
-    /// List the role bindings
-    Roles(FilterArgs),
 }
 
 /// Subcommands of `operator key`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum KeyCommand {
     /// Generate a key in the credentials directory and print its public key for enrollment
-    New(KeyProtectionArgs),
+    Create(KeyProtectionArgs),
     /// Associate the key in the credentials directory with the cluster that enrolled it
     Join(JoinArgs),
 }
@@ -109,35 +103,17 @@ pub(crate) struct JoinArgs {
 pub(crate) struct EnrollArgs {
     /// Name of the operator: lowercase letters, digits and hyphens
     name: OperatorName,
-    /// File with the public key printed by `operator key new` [default: stdin]
+    /// File with the public key printed by `operator key create` [default: stdin]
     #[arg(long, value_name = "FILE")]
     public_key_file: Option<PathBuf>,
     /// Lifetime of the enrollment, at most 365d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
     /// Also grant this role, in the namespace of --namespace
-    #[arg(long, value_name = "ROLE", value_parser = role)]
+    #[arg(long, value_name = "ROLE", value_parser = parse_role)]
     role: Option<Role>,
     /// Grant the role in the whole cluster; required for admin
     #[arg(long, requires = "role")]
-    cluster_wide: bool,
-}
-
-/// Arguments of `operator grant` and `operator ungrant`.
-#[derive(Args, Debug)]
-pub(crate) struct RoleArgs {
-    /// operators/NAME, agents/NAME, or the SPIFFE ID of a workload
-    #[arg(value_parser = principal)]
-    principal: Principal,
-    /// admin, key-admin, key-user, key-encrypter, key-signer, key-verifier, entry-admin or auditor; deliverer for an
-    /// agent
-    #[arg(value_parser = role)]
-    role: Role,
-    /// The namespace in which the role applies [default: that of --namespace]
-    #[arg(long = "in", value_name = "NAMESPACE")]
-    scope: Option<NamespaceName>,
-    /// The role applies in the whole cluster; required for admin
-    #[arg(long, conflicts_with = "scope")]
     cluster_wide: bool,
 }
 
@@ -158,7 +134,7 @@ impl Show for PublicKeyView {
 /// Runs an `operator` subcommand.
 pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
-        OperatorCommand::Key(KeyCommand::New(protection)) => key_new(&protection, context),
+        OperatorCommand::Key(KeyCommand::Create(protection)) => key_create(&protection, context),
         OperatorCommand::Key(KeyCommand::Join(args)) => key_join(args, context).await,
         OperatorCommand::Enroll(args) => enroll(args, context).await,
         OperatorCommand::Recover(args) => return recover::run(args, context).await,
@@ -167,14 +143,11 @@ pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(
         OperatorCommand::Suspend { operator } => suspend(&operator, context).await,
         OperatorCommand::Resume { operator } => resume(&operator, context).await,
         OperatorCommand::Renew { operator, ttl } => renew(operator.as_deref(), ttl, context).await,
-        OperatorCommand::Grant(args) => grant(args, context).await,
-        OperatorCommand::Ungrant(args) => ungrant(args, context).await,
-        OperatorCommand::Roles(args) => roles(args, context).await,
     };
     result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery operator list"))
 }
 
-fn key_new(protection: &KeyProtectionArgs, context: &Context) -> Result<(), Failure> {
+fn key_create(protection: &KeyProtectionArgs, context: &Context) -> Result<(), Failure> {
     let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
     let signer = protection.load_or_generate_key(&credentials_dir, context)?;
     let spki = signer.spki_der();
@@ -193,7 +166,7 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
     let credentials_dir = CredentialsDir::open(context.credentials_dir()?)?;
     if !credentials_dir.has_key() {
         let message = format!("there is no key in `{}`", credentials_dir.path().display());
-        return Err(Failure::new(Exit::Usage, message).hint("chancery operator key new"));
+        return Err(Failure::new(Exit::Usage, message).hint("chancery operator key create"));
     }
     if context.addresses().is_empty() {
         return Err(Failure::new(Exit::Usage, "no cluster address was given").hint("--addr HOST:PORT"));
@@ -228,22 +201,30 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
-    let scope = args.role.map(|role| role_scope(role, None, args.cluster_wide, context)).transpose()?.flatten();
+    let scope = args.role.map(|role| role_scope(role, args.cluster_wide, context)).transpose()?.flatten();
     let spki = public_key(args.public_key_file.as_ref())?;
     let client = context.client().await?;
     let request = EnrollOperatorRequest {
         operator_id: args.name.to_string(),
         spki,
         ttl: args.ttl.map(to_wire_duration),
+        validate_only: context.dry_run(),
         ..EnrollOperatorRequest::default()
     };
-    let operator = match find_existing_enrollment(&client, &request, args.role.is_some()).await? {
+    let existing = find_existing_enrollment(&client, &request, args.role.is_some()).await?;
+    // A dry run does not enroll the operator, so it can validate the grant only for an existing one.
+    let can_grant = existing.is_some() || !context.dry_run();
+    let operator = match existing {
         Some(operator) => operator,
         None => client.operators().enroll(request).await?,
     };
-    if let Some(role) = args.role {
+    if let Some(role) = args.role.filter(|_| can_grant) {
         let binding = binding(operator.name.clone(), role, scope);
-        let request = GrantRoleRequest { binding: Some(binding.clone()), ..GrantRoleRequest::default() };
+        let request = GrantRoleRequest {
+            binding: Some(binding.clone()),
+            validate_only: context.dry_run(),
+            ..GrantRoleRequest::default()
+        };
         match client.operators().grant_role(request).await {
             // A re-enrolled operator keeps its roles.
             Err(error) if error.reason() == Some(Reason::AlreadyExists) => {}
@@ -300,7 +281,11 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
-    let request = RevokeOperatorRequest { name: operator_name(operator)?, ..RevokeOperatorRequest::default() };
+    let request = RevokeOperatorRequest {
+        name: operator_name(operator)?,
+        validate_only: context.dry_run(),
+        ..RevokeOperatorRequest::default()
+    };
     let revoked: Operator = context.client().await?.operators().revoke(request).await.map_err(|error| {
         let hint = format!("chancery operator suspend {operator}, to block the operator in the meantime");
         Failure::from(error).hint_for(Reason::ApprovalRequired, hint)
@@ -316,7 +301,11 @@ async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
 }
 
 async fn suspend(operator: &str, context: &Context) -> Result<(), Failure> {
-    let request = SuspendOperatorRequest { name: operator_name(operator)?, ..SuspendOperatorRequest::default() };
+    let request = SuspendOperatorRequest {
+        name: operator_name(operator)?,
+        validate_only: context.dry_run(),
+        ..SuspendOperatorRequest::default()
+    };
     let view = OperatorView::from(context.client().await?.operators().suspend(request).await?);
     let end = view.suspension_end_time.as_deref().unwrap_or("-");
     let text = format!("suspended {} until {end}; `chancery operator revoke` removes it permanently", view.name);
@@ -324,7 +313,11 @@ async fn suspend(operator: &str, context: &Context) -> Result<(), Failure> {
 }
 
 async fn resume(operator: &str, context: &Context) -> Result<(), Failure> {
-    let request = ResumeOperatorRequest { name: operator_name(operator)?, ..ResumeOperatorRequest::default() };
+    let request = ResumeOperatorRequest {
+        name: operator_name(operator)?,
+        validate_only: context.dry_run(),
+        ..ResumeOperatorRequest::default()
+    };
     let view = OperatorView::from(context.client().await?.operators().resume(request).await?);
     context.print_as(&view, &format!("resumed {}", view.name))
 }
@@ -337,75 +330,15 @@ async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -
     };
     let hint =
         format!("only an admin can renew: check the name, or ask an admin to run `chancery operator renew {name}`");
-    let request = RenewOperatorRequest { name, ttl: ttl.map(to_wire_duration), ..RenewOperatorRequest::default() };
+    let request = RenewOperatorRequest {
+        name,
+        ttl: ttl.map(to_wire_duration),
+        validate_only: context.dry_run(),
+        ..RenewOperatorRequest::default()
+    };
     let renewed = client.operators().renew(request).await;
     let view = OperatorView::from(renewed.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?);
     context.print_as(&view, &format!("renewed {} until {}", view.name, view.expiry_date()))
-}
-
-/// Returns the namespace in which a role applies, or `None` for the whole cluster, which is never the default.
-fn role_scope(
-    role: Role,
-    namespace: Option<NamespaceName>,
-    cluster_wide: bool,
-    context: &Context,
-) -> Result<Option<NamespaceName>, Failure> {
-    if cluster_wide {
-        return Ok(None);
-    }
-    if role == Role::Admin {
-        let message = "the role `admin` applies to the whole cluster, not to a namespace";
-        return Err(Failure::new(Exit::Usage, message).hint("--cluster-wide"));
-    }
-    Ok(Some(namespace.unwrap_or_else(|| context.namespace().clone())))
-}
-
-async fn grant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
-    let scope = role_scope(args.role, args.scope, args.cluster_wide, context)?;
-    let binding = binding(args.principal.to_string(), args.role, scope.clone());
-    let request = GrantRoleRequest { binding: Some(binding), ..GrantRoleRequest::default() };
-    let granted = context.client().await?.operators().grant_role(request).await?;
-    if let Principal::Workload(id) = &args.principal
-        && let Some(workload_namespace) =
-            id.namespace().filter(|workload_namespace| Some(workload_namespace) != scope.as_ref())
-    {
-        note(&format!(
-            "warning: any principal that can write entries in `{workload_namespace}` can impersonate this workload and gain access outside `{workload_namespace}`"
-        ));
-    }
-    print_binding(context, "granted", "to", granted)
-}
-
-async fn ungrant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
-    let scope = role_scope(args.role, args.scope, args.cluster_wide, context)?;
-    let binding = binding(args.principal.to_string(), args.role, scope);
-    let request = RevokeRoleRequest { binding: Some(binding.clone()), ..RevokeRoleRequest::default() };
-    let result = context.client().await?.operators().revoke_role(request).await;
-    let hint = format!(
-        "chancery operator roles; no role was revoked in {}; for another scope, pass --namespace NAME or --cluster-wide",
-        binding.scope
-    );
-    result.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
-    print_binding(context, "revoked", "from", binding)
-}
-
-async fn roles(args: FilterArgs, context: &Context) -> Result<(), Failure> {
-    let operators = context.client().await?.operators();
-    let fetch = async |page_token| {
-        let request = ListBindingsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
-        operators.list_bindings(request).await.map(|page| (page.bindings, page.next_page_token))
-    };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(BindingView::from).collect()))
-}
-
-fn print_binding(context: &Context, action: &str, preposition: &str, binding: Binding) -> Result<(), Failure> {
-    let text = format!("{action} {} in {} {preposition} {}", binding.role, binding.scope, binding.principal);
-    context.print_as(&BindingView::from(binding), &text)
-}
-
-fn binding(principal: String, role: Role, scope: Option<NamespaceName>) -> Binding {
-    let scope = scope.map_or_else(|| "cluster".to_owned(), |ns| format!("namespaces/{ns}"));
-    Binding { principal, role: role.to_string(), scope }
 }
 
 fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
@@ -417,26 +350,11 @@ fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
     };
     let der = der.filter(|der| crypto::sign::point_from_spki(der).is_some());
     der.ok_or_else(|| {
-        Failure::new(Exit::Invalid, "the input is not a valid operator public key").hint("chancery operator key new")
+        Failure::new(Exit::Invalid, "the input is not a valid operator public key").hint("chancery operator key create")
     })
 }
 
 fn operator_name(text: &str) -> Result<String, Failure> {
     parse_cluster_scoped_name(text, "operators", OperatorName::parse)
         .map_err(|reason| Failure::new(Exit::Invalid, reason))
-}
-
-fn principal(text: &str) -> Result<Principal, String> {
-    let can_hold_role =
-        |parsed: &Principal| matches!(parsed, Principal::Operator(_) | Principal::Workload(_) | Principal::Agent(_));
-    Principal::parse(text).filter(can_hold_role).ok_or_else(|| {
-        format!(
-            "`{text}` cannot hold a role: use operators/NAME, agents/NAME or a SPIFFE ID from `chancery entry list`"
-        )
-    })
-}
-
-fn role(text: &str) -> Result<Role, String> {
-    let names: Vec<&str> = Role::ALL.into_iter().map(Role::as_str).collect();
-    Role::parse(text).ok_or_else(|| format!("unknown role `{text}`: use one of {}", names.join(", ")))
 }

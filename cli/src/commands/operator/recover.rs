@@ -20,7 +20,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::passphrase;
 use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::note;
+use crate::output::views::EnrolledView;
+use crate::output::{Format, note, print_line};
 
 /// Arguments of `operator recover`.
 #[derive(Args, Debug)]
@@ -29,9 +30,9 @@ pub(crate) struct RecoverArgs {
     name: OperatorName,
     /// Data directory of an unsealed node on this machine, which contains its admin.sock
     #[arg(long, value_name = "DIR", required_unless_present = "socket")]
-    dir: Option<PathBuf>,
-    /// Path of the admin socket, instead of --dir
-    #[arg(long, value_name = "PATH", conflicts_with = "dir")]
+    data_dir: Option<PathBuf>,
+    /// Path of the admin socket, instead of --data-dir
+    #[arg(long, value_name = "PATH", conflicts_with = "data_dir")]
     socket: Option<PathBuf>,
     /// File (mode 0600) whose first line is the node's seal passphrase; prompts if omitted
     #[arg(long, value_name = "FILE")]
@@ -48,7 +49,7 @@ pub(crate) struct RecoverArgs {
 
 /// Generates a key in the credentials directory and enrolls its public key as an admin.
 pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Failure> {
-    let socket = args.socket.clone().or_else(|| args.dir.as_ref().map(|dir| dir.join("admin.sock")));
+    let socket = args.socket.clone().or_else(|| args.data_dir.as_ref().map(|dir| dir.join("admin.sock")));
     let channel = admin_channel(&socket.unwrap_or_default()).await?;
     let mut seal = SealServiceClient::new(channel.clone());
     let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
@@ -94,7 +95,7 @@ fn recovery_advice(used_shares: bool) -> String {
     let logged = "every node has logged this recovery; `chancery cluster status` warns about it until the operator is \
                   revoked, or re-enrolled by an admin that was not itself recovered";
     let replace_shares = "a person who saw the shares used for this recovery can unseal a node: replace them with \
-                          `chancery seal reshare`";
+                          `chancery seal rekey`";
     if used_shares { format!("{logged}\n{replace_shares}") } else { logged.to_owned() }
 }
 

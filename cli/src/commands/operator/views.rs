@@ -1,4 +1,4 @@
-//! Output views of operators and role bindings.
+//! Output view of an operator.
 
 use chancery_client::proto::cluster::v1 as cluster;
 use prost_types::Timestamp;
@@ -94,30 +94,5 @@ impl RecoveryView {
         let grantor =
             if granted_by.is_empty() { String::new() } else { format!("{granted_by}, an admin recovered through ") };
         format!("{grantor}seal {slot} of {node} ({unseal_method}) at {}", recover_time.as_deref().unwrap_or("-"))
-    }
-}
-
-/// Output view of a role binding.
-#[derive(Serialize, Debug)]
-pub(crate) struct BindingView {
-    pub(crate) principal: String,
-    pub(crate) role: String,
-    pub(crate) scope: String,
-}
-
-impl From<cluster::Binding> for BindingView {
-    fn from(wire: cluster::Binding) -> Self {
-        let cluster::Binding { principal, role, scope } = wire;
-        Self { principal, role, scope }
-    }
-}
-
-impl Row for BindingView {
-    fn table() -> Table {
-        Table::new(["PRINCIPAL", "ROLE", "SCOPE"])
-    }
-
-    fn add_to(&self, table: &mut Table) {
-        table.row([self.principal.clone(), self.role.clone(), self.scope.clone()]);
     }
 }

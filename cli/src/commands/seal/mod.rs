@@ -1,7 +1,7 @@
 //! `chancery seal`: shows and changes the seal state of each node. Seals are per node, so nodes are contacted
 //! individually.
 //!
-//! Root key rotation is in `root_key.rs`; adding and dropping seals is in `slots.rs`.
+//! Root key rotation is in `root_key.rs`; adding and deleting seals is in `slots.rs`.
 
 pub(crate) mod peer_unseal;
 pub(crate) mod root_key;
@@ -19,8 +19,8 @@ use serde::Serialize;
 use types::{NodeId, Reason};
 
 use super::init::admin_channel;
-use super::seal::root_key::{RekeyArgs, ReshareArgs};
-use super::seal::slots::{AddArgs, DropArgs};
+use super::seal::root_key::{RekeyArgs, RotateRootKeyArgs};
+use super::seal::slots::{AddArgs, DeleteArgs};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, node_error_message};
@@ -43,8 +43,8 @@ pub(crate) enum SealCommand {
     Seal(TargetArgs),
     /// Add a seal to each node; any one of a node's seals can unseal it
     Add(AddArgs),
-    /// Remove a seal from one node; the last seal cannot be removed
-    Drop(DropArgs),
+    /// Delete a seal from one node; the last seal cannot be deleted
+    Delete(DeleteArgs),
     /// Let a restarted voter get the root key from the leader automatically; off by default
     ///
     /// When this is on, a node's disk that is brought back online at the node's address within an hour unseals
@@ -57,9 +57,9 @@ pub(crate) enum SealCommand {
     /// must be on.
     Approve(peer_unseal::ApproveArgs),
     /// Rotate the cluster's root key without downtime
-    Rekey(RekeyArgs),
+    RotateRootKey(RotateRootKeyArgs),
     /// Generate new shares and rotate the root key; the old shares cannot unlock the new key
-    Reshare(ReshareArgs),
+    Rekey(RekeyArgs),
 }
 
 /// Options that select how to reach the nodes.
@@ -180,9 +180,9 @@ pub(crate) async fn run(command: SealCommand, context: &Context) -> Result<(), F
         SealCommand::Add(args) => slots::add(args, context).await,
         SealCommand::PeerUnseal(switch) => peer_unseal::peer_unseal(switch, context).await,
         SealCommand::Approve(args) => peer_unseal::approve(args, context).await,
-        SealCommand::Drop(args) => slots::drop(args, context).await,
-        SealCommand::Rekey(args) => root_key::rotate_root_key(args, context).await,
-        SealCommand::Reshare(args) => root_key::reshare(args, context).await,
+        SealCommand::Delete(args) => slots::delete(args, context).await,
+        SealCommand::RotateRootKey(args) => root_key::rotate_root_key(args, context).await,
+        SealCommand::Rekey(args) => root_key::rekey(args, context).await,
         SealCommand::Unseal(args) => unseal(args, context).await,
         SealCommand::Seal(target) => seal(&target, context).await,
     }

@@ -5,10 +5,11 @@ use chancery_client::proto::cluster::v1::{
 };
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use types::Reason;
+use types::{NodeId, Reason};
 
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::input::values::parse_node_id;
 use crate::output::Show;
 use crate::output::fields::{NodeName, rfc3339};
 
@@ -26,8 +27,9 @@ pub(crate) enum PeerUnsealCommand {
 /// Arguments of `seal approve`.
 #[derive(Args, Debug)]
 pub(crate) struct ApproveArgs {
-    /// Node ID of the voter
-    node: u64,
+    /// Voter to approve, for example node-2
+    #[arg(value_parser = parse_node_id)]
+    node: NodeId,
     /// Cancel an approval that the voter has not used yet
     #[arg(long)]
     cancel: bool,
@@ -77,7 +79,8 @@ impl Show for CanceledView {
 pub(crate) async fn peer_unseal(command: PeerUnsealCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let set = async |on| {
-        let request = SetPeerUnsealRequest { enabled: on, ..SetPeerUnsealRequest::default() };
+        let request =
+            SetPeerUnsealRequest { enabled: on, validate_only: context.dry_run(), ..SetPeerUnsealRequest::default() };
         client.seal().set_peer_unseal(request).await.map(|set| set.enabled)
     };
     let enabled = match command {
@@ -91,9 +94,10 @@ pub(crate) async fn peer_unseal(command: PeerUnsealCommand, context: &Context) -
 /// Runs `seal approve`.
 pub(crate) async fn approve(args: ApproveArgs, context: &Context) -> Result<(), Failure> {
     if args.cancel {
-        return cancel(args.node, context).await;
+        return cancel(args.node.0, context).await;
     }
-    let request = ApproveUnsealRequest { node: args.node, ..ApproveUnsealRequest::default() };
+    let request =
+        ApproveUnsealRequest { node: args.node.0, validate_only: context.dry_run(), ..ApproveUnsealRequest::default() };
     let approved = context
         .client()
         .await?
@@ -101,11 +105,12 @@ pub(crate) async fn approve(args: ApproveArgs, context: &Context) -> Result<(), 
         .approve_unseal(request)
         .await
         .map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery cluster status"))?;
-    context.print(&ApprovedView { node: NodeName(args.node), expire_time: rfc3339(approved.expire_time.as_ref()) })
+    context.print(&ApprovedView { node: NodeName(args.node.0), expire_time: rfc3339(approved.expire_time.as_ref()) })
 }
 
 async fn cancel(node: u64, context: &Context) -> Result<(), Failure> {
-    let request = CancelUnsealGrantRequest { node, ..CancelUnsealGrantRequest::default() };
+    let request =
+        CancelUnsealGrantRequest { node, validate_only: context.dry_run(), ..CancelUnsealGrantRequest::default() };
     context.client().await?.seal().cancel_unseal_grant(request).await?;
     context.print(&CanceledView { node: NodeName(node), approved: false })
 }

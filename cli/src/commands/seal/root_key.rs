@@ -1,4 +1,4 @@
-//! `chancery seal rekey` and `chancery seal reshare`: rotate the cluster's root key, optionally with new Shamir shares.
+//! `chancery seal rotate-root-key` and `chancery seal rekey`: rotate the cluster's root key, optionally with new Shamir shares.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -11,46 +11,45 @@ use clap::Args;
 use crypto::SecretBytes;
 use prost::Message as _;
 use serde::Serialize;
-use types::{ClusterId, Reason};
+use types::{ClusterId, Millis, Reason};
 
 use crate::commands::pending_approval::PendingFile;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::values::parse_duration;
 use crate::output::fields::{NodeName, rfc3339};
 use crate::output::{Format, Show, note};
 
 /// Interval between polls of the rotation's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum time to wait for the new root key to become active.
-const ROTATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Arguments of `seal rotate-root-key`.
+#[derive(Args, Debug)]
+pub(crate) struct RotateRootKeyArgs {
+    /// Cancel the root key rotation in progress
+    #[arg(long, conflicts_with = "wait")]
+    cancel: bool,
+    /// How long to wait for completion, or 0s to return immediately; `seal status` shows the progress
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    wait: Millis,
+}
 
 /// Arguments of `seal rekey`.
 #[derive(Args, Debug)]
 pub(crate) struct RekeyArgs {
-    /// Cancel the root key rotation in progress
-    #[arg(long, conflicts_with = "no_wait")]
-    cancel: bool,
-    /// Return once the rotation has started; `seal status` shows its progress
-    #[arg(long)]
-    no_wait: bool,
-}
-
-/// Arguments of `seal reshare`.
-#[derive(Args, Debug)]
-pub(crate) struct ReshareArgs {
     /// New directory for the shares, one per file; give each file to a different person, then delete the directory
     #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
+    seal_shares_dir: PathBuf,
     /// Number of shares to generate
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u8).range(2..=i64::from(types::limits::SEAL_SHARES_MAX)))]
-    shares: u8,
+    seal_shares: u8,
     /// Number of shares needed to unseal a node
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(2..=i64::from(types::limits::SEAL_SHARES_MAX)))]
-    threshold: u8,
-    /// Return once the root key rotation has started
-    #[arg(long)]
-    no_wait: bool,
+    seal_threshold: u8,
+    /// How long to wait for completion, or 0s to return immediately; `seal status` shows the progress
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    wait: Millis,
 }
 
 /// Output form of the active root key and of any rotation in progress.
@@ -115,35 +114,50 @@ impl StagedView {
     }
 }
 
-/// Runs `seal rekey`.
-pub(crate) async fn rotate_root_key(args: RekeyArgs, context: &Context) -> Result<(), Failure> {
+/// Runs `seal rotate-root-key`.
+pub(crate) async fn rotate_root_key(args: RotateRootKeyArgs, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     if args.cancel {
-        let canceled = client.seal().cancel_root_key_rotation(CancelRootKeyRotationRequest::default()).await?;
+        let canceled = client
+            .seal()
+            .cancel_root_key_rotation(CancelRootKeyRotationRequest {
+                validate_only: context.dry_run(),
+                ..Default::default()
+            })
+            .await?;
         return context.print(&RootKeyView::from(canceled));
     }
-    let root_key = client.seal().rotate_root_key(RotateRootKeyRequest::default()).await?;
-    if args.no_wait {
-        return context.print(&RootKeyView::from(root_key));
-    }
-    context.print(&RootKeyView::from(wait_until_active(&client, root_key).await?))
+    let root_key = client
+        .seal()
+        .rotate_root_key(RotateRootKeyRequest { validate_only: context.dry_run(), ..Default::default() })
+        .await?;
+    context.print(&RootKeyView::from(wait_until_active(&client, root_key, args.wait, context).await?))
 }
 
-/// Runs `seal reshare`.
+/// Runs `seal rekey`.
 ///
 /// The shares are generated locally and written to disk before the request is sent, so a lost response cannot lose
 /// them. The shares themselves are never sent.
-pub(crate) async fn reshare(args: ReshareArgs, context: &Context) -> Result<(), Failure> {
-    if args.threshold > args.shares {
-        let message = format!("the threshold ({}) exceeds the number of shares ({})", args.threshold, args.shares);
-        return Err(Failure::new(Exit::Usage, message).hint("--threshold no larger than --shares"));
+pub(crate) async fn rekey(args: RekeyArgs, context: &Context) -> Result<(), Failure> {
+    if args.seal_threshold > args.seal_shares {
+        let message =
+            format!("the threshold ({}) exceeds the number of shares ({})", args.seal_threshold, args.seal_shares);
+        return Err(Failure::new(Exit::Usage, message).hint("--seal-threshold no larger than --seal-shares"));
     }
     let client = context.client().await?;
     let cluster = client.trust_document().statement().cluster_id;
-    let (shamir, pending) = generate_shares(&args.dir, cluster, args.threshold, args.shares)?;
+    let (shamir, pending) =
+        generate_shares(&args.seal_shares_dir, cluster, args.seal_threshold, args.seal_shares, context.dry_run())?;
     let saved = shamir.encode_to_vec();
-    let request = RotateRootKeyRequest { shamir: Some(shamir), ..RotateRootKeyRequest::default() };
+    let request = RotateRootKeyRequest {
+        shamir: Some(shamir),
+        validate_only: context.dry_run(),
+        ..RotateRootKeyRequest::default()
+    };
     let result = client.seal().rotate_root_key(request).await;
+    if context.dry_run() {
+        return context.print(&RootKeyView::from(result?));
+    }
     pending.update(&saved, std::slice::from_ref(&result))?;
     let root_key = result.map_err(|error| {
         let hint = new_shares_hint(error.reason());
@@ -153,14 +167,11 @@ pub(crate) async fn reshare(args: ReshareArgs, context: &Context) -> Result<(), 
         note(&format!(
             "new shares → {}: give each to a different person, then delete the directory; the old shares remain valid \
              until root key {} is active",
-            args.dir.display(),
+            args.seal_shares_dir.display(),
             root_key.staged.as_ref().map_or(root_key.epoch, |staged| staged.epoch)
         ));
     }
-    if args.no_wait {
-        return context.print(&RootKeyView::from(root_key));
-    }
-    context.print(&RootKeyView::from(wait_until_active(&client, root_key).await?))
+    context.print(&RootKeyView::from(wait_until_active(&client, root_key, args.wait, context).await?))
 }
 
 /// Returns a hint on what to do with the new shares after the request failed for `reason`.
@@ -188,12 +199,13 @@ pub(crate) async fn fetch_status(client: &Client) -> Option<RootKeyView> {
 }
 
 /// Generates shares in `dir` and returns the seal's public parameters. Reuses the shares in `dir` if they are waiting
-/// for approval.
+/// for approval. A dry run writes nothing.
 pub(crate) fn generate_shares(
     dir: &Path,
     cluster: ClusterId,
     threshold: u8,
     count: u8,
+    dry_run: bool,
 ) -> Result<(ShamirSeal, PendingFile), Failure> {
     let pending = PendingFile(dir.join("pending-approval"));
     if let Some(saved) = pending.load()? {
@@ -215,7 +227,9 @@ pub(crate) fn generate_shares(
     }
     let (public, texts) = server::new_shares(cluster, threshold, count)
         .map_err(|fault| Failure::new(Exit::Invalid, fault.to_string()))?;
-    write_shares(dir, &texts)?;
+    if !dry_run {
+        write_shares(dir, &texts)?;
+    }
     Ok((public, pending))
 }
 
@@ -236,7 +250,15 @@ pub(crate) fn write_shares(dir: &Path, texts: &[SecretBytes]) -> Result<(), Fail
 }
 
 /// Waits until the staged root key is active, and reports which nodes the rotation is waiting for.
-async fn wait_until_active(client: &Client, root_key: RootKey) -> Result<RootKey, Failure> {
+async fn wait_until_active(
+    client: &Client,
+    root_key: RootKey,
+    wait: Millis,
+    context: &Context,
+) -> Result<RootKey, Failure> {
+    if wait == Millis::ZERO || context.dry_run() {
+        return Ok(root_key);
+    }
     let Some(staged) = root_key.staged.as_ref() else { return Ok(root_key) };
     let (epoch, started) = (staged.epoch, Instant::now());
     let mut last_reported = Vec::new();
@@ -255,7 +277,7 @@ async fn wait_until_active(client: &Client, root_key: RootKey) -> Result<RootKey
             last_reported.clone_from(&staged.pending_nodes);
             note(&format!("waiting for {}", format_nodes(&node_names(&last_reported))));
         }
-        if started.elapsed() >= ROTATION_TIMEOUT {
+        if started.elapsed() >= wait.to_std() {
             let names = format_nodes(&node_names(&staged.pending_nodes));
             let message = format!(
                 "the rotation to root key {epoch} is still waiting for {names}; root key {} remains active",
@@ -263,7 +285,7 @@ async fn wait_until_active(client: &Client, root_key: RootKey) -> Result<RootKey
             );
             return Err(Failure::new(Exit::Unavailable, message).hint(
                 "start and unseal those nodes or remove them from the cluster, and the rotation continues automatically; \
-                 to cancel it, run `chancery seal rekey --cancel`",
+                 to cancel it, run `chancery seal rotate-root-key --cancel`",
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! `chancery seal add` and `chancery seal drop`: manage a node's seals, any one of which can unseal it.
+//! `chancery seal add` and `chancery seal delete`: manage a node's seals, any one of which can unseal it.
 
 use std::path::PathBuf;
 
@@ -31,14 +31,14 @@ pub(crate) struct AddArgs {
     seal_passphrase_file: Option<PathBuf>,
     /// New directory for the shares, one per file; give each file to a different person, then delete the directory
     #[arg(long, value_name = "DIR", required_if_eq("kind", "shamir"))]
-    dir: Option<PathBuf>,
+    seal_shares_dir: Option<PathBuf>,
     /// Number of shares to generate [default: 5]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
-    shares: Option<u8>,
+    seal_shares: Option<u8>,
     /// Number of shares needed to unseal a node [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(2..=i64::from(SEAL_SHARES_MAX)))]
-    threshold: Option<u8>,
-    /// Add the seal only to this node, for example 2 or node-2; may be repeated [default: every node]
+    seal_threshold: Option<u8>,
+    /// Add the seal only to this node, for example node-2; may be repeated [default: every node]
     #[arg(long, value_name = "NODE", value_parser = values::parse_node_id)]
     node: Vec<NodeId>,
 }
@@ -56,17 +56,22 @@ enum SealTypeArg {
     File,
 }
 
-/// Arguments of `seal drop`.
+/// Arguments of `seal delete`.
 #[derive(Args, Debug)]
-pub(crate) struct DropArgs {
+pub(crate) struct DeleteArgs {
     /// Slot number of the seal on that node, as shown by `seal status`
     slot: u32,
 }
 
 /// Adds a seal to every node, or only to those named with `--node`.
 pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure> {
-    if args.kind != SealTypeArg::Shamir && (args.dir.is_some() || args.shares.is_some() || args.threshold.is_some()) {
-        return Err(Failure::new(Exit::Usage, "`--dir`, `--shares` and `--threshold` apply only to `--type shamir`"));
+    if args.kind != SealTypeArg::Shamir
+        && (args.seal_shares_dir.is_some() || args.seal_shares.is_some() || args.seal_threshold.is_some())
+    {
+        return Err(Failure::new(
+            Exit::Usage,
+            "`--seal-shares-dir`, `--seal-shares` and `--seal-threshold` apply only to `--type shamir`",
+        ));
     }
     if args.kind != SealTypeArg::Passphrase && args.seal_passphrase_file.is_some() {
         return Err(Failure::new(Exit::Usage, "`--seal-passphrase-file` applies only to `--type passphrase`"));
@@ -83,16 +88,16 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
             Seal::Passphrase(PassphraseSeal { passphrase: secret.expose().to_vec() })
         }
         SealTypeArg::Shamir => {
-            let (threshold, shares) = (args.threshold.unwrap_or(3), args.shares.unwrap_or(5));
+            let (threshold, shares) = (args.seal_threshold.unwrap_or(3), args.seal_shares.unwrap_or(5));
             if threshold > shares {
                 let message = format!("the threshold ({threshold}) exceeds the number of shares ({shares})");
-                return Err(Failure::new(Exit::Usage, message).hint("--threshold no larger than --shares"));
+                return Err(Failure::new(Exit::Usage, message).hint("--seal-threshold no larger than --seal-shares"));
             }
             let cluster = client.trust_document().statement().cluster_id;
-            let dir = args.dir.unwrap_or_default();
-            let (public, file) = generate_shares(&dir, cluster, threshold, shares)?;
+            let dir = args.seal_shares_dir.unwrap_or_default();
+            let (public, file) = generate_shares(&dir, cluster, threshold, shares, context.dry_run())?;
             pending = Some((file, public.encode_to_vec()));
-            if context.format() == Format::Table {
+            if context.format() == Format::Table && !context.dry_run() {
                 note(&format!(
                     "shares → {}: once the seal is added, give each to a different person and delete the directory",
                     dir.display()
@@ -101,13 +106,18 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
             Seal::Shamir(public)
         }
     };
-    let request = AddSealRequest { seal: Some(seal), request_id: request_id(), ..AddSealRequest::default() };
+    let request = AddSealRequest {
+        seal: Some(seal),
+        request_id: request_id(),
+        validate_only: context.dry_run(),
+        ..AddSealRequest::default()
+    };
     let (mut addresses, mut results) = (Vec::new(), Vec::new());
     for ReachedNode { address, client: node, .. } in nodes {
         addresses.push(address.to_string());
         results.push(node.seal().add(request.clone()).await);
     }
-    if let Some((file, public)) = pending {
+    if let Some((file, public)) = pending.filter(|_| !context.dry_run()) {
         file.update(&public, &results)?;
     }
     print_results(
@@ -139,15 +149,20 @@ async fn nodes_to_change(selected: &[NodeId], client: &Client, context: &Context
     Err(Failure::new(Exit::Unavailable, message).hint(hint))
 }
 
-/// Removes a seal from one node.
-pub(crate) async fn drop(args: DropArgs, context: &Context) -> Result<(), Failure> {
+/// Deletes a seal from one node.
+pub(crate) async fn delete(args: DeleteArgs, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let clients = context.node_clients(&client).await;
     let [(address, node)] = clients.as_slice() else {
         let message = "seal slots are numbered per node, but several addresses are configured";
         return Err(Failure::new(Exit::Usage, message).hint("--addr HOST:PORT of the node"));
     };
-    let request = DeleteSealRequest { slot: args.slot, request_id: request_id(), ..DeleteSealRequest::default() };
+    let request = DeleteSealRequest {
+        slot: args.slot,
+        request_id: request_id(),
+        validate_only: context.dry_run(),
+        ..DeleteSealRequest::default()
+    };
     let status = node.seal().remove(request).await?;
     print_results(context, vec![NodeSealView::new(address.to_string(), Ok(status))])
 }

@@ -110,7 +110,7 @@ impl Show for ValidatedView {
 pub(crate) struct FetchArgs {
     /// Write svid.pem, key.pem and bundle.pem to this directory (mode 0600), replacing each atomically
     #[arg(long, value_name = "DIR")]
-    write: Option<PathBuf>,
+    out: Option<PathBuf>,
     /// Use the identity with this hint instead of the default
     #[arg(long, value_name = "TEXT")]
     hint: Option<String>,
@@ -259,10 +259,10 @@ fn is_connection_error(error: &WorkloadError) -> bool {
     }
 }
 
-/// Returns the SVIDs that match `--hint`. With `--write`, returns only the first.
+/// Returns the SVIDs that match `--hint`. With `--out`, returns only the first.
 fn select_svids<'a>(svids: &'a [X509Svid], args: &FetchArgs) -> Result<Vec<&'a X509Svid>, Failure> {
     let mut selected: Vec<&X509Svid> = filter_by_hint(svids, args.hint.as_deref()).collect();
-    if args.write.is_some() {
+    if args.out.is_some() {
         selected.truncate(1); // the first SVID is the default identity
     }
     if selected.is_empty() {
@@ -280,14 +280,14 @@ fn filter_by_hint<'a, 'h>(
 }
 
 fn write_and_describe(svid: &X509Svid, args: &FetchArgs) -> Result<SvidView, Failure> {
-    if let Some(dir) = &args.write {
+    if let Some(dir) = &args.out {
         write(svid, dir)?;
     }
     Ok(SvidView {
         spiffe_id: svid.spiffe_id.clone(),
         hint: svid.hint.clone(),
         expire_time: svid.expires.to_rfc3339(),
-        written_to: args.write.clone(),
+        written_to: args.out.clone(),
         remaining: format_remaining(svid.expires, now()),
     })
 }

@@ -50,7 +50,7 @@ async fn wait_for_free_ports(cluster: &DevCluster) -> Result<(), StepError> {
         Ok(in_use.map_or(PollResult::Ready(()), |(in_use, name)| {
             PollResult::Pending(format!(
                 "address {in_use} of {name} is in use, and a node's ports cannot change: stop the process that listens \
-                 there, or use another --dir"
+                 there, or use another --data-dir"
             ))
         }))
     })

@@ -77,7 +77,7 @@ pub(crate) enum SealError {
     /// Seals cannot change while a root key is staged.
     #[error(
         "cannot change seals while root key {0} is staged: wait until it is active (`chancery seal status`), or \
-         cancel the rotation (`chancery seal rekey --cancel`)"
+         cancel the rotation (`chancery seal rotate-root-key --cancel`)"
     )]
     RootKeyStaged(u32),
     /// The root keys changed while the seal was being generated.
@@ -85,7 +85,7 @@ pub(crate) enum SealError {
     RootKeysChanged,
     /// The node has the maximum number of seals.
     #[error(
-        "a node can have at most {} seals: first drop one with `chancery seal drop`",
+        "a node can have at most {} seals: first drop one with `chancery seal delete`",
         types::limits::SEAL_SLOTS_MAX
     )]
     TooManySeals,
@@ -181,7 +181,7 @@ pub(crate) fn warn_if_type_differs(dir: &DataDir, configured: Option<SealKind>) 
     if !record.has_kind(kind.as_str()) {
         tracing::warn!(
             "`seal.type` (--seal) is `{kind}`, but this node's seals are: {}. The setting does not change an existing \
-             seal: use `chancery seal add` and `chancery seal drop`, or correct the setting",
+             seal: use `chancery seal add` and `chancery seal delete`, or correct the setting",
             record.kind_names()
         );
     }

@@ -227,7 +227,7 @@ impl Mutation for wire::AttestRequest {
         }
         tracing::warn!(%agent, source = ?caller.source, "refused to replace a connected agent; its evidence may have been copied");
         let message = format!(
-            "agent `{agent}` is connected with another key: stop that agent, or run `chancery agents evict {agent}`, and try again"
+            "agent `{agent}` is connected with another key: stop that agent, or run `chancery agent evict {agent}`, and try again"
         );
         Err(Refusal::new(Reason::AlreadyExists, message))
     }

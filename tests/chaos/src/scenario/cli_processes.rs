@@ -93,7 +93,7 @@ impl Agent {
         let file = data_dir.with_extension("token");
         chancery_client::private_file::write(&file, token.as_bytes())?;
         let mut agent = Self { data_dir, child: None };
-        agent.start_with("", &["--join-token-file".as_ref(), file.as_os_str()])?;
+        agent.start_with("", &["--join".as_ref(), file.as_os_str()])?;
         let entries = cluster.clients.all.entries();
         wait_until("the agent to join", async || entries.create(create_entry_request(name)).await.is_ok()).await?;
         agent.wait_serving("").await?;
@@ -108,7 +108,13 @@ impl Agent {
     fn start_with(&mut self, shift: &str, flags: &[&OsStr]) -> Result<(), BoxError> {
         let log = std::fs::File::options().create(true).append(true).open(self.data_dir.with_extension("log"))?;
         let mut command = chancery_command(shift)?;
-        command.arg("agent").arg("--data-dir").arg(&self.data_dir).arg("--socket").arg(self.socket()).args(flags);
+        command
+            .args(["agent", "run"])
+            .arg("--data-dir")
+            .arg(&self.data_dir)
+            .arg("--socket")
+            .arg(self.socket())
+            .args(flags);
         self.child = Some(command.stdout(log.try_clone()?).stderr(log).spawn()?);
         Ok(())
     }

@@ -95,20 +95,41 @@ async fn role_scope_defaults_to_namespace() {
     write_private_file(cluster.scratch_dir().join("plain"), "secret");
     root.ok("encrypt other --in @plain --out @encrypted");
 
-    assert!(root.ok("operator grant operators/app key-user --namespace pay").contains("in namespaces/pay"));
+    assert!(root.ok("role grant operators/app key-user --namespace pay").contains("in namespaces/pay"));
     app.fails("decrypt --in @encrypted", "NOT_FOUND");
-    root.fails("operator ungrant operators/app key-user", "--cluster-wide");
-    root.ok("operator ungrant operators/app key-user --namespace pay");
-    assert!(root.ok("operator grant operators/app auditor").contains("in namespaces/default"));
-    root.fails("operator grant operators/app admin", "--cluster-wide");
-    assert!(root.ok("operator grant operators/app key-user --cluster-wide").contains("in cluster"));
+    root.fails("role revoke operators/app key-user", "--cluster-wide");
+    root.ok("role revoke operators/app key-user --namespace pay");
+    assert!(root.ok("role grant operators/app auditor").contains("in namespaces/default"));
+    root.fails("role grant operators/app admin", "--cluster-wide");
+    assert!(root.ok("role grant operators/app key-user --cluster-wide").contains("in cluster"));
     app.ok("decrypt --in @encrypted");
 
     write_public_key(&cluster, &Operator::new(&cluster.scratch_dir().join("ci"), "operators/ci"), "ci.pub");
     root.fails("operator enroll ci --public-key-file @ci.pub --role admin", "--cluster-wide");
     root.ok("operator enroll ci --public-key-file @ci.pub --role key-signer --namespace pay");
-    let roles = root.ok("operator roles");
+    let roles = root.ok("role list");
     assert!(roles.lines().any(|row| row.contains("key-signer") && row.contains("pay")), "{roles}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dry_run_changes_nothing() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    let root = Shell(&cluster, &cluster.root);
+    write_public_key(&cluster, &Operator::new(&cluster.scratch_dir().join("ci"), "operators/ci"), "ci.pub");
+    let reads = ["operator list", "role list", "cluster token list", "cluster lease show", "seal status"];
+    let before = reads.map(|line| root.ok(line));
+    for change in [
+        "operator enroll ci --public-key-file @ci.pub --role auditor",
+        "role grant operators/root auditor",
+        "cluster token create --for node --out @unwritten",
+        "cluster lease set 4h",
+        "seal add --type shamir --seal-shares-dir @unwritten",
+        "seal rotate-root-key",
+    ] {
+        assert!(root.ok(&format!("{change} --dry-run")).contains("dry run"), "{change}");
+    }
+    assert_eq!(reads.map(|line| root.ok(line)), before);
+    assert!(!cluster.scratch_dir().join("unwritten").exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -116,27 +137,25 @@ async fn inapplicable_flags_are_usage_errors() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let root = Shell(&cluster, &cluster.root);
     for (line, flag) in [
-        ("cluster token --for agent --agent web --namespace pay", "--namespace"),
+        ("cluster token create --for agent --agent web --namespace pay", "--namespace"),
         ("--namespace pay operator list", "--namespace"),
-        ("operator grant operators/root auditor --cluster-wide --namespace pay", "--namespace"),
-        ("operator grant operators/root auditor --in default --namespace pay", "--namespace"),
+        ("role grant operators/root auditor --cluster-wide --namespace pay", "--namespace"),
         ("key describe namespaces/default/keys/z --namespace pay", "--namespace"),
         ("key create z --stale", "--stale"),
         ("key create z --after 1", "--after"),
-        ("key create z --dry-run", "--dry-run"),
-        ("key list --validate-only", "--validate-only"),
-        ("key export z --recipient-key @none --validate-only", "--validate-only"),
-        ("key --validate-only list", "--validate-only"),
+        ("key list --dry-run", "--dry-run"),
+        ("key export z --recipient-key @none --dry-run", "--dry-run"),
+        ("key --dry-run list", "--dry-run"),
         ("completions bash -o json", "--output"),
         ("completions bash --timeout 1s", "--timeout"),
         ("seal status --socket @node-1/admin.sock --addr 127.0.0.1:1", "--addr"),
-        ("seal add --type file --shares 3", "--shares"),
-        ("cluster token --for node --agent web", "--agent"),
+        ("seal add --type file --seal-shares 3", "--seal-shares"),
+        ("cluster token create --for node --agent web", "--agent"),
     ] {
         let (code, text) = root.run(line);
         assert!(code == Some(2) && text.contains(flag), "{line}: {code:?}: {text}");
     }
-    root.ok("key create z --validate-only --namespace default --timeout 30s -o json");
+    root.ok("key create z --dry-run --namespace default --timeout 30s -o json");
     root.ok("--stale key list --show-index");
     let variables = [("CHANCERY_NAMESPACE", "pay"), ("CHANCERY_STALE", "true"), ("CHANCERY_OUTPUT", "json")];
     let output = command().args(["completions", "bash"]).envs(variables).output().expect("runs");
@@ -161,7 +180,7 @@ async fn seal_changes_and_node_removal_need_approval() {
     root.ok(&learner_command);
 
     // One approval covers every node, and shares survive until the command is repeated.
-    mallory.with_approval(&root, "seal add --type shamir --dir @shares");
+    mallory.with_approval(&root, "seal add --type shamir --seal-shares-dir @shares");
     assert_eq!(root.ok("seal status").matches("shamir").count(), 3);
     assert_eq!(files_under(&cluster.scratch_dir().join("shares")).len(), 5);
     let node_1 = format!("--addr {}", cluster.nodes[0].api_address());
@@ -169,12 +188,12 @@ async fn seal_changes_and_node_removal_need_approval() {
     assert_eq!(mallory.with_approval(&root, add), serde_json::json!({ "passphrase": {} }));
     mallory.fails(add, "APPROVAL_REQUIRED");
 
-    let dropped = mallory.with_approval(&root, &format!("seal drop 1 {node_1}"));
+    let dropped = mallory.with_approval(&root, &format!("seal delete 1 {node_1}"));
     assert_eq!(dropped, serde_json::json!({ "slot": 1, "node": "1" }));
-    mallory.fails(&format!("seal drop 1 --addr {}", cluster.nodes[1].api_address()), "APPROVAL_REQUIRED");
+    mallory.fails(&format!("seal delete 1 --addr {}", cluster.nodes[1].api_address()), "APPROVAL_REQUIRED");
     mallory.with_approval(&root, "seal peer-unseal on");
     mallory.ok("seal peer-unseal off");
-    mallory.with_approval(&root, "seal reshare --dir @new-shares");
+    mallory.with_approval(&root, "seal rekey --seal-shares-dir @new-shares");
     mallory.with_approval(&root, "cluster remove 3");
 
     // Sealing needs approval over the API, but not on the node's own socket.
@@ -193,7 +212,7 @@ async fn single_admin_can_suspend_but_not_remove_approver() {
     write_public_key(&cluster, &cluster.root, "root.pub");
     for line in [
         "operator revoke root",
-        "operator ungrant operators/root admin --cluster-wide",
+        "role revoke operators/root admin --cluster-wide",
         "operator enroll root --public-key-file @root.pub --ttl 1m",
     ] {
         mallory.fails(line, "APPROVAL_REQUIRED");
@@ -242,7 +261,7 @@ async fn used_approval_cannot_restore_dropped_seal() {
     client.seal().add(request.clone()).await.expect("approved request should succeed");
     client.seal().add(request.clone()).await.expect("retry should be idempotent");
 
-    root.with_approval(&mallory, "seal drop 2");
+    root.with_approval(&mallory, "seal delete 2");
     assert_eq!(expect_refusal(client.seal().add(request).await).0, Reason::PreconditionFailed);
     assert!(!root.ok("seal status").contains("passphrase"));
 }
@@ -314,9 +333,9 @@ async fn node_names_and_addresses_are_reserved() {
         registrar.fails(&format!("ca issue server {name} --out @certificate"), "reserved");
     }
     let create = "entry create web --parent agents/- --selector unix:uid:1";
-    registrar.fails(&format!("{create} --dns-name localhost"), "reserved");
-    registrar.ok(&format!("{create} --dns-name web.localhost"));
-    registrar.fails("entry update web --dns-name localhost", "reserved");
+    registrar.fails(&format!("{create} --dns localhost"), "reserved");
+    registrar.ok(&format!("{create} --dns web.localhost"));
+    registrar.fails("entry update web --dns localhost", "reserved");
     registrar.ok("ca issue server --ip 192.0.2.1 --dns web.localhost --out @certificate");
 }
 

@@ -139,7 +139,7 @@ async fn displaced_agent_reattests_with_new_key() {
     // Evict the agent to skip the one-minute minimum interval between key changes.
     for name in ["original", "copy"] {
         drop(start_agent(&cluster, name, &mut attesting_agent_command(&cluster, name, &evidence, 0)).await);
-        run(&cluster, &["agents", "evict", "host-1"]);
+        run(&cluster, &["agent", "evict", "host-1"]);
     }
     let displaced_key = key();
     create_entry(&cluster, "app", &own_uid_selector());
@@ -192,7 +192,7 @@ async fn cluster_with_agent_command() -> (Cluster, Command) {
         &create_join_token(&cluster.client().await, Some("agent")).await,
     );
     let mut launch_command = agent_command(&cluster, "agent");
-    launch_command.arg("--join-token-file").arg(token);
+    launch_command.arg("--join").arg(token);
     (cluster, launch_command)
 }
 
@@ -200,6 +200,7 @@ fn agent_command(cluster: &Cluster, name: &str) -> Command {
     let mut launch_command = command();
     launch_command.args([
         "agent",
+        "run",
         "--data-dir",
         path_str(&cluster.scratch_dir().join(name)),
         "--socket",
@@ -233,7 +234,7 @@ fn set_attestor(cluster: &Cluster) -> PathBuf {
     let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
     let jwks = json!({"keys": [{"kty": "EC", "use": "sig", "crv": "P-256", "kid": "k1", "x": x, "y": y}]});
     let jwks = write_private_file(cluster.scratch_dir().join("jwks.json"), &jwks.to_string());
-    let set = ["agents", "attestor", "set", "hosts", "--issuer", issuer, "--audience", "chancery"];
+    let set = ["attestor", "set", "hosts", "--issuer", issuer, "--audience", "chancery"];
     run(cluster, &[&set[..], &["--jwks", path_str(&jwks), "--condition", "sub={host}", "--agent", "{host}"]].concat());
 
     let expires = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs() + 600;

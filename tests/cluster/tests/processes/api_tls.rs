@@ -65,7 +65,7 @@ async fn api_root_supports_rotation_and_extra_names() {
     handshake(&cluster.nodes[0], &old_root, "192.0.2.10").expect("certificate should cover the extra address");
     assert!(!cluster.cli(&cluster.root, &["ca", "root", "set-names", "not a name"]).status.success());
     cli(&cluster, &["namespace", "update", "default", "--dns-suffix", "example.org"]);
-    let entry = "entry create /ns/default/db --parent agents/- --selector unix:uid:1 --dns-name db.example.org";
+    let entry = "entry create /ns/default/db --parent agents/- --selector unix:uid:1 --dns db.example.org";
     cli(&cluster, &entry.split(' ').collect::<Vec<_>>());
     let in_use = cluster.cli(&cluster.root, &["ca", "root", "set-names", "db.example.org"]);
     assert!(String::from_utf8_lossy(&in_use.stderr).contains("would get no more SVIDs"), "{in_use:?}");
@@ -78,7 +78,7 @@ async fn api_root_supports_rotation_and_extra_names() {
     assert!(!cluster.cli(&cluster.root, &["ca", "root", "activate", &field(0, "id")]).status.success());
 
     // The prepared key must survive a root key rotation and a restart.
-    cli(&cluster, &["seal", "rekey"]);
+    cli(&cluster, &["seal", "rotate-root-key"]);
     cluster.nodes[0].stop();
     cluster.nodes[0].start(&[]);
     wait_until("the node to be ready", async || cluster.nodes[0].is_ready()).await;

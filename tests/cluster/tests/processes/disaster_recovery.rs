@@ -139,7 +139,7 @@ async fn restored_shamir_node_supports_remote_unseal_and_recovery() {
     unseal_remotely(&cluster, &node, &shares).await;
 
     // Recovery needs the shares, and they stay valid afterward.
-    let token = stdout(&cluster.cli(&["cluster", "token", "--for", "node"]));
+    let token = stdout(&cluster.cli(&["cluster", "token", "create", "--for", "node"]));
     let mut lost_node = cluster.new_node(3);
     lost_node.join(&token);
     let members = node.dir().join("members.json");

@@ -66,7 +66,7 @@ async fn idle_connection_flood_does_not_block_clients() {
         cluster.scratch_dir().join("token"),
         &create_join_token(&cluster.client().await, Some("host")).await,
     );
-    let agent = Agent::start(&cluster, command_with_ulimit("-n 1024"), &["--join-token-file", path_str(&token)]).await;
+    let agent = Agent::start(&cluster, command_with_ulimit("-n 1024"), &["--join", path_str(&token)]).await;
     let _flood = flood_socket(&agent.socket, 600);
     assert_success(&agent.health());
     assert!(!agent.log().contains("Too many open files"), "{}", agent.log());
@@ -81,7 +81,8 @@ fn startup_error_names_insufficient_resource_limit() {
     let data = directory.path().join("data");
     let error = startup_error(command_with_ulimit("-n 200"), &data);
     assert!(error.contains("open files is 200") && error.contains("RLIMIT_NOFILE"), "{error}");
-    let agent = command_with_ulimit("-n 200").args(["agent", "--data-dir", path_str(&data)]).output().expect("runs");
+    let agent =
+        command_with_ulimit("-n 200").args(["agent", "run", "--data-dir", path_str(&data)]).output().expect("runs");
     assert!(stderr(&agent).contains("RLIMIT_NOFILE"), "{}", stderr(&agent));
 
     let mut node = command_with_ulimit("-l 64");
@@ -169,9 +170,7 @@ async fn sighup_reloads_log_level_and_certificates() {
     let token =
         write_private_file(scratch.join("token"), &create_join_token(&cluster.client().await, Some("host")).await);
     fs::write(&config, "[log]\nlevel = 'error'\n").expect("writes");
-    let agent =
-        Agent::start(&cluster, command(), &["--join-token-file", path_str(&token), "--config", path_str(&config)])
-            .await;
+    let agent = Agent::start(&cluster, command(), &["--join", path_str(&token), "--config", path_str(&config)]).await;
     assert_eq!(agent.log(), "");
     for (content, logged) in [("[log]\nlevel = 'info'\n", "reloaded the log level"), ("[log", "node.toml")] {
         fs::write(&config, content).expect("writes");
@@ -207,7 +206,7 @@ async fn secrets_mounted_by_kubernetes_are_accepted() {
     cluster.nodes[0]
         .start_without_passphrase(&["--seal-passphrase-file", path_str(&mount("passphrase", PASSPHRASE, mode))]);
     cluster.wait_for_voters(&cluster.client().await).await;
-    Agent::start(&cluster, command(), &["--join-token-file", path_str(&mount("token", &token, mode))]).await;
+    Agent::start(&cluster, command(), &["--join", path_str(&mount("token", &token, mode))]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -236,7 +235,7 @@ impl Agent {
     /// Starts an agent and waits until it is healthy.
     async fn start(cluster: &Cluster, mut program: Command, flags: &[&str]) -> Self {
         let [data, socket, log] = ["agent", "agent.sock", "agent.log"].map(|name| cluster.scratch_dir().join(name));
-        program.args(["agent", "--data-dir", path_str(&data), "--socket", path_str(&socket)]).args(flags);
+        program.args(["agent", "run", "--data-dir", path_str(&data), "--socket", path_str(&socket)]).args(flags);
         let child = program.stderr(File::create(&log).expect("creates")).spawn().expect("starts");
         let mut agent = Self { child, socket, log };
         wait_until("a healthy agent", async || {

@@ -131,10 +131,10 @@ fn check_unmatched_quarantine_warning(cluster: &Cluster) {
 fn check_scope_and_resource_hints(cluster: &Cluster) {
     let stderr = |arguments: &[&str]| String::from_utf8(cluster.cli(&cluster.root, arguments).stderr).expect("text");
     let billing = "spiffe://test.chancery/ns/default/billing";
-    run_ok(cluster, &["operator", "grant", billing, "key-user", "--in", "default"]);
-    let message = stderr(&["operator", "ungrant", billing, "key-user", "--cluster-wide"]);
+    run_ok(cluster, &["role", "grant", billing, "key-user", "--namespace", "default"]);
+    let message = stderr(&["role", "revoke", billing, "key-user", "--cluster-wide"]);
     assert!(message.contains("no role was revoked") && message.contains("--namespace NAME"), "{message}");
-    run_ok(cluster, &["operator", "ungrant", billing, "key-user", "--in", "default"]);
+    run_ok(cluster, &["role", "revoke", billing, "key-user", "--namespace", "default"]);
     for (resource, is_bare) in [("orders", true), ("keys/orders", false)] {
         let message = stderr(&["audit", "search", "--resource", resource]);
         assert!(
@@ -148,13 +148,13 @@ fn check_attestor_commands(cluster: &Cluster) {
     let file =
         write_private_file(cluster.scratch_dir().join("corporate-ca.pem"), &run_ok(cluster, &["bundle", "show"]));
     let condition = "dns={host}.dc1.example.org";
-    let set = ["agents", "attestor", "set", "fleet", "--roots", path_str(&file), "--condition", condition];
+    let set = ["attestor", "set", "fleet", "--roots", path_str(&file), "--condition", condition];
     // The address that the administrator uses for the node may not be reachable from the agents' machines, so the hint
     // must not contain it.
     let admin_address = cluster.nodes[0].api_address().to_string().replace("127.0.0.1", "localhost");
     let set = cluster.cli(&cluster.root, &[&set[..], &["--agent", "{host}", "--addr", &admin_address]].concat());
     let message = String::from_utf8_lossy(&set.stderr);
-    assert!(set.status.success() && message.contains("chancery agent --attestor fleet"), "{message}");
+    assert!(set.status.success() && message.contains("chancery agent run --attestor fleet"), "{message}");
     let expected_values =
         [cluster.id.to_string(), cluster.key_hash.to_string(), cluster.nodes[0].api_address().to_string()];
     assert!(
@@ -162,11 +162,11 @@ fn check_attestor_commands(cluster: &Cluster) {
         "expected {expected_values:?} in {message}"
     );
 
-    let list = || parse_json(&cluster.cli(&cluster.root, &["agents", "attestor", "list", "-o", "json"]));
+    let list = || parse_json(&cluster.cli(&cluster.root, &["attestor", "list", "-o", "json"]));
     let listing = list();
     let value = |name: &str| listing[0][name].to_string();
     assert!(value("agent_id").contains("{host}") && value("conditions").contains(condition), "{listing}");
-    run_ok(cluster, &["agents", "attestor", "delete", "fleet"]);
+    run_ok(cluster, &["attestor", "delete", "fleet"]);
     assert_eq!(list().as_array().map(Vec::len), Some(0));
 }
 

@@ -70,7 +70,7 @@ pub(crate) async fn wait_for_socket(node: &Node) {
 }
 
 fn init_args(node: &Node) -> [&str; 6] {
-    ["init", "--dir", path_str(node.dir()), "--trust-domain", "example.org", "--dangerous-unencrypted-key"]
+    ["init", "--data-dir", path_str(node.dir()), "--trust-domain", "example.org", "--dangerous-unencrypted-key"]
 }
 
 /// Starts a node with a token that must be refused, and returns the error.
@@ -86,7 +86,7 @@ async fn expect_join_error(node: &mut Node, token: &str, flags: &[&str]) -> Stri
 }
 
 fn node_token(cluster: &Cluster, creator: &Operator) -> String {
-    stdout(&cluster.cli(creator, &["cluster", "token", "--for", "node", "--ttl", "24h"]))
+    stdout(&cluster.cli(creator, &["cluster", "token", "create", "--for", "node", "--ttl", "24h"]))
 }
 
 fn list_tokens(cluster: &Cluster) -> Vec<serde_json::Value> {
@@ -110,7 +110,7 @@ async fn tokens_are_invalidated_when_creator_loses_role() {
     assert!(error.contains("TOKEN_REJECTED"), "granting the role again should not make the token valid: {error}");
 
     let token = node_token(&cluster, &eve);
-    stdout(&cluster.cli(&eve, &["cluster", "token", "--for", "agent", "--agent", "edge"]));
+    stdout(&cluster.cli(&eve, &["cluster", "token", "create", "--for", "agent", "--agent", "edge"]));
     node_token(&cluster, &cluster.root);
     assert_eq!(list_tokens(&cluster).len(), 3);
     stdout(&cluster.cli(&cluster.root, &["operator", "revoke", "eve"]));
@@ -122,7 +122,8 @@ async fn tokens_are_invalidated_when_creator_loses_role() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_are_listed_and_revoked() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-    let created = parse_json(&cluster.cli(&cluster.root, &["cluster", "token", "--for", "node", "-o", "json"]));
+    let created =
+        parse_json(&cluster.cli(&cluster.root, &["cluster", "token", "create", "--for", "node", "-o", "json"]));
     let token = created["token"].as_str().expect("output should contain a token");
     let table = stdout(&cluster.cli(&cluster.root, &["cluster", "token", "list"]));
     let name = created["name"].as_str().expect("output should contain a name");
@@ -149,7 +150,7 @@ async fn tokens_are_listed_and_revoked() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_node_must_use_cluster_seal_type() {
     let cluster = ShamirCluster::start(|_| Vec::new()).await;
-    let token = stdout(&cluster.cli(&["cluster", "token", "--for", "node"]));
+    let token = stdout(&cluster.cli(&["cluster", "token", "create", "--for", "node"]));
     let mut node = cluster.new_node(2);
     for seal in ["file", "passphrase"] {
         let error = expect_join_error(&mut node, &token, &["--seal", seal]).await;
@@ -184,13 +185,13 @@ async fn dropped_seal_type_cannot_recover_or_join() {
     let dir = cluster.nodes[0].dir().to_owned();
     let recover = |cluster: &Cluster, name: &str| {
         let mut recover = command();
-        recover.args(["operator", "recover", name, "--dangerous-unencrypted-key", "--dir", path_str(&dir)]);
+        recover.args(["operator", "recover", name, "--dangerous-unencrypted-key", "--data-dir", path_str(&dir)]);
         recover.args(passphrase).arg("--identity").arg(cluster.scratch_dir().join(name)).output().expect("runs")
     };
     stdout(&cluster.cli(&cluster.root, &[&["seal", "add", "--type", "passphrase"][..], &passphrase].concat()));
     stdout(&recover(&cluster, "approved"));
     let with_passphrase = std::fs::read(dir.join("seal.json")).expect("reads");
-    stdout(&cluster.cli(&cluster.root, &["seal", "drop", "2"]));
+    stdout(&cluster.cli(&cluster.root, &["seal", "delete", "2"]));
 
     cluster.nodes[0].stop();
     std::fs::write(dir.join("seal.json"), with_passphrase).expect("writes");

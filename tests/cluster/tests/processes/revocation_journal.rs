@@ -25,7 +25,7 @@ fn restore(fixture: &BackupFixture, number: usize, journal: Option<&Path>) -> (N
     arguments.extend(["--seal", "file", "--data-dir", path_str(restored_node.dir())]);
     arguments.extend(listen_flags.iter().map(String::as_str));
     if let Some(journal) = journal {
-        arguments.extend(["--ledger", path_str(journal)]);
+        arguments.extend(["--journal", path_str(journal)]);
     }
     let output = fixture.cli(&arguments);
     (restored_node, output)
@@ -47,7 +47,7 @@ fn write_damaged_journals(dir: &Path, contents: &str) -> [PathBuf; 3] {
 /// Destroys the key `orders` without a waiting period, and revokes the operator `carol`.
 fn destroy_key_and_revoke_operator(fixture: &BackupFixture) {
     for command in [
-        &["namespace", "update", "default", "--waiting-period-floor", "0s"][..],
+        &["namespace", "update", "default", "--min-waiting-period", "0s"][..],
         &["key", "update", "orders", "--waiting-period", "0s"],
         &["key", "disable", "orders"],
         &["key", "destroy", "orders", "--force"],
@@ -81,7 +81,7 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     let contents = std::fs::read_to_string(&journal).expect("reads");
     assert!(contents.contains("\"destroyed\"") && contents.contains("\"operator_revoked\""), "{contents}");
     let verify = |path: &Path, flags: &[&str]| {
-        fixture.cli(&[&["ledger", "verify", path_str(path)], flags].concat()).status.code()
+        fixture.cli(&[&["journal", "verify", path_str(path)], flags].concat()).status.code()
     };
     assert_eq!(verify(&journal, &[]), Some(0));
     assert_eq!(verify(&journal, &["--cluster-key", &"07".repeat(32)]), Some(9));

@@ -1,0 +1,184 @@
+//! The settings of `chancery agent run`, from flags and the configuration file.
+
+use std::path::{Path, PathBuf};
+
+use chancery_client::Address;
+use clap::Args;
+use serde::Deserialize;
+use server::config::LogSettings;
+use types::AttestorName;
+
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::{parse_cluster_id, parse_key_hash};
+
+const DATA_DIR_DEFAULT: &str = "/var/lib/chancery-agent";
+const KUBELET_TOKEN_DEFAULT: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
+
+/// The agent's settings. Each flag has a key of the same name in the file: `--data-dir` is `data_dir`.
+#[derive(Args, Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct Settings {
+    /// Directory for the agent's key and enrollment state [default: /var/lib/chancery-agent]
+    #[arg(long, value_name = "DIR", env = "CHANCERY_AGENT_DIR")]
+    data_dir: Option<PathBuf>,
+    /// Path of the Workload API socket [default: /run/chancery/agent.sock]
+    #[arg(long, value_name = "PATH", env = "CHANCERY_AGENT_SOCKET")]
+    socket: Option<PathBuf>,
+    /// File (mode 0600) with a join token from `chancery cluster token create`; needed only for the first start
+    #[arg(long, value_name = "FILE")]
+    pub(super) join: Option<PathBuf>,
+    /// Attest with this attestor whenever the agent is not enrolled; `attestor set` prints the flags to use
+    #[arg(long, value_name = "NAME")]
+    attestor: Option<AttestorName>,
+    /// With --attestor: the cluster ID, in hexadecimal
+    #[arg(long, value_name = "HEX")]
+    cluster: Option<String>,
+    /// With --attestor: the hash of the cluster key, in hexadecimal
+    #[arg(long, value_name = "HEX")]
+    cluster_key: Option<String>,
+    /// File with a JWT from the platform's identity provider; reread for each attestation
+    #[arg(long, value_name = "FILE")]
+    evidence_token: Option<PathBuf>,
+    /// PEM file with the machine's certificate chain, leaf first
+    #[arg(long, value_name = "FILE")]
+    evidence_cert: Option<PathBuf>,
+    /// PEM file with the private key for --evidence-cert
+    #[arg(long, value_name = "FILE")]
+    evidence_key: Option<PathBuf>,
+    /// URL of this host's kubelet, for entries with pod selectors: https://NODE:10250
+    #[arg(long, value_name = "URL")]
+    kubelet: Option<String>,
+    /// PEM file with the CA certificates that verify the kubelet
+    #[arg(long, value_name = "FILE")]
+    kubelet_ca: Option<PathBuf>,
+    /// File with the bearer token for the kubelet [default: the pod's service account token]
+    #[arg(long, value_name = "FILE")]
+    kubelet_token: Option<PathBuf>,
+    /// API addresses of nodes, from the global `--addr` flag or the file.
+    #[arg(skip)]
+    pub(super) addr: Vec<Address>,
+    #[arg(skip)]
+    pub(super) log: LogSettings,
+    /// Programs that receive their SVIDs as files.
+    #[arg(skip)]
+    program: Vec<agent::FileDelivery>,
+}
+
+impl Settings {
+    /// Takes each setting that is not set from the configuration file, if there is one.
+    pub(super) fn with_file(self, path: Option<&Path>) -> Result<Self, Failure> {
+        let file = path.map(Self::read).transpose()?.unwrap_or_default();
+        Ok(Self {
+            data_dir: self.data_dir.or(file.data_dir),
+            socket: self.socket.or(file.socket),
+            join: self.join.or(file.join),
+            attestor: self.attestor.or(file.attestor),
+            cluster: self.cluster.or(file.cluster),
+            cluster_key: self.cluster_key.or(file.cluster_key),
+            evidence_token: self.evidence_token.or(file.evidence_token),
+            evidence_cert: self.evidence_cert.or(file.evidence_cert),
+            evidence_key: self.evidence_key.or(file.evidence_key),
+            kubelet: self.kubelet.or(file.kubelet),
+            kubelet_ca: self.kubelet_ca.or(file.kubelet_ca),
+            kubelet_token: self.kubelet_token.or(file.kubelet_token),
+            addr: if self.addr.is_empty() { file.addr } else { self.addr },
+            log: LogSettings { level: self.log.level.or(file.log.level), format: file.log.format },
+            program: file.program,
+        })
+    }
+
+    pub(super) fn log_level(&self) -> &str {
+        self.log.level.as_deref().unwrap_or("info")
+    }
+
+    /// Checks that the settings are consistent and applies the defaults. Does not read the join token.
+    pub(super) fn into_config(self) -> Result<agent::Config, Failure> {
+        let evidence = match (self.evidence_token, self.evidence_cert, self.evidence_key) {
+            (None, None, None) => None,
+            (Some(token), None, None) => Some(agent::Evidence::Token(token)),
+            (None, Some(chain), Some(key)) => Some(agent::Evidence::Machine { chain, key }),
+            _ => return Err(usage("set either `--evidence-token`, or both `--evidence-cert` and `--evidence-key`")),
+        };
+        let attestation = match (self.attestor, self.cluster, self.cluster_key, evidence) {
+            (None, None, None, None) => None,
+            (Some(attestor), Some(cluster), Some(key), Some(evidence)) => Some(agent::Attestation {
+                attestor,
+                cluster_id: parse_cluster_id(&cluster).map_err(usage)?,
+                cluster_key_hash: parse_key_hash(&key).map_err(usage)?,
+                evidence,
+            }),
+            _ => {
+                return Err(usage(
+                    "attestation needs `--attestor`, `--cluster`, `--cluster-key`, and `--evidence-token` or \
+                     `--evidence-cert`",
+                ));
+            }
+        };
+        let kubelet = match (self.kubelet, self.kubelet_ca, self.kubelet_token) {
+            (None, None, None) => None,
+            (Some(url), Some(ca_file), token) => {
+                let token_file = token.unwrap_or_else(|| KUBELET_TOKEN_DEFAULT.into());
+                Some(agent::KubeletConfig { url, ca_file, token_file })
+            }
+            _ => return Err(usage("querying the kubelet needs both `--kubelet` and `--kubelet-ca`")),
+        };
+        Ok(agent::Config {
+            data_dir: self.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
+            socket_path: self.socket.unwrap_or_else(|| agent::SOCKET_PATH_DEFAULT.into()),
+            endpoints: self.addr,
+            join_token: None,
+            attestation,
+            deliveries: self.program,
+            kubelet,
+        })
+    }
+
+    fn read(path: &Path) -> Result<Self, Failure> {
+        let invalid = |reason: &dyn std::fmt::Display| {
+            usage(format!("invalid configuration file `{}`: {reason}", path.display()))
+                .hint("see deploy/conf/agent.toml for an example")
+        };
+        let text = std::fs::read_to_string(path).map_err(|error| invalid(&error))?;
+        toml::from_str(&text).map_err(|error| invalid(&error.to_string().trim_end()))
+    }
+}
+
+fn usage(message: impl Into<String>) -> Failure {
+    Failure::new(Exit::Usage, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_override_example_file() {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/conf/agent.toml");
+        let flags = Settings { data_dir: Some("/flag".into()), ..Settings::default() };
+        let config = flags.with_file(Some(&path)).and_then(Settings::into_config).expect("example is valid");
+        assert_eq!(config.data_dir, Path::new("/flag"));
+        assert_eq!((config.endpoints.len(), config.deliveries.len()), (2, 3));
+        assert!(config.deliveries.iter().any(|program| program.pkcs12_password_file.is_some()));
+        assert!(config.deliveries.iter().any(|program| program.signal.is_some()));
+    }
+
+    #[test]
+    fn incomplete_settings_are_rejected() {
+        let attestor = format!("attestor='k8s' cluster='{}' cluster_key='{}'", "0".repeat(32), "0".repeat(64));
+        for (keys, is_valid) in [
+            (format!("{attestor} evidence_token='t'"), true),
+            (format!("{attestor} evidence_cert='c' evidence_key='k'"), true),
+            (format!("{attestor} evidence_cert='c'"), false),
+            (format!("{attestor} evidence_cert='c' evidence_key='k' evidence_token='t'"), false),
+            (attestor, false),
+            ("attestor='k8s' evidence_token='t'".to_owned(), false),
+            ("evidence_token='t'".to_owned(), false),
+            ("kubelet='https://node:10250' kubelet_ca='c'".to_owned(), true),
+            ("kubelet='https://node:10250'".to_owned(), false),
+        ] {
+            let settings: Settings = toml::from_str(&keys.replace(' ', "\n")).expect("keys are known");
+            assert_eq!(settings.into_config().is_ok(), is_valid, "{keys}");
+        }
+    }
+}

@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
 use crate::output::fields::{fetch_status, rfc3339};
-use crate::output::{List, Row, Table, note, print_line};
+use crate::output::{List, Row, Table, note};
 
 /// Subcommands of `attestor`.
 #[derive(Subcommand, Debug)]

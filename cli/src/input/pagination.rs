@@ -66,7 +66,8 @@ pub(crate) mod tests {
     use crate::commands::identity::RevocationView;
     use crate::commands::key::views::KeyView;
     use crate::commands::namespace::views::NamespaceView;
-    use crate::commands::operator::views::{BindingView, OperatorView};
+    use crate::commands::operator::views::OperatorView;
+    use crate::commands::role::BindingView;
 
     /// Asserts that every field of `view` exists in the protobuf `message`, and so can be used in a filter.
     pub(crate) fn assert_fields_filterable(message: &str, view: &impl Serialize) {

@@ -20,8 +20,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::passphrase;
 use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::views::EnrolledView;
-use crate::output::{Format, note, print_line};
+use crate::output::note;
 
 /// Arguments of `operator recover`.
 #[derive(Args, Debug)]

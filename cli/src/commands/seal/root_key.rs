@@ -1,4 +1,4 @@
-//! `chancery seal rotate-root-key` and `chancery seal rekey`: rotate the cluster's root key, optionally with new Shamir shares.
+//! `chancery seal rotate-root-key` and `seal rekey`: rotate the root key, without or with new Shamir shares.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

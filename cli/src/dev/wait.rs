@@ -48,7 +48,7 @@ mod tests {
             polls += 1;
             Ok(PollResult::Pending(format!("polled {polls} times")))
         });
-        assert_eq!(polling.await.expect_err("times out").to_string(), "after 0 s still: asked 1 times");
+        assert_eq!(polling.await.expect_err("times out").to_string(), "timed out after 0 s: polled 1 times");
     }
 
     #[tokio::test]

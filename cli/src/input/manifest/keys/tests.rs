@@ -93,7 +93,7 @@ fn omitted_fields_are_kept_and_none_clears() {
     let steps = |file: &str| plan(&read(file), PARENT, vec![current.clone()], false).expect("plan succeeds");
     assert_eq!(show(&steps("keys: {a: {}}")), [""; 0]);
     let changed = steps("keys: {a: {rotation_period: none, usage_limit: {uses: none}}}");
-    assert_eq!(show(&changed), ["~ a rotation_period 90d → none, ceiling.uses 5 → none"]);
+    assert_eq!(show(&changed), ["~ a rotation_period 90d → none, usage_limit.uses 5 → none"]);
     let Some(Step::Update(request, _)) = changed.first() else { panic!("expected an update") };
     assert_eq!(
         request.update_mask.as_ref().expect("update mask is set").paths,

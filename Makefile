@@ -5,7 +5,7 @@
 # so that libraries get the same features as in that build.
 PROFILE ?= release
 BUILT = $(CURDIR)/target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
-BUILD = cargo build --locked --profile $(PROFILE) $(if $(filter dev,$(PROFILE)),--workspace --test engine)
+BUILD = cargo build --locked --profile $(PROFILE) $(if $(filter dev,$(PROFILE)),--workspace --test harness)
 
 # Checks formatting and lints and runs all tests, including the tier A simulation and tests/tidy. Changes no sources.
 verify:
@@ -98,13 +98,21 @@ power-cut:
 	$(BUILT)/chaos power-cut $(if $(ROUNDS),--rounds $(ROUNDS)) $(CHAOS_ARGS)
 
 # Fuzzes every decoder of untrusted input for FUZZ_S seconds each, guided by coverage (docs/RELIABILITY.md).
-# FUZZ="kms state-proposal" selects targets, and FUZZ_SEED sets the random seed. Failing inputs are saved in
-# target/fuzz/failed, with the command that reproduces the failure.
+# FUZZ="kms state-proposal" selects targets by prefix, and FUZZ_SEED sets the random seed. Logs and failing inputs are
+# saved in target/fuzz/runs. Requires a C++ compiler, and installs cargo-fuzz under target/.
 FUZZ_S ?= 60
 FUZZ_SEED ?= 1
+CARGO_FUZZ_VERSION = 0.13.2
+CARGO_FUZZ_PREFIX = $(CURDIR)/target/tools/cargo-fuzz-$(CARGO_FUZZ_VERSION)
 fuzz: fuzz-build
-	target/release/fuzz run --seconds $(FUZZ_S) --seed $(FUZZ_SEED) $(FUZZ)
+	fuzz/run target/fuzz/$$(rustc --print host-tuple)/release/fuzzer $(FUZZ_S) $(FUZZ_SEED) $(FUZZ)
 
-# Instruments only the workspace crates. Dependencies are reused from the normal release build.
-fuzz-build:
-	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/fuzz/instrument cargo build --quiet --release --locked --package fuzz
+# Starts from the workspace's lock file, so that the fuzzer tests the dependency versions that are shipped. Sanitizers
+# are off because they require a nightly compiler.
+fuzz-build: $(CARGO_FUZZ_PREFIX)/bin/cargo-fuzz
+	cp Cargo.lock fuzz/libfuzzer/Cargo.lock
+	$< build --fuzz-dir fuzz/libfuzzer --target-dir $(CURDIR)/target/fuzz --target $$(rustc --print host-tuple) \
+		--sanitizer none --no-cfg-fuzzing --codegen-units 16 fuzzer
+
+$(CARGO_FUZZ_PREFIX)/bin/cargo-fuzz:
+	cargo install --locked --debug --root $(CARGO_FUZZ_PREFIX) cargo-fuzz --version $(CARGO_FUZZ_VERSION)

@@ -292,7 +292,6 @@ impl Credentials {
 }
 
 /// Fuzzing entry point: returns whether `status` can be parsed.
-#[cfg(fuzzing)]
 pub(crate) fn has_credentials(status: &str) -> bool {
     Credentials::parse(status).is_some()
 }

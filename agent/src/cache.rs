@@ -8,12 +8,13 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ca::{Bundle, EntrySpec, Revocation, RevocationTarget, Selector, TemplateValues};
 use chancery_client::private_file;
 use crypto::{Secret, SecretBytes, kdf, wrap};
+use parking_lot::{Mutex, MutexGuard};
 use postcard::ser_flavors::Size;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -101,11 +102,11 @@ impl Cache {
     }
 
     fn key(&self) -> MutexGuard<'_, Secret<32>> {
-        self.key.lock().unwrap_or_else(PoisonError::into_inner)
+        self.key.lock()
     }
 
     fn disabled(&self) -> MutexGuard<'_, bool> {
-        self.disabled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disabled.lock()
     }
 
     /// Loads the cached state. Returns `None` if the file is missing, unreadable or was written with another key.

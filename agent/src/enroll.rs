@@ -4,7 +4,7 @@
 //! join token or attestation evidence. From then on the key alone authenticates the agent.
 
 use std::fs::File;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_client::credentials::{CredentialsDir, Profile, Protection};
@@ -12,6 +12,7 @@ use chancery_client::tls::Identity;
 use chancery_client::token::{JoinToken, TokenKind};
 use chancery_client::{Address, Client, Config as ClientConfig, Error};
 use crypto::SecretBytes;
+use parking_lot::Mutex;
 use proto::ca::v1::RedeemTokenRequest;
 use proto::cluster::v1::WhoAmIRequest;
 use rustix::fs::FlockOperation;
@@ -59,12 +60,12 @@ impl Enrollment {
 
     /// Returns the client that presents the current key.
     pub(crate) fn client(&self) -> Client {
-        self.credentials.lock().unwrap_or_else(PoisonError::into_inner).1.clone()
+        self.credentials.lock().1.clone()
     }
 
     /// Returns the TLS identity for the current key.
     pub(crate) fn identity(&self) -> Identity {
-        self.credentials.lock().unwrap_or_else(PoisonError::into_inner).0.clone()
+        self.credentials.lock().0.clone()
     }
 
     /// Creates a client for `endpoints`.
@@ -96,7 +97,7 @@ impl Enrollment {
         let identity = Identity::self_signed(&signer, &self.profile.name, clock::now())?;
         self.cache.set_agent_key(&signer.to_pkcs8());
         let client = connect(&self.dir, &identity, &self.profile, self.endpoints()).await?;
-        *self.credentials.lock().unwrap_or_else(PoisonError::into_inner) = (identity, client);
+        *self.credentials.lock() = (identity, client);
         Ok(())
     }
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use types::limits::{EXECUTABLE_BYTES_MAX, EXECUTABLE_HASHES_MAX};
 
 /// The metadata that identifies one version of a file's content.
@@ -76,9 +76,8 @@ impl HashCache {
         Ok(Some(hash))
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Lru> {
-        // Poisoning is harmless: a panic cannot leave the cache inconsistent.
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Lru> {
+        self.cached.lock()
     }
 }
 

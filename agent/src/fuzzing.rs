@@ -1,5 +1,4 @@
-//! Entry points for `fuzz/`, covering input from unprivileged processes, the kubelet and the cluster. Compiled only
-//! with `--cfg fuzzing`.
+//! Entry points for `fuzz/`, covering input from unprivileged processes, the kubelet and the cluster.
 
 use proto::ca::v1::{IssueX509SvidResponse, WatchResponse};
 

@@ -201,7 +201,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AuthorityRewriter<S> {
 }
 
 /// Fuzzing entry point: returns the rewritten bytes of a connection whose input arrives in chunks of the given size.
-#[cfg(fuzzing)]
 #[must_use]
 pub fn rewrite_connection(bytes: &[u8], chunk: usize) -> Vec<u8> {
     let (mut connection, mut out) = (AuthorityRewriter::new(()), Vec::new());

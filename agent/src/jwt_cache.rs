@@ -2,9 +2,10 @@
 //! tokens.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use ca::{Bundle, RevocationSet};
+use parking_lot::Mutex;
 use types::Time;
 use types::limits::JWT_CACHE_ENTRIES_MAX;
 
@@ -39,7 +40,7 @@ impl<U: Upstream> JwtSvidCache<U> {
     ) -> Result<IssuedJwt, UpstreamError> {
         let (trust, bundle) = (snapshot.trust(), snapshot.bundle());
         let cache_key = (matched.workload.clone(), audience.to_vec());
-        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner).get(&cache_key).cloned();
+        let cached = self.cached.lock().get(&cache_key).cloned();
         let verify = |token: &IssuedJwt, bundle: &Bundle| {
             verify_token(token, matched, audience, bundle, &snapshot.trust_policy().revocations)
         };
@@ -58,7 +59,7 @@ impl<U: Upstream> JwtSvidCache<U> {
         }
         let now = clock::now();
         let renew_at = Time(now.0.saturating_add(issued.expires.since(now).0 / 2));
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         if cached.len() >= JWT_CACHE_ENTRIES_MAX {
             cached.retain(|_, (token, _)| now < token.expires);
         }

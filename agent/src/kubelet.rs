@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use ca::Selector;
 use chancery_client::https::{self, GetRequest};
+use parking_lot::MutexGuard;
 use serde::Deserialize;
 use tokio::sync::Mutex;
 use types::limits::PODS_BYTES_MAX;
@@ -35,7 +35,7 @@ pub struct KubeletConfig {
 #[derive(Debug)]
 pub(crate) struct PodCache {
     kubelet: KubeletConfig,
-    cached: std::sync::Mutex<CachedPods>,
+    cached: parking_lot::Mutex<CachedPods>,
     /// Held during a request to the kubelet.
     fetch_lock: Mutex<()>,
 }
@@ -49,7 +49,7 @@ struct CachedPods {
 
 impl PodCache {
     pub(crate) fn new(kubelet: KubeletConfig) -> Self {
-        Self { kubelet, cached: std::sync::Mutex::default(), fetch_lock: Mutex::default() }
+        Self { kubelet, cached: parking_lot::Mutex::default(), fetch_lock: Mutex::default() }
     }
 
     /// Returns the pod selectors of a container, or `None` if the kubelet has not listed it or cannot be queried.
@@ -80,7 +80,7 @@ impl PodCache {
     }
 
     fn cached(&self) -> MutexGuard<'_, CachedPods> {
-        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cached.lock()
     }
 
     async fn fetch(&self) -> Result<BTreeMap<String, BTreeSet<Selector>>, String> {
@@ -176,7 +176,6 @@ fn parse_pod_list(list: &[u8]) -> serde_json::Result<BTreeMap<String, BTreeSet<S
 }
 
 /// Fuzzing entry point: parses a pod list into selectors by container ID.
-#[cfg(fuzzing)]
 #[must_use]
 pub fn parse_pods(list: &[u8]) -> Option<BTreeMap<String, BTreeSet<Selector>>> {
     parse_pod_list(list).ok()
@@ -203,7 +202,7 @@ mod tests {
         "status":{"containerStatuses":[{"name":"app","containerID":"containerd://0f"}]}}]}"#;
 
     /// The `authorization` header of each request received.
-    type AuthHeaders = Arc<std::sync::Mutex<Vec<String>>>;
+    type AuthHeaders = Arc<parking_lot::Mutex<Vec<String>>>;
 
     /// A fake kubelet that serves its pod list over TLS and requires the token.
     struct FakeKubelet {
@@ -235,7 +234,7 @@ mod tests {
         }
 
         fn auth_headers(&self) -> Vec<String> {
-            self.auth_headers.lock().expect("not poisoned").clone()
+            self.auth_headers.lock().clone()
         }
     }
 
@@ -254,7 +253,7 @@ mod tests {
             }
             let request = String::from_utf8_lossy(&request);
             let token = request.lines().find_map(|line| line.strip_prefix("authorization: ")).unwrap_or_default();
-            auth_headers.lock().expect("not poisoned").push(token.to_owned());
+            auth_headers.lock().push(token.to_owned());
             let is_authorized =
                 request.starts_with("GET /pods HTTP/1.1\r\n") && token.strip_prefix("Bearer ") == Some(TOKEN);
             // The success and failure responses differ only in their status.

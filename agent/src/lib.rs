@@ -23,7 +23,6 @@ mod error;
 mod evidence;
 mod executable_hashes;
 mod files;
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
 mod grpc_upstream;

@@ -1,10 +1,10 @@
 //! Logs why a caller matched no entry. The caller itself is told only "no identity issued".
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use ca::{Pattern, Selector};
+use parking_lot::Mutex;
 use types::limits::{MISMATCH_LOG_WINDOW, MISMATCH_LOGS_MAX};
 
 use crate::attest::AttestResult;
@@ -26,7 +26,7 @@ impl MismatchLog {
     }
 
     fn should_log(&self, selectors: &BTreeSet<Selector>, now: Instant) -> bool {
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.0.lock();
         logged.retain(|(_, time)| now.duration_since(*time) < MISMATCH_LOG_WINDOW.to_std());
         let is_allowed = logged.len() < MISMATCH_LOGS_MAX
             && logged.iter().all(|(logged_selectors, _)| logged_selectors != selectors);

@@ -2,9 +2,9 @@
 //! after the file is replaced or renamed.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use types::limits::PROCESS_PATHS_MAX;
 
 use crate::peer::FileId;
@@ -23,12 +23,12 @@ pub(crate) struct ProcessPaths(Mutex<BTreeMap<ProcessKey, (String, Instant)>>);
 
 impl ProcessPaths {
     pub(crate) fn get(&self, key: &ProcessKey) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(key).map(|(path, _)| path.clone())
+        self.0.lock().get(key).map(|(path, _)| path.clone())
     }
 
     /// Stores or refreshes a path. When full, drops the process that was attested longest ago.
     pub(crate) fn insert(&self, key: ProcessKey, path: String) {
-        let mut paths = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paths = self.0.lock();
         paths.insert(key, (path, Instant::now()));
         if paths.len() > PROCESS_PATHS_MAX
             && let Some(oldest) = paths.iter().min_by_key(|(_, (_, attested))| *attested).map(|(key, _)| *key)

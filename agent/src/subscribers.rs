@@ -4,8 +4,9 @@
 //! activate a new authority (docs/spec/identities.md).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use types::limits::PUSH_TIMEOUT;
@@ -83,8 +84,7 @@ impl Subscribers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Registry> {
-        // Poisoning is harmless: a panic cannot leave the map inconsistent.
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+        self.streams.lock()
     }
 }
 

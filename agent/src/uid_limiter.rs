@@ -1,8 +1,9 @@
 //! A per-uid concurrency limit, so that a busy user delays only its own calls.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// One semaphore per uid, each with the same number of permits.
@@ -21,7 +22,7 @@ impl UidLimiter {
     /// Waits for a permit for `uid`. Returns `None` only if the semaphore is closed.
     pub(crate) async fn acquire(&self, uid: u32) -> Option<OwnedSemaphorePermit> {
         let semaphore = {
-            let mut semaphores = self.semaphores.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut semaphores = self.semaphores.lock();
             // Holders and waiters keep a reference to their semaphore, so this removes only idle ones.
             semaphores.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
             Arc::clone(semaphores.entry(uid).or_insert_with(|| Arc::new(Semaphore::new(self.permits_per_uid))))
@@ -32,7 +33,7 @@ impl UidLimiter {
     /// Returns the number of permits that `uid` holds or is waiting for.
     #[cfg(test)]
     pub(crate) fn demand(&self, uid: u32) -> usize {
-        let semaphores = self.semaphores.lock().expect("lock not poisoned");
+        let semaphores = self.semaphores.lock();
         semaphores.get(&uid).map_or(0, |semaphore| Arc::strong_count(semaphore) - 1)
     }
 }
@@ -53,6 +54,6 @@ mod tests {
         drop(permits);
         assert!(third.now_or_never().flatten().is_some(), "a released permit should go to the waiter");
         drop(limiter.acquire(3).await);
-        assert_eq!(limiter.semaphores.lock().expect("lock not poisoned").len(), 1, "idle uids should be removed");
+        assert_eq!(limiter.semaphores.lock().len(), 1, "idle uids should be removed");
     }
 }

@@ -7,8 +7,8 @@
 use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chancery_client::tls::{
@@ -16,6 +16,7 @@ use chancery_client::tls::{
 };
 use crypto::aead::Key;
 use crypto::sign::P256Signer;
+use parking_lot::Mutex;
 use raft::{Config, FileKind, Machine, Member, Members, PeerPortConfig, RaftHandle, RecordAuthError, RecordCipher};
 use serde::{Deserialize, Serialize};
 use state::{Command, Entry, NamespaceSettings, NodeInfo, Proposal, State};
@@ -211,17 +212,17 @@ impl Default for GapTracker {
 
 impl GapTracker {
     fn record_apply(&self) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let now = Instant::now();
         *state = (now, state.1.max(now - state.0));
     }
 
     fn reset(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = (Instant::now(), Duration::ZERO);
+        *self.0.lock() = (Instant::now(), Duration::ZERO);
     }
 
     fn longest_ms(&self) -> f64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).1.as_secs_f64() * 1_000.0
+        self.0.lock().1.as_secs_f64() * 1_000.0
     }
 }
 

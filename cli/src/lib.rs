@@ -22,7 +22,6 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::Format;
 
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub use crate::commands::fuzzing;
 

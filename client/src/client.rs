@@ -1,11 +1,12 @@
 //! The cluster client: node connections, key pinning, failover and retries.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
@@ -233,7 +234,7 @@ impl Client {
     /// Returns the current trust document.
     #[must_use]
     pub fn trust_document(&self) -> TrustDocument {
-        self.shared.trust.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.shared.trust.lock().clone()
     }
 
     /// Returns whether a response showed that the cluster's nodes or keys have changed since the current trust
@@ -258,7 +259,7 @@ impl Client {
         }
         let document = fetch_trust_document(&self.shared.config, Some(&last_known)).await?;
         self.shared.pins.replace(document.pins());
-        *self.shared.trust.lock().unwrap_or_else(PoisonError::into_inner) = document;
+        *self.shared.trust.lock() = document;
         Ok(())
     }
 
@@ -415,11 +416,11 @@ impl<A> Default for ResponseSlot<A> {
 
 impl<A> ResponseSlot<A> {
     fn put(&self, response: A) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(response);
+        *self.0.lock() = Some(response);
     }
 
     fn take(&self) -> Result<A, Error> {
-        let response = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let response = self.0.lock().take();
         response.ok_or_else(|| Error::Setup("the call finished without a response".to_owned()))
     }
 }
@@ -441,7 +442,7 @@ impl NodeConnection {
     /// Returns the channel, replacing it if the client certificate was renewed. A connection is valid only as long as
     /// the certificate from its handshake. Calls in flight keep the old connection.
     fn channel(&self, identity: &Identity) -> Channel {
-        let (channel, channel_cert) = &mut *self.channel.lock().unwrap_or_else(PoisonError::into_inner);
+        let (channel, channel_cert) = &mut *self.channel.lock();
         let current_cert = identity.certified_key();
         // This fails only for an invalid address, and `new` has already accepted this one.
         if !Arc::ptr_eq(channel_cert, &current_cert)

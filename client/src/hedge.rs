@@ -144,8 +144,7 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
-
+    use parking_lot::Mutex;
     use tokio::time::{Instant, timeout};
 
     use super::*;
@@ -161,7 +160,7 @@ mod tests {
         let attempts = nodes.iter().enumerate().map(|(index, (latency, succeeds))| {
             let order = &order;
             async move {
-                order.lock().expect("lock is not poisoned").push(index);
+                order.lock().push(index);
                 let _ = timeout(*latency, std::future::pending::<()>()).await;
                 (index, *latency, if *succeeds { Ok(()) } else { Err(()) })
             }
@@ -175,7 +174,7 @@ mod tests {
             }
         }
         drop(hedged_attempts);
-        (winner, order.into_inner().expect("lock is not poisoned"), started.elapsed())
+        (winner, order.into_inner(), started.elapsed())
     }
 
     fn ms(ms: u64) -> Duration {

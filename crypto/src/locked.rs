@@ -9,12 +9,9 @@
 //! This does not protect against root, or against a debugger running as the same user.
 #![expect(unsafe_code, reason = "mapping and locking pages has no safe API; each block has a SAFETY comment")]
 
-use std::{
-    io,
-    ptr::NonNull,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{io, ptr::NonNull};
 
+use parking_lot::{Mutex, MutexGuard};
 use zeroize::Zeroize as _;
 
 const SLOT_BYTES: usize = 32;
@@ -170,8 +167,7 @@ unsafe impl Send for Page {}
 static ARENA: Mutex<Arena> = Mutex::new(Arena { pages: Vec::new() });
 
 fn arena() -> MutexGuard<'static, Arena> {
-    // Ignore poisoning: each bitmap update is a single assignment, so a panic cannot leave one inconsistent.
-    ARENA.lock().unwrap_or_else(PoisonError::into_inner)
+    ARENA.lock()
 }
 
 impl Arena {

@@ -8,12 +8,13 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
 use futures::task::AtomicWaker;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::stream::LimitedStream;
@@ -106,11 +107,11 @@ impl ConnectionLimiter {
     ///
     /// Call this from one accept loop, and await it before the next accept: that is what bounds the open files.
     pub async fn admit<Io>(&self, source: Source, io: Io) -> LimitedStream<Io> {
-        lock(&self.table).evict_if_full(self.name, source);
+        self.table.lock().evict_if_full(self.name, source);
         // The semaphore is never closed.
         let permit = Arc::clone(&self.sockets).acquire_owned().await.ok();
         let state = Arc::<SlotState>::default();
-        let id = lock(&self.table).insert(source, Arc::clone(&state));
+        let id = self.table.lock().insert(source, Arc::clone(&state));
         let slot = ConnectionSlot { id, source, state, table: Arc::clone(&self.table) };
         LimitedStream::new(io, slot, permit, self.idle_timeout)
     }
@@ -125,7 +126,7 @@ impl ConnectionSlot {
 
     /// Exempts the connection from eviction, unless the listener or its source has too many protected connections.
     pub fn protect(&self) {
-        let table = &mut *lock(&self.table);
+        let table = &mut *self.table.lock();
         let Some(group) = table.sources.get_mut(&self.source) else { return };
         let source_max = (table.per_source.min(table.capacity) * 3 / 4).min(table.capacity / 2);
         let has_capacity = table.protected < table.capacity * 3 / 4 && group.protected < source_max;
@@ -157,7 +158,7 @@ impl ConnectionSlot {
 
     /// Removes the connection from the table. Called once, when it closes.
     pub(crate) fn release(&self) {
-        let table = &mut *lock(&self.table);
+        let table = &mut *self.table.lock();
         let Some(group) = table.sources.get_mut(&self.source) else { return };
         if self.is_protected() {
             group.protected -= 1;
@@ -226,10 +227,6 @@ impl Group {
     }
 }
 
-fn lock(table: &Mutex<Table>) -> MutexGuard<'_, Table> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
@@ -255,7 +252,7 @@ mod tests {
         fn connect(&mut self, uid: u32) -> ConnectionSlot {
             let mut admitting = pin!(tokio::task::unconstrained(self.limiter.admit(Source::Uid(uid), ())));
             let admitted = admitting.as_mut().now_or_never();
-            assert!(self.open.len() + usize::from(admitted.is_some()) <= lock(&self.limiter.table).capacity);
+            assert!(self.open.len() + usize::from(admitted.is_some()) <= self.limiter.table.lock().capacity);
             self.open.retain(|stream| !stream.slot().is_evicted());
             let stream = admitted.or_else(|| admitting.now_or_never()).expect("admitted after the eviction");
             let slot = stream.slot().clone();
@@ -301,7 +298,7 @@ mod tests {
         assert!(!listener.connect(4).is_evicted());
 
         listener.open.clear();
-        let table = lock(&listener.limiter.table);
+        let table = listener.limiter.table.lock();
         assert_eq!((table.open, table.protected, table.sources.len()), (0, 0, 0));
         assert_eq!(listener.limiter.sockets.available_permits(), 8);
     }

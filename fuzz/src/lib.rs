@@ -1,7 +1,7 @@
 //! Fuzz targets for every decoder that reads untrusted input or data from disk.
 //!
-//! [`targets`] defines the decoders and the properties to check. `make fuzz` runs all targets with coverage guidance.
-//! This crate's tests replay the committed seeds without coverage. No other crate depends on this one.
+//! [`targets`] defines the decoders and the properties to check. `make fuzz` runs all targets under libFuzzer,
+//! through the binary in `fuzz/libfuzzer`. This crate's tests replay the seeds in a normal build.
 #![expect(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -9,5 +9,7 @@
     reason = "a panic in a fuzz target is a finding"
 )]
 
-pub mod engine;
+mod target;
 pub mod targets;
+
+pub use target::Target;

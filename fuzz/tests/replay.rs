@@ -1,32 +1,42 @@
-//! Replays the committed and generated seeds, plus some mutations of each, in a normal build. All properties are
-//! checked, but coverage is not collected. Targets that need `--cfg fuzzing` run only under `make fuzz`.
+//! Runs every target on its committed and generated seeds, and on some mutations of each, without a fuzzer.
 
 use std::path::Path;
 
-use fuzz::engine::mutate::{Material, mutate};
-use fuzz::engine::rng::Rng;
-use fuzz::engine::{corpus, run};
 use fuzz::targets;
 
-const MUTANTS: usize = 100;
-const BYTES_MAX: usize = 4_096;
+/// Maximum number of positions at which each seed is mutated.
+const POSITIONS_MAX: usize = 16;
 
 #[test]
 fn seeds_and_mutations_pass_all_checks() {
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus");
+    let mut failures = Vec::new();
     for target in targets::ALL {
-        let generated = (target.seeds)().into_iter().map(|input| ("made".to_owned(), input));
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target.name);
-        let committed = corpus::read(&dir).expect("reads");
-        let (mut rng, mut other) = (Rng::new(1), Vec::new());
-        for (name, seed) in committed.into_iter().chain(generated) {
-            let material = Material { tokens: &[], other: &other, compares: &[], bytes_max: BYTES_MAX };
-            let mut input = seed.clone();
-            for _ in 0..=MUTANTS {
-                let result = std::panic::catch_unwind(|| run::replay(target, &input));
-                assert!(result.is_ok(), "{}, from {name}: b\"{}\"", target.name, input.escape_ascii());
-                mutate(&mut rng, &mut input, &material);
-            }
-            other = seed;
+        let files = std::fs::read_dir(corpus.join(target.name)).into_iter().flatten();
+        let committed = files.map(|file| std::fs::read(file.expect("lists").path()).expect("reads"));
+        let mut inputs = committed.chain((target.seeds)()).flat_map(with_mutations);
+        if let Some(input) = inputs.find(|input| std::panic::catch_unwind(|| target.run(input)).is_err()) {
+            failures.push(format!("{}: b\"{}\"", target.name, input.escape_ascii()));
         }
     }
+    std::fs::remove_dir_all(targets::scratch_dir()).expect("removes");
+    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+}
+
+#[test]
+fn every_corpus_directory_has_a_target() {
+    for entry in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus")).expect("lists") {
+        let name = entry.expect("lists").file_name();
+        assert!(targets::ALL.iter().any(|target| name == target.name), "no target is named {name:?}");
+    }
+}
+
+/// Returns the seed, followed by copies that are truncated or have one byte changed, at evenly spaced positions.
+fn with_mutations(seed: Vec<u8>) -> Vec<Vec<u8>> {
+    let mut inputs = vec![seed.clone()];
+    for (at, byte) in seed.iter().enumerate().step_by(seed.len() / POSITIONS_MAX + 1) {
+        let (before, after) = (seed.split_at(at).0, seed.split_at(at + 1).1);
+        inputs.extend([before.to_vec(), [before, &[byte ^ 1], after].concat(), [before, &[0xff], after].concat()]);
+    }
+    inputs
 }

@@ -8,8 +8,9 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::config::{BATCH_BYTES, Config, PAYLOAD_BYTES_MAX};
@@ -153,7 +154,7 @@ impl DiskMonitor {
     }
 
     fn measurement(&self) -> MutexGuard<'_, Measurement> {
-        self.shared.measurement.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.measurement.lock()
     }
 }
 

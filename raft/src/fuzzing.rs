@@ -1,7 +1,9 @@
-//! Entry points for `fuzz/` into the parsers of disk and peer data. Only built with `--cfg fuzzing`.
+//! Entry points for `fuzz/` into the parsers of disk and peer data.
 //!
 //! The functions return the parsed input, usually re-encoded, and the fuzz target checks the result. The parsers are
 //! otherwise private.
+
+#![expect(clippy::expect_used, reason = "a panic in a fuzz target is a finding")]
 
 use std::io::Read as _;
 use std::path::Path;

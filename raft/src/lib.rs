@@ -12,7 +12,6 @@
 pub mod cipher;
 pub mod config;
 pub mod error;
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod handle;

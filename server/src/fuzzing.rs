@@ -1,8 +1,6 @@
 //! Entry points for `fuzz/`, covering what a node parses from its data directory, operators' files and requests.
-//! Compiled only with `--cfg fuzzing`.
 //!
 //! Each entry point returns what it parsed, re-encoded where applicable, and the fuzz target checks the invariants.
-//! These functions are not public in normal builds.
 
 use prost::Message as _;
 use proto::{ca::v1 as ca, cluster::v1 as cluster, kms::v1 as kms};
@@ -16,6 +14,7 @@ pub use crate::common::node_file::{is_node_file, members_of_file};
 pub use crate::frontend::grpc::fuzzing::framing;
 pub use crate::keystore::seal::fuzzing::{is_share, seal_record, write_seal_records, write_share};
 
+use crate::common::resource_name;
 use crate::services::wire;
 
 /// Decodes the state machine's reply to a proposal.
@@ -44,7 +43,7 @@ pub fn request(which: u8, bytes: &[u8]) -> Option<bool> {
         1 => wire::kms::change(&kms::UpdateKeyRequest::decode(bytes).ok()?).is_ok(),
         2 => {
             let request = kms::EncryptRequest::decode(bytes).ok()?;
-            wire::name::key_or_alias(&request.name).is_ok()
+            resource_name::key_or_alias(&request.name).is_ok()
                 & wire::kms::parse_encryption_context(request.context).is_ok()
         }
         3 => wire::ca::parse_entry_body(&ca::Entry::decode(bytes).ok()?).is_ok(),
@@ -55,7 +54,9 @@ pub fn request(which: u8, bytes: &[u8]) -> Option<bool> {
         7 => {
             let request = kms::ListKeysRequest::decode(bytes).ok()?;
             let after = wire::page::parse_token(&request.page_token, |text| types::KeyName::parse(text).ok());
-            wire::page::size(request.page_size).is_ok() & after.is_ok() & wire::name::namespace(&request.parent).is_ok()
+            wire::page::size(request.page_size).is_ok()
+                & after.is_ok()
+                & resource_name::namespace(&request.parent).is_ok()
         }
         8 => {
             let time = prost_types::Timestamp::decode(bytes).ok()?;
@@ -68,12 +69,12 @@ pub fn request(which: u8, bytes: &[u8]) -> Option<bool> {
         _ => {
             let text = std::str::from_utf8(bytes).ok()?;
             let names = [
-                wire::name::namespace(text).is_ok(),
-                wire::name::key(text).is_ok(),
-                wire::name::alias(text).is_ok(),
-                wire::name::entry(text).is_ok(),
-                wire::name::agent(text).is_ok(),
-                wire::name::operator(text).is_ok(),
+                resource_name::namespace(text).is_ok(),
+                resource_name::key(text).is_ok(),
+                resource_name::alias(text).is_ok(),
+                resource_name::entry(text).is_ok(),
+                resource_name::agent(text).is_ok(),
+                resource_name::operator(text).is_ok(),
                 wire::audit::parse_log_name(text).is_ok(),
             ];
             // A resource name must match at most one resource type.

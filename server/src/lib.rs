@@ -17,7 +17,6 @@ pub mod backup;
 mod common;
 mod controllers;
 mod frontend;
-#[cfg(fuzzing)]
 #[doc(hidden)]
 pub mod fuzzing;
 mod keystore;

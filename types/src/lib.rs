@@ -28,4 +28,4 @@ pub use refusal::{Reason, Refusal};
 pub use revision::{Generation, Preconditions, Revision, Sequence};
 pub use role::{Binding, Role, Scope};
 pub use spiffe_id::{SpiffeId, SpiffeIdError, TrustDomain};
-pub use time::{Millis, Time};
+pub use time::{Millis, ParseDurationError, Time};

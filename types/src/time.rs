@@ -10,6 +10,16 @@ pub struct Time(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Millis(pub u64);
 
+/// The error for text that is not a valid duration.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ParseDurationError {
+    text: String,
+    hint: &'static str,
+}
+
+/// Maximum number of digits in a duration. humantime panics on some sums that are close to `u64::MAX` seconds.
+const DURATION_DIGITS_MAX: usize = 13;
+
 impl Time {
     /// The earliest representable time, the Unix epoch.
     pub const EPOCH: Self = Self(0);
@@ -80,6 +90,37 @@ impl Millis {
     }
 }
 
+impl std::str::FromStr for Millis {
+    type Err = ParseDurationError;
+
+    /// Parses a duration such as `90d`, `1h30m` or `500ms`. Flags, configuration files, manifests and list filters all
+    /// use this grammar. It is humantime's, without months and years, whose lengths vary.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let invalid = |hint| ParseDurationError { text: text.to_owned(), hint };
+        let is_calendar_unit = |unit: &str| unit == "M" || unit.starts_with("month") || unit.starts_with('y');
+        if text.split(|c: char| !c.is_alphabetic()).any(is_calendar_unit) {
+            return Err(invalid("months and years are ambiguous, so use d for days or m for minutes"));
+        }
+        if text.bytes().filter(u8::is_ascii_digit).count() > DURATION_DIGITS_MAX {
+            return Err(invalid("it has too many digits"));
+        }
+        let duration = humantime::parse_duration(text)
+            .map_err(|_| invalid("use numbers with w, d, h, m, s or ms, for example 90d or 1h30m"))?;
+        if !duration.subsec_nanos().is_multiple_of(1_000_000) {
+            return Err(invalid("the smallest unit is ms"));
+        }
+        u64::try_from(duration.as_millis()).map(Self).map_err(|_| invalid("it is too long"))
+    }
+}
+
+impl std::fmt::Display for ParseDurationError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "`{}` is not a duration: {}", self.text, self.hint)
+    }
+}
+
+impl std::error::Error for ParseDurationError {}
+
 impl std::fmt::Debug for Time {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}ms", self.0)
@@ -99,7 +140,8 @@ impl std::fmt::Debug for Millis {
 }
 
 impl std::fmt::Display for Millis {
-    /// Formats the duration with at most two units, for example `90d`, `9h 12m`, `1.4s` or `10ms`.
+    /// Formats the duration with at most two units, for example `90d`, `9h 12m`, `1.4s` or `10ms`. humantime would
+    /// print 90 days as months, days, hours, minutes and seconds.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let secs = self.0 / 1_000;
         let (days, hours, minutes) = (secs / 86_400, secs / 3_600 % 24, secs / 60 % 60);
@@ -138,6 +180,40 @@ mod tests {
         ];
         for (duration, text) in table {
             assert_eq!(duration.to_string(), text);
+            assert_eq!(text.parse::<Millis>().expect("output is valid input").to_string(), text);
+        }
+    }
+
+    #[test]
+    fn parses_durations() {
+        let table = [
+            ("2w", Millis::from_days(14)),
+            ("90d", Millis::from_days(90)),
+            ("1h30m", Millis::from_secs(5_400)),
+            ("1.5h", Millis::from_secs(5_400)),
+            ("2 days", Millis::from_days(2)),
+            ("500ms", Millis(500)),
+            ("0s", Millis::ZERO),
+        ];
+        for (text, duration) in table {
+            assert_eq!(text.parse(), Ok(duration), "{text}");
+        }
+    }
+
+    #[test]
+    fn duration_errors_explain_the_problem() {
+        let table: [(&[&str], &str); 5] = [
+            (&["", "90", "d", "-1h", "h1", "1H"], "for example 90d"),
+            (&["1M", "1h30M", "2 months", "1y"], "ambiguous"),
+            (&["1us", "0.5ms"], "smallest unit"),
+            (&["18446744073709551615s 1000ms"], "too many digits"),
+            (&["9999999999999w"], "too long"),
+        ];
+        for (texts, hint) in table {
+            for text in texts {
+                let error = text.parse::<Millis>().expect_err(text).to_string();
+                assert!(error.contains(hint), "{error}");
+            }
         }
     }
 

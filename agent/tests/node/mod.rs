@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use agent::Upstream;
@@ -17,6 +17,7 @@ use crypto::jws::PublicKey;
 use crypto::sign::P256Signer;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use parking_lot::Mutex;
 use proto::ca::v1 as ca_wire;
 use proto::ca::v1::agent_service_server::{AgentService, AgentServiceServer};
 use proto::ca::v1::svid_service_server::{SvidService, SvidServiceServer};
@@ -74,13 +75,13 @@ impl Node {
             .add_service(SvidServiceServer::new(node.clone()));
         let server = router.serve_with_incoming(Box::pin(connections));
         let accept_task = tokio::spawn(async move { server.await.expect("serves") });
-        *node.accept_task.lock().expect("not poisoned") = Some(accept_task);
+        *node.accept_task.lock() = Some(accept_task);
         node
     }
 
     /// Stops accepting connections. Existing connections stay open.
     pub async fn stop(&self) {
-        let accept_task = self.accept_task.lock().expect("not poisoned").take().expect("listens");
+        let accept_task = self.accept_task.lock().take().expect("listens");
         accept_task.abort();
         accept_task.await.expect_err("the task should be canceled");
     }
@@ -117,16 +118,16 @@ impl Node {
 
     /// Removes all enrolled agents.
     pub fn remove_agents(&self) {
-        self.enrolled.lock().expect("not poisoned").clear();
+        self.enrolled.lock().clear();
     }
 
     pub fn is_token_used(&self, token: TokenId) -> bool {
-        self.used_tokens.lock().expect("not poisoned").contains(&token)
+        self.used_tokens.lock().contains(&token)
     }
 
     fn caller<T>(&self, request: &Request<T>) -> Result<SpkiHash, Status> {
         let key = *request.extensions().get::<SpkiHash>().expect("TLS should require a client certificate");
-        let is_enrolled = self.enrolled.lock().expect("not poisoned").contains(&key);
+        let is_enrolled = self.enrolled.lock().contains(&key);
         if is_enrolled { Ok(key) } else { Err(refusal("CREDENTIAL_REJECTED")) }
     }
 
@@ -189,10 +190,10 @@ impl AgentService for Node {
             types::RequestId::parse(&request.get_ref().request_id).is_some(),
             "a mutation should have a request ID"
         );
-        if !self.used_tokens.lock().expect("not poisoned").insert(token.id) {
+        if !self.used_tokens.lock().insert(token.id) {
             return Err(refusal("TOKEN_REJECTED"));
         }
-        self.enrolled.lock().expect("not poisoned").insert(key);
+        self.enrolled.lock().insert(key);
         Ok(Response::new(ca_wire::Agent { name: "agents/dev".to_owned(), ..ca_wire::Agent::default() }))
     }
 
@@ -233,7 +234,7 @@ impl AgentService for Node {
         if request.get_ref().token != self.evidence() {
             return Err(refusal("TOKEN_REJECTED"));
         }
-        self.enrolled.lock().expect("not poisoned").insert(key);
+        self.enrolled.lock().insert(key);
         Ok(Response::new(ca_wire::Agent { name: "agents/dev".to_owned(), ..ca_wire::Agent::default() }))
     }
 

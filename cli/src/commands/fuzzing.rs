@@ -1,5 +1,4 @@
-//! Entry points for `fuzz/` into the manifest handling of `key apply` and `entry apply`. Built only with `--cfg
-//! fuzzing`.
+//! Entry points for `fuzz/` into the manifest handling of `key apply` and `entry apply`.
 
 use std::path::Path;
 

@@ -13,7 +13,6 @@ pub(crate) mod completions;
 pub(crate) mod crypto;
 pub(crate) mod entry;
 pub(crate) mod federation;
-#[cfg(fuzzing)]
 pub mod fuzzing;
 pub(crate) mod identity;
 pub(crate) mod init;

@@ -8,28 +8,9 @@ use types::{AgentName, AliasName, ClusterId, KeyName, Millis, NameError, Namespa
 /// Parses a duration such as `90d`, `1h`, `30s`, `1h30m` or `500ms`.
 ///
 /// # Errors
-/// Fails if a unit is missing or unknown, or if the total overflows.
+/// Fails with a message for the user if the text is not a duration.
 pub(crate) fn parse_duration(text: &str) -> Result<Millis, String> {
-    let invalid = || format!("`{text}` is not a duration: use numbers with d, h, m, s or ms, for example 90d or 1h30m");
-    let (mut rest, mut total) = (text, 0_u64);
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
-        let (number, tail) = rest.split_at(digits);
-        let unit_len = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_len);
-        let unit_ms = match unit {
-            "d" => 86_400_000,
-            "h" => 3_600_000,
-            "m" => 60_000,
-            "s" => 1_000,
-            "ms" => 1,
-            _ => return Err(invalid()),
-        };
-        let part = number.parse::<u64>().ok().and_then(|n| n.checked_mul(unit_ms)).ok_or_else(invalid)?;
-        total = total.checked_add(part).ok_or_else(invalid)?;
-        rest = tail;
-    }
-    if text.is_empty() { Err(invalid()) } else { Ok(Millis(total)) }
+    text.parse::<Millis>().map_err(|error| error.to_string())
 }
 
 /// Parses a node ID: `2`, `node-2` or `nodes/2`.
@@ -254,21 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_durations() {
-        let table = [
-            ("90d", 90 * 86_400_000),
-            ("1h", 3_600_000),
-            ("30s", 30_000),
-            ("1h30m", 5_400_000),
-            ("500ms", 500),
-            ("0s", 0),
-        ];
-        for (text, ms) in table {
-            assert_eq!(parse_duration(text), Ok(Millis(ms)), "{text}");
-        }
-        for invalid in ["", "90", "d", "1y", "-1h", "1.5h", "1 h", "18446744073709551615d", "h1"] {
-            assert!(parse_duration(invalid).is_err(), "{invalid}");
-        }
+    fn wire_durations_and_times_round_trip() {
         assert_eq!(from_wire_duration(&to_wire_duration(Millis(1_500))), Millis(1_500));
         assert_eq!(from_wire_time(&to_wire_time(Time(1_500))), Time(1_500));
     }

@@ -3,11 +3,12 @@
 //! Use it to exchange data with programs that do not use this SDK. Otherwise prefer [`crate::envelope`], which needs
 //! only one small request.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::channel::mpsc;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, SinkExt as _};
+use parking_lot::Mutex;
 use proto::kms::v1::crypto_service_client::CryptoServiceClient;
 use proto::kms::v1::{
     DecryptStreamRequest, DecryptStreamResponse, DecryptStreamStart, EncryptStreamRequest, EncryptStreamResponse,
@@ -111,12 +112,12 @@ impl Crypto {
             async move {
                 queued.map_err(|_| Status::internal("cannot queue the first stream message"))?;
                 let response = response.await?;
-                *accepted_sender.lock().unwrap_or_else(PoisonError::into_inner) = Some(requests);
+                *accepted_sender.lock() = Some(requests);
                 Ok(response)
             }
         };
         let mut responses = self.0.open_stream(first, send).await?;
-        let requests = accepted_sender.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let requests = accepted_sender.lock().take();
         let mut requests =
             requests.ok_or_else(|| Error::Setup("the stream opened without a request sender".to_owned()))?;
 

@@ -21,10 +21,11 @@ mod kms_provider;
 mod value;
 
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use crypto::{Secret, SecretBytes};
 use kms::Binding;
+use parking_lot::Mutex;
 use types::{NamespaceName, Reason, Refusal};
 
 pub use kms::{EncryptionContext, HEADER_BYTES, Header, Suite};
@@ -163,7 +164,7 @@ impl EnvelopeError {
 impl UsageMeter {
     fn add(&self, bytes: usize) {
         if let Some(usage) = &self.0 {
-            let mut usage = usage.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut usage = usage.lock();
             usage.bytes = usage.bytes.saturating_add(bytes as u64);
         }
     }

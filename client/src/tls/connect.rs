@@ -7,11 +7,12 @@ use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::{TcpStream, UnixStream};
@@ -57,7 +58,7 @@ impl Connector {
     /// Returns the kind and description of the last failure. A successful connection clears it.
     #[must_use]
     pub fn last_failure(&self) -> Option<(ConnectFailureKind, String)> {
-        self.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_failure.lock().clone()
     }
 
     /// Opens a TCP connection and performs the TLS handshake, within [`HANDSHAKE_TIMEOUT`].
@@ -73,7 +74,7 @@ impl Connector {
             Ok(stream) => (None, Ok(stream)),
             Err((kind, error)) => (Some((kind, describe(kind, &error))), Err(error)),
         };
-        *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+        *self.last_failure.lock() = failure;
         outcome
     }
 

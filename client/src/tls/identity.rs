@@ -1,8 +1,9 @@
 //! The local TLS identity: a P-256 key and its certificate.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use crypto::sign::P256Signer;
+use parking_lot::RwLock;
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -151,13 +152,13 @@ impl CertificateSlot {
 
     /// Replaces the certificate for all future handshakes.
     pub fn replace(&self, certified_key: Arc<CertifiedKey>) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = certified_key;
+        *self.0.write() = certified_key;
     }
 }
 
 impl ResolvesServerCert for CertificateSlot {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner)))
+        Some(Arc::clone(&self.0.read()))
     }
 }
 

@@ -1,8 +1,9 @@
 //! A shared set of pinned keys that can be updated while verifiers use it.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
+use parking_lot::RwLock;
 use types::SpkiHash;
 
 /// A set of accepted SPKI hashes. Clones share the set, and changes apply to new connections.
@@ -18,19 +19,19 @@ impl PinSet {
     /// Replaces the contents of the set with `keys`.
     pub fn replace(&self, keys: impl IntoIterator<Item = SpkiHash>) {
         let keys = keys.into_iter().collect();
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = keys;
+        *self.0.write() = keys;
     }
 
     /// Returns whether `key` is currently pinned.
     #[must_use]
     pub fn contains(&self, key: &SpkiHash) -> bool {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).contains(key)
+        self.0.read().contains(key)
     }
 
     /// Returns a copy of the currently pinned keys.
     #[must_use]
     pub fn snapshot(&self) -> BTreeSet<SpkiHash> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Server certificate verifiers: one that pins keys, and one that accepts any key for fetching the trust document.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
@@ -44,7 +45,7 @@ impl DangerousRecordingVerifier {
     /// Returns the hash of the key that the server presented in the last handshake.
     #[must_use]
     pub fn server_key(&self) -> Option<SpkiHash> {
-        *self.server_key.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.server_key.lock()
     }
 }
 
@@ -98,7 +99,7 @@ impl ServerCertVerifier for DangerousRecordingVerifier {
         _now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let key = HandshakeVerifier::leaf_key_hash(leaf, intermediates)?;
-        *self.server_key.lock().unwrap_or_else(PoisonError::into_inner) = Some(key);
+        *self.server_key.lock() = Some(key);
         Ok(ServerCertVerified::assertion())
     }
 

@@ -4,7 +4,7 @@ use prost::Message as _;
 use serde_json::Value;
 
 use super::{json_elements, json_field, text_seeds};
-use crate::engine::Target;
+use crate::Target;
 
 /// Raw HTTP/2 bytes sent to the agent's socket. The agent rewrites `:authority` and passes everything else through
 /// unchanged.

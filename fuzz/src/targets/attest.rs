@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::ca::{DER_TOKENS, NOW, ca_fixture, jwt_bundle};
 use super::{join_chunks, json_elements, json_field, split_chunk, test_signer, text, text_seeds};
-use crate::engine::Target;
+use crate::Target;
 
 /// A JWT sent by an unauthenticated client.
 pub(super) const TOKEN: Target = Target::new("ca-attest-token", token, || {

@@ -8,7 +8,7 @@ use ::audit::{
 use ::types::{Action, ClusterId, Generation, KeyId, KeyName, NamespaceName, NodeId, Principal, SpkiHash, Time};
 
 use super::{test_signer, text, text_seeds};
-use crate::engine::Target;
+use crate::Target;
 
 /// One audit record as a JSON line.
 pub(super) const LEAF: Target = Target::new("audit-leaf", leaf, || {
@@ -43,7 +43,7 @@ pub(super) const PROOF: Target = Target::new("audit-proof", proof, || {
 });
 
 /// A revocation journal: the external file that lists destroyed keys and revocations.
-pub(super) const JOURNAL: Target = Target::new("audit-ledger", journal, || {
+pub(super) const JOURNAL: Target = Target::new("audit-journal", journal, || {
     let complete = journal_file();
     let first_line_end = complete.iter().position(|byte| *byte == b'\n').unwrap();
     vec![complete[..=first_line_end].to_vec(), complete[..complete.len() - 9].to_vec(), complete]

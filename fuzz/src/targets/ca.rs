@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::{test_signer, text, text_seeds};
-use crate::engine::Target;
+use crate::Target;
 
 /// A PKCS#10 certificate request from a workload's agent.
 pub(super) const REQUEST: Target =

@@ -11,7 +11,7 @@ use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry};
 use chancery_client::proto::kms::v1::{CreateKeyRequest, Key};
 
 use super::{scratch_dir, text_seeds};
-use crate::engine::Target;
+use crate::Target;
 
 /// The input file of `key apply`.
 pub(super) const KEYS: Target = Target::new("cli-keys", keys, || {
@@ -90,7 +90,7 @@ fn namespace() -> NamespaceName {
 }
 
 fn write_input_file(input: &[u8]) -> PathBuf {
-    let path = scratch_dir().join("declared.yaml");
+    let path = scratch_dir().join("manifest.yaml");
     std::fs::write(&path, input).unwrap();
     path
 }

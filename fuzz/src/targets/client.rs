@@ -12,7 +12,7 @@ use chancery_client::trust::{self, TrustDocument, TrustStatement, TrustedNode};
 use prost::Message as _;
 
 use super::{test_signer, text, text_seeds};
-use crate::engine::Target;
+use crate::Target;
 
 /// A join token payload. The target appends a valid checksum.
 pub(super) const TOKEN: Target = Target::new("client-token", token, || {

@@ -10,7 +10,7 @@ use ::crypto::sign::P256Signer;
 use ::crypto::{Secret, pki_file, sealed_box};
 
 use super::{text, text_seeds};
-use crate::engine::Target;
+use crate::Target;
 
 /// An age-encrypted backup. Anyone who has the recipient's public key can create one.
 pub(super) const AGE_FILE: Target = Target::new("crypto-age-file", age_file, age_seeds).tokens(&[
@@ -44,7 +44,7 @@ pub(super) const SHARES: Target = Target::new("crypto-shares", shares, || {
 pub(super) const PRIVATE_KEY: Target = Target::new("crypto-private-key", private_key, || {
     let pairs = [KeyType::Ed25519, KeyType::P256, KeyType::P384, KeyType::Rsa2048];
     let generated = pairs.into_iter().filter_map(|kind| kind.generate().ok());
-    generated.map(|pair| pair.private.expose().to_vec()).chain([include_bytes!("nobody.pk8").to_vec()]).collect()
+    generated.map(|pair| pair.private.expose().to_vec()).chain([include_bytes!("test_key.pk8").to_vec()]).collect()
 });
 
 /// Key, certificate and certificate request files written by other tools.

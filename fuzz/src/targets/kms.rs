@@ -14,7 +14,7 @@ use ::kms::{
 use ::types::{ClusterId, KeyId, Labels, NamespaceName, Reason, Refusal};
 
 use super::{join_chunks, split_chunk, text};
-use crate::engine::Target;
+use crate::Target;
 
 const HEADER_TOKENS: &[&[u8]] =
     &[b"CHCY\x01\x00", b"CHCY\x01\x01", b"CHCY\x01\x03", b"CHCY\x02\x00", b"\x00\x00\x00\x8a", &[0x10; 16]];
@@ -90,7 +90,7 @@ pub(super) const IMPORT: Target = Target::new("kms-import", import, || {
 
 /// A wrapped key for import. The input is also tried as a plain RSA-OAEP ciphertext (the first part of a wrapped key)
 /// and as an AES-KWP ciphertext (the second part).
-pub(super) const WRAPPED_IMPORT: Target = Target::new("kms-brought", wrapped_import, || {
+pub(super) const WRAPPED_IMPORT: Target = Target::new("kms-wrapped-import", wrapped_import, || {
     let wrapped = key_wrap::wrap_to(&KeyType::Rsa3072.public_key(WRAPPING_KEY).unwrap(), &[7; 32]).unwrap();
     let kwp_parts = [1, 8, 32, 47].map(|bytes| key_wrap::kwp_wrap(&Secret::from_bytes(ROOT), &vec![7; bytes]).unwrap());
     [wrapped[..3_072 / 8].to_vec(), wrapped].into_iter().chain(kwp_parts).collect()

@@ -4,20 +4,16 @@
 //! user-supplied file) or comes from disk. Chancery's own formats have targets even if they are parsed only after AEAD
 //! authentication, as defense in depth.
 
-#[cfg(fuzzing)]
 mod agent;
 mod attest;
 mod audit;
 mod ca;
-#[cfg(fuzzing)]
 mod cli;
 mod client;
 mod crypto;
 mod kms;
 mod proto;
-#[cfg(fuzzing)]
 mod raft;
-#[cfg(fuzzing)]
 mod server;
 mod server_config;
 mod state;
@@ -25,7 +21,7 @@ mod types;
 
 use serde_json::Value;
 
-use crate::engine::Target;
+use crate::Target;
 
 /// All fuzz targets, in the order in which they run.
 pub const ALL: &[Target] = &[
@@ -69,45 +65,25 @@ pub const ALL: &[Target] = &[
     client::KEY_FILE,
     client::TEXT,
     proto::MESSAGE,
-    #[cfg(fuzzing)]
     agent::AUTHORITY,
-    #[cfg(fuzzing)]
     agent::CLUSTER,
-    #[cfg(fuzzing)]
     agent::PODS,
-    #[cfg(fuzzing)]
     agent::CGROUP,
-    #[cfg(fuzzing)]
     cli::KEYS,
-    #[cfg(fuzzing)]
     cli::ENTRIES,
-    #[cfg(fuzzing)]
     raft::PAYLOAD,
-    #[cfg(fuzzing)]
     raft::MESSAGE,
-    #[cfg(fuzzing)]
     raft::FILES,
-    #[cfg(fuzzing)]
     server::AUDIT_FILE,
-    #[cfg(fuzzing)]
     server::AUDIT_HEADER,
-    #[cfg(fuzzing)]
     server::AUDIT_TOKEN,
-    #[cfg(fuzzing)]
     server::BACKUP,
-    #[cfg(fuzzing)]
     server::BACKUP_BODY,
-    #[cfg(fuzzing)]
     server::DATA_DIR_FILES,
-    #[cfg(fuzzing)]
     server::SHARE,
-    #[cfg(fuzzing)]
     server::REQUEST,
-    #[cfg(fuzzing)]
     server::REPLY,
-    #[cfg(fuzzing)]
     server::FILTER,
-    #[cfg(fuzzing)]
     server::FRAMING,
     server_config::CONFIG,
 ];
@@ -144,16 +120,16 @@ fn json_elements(value: &Value) -> &[Value] {
     value.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
-/// Creates and returns the directory for temporary input files.
-#[cfg(fuzzing)]
-fn scratch_dir() -> std::path::PathBuf {
+/// Creates and returns this process's directory for temporary input files.
+#[must_use]
+pub fn scratch_dir() -> std::path::PathBuf {
     use std::os::unix::fs::DirBuilderExt as _;
-    let dir = crate::engine::scratch(std::process::id());
+    let dir = std::env::temp_dir().join(format!("chancery-fuzz-{}", std::process::id()));
     std::fs::DirBuilder::new().mode(0o700).recursive(true).create(&dir).unwrap();
     dir
 }
 
 /// Returns a fixed test key, so that signatures in committed seeds verify in every run.
 fn test_signer() -> ::crypto::sign::P256Signer {
-    ::crypto::sign::P256Signer::from_pkcs8(include_bytes!("nobody.pk8")).expect("test key should be valid PKCS#8")
+    ::crypto::sign::P256Signer::from_pkcs8(include_bytes!("test_key.pk8")).expect("test key should be valid PKCS#8")
 }

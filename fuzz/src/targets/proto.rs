@@ -5,7 +5,7 @@ use ::proto::{
 };
 use prost::Message;
 
-use crate::engine::Target;
+use crate::Target;
 
 /// One byte that selects the message type, followed by the encoded message.
 pub(super) const MESSAGE: Target = Target::new("proto-message", message, || {

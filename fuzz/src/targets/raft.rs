@@ -7,7 +7,7 @@ use ::proto::raft::v1 as wire;
 use ::raft::fuzzing as entry;
 use prost::Message;
 
-use crate::engine::Target;
+use crate::Target;
 
 /// Entry payloads and memberships, as encoded in the log and on the wire.
 pub(super) const PAYLOAD: Target = Target::new("raft-payload", payload, || {

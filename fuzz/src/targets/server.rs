@@ -8,7 +8,7 @@ use ::server::fuzzing as entry;
 use ::state::{State, write_snapshot};
 
 use super::{join_chunks, split_chunk, test_signer, text, text_seeds};
-use crate::engine::Target;
+use crate::Target;
 
 /// A complete audit log file.
 pub(super) const AUDIT_FILE: Target = Target::new("server-audit-file", audit_file, || {
@@ -70,7 +70,7 @@ pub(super) const BACKUP_BODY: Target = Target::new("server-backup-body", backup_
 .spare_bytes(8 << 20);
 
 /// The `seal.json`, `node.json` and `members.json` files.
-pub(super) const DATA_DIR_FILES: Target = Target::new("server-folder", data_dir_files, || {
+pub(super) const DATA_DIR_FILES: Target = Target::new("server-data-dir", data_dir_files, || {
     let node = br#"{"version":1,"cluster":"01010101010101010101010101010101","node":1,"trust_domain":"example.org"}"#;
     let members =
         format!(r#"{{"members":{{"1":{{"address":"127.0.0.1:7444","spki":"{}","voter":true}}}}}}"#, "07".repeat(32));

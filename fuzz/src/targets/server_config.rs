@@ -3,7 +3,7 @@
 use ::server::config::{Config, Settings};
 
 use super::text;
-use crate::engine::Target;
+use crate::Target;
 
 /// A TOML configuration file written by an operator.
 pub(super) const CONFIG: Target = Target::new("server-config", config, || {

@@ -11,7 +11,7 @@ use ::types::{
     OperatorName, Principal, RequestId, Revision, Role, RootId, Scope, SpkiHash, Time, TokenId, TrustDomain,
 };
 
-use crate::engine::Target;
+use crate::Target;
 
 /// A sequence of log entries, applied to a newly initialized cluster.
 pub(super) const PROPOSAL: Target = Target::new("state-proposal", proposals, || {

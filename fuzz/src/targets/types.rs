@@ -6,7 +6,7 @@ use ::types::{
 };
 
 use super::{text, text_seeds};
-use crate::engine::Target;
+use crate::Target;
 
 /// Resource names. Parsing and deserialization must accept the same strings and preserve them.
 pub(super) const NAMES: Target =

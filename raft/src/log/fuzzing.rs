@@ -1,4 +1,6 @@
-//! Entry points for `fuzz/` into the parsers of log records and the watermark file. Only built with `--cfg fuzzing`.
+//! Entry points for `fuzz/` into the parsers of log records and the watermark file.
+
+#![expect(clippy::expect_used, reason = "a panic in a fuzz target is a finding")]
 
 use std::path::Path;
 use std::sync::Arc;

@@ -6,7 +6,6 @@
 //! - `watermark` records how far the log has been synced.
 //! - `record` defines the on-disk encoding.
 
-#[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 mod open;
 mod record;

@@ -6,10 +6,11 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
+use parking_lot::{Mutex, MutexGuard};
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use tokio::sync::oneshot;
 
@@ -71,7 +72,7 @@ struct SyncState {
 impl SyncTracker {
     /// Records the result of flushing a batch that contains entries up to `position`.
     pub(crate) fn record(&self, position: Option<LogPosition>, result: &io::Result<()>) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         match result {
             Ok(()) => state.highest = state.highest.max(position),
             Err(error) => state.failure = Some(error.to_string()),
@@ -102,7 +103,7 @@ impl LogStore {
 
     /// Returns the size of the log at startup plus the bytes appended since then.
     pub(crate) fn appended_bytes(&self) -> u64 {
-        lock(&self.shared.sync_tracker.0).appended_bytes
+        self.shared.sync_tracker.0.lock().appended_bytes
     }
 
     /// Returns the ID of the last purged entry.
@@ -164,26 +165,26 @@ impl LogStore {
             // Entries purged in the meantime are skipped.
             from = batch.last().map_or(end, |entry| entry.log_id.index.saturating_add(1));
         }
-        let mut guard = lock(&self.shared.watermark);
+        let mut guard = self.shared.watermark.lock();
         guard.0.read().map(drop).map_err(io::Error::other)
     }
 
     /// Returns the error message if a write or sync has failed.
     pub(crate) fn failure(&self) -> Option<String> {
-        lock(&self.shared.sync_tracker.0).failure.clone()
+        self.shared.sync_tracker.0.lock().failure.clone()
     }
 
     /// Advances the durable watermark to the highest synced position. Blocks, but does no I/O if nothing has changed.
     pub(crate) fn advance_watermark(&self) -> io::Result<()> {
         // Read `highest` under the watermark lock, which a truncation holds while it lowers both values.
         self.update_watermark(|watermark| {
-            watermark.synced = watermark.synced.max(lock(&self.shared.sync_tracker.0).highest)
+            watermark.synced = watermark.synced.max(self.shared.sync_tracker.0.lock().highest)
         })
     }
 
     /// Applies `change` to the watermark, then writes and syncs the file if the value changed.
     fn update_watermark(&self, change: impl FnOnce(&mut Watermark)) -> io::Result<()> {
-        let mut guard = lock(&self.shared.watermark);
+        let mut guard = self.shared.watermark.lock();
         let (watermark_file, watermark) = &mut *guard;
         let mut next = *watermark;
         change(&mut next);
@@ -199,7 +200,7 @@ impl LogStore {
     }
 
     fn log(&self) -> MutexGuard<'_, Wal> {
-        lock(&self.shared.log)
+        self.shared.log.lock()
     }
 
     /// Locks the log for writing. Fails if an earlier write or sync has failed.
@@ -371,7 +372,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let bytes: usize = encrypted.iter().map(|(_, payload)| payload.0.len() + 48).sum();
         let mut log = self.lock_for_write()?;
         log.append(encrypted)?;
-        lock(&self.shared.sync_tracker.0).appended_bytes += u64::try_from(bytes).unwrap_or(0);
+        self.shared.sync_tracker.0.lock().appended_bytes += u64::try_from(bytes).unwrap_or(0);
         log.flush(true, Some(FlushCallback::Entries(last, self.shared.sync_tracker.clone(), callback)))
     }
 
@@ -388,7 +389,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let store = self.clone();
         blocking(move || {
             store.update_watermark(|watermark| {
-                lock(&store.shared.sync_tracker.0).highest = keep;
+                store.shared.sync_tracker.0.lock().highest = keep;
                 watermark.synced = watermark.synced.min(keep);
             })
         })
@@ -415,10 +416,4 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     };
     // raft-log's map panics on an inverted range.
     (from, to.max(from))
-}
-
-/// Locks a mutex, ignoring poisoning. The data stays consistent after a panic, because each change is a single
-/// assignment or a single raft-log call that validates before it mutates.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,8 +1,9 @@
 //! The current peer addresses of the other nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use types::NodeId;
 
 /// The addresses at which this node dials its peers. Clones share the same entries.
@@ -35,6 +36,6 @@ impl PeerAddresses {
     }
 
     fn entries(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -3,11 +3,12 @@
 //!
 //! The TLS handshake has already verified possession of the key, and stored its hash in [`PeerInfo`].
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
@@ -80,7 +81,7 @@ impl PeerAdmission {
     }
 
     fn should_warn(&self) -> bool {
-        let mut last_warning = self.last_warning.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_warning = self.last_warning.lock();
         let now = Instant::now();
         let is_due = last_warning.is_none_or(|last| now.duration_since(last) >= WARN_INTERVAL);
         if is_due {

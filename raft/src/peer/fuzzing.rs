@@ -1,5 +1,4 @@
-//! Entry points for `fuzz/` that convert each peer message to its openraft type and back. Only built with `--cfg
-//! fuzzing`.
+//! Entry points for `fuzz/` that convert each peer message to its openraft type and back.
 
 use proto::raft::v1 as wire;
 

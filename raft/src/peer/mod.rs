@@ -14,7 +14,6 @@ mod admission;
 mod auth;
 mod convert;
 mod fetch;
-#[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 mod install_snapshot;
 mod listener;

@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use proto::raft::v1::peer_service_client::PeerServiceClient;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
@@ -78,7 +79,7 @@ impl ConnectionPool {
 
     /// Returns the channels to a peer, recreating them if its address or key has changed.
     pub(crate) fn peer_channels(&self, id: NodeId, member: &Member) -> PeerChannels {
-        let mut channels = self.shared.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.shared.channels.lock();
         if let Some(peer_channels) = channels.get(&id).filter(|peer_channels| peer_channels.member == *member) {
             return peer_channels.clone();
         }

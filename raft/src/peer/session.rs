@@ -1,8 +1,9 @@
 //! Tracks open connections to the peer port, to detect when the same key is connected more than once.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use types::SpkiHash;
 
 /// Registry of open connections.
@@ -29,7 +30,7 @@ struct Registration {
 impl SessionRegistry {
     /// Registers a connection that authenticated with `key`.
     pub(super) fn register(&self, key: SpkiHash) -> Session {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         state.last_id = state.last_id.saturating_add(1);
         let id = state.last_id;
         state.keys.insert(id, key);
@@ -43,14 +44,14 @@ impl Session {
     #[must_use]
     pub fn has_duplicate(&self) -> bool {
         let Registration { id, key, sessions } = self.0.as_ref();
-        let state = sessions.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = sessions.0.lock();
         state.keys.iter().any(|(other, other_key)| other != id && other_key == key)
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.sessions.0.lock().unwrap_or_else(PoisonError::into_inner).keys.remove(&self.id);
+        self.sessions.0.lock().keys.remove(&self.id);
     }
 }
 

@@ -4,9 +4,10 @@
 //! Each chunk and the complete snapshot are verified by checksum. The caller decides whether to install the snapshot.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
+use parking_lot::Mutex;
 use proto::raft::v1 as wire;
 use tokio::sync::OwnedMutexGuard;
 use tokio_util::sync::CancellationToken;
@@ -95,7 +96,7 @@ impl SnapshotReceiver {
     async fn acquire_slot(&self) -> (Slot, CancellationToken) {
         let token = CancellationToken::new();
         let previous = {
-            let mut active_transfer = self.active_transfer.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut active_transfer = self.active_transfer.lock();
             std::mem::replace(&mut *active_transfer, token.clone())
         };
         previous.cancel();

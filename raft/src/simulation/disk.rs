@@ -7,10 +7,11 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::EntryPayload;
+use parking_lot::{Mutex, MutexGuard};
 use raft_log::Callback;
 use types::NodeId;
 
@@ -254,7 +255,7 @@ impl Disk {
     }
 
     fn lock(&self) -> MutexGuard<'_, DiskContents> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -15,9 +15,7 @@ mod incoming;
 mod store;
 mod summary;
 
-#[cfg(fuzzing)]
-pub(crate) use file::SnapshotWriter;
-pub(crate) use file::{SnapshotCipher, SnapshotReader};
+pub(crate) use file::{SnapshotCipher, SnapshotReader, SnapshotWriter};
 pub(crate) use incoming::IncomingSnapshot;
 pub(crate) use store::{SnapshotFile, SnapshotStore};
 pub(crate) use summary::{ChunkSummary, ChunkSummaryBuilder, checksum};

@@ -7,8 +7,10 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::durable;
 use super::file::{SnapshotCipher, SnapshotReader, SnapshotWriter, aad_position};
@@ -221,7 +223,7 @@ impl SnapshotStore {
         let path = self.path(position);
         tracing::error!(%error, path = %path.display(), "a snapshot is unreadable; renaming it to .damaged");
         self.shared.needs_replacement.store(true, Ordering::Relaxed);
-        self.shared.verified.lock().unwrap_or_else(PoisonError::into_inner).remove(&position);
+        self.shared.verified.lock().remove(&position);
         durable::publish(&path, &path.with_extension("damaged"))
     }
 
@@ -269,11 +271,11 @@ impl SnapshotStore {
     }
 
     fn mark_verified(&self, position: SnapshotPosition) {
-        self.shared.verified.lock().unwrap_or_else(PoisonError::into_inner).insert(position);
+        self.shared.verified.lock().insert(position);
     }
 
     fn is_verified(&self, position: SnapshotPosition) -> bool {
-        self.shared.verified.lock().unwrap_or_else(PoisonError::into_inner).contains(&position)
+        self.shared.verified.lock().contains(&position)
     }
 }
 

@@ -5,9 +5,10 @@
 use std::fs::File;
 use std::io::{BufReader, Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use audit::{LogName, leaf_hash};
+use parking_lot::{Mutex, RwLock};
 
 use super::error::{OpenError, ReadError};
 use super::frame::{CHAIN_BYTES, Chain, FRAME_HEADER_BYTES, FrameHeader, Header, next_chain};
@@ -72,12 +73,12 @@ impl LogFiles {
 
     /// Returns the segments in log order.
     pub(super) fn segments(&self) -> Vec<Arc<Segment>> {
-        self.segments.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.segments.read().clone()
     }
 
     /// Registers a new segment whose first record has index `first`.
     pub(super) fn push(&self, first: u64) {
-        self.segments.write().unwrap_or_else(PoisonError::into_inner).push(Arc::new(Segment::new(&self.dir, first)));
+        self.segments.write().push(Arc::new(Segment::new(&self.dir, first)));
     }
 
     /// Calls `visit` for each leaf in `from..until`, stopping early if it returns false.
@@ -124,7 +125,7 @@ impl<'a> SegmentReader<'a> {
         let mut reader =
             Self { log, segment, file: BufReader::new(file), chain: Chain::default(), next: segment.first, offset: 0 };
         let checkpoint = {
-            let checkpoints = segment.checkpoints.lock().unwrap_or_else(PoisonError::into_inner);
+            let checkpoints = segment.checkpoints.lock();
             let target = usize::try_from((index - segment.first) / CHECKPOINT_INTERVAL).unwrap_or(usize::MAX);
             let nearest = target.min(checkpoints.len().saturating_sub(1));
             checkpoints.get(nearest).map(|offset| (nearest, *offset))
@@ -181,7 +182,7 @@ impl<'a> SegmentReader<'a> {
     fn record_checkpoint(&self) {
         let index = self.next - self.segment.first;
         if index.is_multiple_of(CHECKPOINT_INTERVAL) {
-            let mut checkpoints = self.segment.checkpoints.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut checkpoints = self.segment.checkpoints.lock();
             if checkpoints.len() as u64 == index / CHECKPOINT_INTERVAL {
                 checkpoints.push(self.offset);
             }

@@ -1,4 +1,4 @@
-//! Fuzzing entry points for audit segment files, the search index and page tokens. Compiled only with `--cfg fuzzing`.
+//! Fuzzing entry points for audit segment files, the search index and page tokens.
 
 use audit::{Frontier, LogName};
 
@@ -61,7 +61,7 @@ pub fn write_page_token() -> String {
 #[must_use]
 pub fn summary(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let again = |bytes: &[u8]| {
-        Summary::from_bytes(b"place", &super::summary::with_digest(b"place", bytes)).map(|read| read.to_bytes(b"place"))
+        Summary::from_bytes(b"key", &super::summary::with_digest(b"key", bytes)).map(|read| read.to_bytes(b"key"))
     };
     let once = again(body)?;
     let twice = again(once.get(32..)?)?;

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use audit::LogName;
+use parking_lot::{Mutex, MutexGuard};
 use types::limits::AUDIT_INDEX_CACHE_BYTES;
 
 use super::summary::{Summary, summary_key};
@@ -157,7 +157,7 @@ impl Index {
     }
 
     fn lock(&self) -> MutexGuard<'_, IndexState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,11 +1,12 @@
 //! One audit log: its write queue, writer thread, segment files and durable head.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::Thread;
 
 use audit::{Event, Head, LogName, Record, Report, verify::Verifier};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use types::limits::AUDIT_QUEUE_MAX;
 
@@ -159,24 +160,20 @@ impl Log {
     /// Returns the number of jobs that the writer has not received yet.
     #[cfg(test)]
     pub(super) fn queued(&self) -> usize {
-        let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let jobs = self.jobs.lock();
         jobs.as_ref().map_or(0, |jobs| jobs.max_capacity() - jobs.capacity())
     }
 
     /// Whether the writer thread has exited although the log was not closed.
     pub(super) fn has_writer_exited(&self) -> bool {
-        self.thread
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .as_ref()
-            .is_some_and(std::thread::JoinHandle::is_finished)
+        self.thread.lock().as_ref().is_some_and(std::thread::JoinHandle::is_finished)
     }
 
     /// Stops accepting records and blocks until the queued ones are durable.
     pub(super) fn close(&self) {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.jobs.lock().take();
         self.writer.unpark();
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         if thread.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!(log = %self.name, "the audit log's writer thread panicked");
         }
@@ -186,7 +183,7 @@ impl Log {
         &self,
         job: impl FnOnce(oneshot::Sender<Result<u64, AuditUnavailable>>) -> Job,
     ) -> Result<Receipt, AuditUnavailable> {
-        let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let jobs = self.jobs.lock().clone();
         let (done_tx, receipt) = oneshot::channel();
         let job = job(done_tx);
         let is_urgent = job.is_urgent();

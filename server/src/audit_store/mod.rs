@@ -12,7 +12,6 @@ mod error;
 mod files;
 mod follower;
 mod frame;
-#[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 mod index;
 mod indexer;
@@ -29,11 +28,12 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use audit::{Event, Head, LogName, Record, Report};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use types::NodeId;
 use types::limits::{AUDIT_INDEX_BLOCK, PAGE_SIZE_MAX};
@@ -272,7 +272,7 @@ impl AuditStore {
         if let Some((name, _)) = self.shared.logs.iter().find(|(_, log)| log.has_writer_exited()) {
             return Some(format!("audit-{name}"));
         }
-        let indexer = self.shared.indexer.lock().unwrap_or_else(PoisonError::into_inner);
+        let indexer = self.shared.indexer.lock();
         indexer.as_ref().is_some_and(std::thread::JoinHandle::is_finished).then(|| "audit-index".to_owned())
     }
 
@@ -423,7 +423,7 @@ impl Drop for Shared {
         self.stop.store(true, Ordering::Relaxed);
         let _ = self.indexer_tx.try_send(IndexerMessage::Wake);
         self.logs.values().for_each(Log::close);
-        let indexer = self.indexer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let indexer = self.indexer.lock().take();
         if indexer.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the audit indexer thread panicked");
         }

@@ -1,10 +1,9 @@
 //! Inclusion proofs for audit records (docs/spec/audit.md §3). The root hashes of complete blocks are cached, so the
 //! first proof reads the whole log and later proofs read only the new blocks.
 
-use std::sync::{Mutex, PoisonError};
-
 use audit::proof::{self, SubtreeHashes};
 use audit::{Hash, leaf_hash};
+use parking_lot::Mutex;
 use types::limits::AUDIT_INDEX_BLOCK;
 
 use super::error::ReadError;
@@ -52,7 +51,7 @@ impl Log {
             return Ok(None);
         }
         // Concurrent callers wait here and then reuse the cached roots.
-        let mut blocks = self.blocks.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut blocks = self.blocks.0.lock();
         self.extend_block_roots(&mut blocks, size / AUDIT_INDEX_BLOCK)?;
         let block_of = |number: u64| number / AUDIT_INDEX_BLOCK;
         let leaves = |block: u64| Ok::<_, ReadError>((block, self.leaf_hashes(block, size)?));

@@ -236,13 +236,11 @@ impl PageToken {
 }
 
 /// Fuzzing entry point: returns true if `text` is a valid page token for `query`.
-#[cfg(fuzzing)]
 pub(super) fn is_token(text: &str, query: &Query) -> bool {
     PageToken::decode(text, query).is_ok()
 }
 
 /// Fuzzing entry point: returns a valid page token for `query`.
-#[cfg(fuzzing)]
 pub(super) fn some_token(query: &Query) -> String {
     PageToken { version: 1, query: query.digest(), below: [(LogName::Cluster, 7)].into() }.encode()
 }

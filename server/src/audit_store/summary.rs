@@ -107,7 +107,6 @@ fn add_position(by_name: &mut BTreeMap<String, Positions>, name: &str, position:
 }
 
 /// Fuzzing entry point: prefixes `body` with a valid digest.
-#[cfg(fuzzing)]
 pub(super) fn with_digest(key: &[u8], body: &[u8]) -> Vec<u8> {
     [&digest(key, body)[..], body].concat()
 }

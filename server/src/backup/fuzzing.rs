@@ -1,5 +1,6 @@
 //! Fuzzing entry points for backups. They wrap fuzzed data in valid outer layers so that the inner parsers are reached.
-//! Compiled only with `--cfg fuzzing`.
+
+#![expect(clippy::expect_used, reason = "a panic in a fuzz target is a finding")]
 
 use crypto::recipients::{Identity, Recipient, encrypt};
 use crypto::sign::P256Signer;

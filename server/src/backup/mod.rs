@@ -7,7 +7,6 @@
 //! restores one.
 
 mod error;
-#[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 pub(crate) mod generation;
 pub(crate) mod journals;

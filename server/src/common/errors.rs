@@ -17,8 +17,9 @@ pub(crate) fn log_internal(error: impl Display) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
+    use parking_lot::Mutex;
     use tracing::span::{Attributes, Id, Record};
     use tracing::{Event, Metadata, Subscriber};
 
@@ -31,7 +32,7 @@ mod tests {
     impl Subscriber for Capture {
         fn event(&self, event: &Event<'_>) {
             event.record(&mut |field: &tracing::field::Field, value: &dyn std::fmt::Debug| {
-                self.0.lock().expect("lock is not poisoned").push(format!("{field}={value:?}"));
+                self.0.lock().push(format!("{field}={value:?}"));
             });
         }
 
@@ -55,6 +56,6 @@ mod tests {
         let capture = Arc::new(Capture::default());
         let refusal = tracing::subscriber::with_default(Arc::clone(&capture), || log_internal("disk full"));
         assert_eq!(refusal, Refusal::new(Reason::Internal, "disk full"));
-        assert_eq!(*capture.0.lock().expect("lock is not poisoned"), ["message=internal error", "error=disk full"]);
+        assert_eq!(*capture.0.lock(), ["message=internal error", "error=disk full"]);
     }
 }

@@ -2,8 +2,9 @@
 //! caller cannot lock out the others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::{Principal, Reason, Refusal};
 
@@ -42,7 +43,7 @@ impl ConcurrencyLimiter {
     /// Returns `LimitExceeded` if the caller or the node is at its limit.
     pub(crate) fn try_acquire(&self, caller: &Principal) -> Result<Permit, Refusal> {
         let per_caller = {
-            let mut per_caller = self.per_caller.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut per_caller = self.per_caller.lock();
             // Drop idle semaphores. Each permit holds a reference to its semaphore.
             per_caller.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
             let semaphore = per_caller.entry(caller.clone());
@@ -81,10 +82,6 @@ mod tests {
         assert!(limiter.try_acquire(&caller(5)).is_err(), "the node is at its limit");
         drop((first, others));
         take(1, 64).expect("all permits were released");
-        assert_eq!(
-            limiter.per_caller.lock().expect("lock is not poisoned").len(),
-            1,
-            "callers without a permit are dropped"
-        );
+        assert_eq!(limiter.per_caller.lock().len(), 1, "callers without a permit are dropped");
     }
 }

@@ -164,7 +164,6 @@ pub(crate) fn write_members(dir: &DataDir, members: &Members) -> Result<(), Data
 }
 
 /// Returns whether `bytes` is a valid `node.json`. An entry point for `fuzz/`.
-#[cfg(fuzzing)]
 #[must_use]
 pub fn is_node_file(dir: &std::path::Path, bytes: &[u8]) -> bool {
     let dir = dir_with_file(dir, NODE_FILE, bytes);
@@ -172,7 +171,6 @@ pub fn is_node_file(dir: &std::path::Path, bytes: &[u8]) -> bool {
 }
 
 /// Parses `bytes` as a `members.json` and returns the number of nodes. An entry point for `fuzz/`.
-#[cfg(fuzzing)]
 #[must_use]
 pub fn members_of_file(dir: &std::path::Path, bytes: &[u8]) -> Option<usize> {
     let dir = dir_with_file(dir, MEMBERS_FILE, bytes);
@@ -184,7 +182,6 @@ pub fn members_of_file(dir: &std::path::Path, bytes: &[u8]) -> Option<usize> {
     Some(members.all.len())
 }
 
-#[cfg(fuzzing)]
 #[expect(clippy::expect_used, reason = "fuzzing cannot proceed without a directory")]
 fn dir_with_file(dir: &std::path::Path, name: &str, bytes: &[u8]) -> DataDir {
     use std::os::unix::fs::OpenOptionsExt as _;

@@ -5,11 +5,12 @@
 //! affected authorities. The replicated state alone decides when an authority may sign.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use ca::{Authority, IssueError};
 use crypto::Secret;
 use crypto::sign::P256Signer;
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, NodeId, SpkiHash, Time};
 use zeroize::Zeroize;
@@ -108,8 +109,8 @@ impl CaKeyStore {
     /// # Errors
     /// Fails if the file cannot be written.
     pub(crate) fn rewrap(&self, data_dir: &DataDir, root: &Root) -> Result<(), CaKeyStoreError> {
-        let keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
-        let mut current = self.wrapping_key.write().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.keys.write();
+        let mut current = self.wrapping_key.write();
         if current.0 == root.epoch {
             return Ok(());
         }
@@ -124,7 +125,7 @@ impl CaKeyStore {
     /// Returns the signer for a public key hash, if this node has the private key.
     #[must_use]
     pub(crate) fn signer(&self, authority: &SpkiHash) -> Option<Arc<P256Signer>> {
-        self.keys.read().unwrap_or_else(PoisonError::into_inner).get(authority).cloned()
+        self.keys.read().get(authority).cloned()
     }
 
     /// Returns the issuer for `authority`, or `None` if this node does not have its key.
@@ -132,13 +133,13 @@ impl CaKeyStore {
     /// # Errors
     /// Fails if the authority may not sign at `now`.
     pub(crate) fn issuer(&self, authority: &Authority, now: Time) -> Result<Option<Arc<Issuer>>, IssueError> {
-        let cached = self.issuer.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let cached = self.issuer.read().clone();
         if let Some(issuer) = cached.filter(|issuer| *issuer.key() == authority.key) {
             return issuer.check(authority, now).map(|()| Some(issuer));
         }
         let Some(signer) = self.signer(&authority.key) else { return Ok(None) };
         let issuer = Arc::new(Issuer::new(authority, signer, now)?);
-        *self.issuer.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&issuer));
+        *self.issuer.write() = Some(Arc::clone(&issuer));
         Ok(Some(issuer))
     }
 
@@ -156,7 +157,7 @@ impl CaKeyStore {
         new: [P256Signer; 2],
         is_needed: impl Fn(&SpkiHash) -> bool,
     ) -> Result<(), CaKeyStoreError> {
-        let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.keys.write();
         let mut updated = keys.clone();
         if updated.len() + new.len() > KEYS_MAX {
             updated.retain(|key, _| is_needed(key));
@@ -165,15 +166,10 @@ impl CaKeyStore {
             return Err(CaKeyStoreError::Full);
         }
         updated.extend(new.map(|signer| (ca::spki_hash(&signer.spki_der()), Arc::new(signer))));
-        write_key_file(
-            data_dir,
-            &updated,
-            &self.wrapping_key.read().unwrap_or_else(PoisonError::into_inner).1,
-            &self.aad,
-        )?;
+        write_key_file(data_dir, &updated, &self.wrapping_key.read().1, &self.aad)?;
         *keys = updated;
         // The cached issuer may use a key that was just dropped.
-        *self.issuer.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.issuer.write() = None;
         Ok(())
     }
 }
@@ -249,7 +245,7 @@ mod tests {
         add(&again, &data_dir, |key| *key == id).expect("drops unneeded keys");
         let last = key_store([7; 32], 1).expect("opens");
         assert!(last.signer(&id).is_some());
-        assert_eq!(last.keys.read().expect("lock is not poisoned").len(), 3);
+        assert_eq!(last.keys.read().len(), 3);
     }
 
     #[test]

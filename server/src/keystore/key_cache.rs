@@ -2,10 +2,11 @@
 //! is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use crypto::LockedSecret;
 use kms::KeyMaterial;
+use parking_lot::RwLock;
 use types::{KeyId, NamespaceName};
 
 /// Maximum locked memory for cached key versions, enough for 16,384 keys of 32 bytes. Beyond it, the version with the
@@ -32,13 +33,13 @@ struct CacheContents {
 impl KeyCache {
     /// Returns a version's material if it is cached.
     pub(crate) fn get(&self, version: (KeyId, u32)) -> Option<Arc<KeyMaterial>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).versions.get(&version).cloned()
+        self.0.read().versions.get(&version).cloned()
     }
 
     /// Caches a version's material. Returns false if it has been destroyed, in which case the caller must not use it.
     #[must_use]
     pub(crate) fn insert(&self, namespace: &NamespaceName, version: (KeyId, u32), material: &Arc<KeyMaterial>) -> bool {
-        let mut contents = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = self.0.write();
         if contents.destroyed.contains(&version) || contents.destroyed_namespaces.contains(namespace) {
             return false;
         }
@@ -56,14 +57,14 @@ impl KeyCache {
 
     /// Returns a namespace key if it is cached.
     pub(crate) fn namespace_key(&self, name: &NamespaceName) -> Option<Arc<LockedSecret>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).namespaces.get(name).cloned()
+        self.0.read().namespaces.get(name).cloned()
     }
 
     /// Caches a namespace key. Returns false if the namespace has been destroyed, in which case the caller must not use
     /// the key.
     #[must_use]
     pub(crate) fn insert_namespace_key(&self, name: &NamespaceName, kek: &Arc<LockedSecret>) -> bool {
-        let mut contents = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = self.0.write();
         let is_live = !contents.destroyed_namespaces.contains(name);
         if is_live {
             contents.namespaces.insert(name.clone(), Arc::clone(kek));
@@ -76,7 +77,7 @@ impl KeyCache {
         if names.is_empty() {
             return;
         }
-        let mut contents = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = self.0.write();
         contents.namespaces.retain(|name, _| !names.contains(name));
         contents.destroyed_namespaces.extend(names.iter().cloned());
         let to_wipe: Vec<_> = contents.versions.keys().filter(|(key, _)| in_namespaces(key)).copied().collect();
@@ -88,7 +89,7 @@ impl KeyCache {
 
     /// Wipes destroyed versions. Material that a request is still using is wiped when that request finishes.
     pub(crate) fn wipe(&self, key: KeyId, versions: &[u32]) {
-        let mut contents = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut contents = self.0.write();
         for version in versions {
             if let Some(wiped) = contents.versions.remove(&(key, *version)) {
                 contents.locked_bytes = contents.locked_bytes.saturating_sub(wiped.locked_bytes());
@@ -127,7 +128,7 @@ mod tests {
         let kept = (1..=capacity + 5).filter(|version| cache.get((key, *version)).is_some()).count();
         assert_eq!(kept, capacity as usize);
         cache.wipe(key, &(1..=capacity + 5).collect::<Vec<_>>());
-        assert_eq!(cache.0.read().expect("read should succeed").locked_bytes, 0);
+        assert_eq!(cache.0.read().locked_bytes, 0);
     }
 
     #[test]

@@ -5,11 +5,12 @@
 //! used or which root key is active. Callers check the state and policy first.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use crypto::{LockedSecret, Secret, SecretBytes, kdf};
 use kms::wrapping::{self, MaterialWrapContext, RootWrapContext};
 use kms::{Algorithm, CheckValue, KeyMaterial, KeyUnwrapError, NewMaterial, WrappedMaterial};
+use parking_lot::RwLock;
 use types::{ClusterId, NamespaceName, NodeId, Reason, Refusal, RootId, TokenId, limits};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -88,25 +89,25 @@ impl Keyring {
     pub(crate) fn add_root_key(&self, root: Arc<Root>) {
         let epoch = EpochKeys { peer_proof_key: root.derive(&[b"member"]), root };
         let number = epoch.root.epoch;
-        self.roots.write().unwrap_or_else(PoisonError::into_inner).insert(number, Arc::new(epoch));
+        self.roots.write().insert(number, Arc::new(epoch));
     }
 
     /// Removes a root key that no longer protects any data.
     pub(crate) fn remove_root_key(&self, epoch: u32) {
-        self.roots.write().unwrap_or_else(PoisonError::into_inner).remove(&epoch);
+        self.roots.write().remove(&epoch);
     }
 
     /// Returns the root keys, oldest first.
     #[must_use]
     pub(crate) fn roots(&self) -> Vec<Arc<Root>> {
-        let roots = self.roots.read().unwrap_or_else(PoisonError::into_inner);
+        let roots = self.roots.read();
         roots.values().map(|epoch| Arc::clone(&epoch.root)).collect()
     }
 
     /// Returns the root key with this epoch and ID, if this node has it.
     #[must_use]
     pub(crate) fn find_root_key(&self, number: u32, id: RootId) -> Option<Arc<Root>> {
-        let roots = self.roots.read().unwrap_or_else(PoisonError::into_inner);
+        let roots = self.roots.read();
         roots.get(&number).filter(|epoch| epoch.root.id == id).map(|epoch| Arc::clone(&epoch.root))
     }
 
@@ -119,7 +120,7 @@ impl Keyring {
     }
 
     fn epoch(&self, number: u32) -> Result<Arc<EpochKeys>, Refusal> {
-        let roots = self.roots.read().unwrap_or_else(PoisonError::into_inner);
+        let roots = self.roots.read();
         roots.get(&number).map(Arc::clone).ok_or_else(|| {
             tracing::error!(epoch = number, "this node has no root key for the requested epoch");
             Refusal::new(Reason::Internal, format!("this node has no root key for epoch {number}"))
@@ -130,7 +131,7 @@ impl Keyring {
     /// key, because nodes hold different sets of keys during a rotation.
     #[must_use]
     pub(crate) fn peer_proof(&self, from: NodeId, to: NodeId) -> String {
-        let roots = self.roots.read().unwrap_or_else(PoisonError::into_inner);
+        let roots = self.roots.read();
         let message = self.peer_proof_message(from, to);
         let encode_mac =
             |epoch: &Arc<EpochKeys>| hex::encode(crypto::mac::hmac_sha256(epoch.peer_proof_key.expose(), &[&message]));
@@ -140,7 +141,7 @@ impl Keyring {
     /// Returns whether `proof` is valid under any of this node's root keys.
     #[must_use]
     pub(crate) fn verify_peer_proof(&self, from: NodeId, to: NodeId, proof: &str) -> bool {
-        let roots = self.roots.read().unwrap_or_else(PoisonError::into_inner);
+        let roots = self.roots.read();
         let message = self.peer_proof_message(from, to);
         let given = proof.split(',').take(limits::ROOT_EPOCHS_MAX + 1).filter_map(|text| hex::decode(text).ok());
         let is_valid = |given: &[u8]| {

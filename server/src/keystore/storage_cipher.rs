@@ -9,13 +9,14 @@
 //! `1 | epoch(u32 BE) | salt(32) | counter(u64 BE) | ciphertext | tag`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use crypto::aead::Key;
 use crypto::kdf::Prk;
 use crypto::locked::LockError;
 use crypto::{LockedSecret, kdf};
+use parking_lot::RwLock;
 use raft::{FileKind, RecordAuthError, RecordCipher};
 use types::NodeId;
 
@@ -85,7 +86,7 @@ impl StorageCipher {
     /// Fails if memory for its storage key cannot be locked.
     pub(crate) fn add_root_key(&self, root: &Root) -> Result<(), LockError> {
         let key = storage_key(root)?;
-        self.storage_keys.write().unwrap_or_else(PoisonError::into_inner).insert(root.epoch, key);
+        self.storage_keys.write().insert(root.epoch, key);
         self.evict_reader_keys(root.epoch);
         Ok(())
     }
@@ -98,9 +99,9 @@ impl StorageCipher {
     /// # Errors
     /// Returns [`NoSuchEpoch`] if the root key for `epoch` has not been added.
     pub(crate) fn set_write_epoch(&self, epoch: u32) -> Result<(), NoSuchEpoch> {
-        let storage = self.storage_keys.read().unwrap_or_else(PoisonError::into_inner);
+        let storage = self.storage_keys.read();
         let key = storage.get(&epoch).ok_or(NoSuchEpoch(epoch))?;
-        let mut writer = self.writer.write().unwrap_or_else(PoisonError::into_inner);
+        let mut writer = self.writer.write();
         if writer.epoch != epoch {
             *writer = Arc::new(Writer::new(epoch, key, self.node));
         }
@@ -109,8 +110,8 @@ impl StorageCipher {
 
     /// Wipes the keys of an epoch that has no records left. Does nothing for the write epoch.
     pub(crate) fn remove_epoch(&self, epoch: u32) {
-        if self.writer.read().unwrap_or_else(PoisonError::into_inner).epoch != epoch {
-            self.storage_keys.write().unwrap_or_else(PoisonError::into_inner).remove(&epoch);
+        if self.writer.read().epoch != epoch {
+            self.storage_keys.write().remove(&epoch);
             self.evict_reader_keys(epoch);
         }
     }
@@ -122,19 +123,19 @@ impl StorageCipher {
     }
 
     fn evict_reader_keys(&self, epoch: u32) {
-        let mut readers = self.reader_keys.write().unwrap_or_else(PoisonError::into_inner);
+        let mut readers = self.reader_keys.write();
         readers.retain(|(key_epoch, _, _), _| *key_epoch != epoch);
     }
 
     fn reader_key(&self, epoch: u32, kind: FileKind, salt: [u8; SALT_BYTES]) -> Result<Arc<Key>, RecordAuthError> {
         let id = (epoch, kind_byte(kind), salt);
-        if let Some(key) = self.reader_keys.read().unwrap_or_else(PoisonError::into_inner).get(&id) {
+        if let Some(key) = self.reader_keys.read().get(&id) {
             return Ok(Arc::clone(key));
         }
-        let storage = self.storage_keys.read().unwrap_or_else(PoisonError::into_inner);
+        let storage = self.storage_keys.read();
         let storage_key = storage.get(&epoch).ok_or(RecordAuthError)?;
         let key = Arc::new(derive_file_key(&kdf::extract_sha512(&salt, storage_key.expose()), self.node, kind));
-        let mut keys = self.reader_keys.write().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.reader_keys.write();
         if keys.len() >= READERS_MAX {
             keys.pop_first();
         }
@@ -159,7 +160,7 @@ impl RecordCipher for StorageCipher {
         reason = "records are far below the 64 GiB limit of AES-GCM, the only way this can fail"
     )]
     fn encrypt(&self, kind: FileKind, aad: &[u8], plain: &[u8]) -> Vec<u8> {
-        let writer = Arc::clone(&self.writer.read().unwrap_or_else(PoisonError::into_inner));
+        let writer = Arc::clone(&self.writer.read());
         let counter = writer.counter.fetch_add(1, Ordering::Relaxed);
         let mut body = plain.to_vec();
         let key = writer.keys.iter().find(|(key_kind, _)| *key_kind == kind).map(|(_, key)| key);
@@ -183,7 +184,7 @@ impl RecordCipher for StorageCipher {
             return Err(RecordAuthError);
         }
         let epoch = u32::from_be_bytes(*epoch);
-        if epoch != self.writer.read().unwrap_or_else(PoisonError::into_inner).epoch {
+        if epoch != self.writer.read().epoch {
             self.old_epoch_reads.fetch_add(1, Ordering::Release);
         }
         let mut plain = body.to_vec();
@@ -291,7 +292,7 @@ mod tests {
     fn no_two_records_share_key_and_nonce() {
         let root = Root::generate(1).expect("locks");
         let (first, second) = (envelope(&root, 1), envelope(&root, 1));
-        let salt = |cipher: &StorageCipher| cipher.writer.read().expect("lock is not poisoned").salt;
+        let salt = |cipher: &StorageCipher| cipher.writer.read().salt;
         assert_ne!(salt(&first), salt(&second));
         let a = first.encrypt(FileKind::Log, b"", b"same");
         let b = first.encrypt(FileKind::Log, b"", b"same");

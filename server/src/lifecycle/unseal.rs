@@ -1,7 +1,7 @@
 //! Unseals and seals a node (docs/spec/seal.md). Once the root keys are decrypted, `startup` starts the components.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use audit::{Detail, Event, Text};
@@ -136,7 +136,7 @@ fn submit_share(
         }
     }
     let (quorum, share) = matched.map_err(|error| seal_refusal(&error))?;
-    let mut shares = node.shares.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut shares = node.shares.lock();
     let now = Instant::now();
     shares.add(&quorum.id, share, now);
     if shares.count(&quorum.id, now) < quorum.threshold {

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 
 use audit::{Detail, Event, Outcome, Text};
+use parking_lot::Mutex;
 use types::{Action, NodeId, Principal, Reason, Time};
 
 /// Maximum number of distinct counters per minute. Further failures are counted without their source address.
@@ -31,7 +31,7 @@ impl AuthnFailureCounter {
     }
 
     fn increment(&self, mut key: FailureKey) -> u64 {
-        let mut calls = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = self.0.lock();
         if calls.len() >= SOURCES_MAX && !calls.contains_key(&key) {
             // Keep the node ID. There are few nodes, and a flood from other sources must not hide them.
             key = (key.0, None, key.2);
@@ -43,7 +43,7 @@ impl AuthnFailureCounter {
 
     /// Returns one audit event for each source, action and node, and resets the counts.
     pub(crate) fn take(&self, now: Time) -> Vec<Event> {
-        let calls = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let calls = std::mem::take(&mut *self.0.lock());
         let event = |((action, source, node_id), count): (FailureKey, u64)| {
             let mut event = Event::allowed(now, Principal::Unauthenticated, action);
             event.outcome = Outcome::Deny(Reason::CredentialRejected);

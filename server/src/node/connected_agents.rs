@@ -1,10 +1,11 @@
 //! Tracks which agents have a watch stream open, so that attestation does not replace the key of a running agent.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use proto::member::v1::FindAgentRequest;
 use types::SpkiHash;
 
@@ -35,7 +36,7 @@ impl ConnectedAgents {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SpkiHash, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

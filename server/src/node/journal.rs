@@ -5,11 +5,12 @@
 //! may be on another machine, so every wait has a timeout.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crypto::sign::P256Signer;
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use types::{Reason, Refusal, Time};
@@ -90,7 +91,7 @@ impl RevocationJournal {
         self.active.as_ref().map_or_else(JournalStatus::default, |active| JournalStatus {
             enabled: true,
             index: active.index.load(Ordering::Relaxed),
-            failure: active.failure.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            failure: active.failure.lock().clone(),
         })
     }
 }
@@ -100,7 +101,7 @@ impl ActiveJournal {
         tracing::error!(error = %fault, "cannot write the revocation journal: revocations will not be acknowledged");
         self.failures.inc();
         self.is_behind.set(1);
-        let mut failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failure = self.failure.lock();
         let since = failure.as_ref().map_or_else(clock::now, |failure| failure.since);
         *failure = Some(JournalFailure { since, reason: fault.to_string() });
     }
@@ -108,7 +109,7 @@ impl ActiveJournal {
     fn record_success(&self, index: u64) {
         self.index.store(index, Ordering::Relaxed);
         self.is_behind.set(0);
-        let failure = self.failure.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let failure = self.failure.lock().take();
         if let Some(JournalFailure { since, .. }) = failure {
             tracing::info!(since = %since.to_rfc3339(), "the revocation journal is writable again");
         }

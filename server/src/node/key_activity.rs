@@ -4,12 +4,13 @@
 //! log is the source of truth: counts that never reach the cluster are rebuilt from it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use audit::{DetailValue, Event, Outcome, Text};
 use futures::future::join_all;
 use kms::{ActivityKind, VersionActivity};
+use parking_lot::{Mutex, MutexGuard};
 use proto::member::v1::FlushActivityRequest;
 use state::{Command, State};
 use types::limits::{NODE_REPORT_INTERVAL, PAGE_SIZE_MAX, USAGE_REPORT_INTERVAL, USAGE_REPORT_VERSIONS_MAX};
@@ -123,7 +124,7 @@ impl ActivityTracker {
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {
-        self.counts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.counts.lock()
     }
 }
 

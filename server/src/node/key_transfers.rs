@@ -1,8 +1,8 @@
 //! Tracks the peers to which this node is sending the root key.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use types::{NodeId, Reason, Refusal};
 
 /// The nodes with a peer unseal request in progress. Each node may have one at a time.
@@ -15,7 +15,7 @@ pub(crate) struct TransferGuard<'a>(&'a KeyTransfers, NodeId);
 
 impl KeyTransfers {
     pub(crate) fn begin(&self, node: NodeId) -> Result<TransferGuard<'_>, Refusal> {
-        if self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node) {
+        if self.0.lock().insert(node) {
             return Ok(TransferGuard(self, node));
         }
         Err(Refusal::new(Reason::LimitExceeded, format!("a peer unseal request from {node} is already in progress")))
@@ -24,7 +24,7 @@ impl KeyTransfers {
 
 impl Drop for TransferGuard<'_> {
     fn drop(&mut self) {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.1);
+        self.0.0.lock().remove(&self.1);
     }
 }
 

@@ -7,9 +7,9 @@
 //! Leases use CLOCK_BOOTTIME, which keeps running during suspend. A lease becomes invalid if the wall clock and the
 //! boot clock diverge by more than a second, because one of them must have been changed.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use types::{Reason, Refusal};
 
 use crate::node::fence::{GrantId, LeaseGrant};
@@ -71,7 +71,7 @@ impl Lease {
     /// Installs a lease from the leader. It is measured from `requested_at`, read before the request was sent, and the
     /// node must have caught up since that time.
     pub(crate) fn renew(&self, requested_at: ClockReading, grant: LeaseGrant, _: CaughtUp) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if !matches!(*state, LeaseState::Suspended | LeaseState::Relinquished) {
             *state = LeaseState::Granted { start: requested_at, grant };
         }
@@ -79,12 +79,12 @@ impl Lease {
 
     /// Drops the lease permanently. Grants that arrive later are ignored.
     pub(crate) fn relinquish(&self) {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner) = LeaseState::Relinquished;
+        *self.state.lock() = LeaseState::Relinquished;
     }
 
     /// Drops the lease and ignores grants until [`Lease::resume`].
     pub(crate) fn suspend(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if !matches!(*state, LeaseState::Relinquished) {
             *state = LeaseState::Suspended;
         }
@@ -93,7 +93,7 @@ impl Lease {
     /// Accepts grants again after a decommissioning that did not complete. Renewals requested before the suspension
     /// must have finished.
     pub(crate) fn resume(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if matches!(*state, LeaseState::Suspended) {
             *state = LeaseState::None;
         }
@@ -101,7 +101,7 @@ impl Lease {
 
     /// Drops the current lease. A later grant is accepted.
     pub(crate) fn clear(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if !matches!(*state, LeaseState::Suspended | LeaseState::Relinquished) {
             *state = LeaseState::None;
         }
@@ -109,7 +109,7 @@ impl Lease {
 
     /// Returns the ID of the current grant, or the default ID if there is none.
     pub(crate) fn grant_id(&self) -> GrantId {
-        match *self.state.lock().unwrap_or_else(PoisonError::into_inner) {
+        match *self.state.lock() {
             LeaseState::Granted { grant, .. } => grant.id,
             LeaseState::None | LeaseState::Suspended | LeaseState::Relinquished => GrantId::default(),
         }
@@ -117,7 +117,7 @@ impl Lease {
 
     /// Returns the time since this node was last known to be caught up, or `None` without a lease.
     pub(crate) fn age(&self, now: ClockReading) -> Option<Duration> {
-        match *self.state.lock().unwrap_or_else(PoisonError::into_inner) {
+        match *self.state.lock() {
             LeaseState::Granted { start, .. } => now.boot.checked_sub(start.boot),
             LeaseState::None | LeaseState::Suspended | LeaseState::Relinquished => None,
         }
@@ -128,7 +128,7 @@ impl Lease {
     /// A lease invalidated by a clock change stays invalid even if the clocks agree again, because the leader may have
     /// been told that no time remains.
     pub(crate) fn remaining(&self, now: ClockReading) -> Duration {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         match *state {
             LeaseState::Granted { start, grant } if now.agree_since(start) => {
                 grant.length.saturating_sub(now.boot.saturating_sub(start.boot))

@@ -39,13 +39,13 @@ pub(crate) mod unsealed;
 
 pub(crate) use lifecycle::{Lifecycle, UnsealInput};
 
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use chancery_client::tls::{CertificateSlot, Identity, PinSet};
 use crypto::sign::P256Signer;
 use daemon::Supervisor;
+use parking_lot::{Mutex, RwLock};
 use raft::Role;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -60,6 +60,7 @@ use crate::common::limiter::ConcurrencyLimiter;
 use crate::common::metrics::Metrics;
 use crate::common::node_file::Membership;
 use crate::keystore::seal::{SealContext, ShareCollector};
+use crate::lifecycle::peer_unseal::manual_seal;
 use crate::node::authn_failures::AuthnFailureCounter;
 use crate::node::connection_limits::Limiters;
 use crate::node::issuing::Signers;
@@ -213,7 +214,7 @@ impl Node {
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        self.phase.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.phase.read().clone()
     }
 
     /// Returns the data directory, cluster ID and HSM configuration that seal operations need.
@@ -230,7 +231,7 @@ impl Node {
         if matches!(phase, Phase::Unsealed(_)) {
             self.starting.store(false, Ordering::Relaxed);
         }
-        *self.phase.write().unwrap_or_else(PoisonError::into_inner) = phase;
+        *self.phase.write() = phase;
     }
 
     /// Returns the components that exist while the node is unsealed.
@@ -334,7 +335,7 @@ impl Node {
 
     /// Returns a token that is canceled when the node starts draining. Streams use it to end.
     pub(crate) fn drain_token(&self) -> CancellationToken {
-        self.drain_token.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.drain_token.lock().clone()
     }
 
     /// Sends clients to other nodes until [`Node::undrain`] is called or the process exits.
@@ -344,7 +345,7 @@ impl Node {
 
     /// Accepts requests again after a drain.
     pub(crate) fn undrain(&self) {
-        let mut draining = self.drain_token.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut draining = self.drain_token.lock();
         if draining.is_cancelled() {
             *draining = CancellationToken::new();
         }

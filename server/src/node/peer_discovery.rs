@@ -8,10 +8,11 @@
 //! every call must still carry a root key proof (docs/spec/membership.md).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{ListMembersRequest, ListMembersResponse, MemberInfo};
 use raft::{Member, Members, PeerHeaders};
@@ -81,7 +82,7 @@ impl DiscoveredPeers {
     }
 
     fn lock(&self) -> MutexGuard<'_, PeerLists> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

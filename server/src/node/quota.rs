@@ -5,11 +5,12 @@
 //! is lost.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use kms::{Key, KeyVersion, Usage, VersionUsage};
+use parking_lot::{Mutex, MutexGuard};
 use state::{Command, Reply, State};
 use tokio::sync::{Notify, mpsc};
 use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
@@ -206,7 +207,7 @@ impl QuotaSlot {
     }
 
     fn block(&self) -> MutexGuard<'_, Block> {
-        self.block.lock().unwrap_or_else(PoisonError::into_inner)
+        self.block.lock()
     }
 }
 
@@ -219,7 +220,7 @@ impl QuotaCache {
     }
 
     fn slot(&self, state: &State, id: KeyId, version: u32) -> Arc<QuotaSlot> {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         if slots.by_key.len() >= slots.prune_at {
             let has_limits = |key: &Key| key.usage.is_counted() && key.destroyed.is_none();
             slots.by_key.retain(|id, _| state.key_by_id(id).is_some_and(|(_, _, key)| has_limits(key)));
@@ -304,7 +305,7 @@ impl QuotaCache {
 
     /// Fails all callers that are waiting for a block. Called when the fetch task exits.
     fn close(&self) {
-        let slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let slots = self.slots.lock();
         slots.by_key.values().flat_map(BTreeMap::values).for_each(|slot| slot.close());
     }
 

@@ -1,10 +1,9 @@
 //! The trust document. It is built from the state, signed with the cluster key, and cached until its contents change.
 
-use std::sync::{Mutex, PoisonError};
-
 use chancery_client::Address;
 use chancery_client::trust::{self, TrustStatement, TrustedNode};
 use crypto::sign::P256Signer;
+use parking_lot::Mutex;
 use prost::Message as _;
 use proto::cluster::v1::TrustDocument;
 use state::State;
@@ -29,7 +28,7 @@ pub(crate) struct TrustDocumentCache(Mutex<Option<(u64, TrustDocument)>>);
 /// Fails if the cluster is not initialized or the cluster key cannot be decrypted.
 pub(crate) fn document(unsealed: &UnsealedNode) -> Result<TrustDocument, Refusal> {
     let state = unsealed.state();
-    let mut cached = unsealed.trust_cache.0.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut cached = unsealed.trust_cache.0.lock();
     if let Some((sequence, document)) = cached.as_ref()
         && *sequence == state.trust_sequence()
     {

@@ -4,9 +4,9 @@
 //! that adds a version is responsible for checking that the data was really produced with it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use audit::Detail;
+use parking_lot::Mutex;
 use types::{KeyName, NamespaceName};
 
 use super::target::Target;
@@ -18,7 +18,7 @@ pub(crate) struct DeniedVersions(Mutex<BTreeMap<(NamespaceName, KeyName), BTreeM
 impl DeniedVersions {
     /// Adds `count` denied uses of a key version.
     pub(crate) fn add(&self, (ns, key): (&NamespaceName, &KeyName), version: u32, count: u64) {
-        let mut denied = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut denied = self.0.lock();
         let sum = denied.entry((ns.clone(), key.clone())).or_default().entry(version).or_default();
         *sum = sum.saturating_add(count);
     }
@@ -26,7 +26,7 @@ impl DeniedVersions {
     /// Adds the denied versions to the audit detail of a request about `target`. Any other key is recorded as the
     /// destination of a re-encryption.
     pub(crate) fn add_to_detail(&self, target: Option<&Target>, detail: Detail) -> Detail {
-        let denied = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let denied = self.0.lock();
         let target_key = || target.and_then(|target| target.key().ok());
         denied.iter().fold(detail, |detail, (key, versions)| {
             let versions = audit::format_version_counts(versions);

@@ -4,9 +4,8 @@
 //! the current second, so it is cached until one of them changes. Revocation status is not cached: `authn` checks it on
 //! every call.
 
-use std::sync::{Mutex, PoisonError};
-
 use ca::{Bundles, Serial};
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use types::{SpiffeId, Time};
 
@@ -54,7 +53,7 @@ impl PeerCertificates {
         roots: impl FnOnce() -> Bundles,
     ) -> Option<VerifiedSvid> {
         let cache_key = CacheKey { bundle_sequence, unix_seconds: now.as_unix_seconds() };
-        let cached = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = || self.cached.lock();
         if let Some((_, svid)) = cached().as_ref().filter(|(cached_key, _)| *cached_key == cache_key) {
             return svid.clone();
         }

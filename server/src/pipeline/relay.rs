@@ -158,8 +158,7 @@ const fn is_node_specific(reason: Reason) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
-
+    use parking_lot::Mutex;
     use tokio::time::{Instant, timeout};
 
     use super::*;
@@ -173,13 +172,13 @@ mod tests {
         let attempts = nodes.iter().enumerate().map(|(index, (delay_ms, outcome))| {
             let order = &order;
             async move {
-                order.lock().expect("lock is not poisoned").push(index);
+                order.lock().push(index);
                 let _ = timeout(Duration::from_millis(*delay_ms), std::future::pending::<()>()).await;
                 outcome.map_err(|reason| reason.map(|reason| Refusal::new(reason, "no")))
             }
         });
         let result = first_response(attempts).await.map(|result| result.map_err(|refusal| refusal.reason));
-        (result, order.into_inner().expect("lock is not poisoned"), started.elapsed())
+        (result, order.into_inner(), started.elapsed())
     }
 
     /// Regression test: a hung leader used to be awaited until the client gave up (`chaos run --only pause`).

@@ -235,17 +235,17 @@ async fn p39_p55_redirect_target_must_have_expected_identity() {
         let set = ca::SetRelationshipRequest { relationship: Some(relationship(path)), ..Default::default() };
         local_client.federations().set(set).await.expect("set request should succeed");
         let url = format!("https://localhost:{port}{path}");
-        let last_record = std::sync::Mutex::new(None);
+        let last_record = parking_lot::Mutex::new(None);
         wait_until("the endpoint to be polled", Duration::from_secs(20), || async {
             let response =
                 local_client.audit().search(proto::audit::v1::SearchRequest::default()).await.expect("searches");
             let matching = response.records.into_iter().find(|record| format!("{record:?}").contains(&url));
             let is_fetched = matching.as_ref().is_some_and(|record| record.action == "FederationService.LearnBundle");
-            *last_record.lock().expect("lock should not be poisoned") = matching.map(|record| format!("{record:?}"));
+            *last_record.lock() = matching.map(|record| format!("{record:?}"));
             is_fetched
         })
         .await;
-        last_record.into_inner().expect("lock should not be poisoned").expect("fetch should be audited")
+        last_record.into_inner().expect("fetch should be audited")
     };
     assert!(fetch_record("/go").await.contains("sequence"), "a redirect to the same SPIFFE ID should be followed");
     assert!(

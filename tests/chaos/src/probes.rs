@@ -2,14 +2,15 @@
 //!
 //! The probes use raw channels without retries, so that every error is attributed to the node that returned it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chancery_client::Error;
 use chancery_client::tls::Identity;
 use chaos::check::svid_expiry::ExpiryCheck;
 use crypto::sign::P256Signer;
+use parking_lot::Mutex;
 use proto::ca::v1 as ca;
 use proto::ca::v1::agent_service_client::AgentServiceClient;
 use proto::ca::v1::svid_service_client::SvidServiceClient;
@@ -111,7 +112,7 @@ impl Probes {
         let ready = wait_until("every node to decrypt and issue SVIDs", async || probes.all_succeeded(2 * count)).await;
         ready
             .map_err(|error| format!("{error}: {:?}", (0..count).map(|n| probes.last_error(n)).collect::<Vec<_>>()))?;
-        lock(&probes.results).clear();
+        probes.results.lock().clear();
         Ok(probes)
     }
 
@@ -128,7 +129,7 @@ impl Probes {
         since: Instant,
     ) -> Result<(), BoxError> {
         wait_until("a successful probe", async || {
-            let results = lock(&self.results);
+            let results = self.results.lock();
             kinds.iter().all(|kind| {
                 let mut newest = results.iter().rev().filter(|result| result.node == node && result.kind == *kind);
                 newest.next().is_some_and(|result| result.error.is_none() && result.start > since)
@@ -149,7 +150,7 @@ impl Probes {
         for task in self.tasks.drain(..) {
             task.await?;
         }
-        Ok(std::mem::take(&mut *lock(&self.results)))
+        Ok(std::mem::take(&mut *self.results.lock()))
     }
 
     fn spawn_probe<U>(&mut self, node: usize, kind: ProbeKind, probe: impl Fn() -> U + Send + 'static)
@@ -166,14 +167,14 @@ impl Probes {
                     Ok(Err(status)) => (Some(describe_status(&status)), status.code() == Code::DataLoss),
                     Err(_) => (Some("timed out".to_owned()), false),
                 };
-                lock(&results).push(ProbeResult { node, kind, start, end: Instant::now(), error, is_incorrect });
+                results.lock().push(ProbeResult { node, kind, start, end: Instant::now(), error, is_incorrect });
                 tokio::time::sleep(PROBE_INTERVAL).await;
             }
         }));
     }
 
     fn all_succeeded(&self, count: usize) -> bool {
-        let results = lock(&self.results);
+        let results = self.results.lock();
         let succeeded: std::collections::BTreeSet<_> = results
             .iter()
             .filter(|result| result.error.is_none())
@@ -183,7 +184,7 @@ impl Probes {
     }
 
     fn last_error(&self, node: usize) -> Option<String> {
-        lock(&self.results).iter().rev().find(|result| result.node == node && result.error.is_some())?.error.clone()
+        self.results.lock().iter().rev().find(|result| result.node == node && result.error.is_some())?.error.clone()
     }
 }
 
@@ -282,8 +283,4 @@ fn with_timeout<T>(message: T) -> Request<T> {
 fn describe_status(status: &Status) -> String {
     let error = Error::from_status(status);
     error.reason().map_or_else(|| error.to_string(), |reason| format!("{} ({})", reason.as_str(), status.message()))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

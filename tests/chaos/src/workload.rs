@@ -4,13 +4,14 @@
 //! A key is replaced by a new one before its history grows too long to check.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use chancery_client::{Client, Error};
 use chaos::check::{oracle, register};
 use chaos::history::{Call, Nanos, Operation, Outcome};
+use parking_lot::{Mutex, MutexGuard};
 use proto::kms::v1 as kms;
 use tokio::task::JoinHandle;
 use types::Reason;
@@ -113,11 +114,11 @@ impl Workload {
         report.record("client errors", client_errors);
         // Client errors are expected in a single-node cluster, where there is no node to fail over to.
         if client_errors > 0 && clients.per_node.len() > 1 {
-            let (last_error, deadline) = (lock(&self.state.last_error).clone(), crate::cluster::CALL_TIMEOUT);
+            let (last_error, deadline) = (self.state.last_error.lock().clone(), crate::cluster::CALL_TIMEOUT);
             report
                 .fail(format!("{client_errors} writes did not succeed within {deadline:?}, for example: {last_error}"));
         }
-        let mut violations: Vec<String> = lock(&self.state.violations).drain(..).collect();
+        let mut violations: Vec<String> = self.state.violations.lock().drain(..).collect();
         let (non_linearizable, unchecked) = check_linearizability(&histories).await?;
         report.record("non-linearizable histories", non_linearizable.len());
         violations.extend(non_linearizable.iter().map(|key| format!("history of k{key} is not linearizable")));
@@ -196,13 +197,9 @@ fn name(key: u32) -> String {
     format!("{NAMESPACE}/keys/k{key}")
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl WorkloadState {
     fn keys(&self) -> MutexGuard<'_, KeyHistories> {
-        lock(&self.keys)
+        self.keys.lock()
     }
 
     fn now(&self) -> Nanos {
@@ -214,7 +211,7 @@ impl WorkloadState {
     }
 
     fn record_violation(&self, message: String) {
-        lock(&self.violations).push(message);
+        self.violations.lock().push(message);
     }
 
     /// Appends an operation to a key's history, and retires the key if the history has reached a limit.
@@ -253,7 +250,7 @@ impl WorkloadState {
     /// Enables each key with a saved ciphertext and decrypts that ciphertext on every node. This verifies that the
     /// material of a version that was used is durable.
     async fn check_ciphertexts(&self, clients: &ClusterClients) -> Result<Vec<String>, BoxError> {
-        let ciphertexts = std::mem::take(&mut *lock(&self.ciphertexts));
+        let ciphertexts = std::mem::take(&mut *self.ciphertexts.lock());
         let mut violations = Vec::new();
         for key in ciphertexts.keys() {
             let request = kms::EnableKeyRequest { name: name(*key), ..Default::default() };
@@ -409,7 +406,7 @@ impl WorkloadClient {
                 .record_violation(format!("k{key}: ciphertext of version {} decrypted incorrectly", encrypted.version));
         }
         self.record(key, start, Call::Use, done(decrypted.version));
-        lock(&self.state.ciphertexts).insert(key, encrypted.ciphertext);
+        self.state.ciphertexts.lock().insert(key, encrypted.ciphertext);
     }
 
     /// Performs a write and records its outcome.
@@ -444,7 +441,7 @@ impl WorkloadClient {
             Some(Reason::Conflict | Reason::PreconditionFailed | Reason::PropagationPending) => Outcome::Unknown,
             _ => {
                 self.state.client_errors.fetch_add(1, Ordering::Relaxed);
-                *lock(&self.state.last_error) = error.to_string();
+                *self.state.last_error.lock() = error.to_string();
                 Outcome::Unknown
             }
         }

@@ -14,7 +14,7 @@
 )]
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use agent::ServeConfig;
@@ -28,6 +28,7 @@ use ca::{
 };
 use crypto::sign::P256Signer;
 use futures::StreamExt;
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use types::{Millis, NamespaceName, NodeId, Revision, SpiffeId, Time, TrustDomain};
 
@@ -90,7 +91,7 @@ impl Cluster {
     }
 
     pub fn change<T>(&self, change: impl FnOnce(&mut ClusterStateMut<'_>) -> T) -> T {
-        let mut state = self.state.lock().expect("lock poisoned");
+        let mut state = self.state.lock();
         let result = change(&mut ClusterStateMut { state: &mut state });
         drop(state);
         self.changed.send_modify(|version| *version += 1);
@@ -205,23 +206,23 @@ impl Cluster {
     }
 
     pub fn sequence(&self) -> u64 {
-        self.state.lock().expect("lock poisoned").sequence
+        self.state.lock().sequence
     }
 
     pub fn acknowledged(&self) -> Vec<u64> {
-        self.state.lock().expect("lock poisoned").acknowledged.clone()
+        self.state.lock().acknowledged.clone()
     }
 
     pub fn replacing(&self) -> Vec<u64> {
-        self.state.lock().expect("lock poisoned").replacing.clone()
+        self.state.lock().replacing.clone()
     }
 
     pub fn issued(&self) -> Vec<String> {
-        self.state.lock().expect("lock poisoned").issued.clone()
+        self.state.lock().issued.clone()
     }
 
     pub fn bundle(&self) -> Bundle {
-        let state = self.state.lock().expect("lock poisoned");
+        let state = self.state.lock();
         Bundle::from_authorities(self.trust_domain.clone(), state.sequence, state.authorities.iter().map(|(a, _, _)| a))
     }
 
@@ -233,7 +234,7 @@ impl Cluster {
     }
 
     pub fn entries(&self) -> Vec<(Arc<str>, Entry)> {
-        self.state.lock().expect("lock poisoned").entries.clone()
+        self.state.lock().entries.clone()
     }
 
     pub fn trust_domain(&self) -> TrustDomain {
@@ -242,7 +243,7 @@ impl Cluster {
 
     fn snapshot(&self) -> Snapshot {
         let bundle = self.bundle();
-        let state = self.state.lock().expect("lock poisoned");
+        let state = self.state.lock();
         let authorities = state.authorities.iter().map(|(authority, _, _)| authority);
         let tainted = authorities.filter(|authority| authority.state == ca::AuthorityState::Tainted);
         let tainted = Bundle::from_authorities(self.trust_domain.clone(), state.sequence, tainted);
@@ -252,7 +253,7 @@ impl Cluster {
     }
 
     fn sign(&self, workload: &Workload, csr: &[u8]) -> Result<IssuedCertificate, UpstreamError> {
-        let mut state = self.state.lock().expect("lock poisoned");
+        let mut state = self.state.lock();
         state.issued.push(workload.entry.to_string());
         if let Some(error) = &state.forced_error {
             return Err(error.clone());
@@ -280,7 +281,7 @@ impl Cluster {
 
 impl Cluster {
     fn sign_token(&self, workload: &Workload, audience: &[String]) -> Result<IssuedJwt, UpstreamError> {
-        let mut state = self.state.lock().expect("lock poisoned");
+        let mut state = self.state.lock();
         state.issued.push(format!("{} for {}", workload.entry, audience.join(" ")));
         if let Some(error) = &state.forced_error {
             return Err(error.clone());
@@ -343,7 +344,7 @@ impl Upstream for Cluster {
     }
 
     async fn acknowledge(&self, ack: BundleProgress) -> Result<(), UpstreamError> {
-        let mut state = self.state.lock().expect("lock poisoned");
+        let mut state = self.state.lock();
         if ack.replaced {
             state.acknowledged.push(ack.sequence)
         } else {

@@ -5,9 +5,10 @@
 //! change.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use raft::RaftHandle;
 use serde::{Deserialize, Serialize};
 use types::NodeId;
@@ -183,6 +184,6 @@ impl LeaseManager {
     }
 
     fn lock(&self) -> MutexGuard<'_, LeaseState> {
-        self.leases.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leases.lock()
     }
 }

@@ -6,9 +6,10 @@
 //! number.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use state::State;
 use types::{KeyName, NamespaceName, NodeId, OperatorName, RequestId};
 
@@ -94,7 +95,7 @@ impl History {
     }
 
     fn lock(&self) -> MutexGuard<'_, HistoryLog> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use raft::simulation::{chance, envelope, purge_to_newest_snapshot};
 use raft::{Config, Member, PeerPortConfig, RaftHandle, Status};
 use state::{Command, NodeReport};
@@ -59,15 +60,15 @@ pub(crate) struct NodeWatches(Arc<Mutex<BTreeMap<NodeId, NodeWatch>>>);
 
 impl NodeWatches {
     pub(crate) fn get(&self, node: NodeId) -> Option<NodeWatch> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.0.lock().get(&node).cloned()
     }
 
     pub(crate) fn remove(&self, node: NodeId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        self.0.lock().remove(&node);
     }
 
     fn insert(&self, node: NodeId, node_watch: NodeWatch) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(node, node_watch);
+        self.0.lock().insert(node, node_watch);
     }
 }
 

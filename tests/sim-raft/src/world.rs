@@ -2,11 +2,12 @@
 //! that the cluster recovers and is consistent.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use crypto::sign::P256Signer;
+use parking_lot::Mutex;
 use raft::simulation::{Disk, chance, plant};
 use raft::{Role, Status};
 use turmoil::Sim;
@@ -57,19 +58,19 @@ impl RunProgress {
     }
 
     fn set_error(&self, message: String) {
-        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = Some(message);
+        *self.error.lock() = Some(message);
     }
 
     fn set_awaited_node(&self, node: Option<NodeId>) {
-        *self.awaited_node.lock().unwrap_or_else(PoisonError::into_inner) = node;
+        *self.awaited_node.lock() = node;
     }
 
     fn awaited_node(&self) -> Option<NodeId> {
-        *self.awaited_node.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.awaited_node.lock()
     }
 
     fn error(&self) -> Option<String> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.error.lock().clone()
     }
 }
 

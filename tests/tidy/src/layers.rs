@@ -45,6 +45,7 @@ const RESTRICTED_CRATES: &[(&str, &str)] = &[
     ("rcgen", "ca"),
     ("x509-parser", "ca"),
     ("rustls-webpki", "ca"),
+    ("humantime", "types"),
     ("cedar-policy", "policy"),
 ];
 

@@ -7,8 +7,8 @@ use syn::visit::{self, Visit};
 
 use crate::files::RustFile;
 
-/// Files that may contain `unsafe`: locked memory, and the fuzzer's counters, which are never shipped.
-const UNSAFE_ALLOWED_FILES: [&str; 2] = ["crypto/src/locked.rs", "fuzz/src/engine/probe.rs"];
+/// Files that may contain `unsafe`: locked memory.
+const UNSAFE_ALLOWED_FILES: [&str; 1] = ["crypto/src/locked.rs"];
 
 /// Directory where time is simulated, so a sleep models a duration and causes no real wait.
 const SIMULATED_TIME_DIR: &str = "tests/sim-raft/";
@@ -224,9 +224,7 @@ mod tests {
     fn unsafe_is_allowed_only_in_listed_files() {
         let text = "fn a() { unsafe { b() } }\nunsafe fn b() {}\n";
         assert_eq!(check(check_unsafe_code, "crypto/src/locked.rs", text), 0);
-        assert_eq!(check(check_unsafe_code, "fuzz/src/engine/probe.rs", text), 0);
         assert_eq!(check(check_unsafe_code, "kms/src/lib.rs", text), 2);
-        assert_eq!(check(check_unsafe_code, "fuzz/src/engine/run.rs", text), 2);
         assert_eq!(check(check_unsafe_code, "kms/src/lib.rs", "#![deny(unsafe_code)]"), 0);
     }
 

@@ -1,11 +1,12 @@
 //! A generic LRU cache with expiry. Concurrent misses for the same key share one load. The caller supplies the clock.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, WeakShared};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::super::EnvelopeError;
 
@@ -143,7 +144,7 @@ impl<V: Send + Sync + 'static> LruCache<V> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner<V>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

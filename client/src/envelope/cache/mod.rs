@@ -7,7 +7,7 @@
 mod limits;
 mod lru;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use crypto::hash::Sha512;
@@ -15,6 +15,7 @@ use crypto::{LockedSecret, Secret, SecretBytes};
 use futures::FutureExt as _;
 use kms::envelope::DATA_KEY_BYTES;
 use kms::{Ciphertext, CiphertextKind};
+use parking_lot::Mutex;
 use types::Refusal;
 
 use super::value::{decrypt_in_memory, encrypt_in_memory};
@@ -173,7 +174,7 @@ impl EncryptionEntry {
     /// Records one more message and returns the data key, or `None` if that would exceed a limit. The first message
     /// always succeeds, regardless of size.
     fn try_use(&self, limits: &CacheLimits, bytes: u64) -> Option<DataKey> {
-        let mut usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut usage = self.usage.lock();
         let total_bytes = usage.bytes.saturating_add(bytes);
         let exhausted =
             usage.messages >= limits.max_messages || usage.bytes >= limits.max_bytes || total_bytes > limits.max_bytes;

@@ -33,12 +33,12 @@ impl Proxy {
         let delay_ms = Arc::new(AtomicU64::new(0));
         let delay = Arc::clone(&delay_ms);
         let task = tokio::spawn(async move {
-            let cut = Arc::new(std::sync::Mutex::new(CancellationToken::new()));
+            let cut = Arc::new(parking_lot::Mutex::new(CancellationToken::new()));
             while let Ok((inbound, _)) = listener.accept().await {
                 if counter.load(Ordering::SeqCst) >= byte_limit.load(Ordering::SeqCst) {
                     continue;
                 }
-                let mut token = cut.lock().unwrap();
+                let mut token = cut.lock();
                 if token.is_cancelled() {
                     *token = CancellationToken::new();
                 }

@@ -2,8 +2,9 @@
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex};
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
 
 use super::*;
 use crate::audit_store::disk::LogFile;
@@ -45,11 +46,11 @@ fn take_failure(remaining: &AtomicU64) -> bool {
 
 impl FaultPlan {
     fn block_syncs(&self) {
-        *self.blocked.lock().expect("lock") = true;
+        *self.blocked.lock() = true;
     }
 
     fn unblock_syncs(&self) {
-        *self.blocked.lock().expect("lock") = false;
+        *self.blocked.lock() = false;
         self.released.notify_all();
     }
 }
@@ -84,8 +85,7 @@ impl LogFile for FaultyFile {
 
     fn sync(&mut self) -> io::Result<()> {
         self.plan.syncs_started.fetch_add(1, Ordering::SeqCst);
-        let blocked = self.plan.blocked.lock().expect("lock");
-        drop(self.plan.released.wait_while(blocked, |blocked| *blocked).expect("lock"));
+        self.plan.released.wait_while(&mut self.plan.blocked.lock(), |blocked| *blocked);
         self.syncs.fetch_add(1, Ordering::SeqCst);
         if take_failure(&self.plan.sync_failures) {
             return Err(io::Error::other("injected"));

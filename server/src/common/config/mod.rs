@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use crypto::recipients::{RECIPIENTS_MAX, Recipient};
 use serde::Deserialize;
+use types::Millis;
 
 pub use journal::JournalSettings;
 pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
@@ -27,6 +28,9 @@ const LOG_LEVEL_DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=w
 
 /// Default number of scheduled backups to keep.
 const BACKUP_KEEP_DEFAULT: usize = 7;
+
+/// Minimum interval between scheduled backups.
+const BACKUP_INTERVAL_MIN: Millis = Millis::from_secs(60);
 
 /// Settings from one source: a file, the environment or flags. Unset fields fall back to another source or the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -97,7 +101,7 @@ pub struct BackupSettings {
     pub recipients: Option<Vec<String>>,
     /// Directory for scheduled backups. If unset, none are written.
     pub dir: Option<PathBuf>,
-    /// Interval between scheduled backups: a number followed by m, h or d.
+    /// Interval between scheduled backups, for example `6h`. At least one minute.
     pub every: Option<String>,
     /// Number of scheduled backups to keep.
     pub keep: Option<usize>,
@@ -401,19 +405,13 @@ pub(crate) fn is_host_and_port(text: &str) -> bool {
         .is_ok_and(|address| address.as_str().eq_ignore_ascii_case(text) && fits_certificate(&address.host()))
 }
 
-/// Parses a positive number followed by `m`, `h` or `d`.
+/// Parses the interval between scheduled backups.
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("`every`: invalid interval `{text}`: use a number followed by m, h or d, for example 6h");
-    let unit = text.char_indices().last().map_or(0, |(at, _)| at);
-    let (number, unit) = text.split_at(unit);
-    let seconds = match unit {
-        "m" => 60,
-        "h" => 3_600,
-        "d" => 86_400,
-        _ => return Err(invalid()),
-    };
-    let number = number.parse::<u64>().ok().filter(|number| *number > 0).ok_or_else(invalid)?;
-    number.checked_mul(seconds).map(Duration::from_secs).ok_or_else(invalid)
+    let interval: Millis = text.parse().map_err(|error| format!("`every`: {error}"))?;
+    if interval < BACKUP_INTERVAL_MIN {
+        return Err(format!("`every` must be at least {BACKUP_INTERVAL_MIN}"));
+    }
+    Ok(interval.to_std())
 }
 
 impl Listener {

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use futures::{FutureExt as _, Stream, StreamExt as _};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -131,7 +132,7 @@ struct ConnectionState {
 
 impl ConnectionState {
     fn poll_started(&self) -> MutexGuard<'_, Instant> {
-        self.poll_started.lock().unwrap_or_else(PoisonError::into_inner)
+        self.poll_started.lock()
     }
 }
 
@@ -141,12 +142,12 @@ struct StreamCollector(Arc<Mutex<Vec<BoxFuture<'static, ()>>>>);
 
 impl StreamCollector {
     fn take(&self) -> Vec<BoxFuture<'static, ()>> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.0.lock())
     }
 }
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamCollector {
     fn execute(&self, stream: F) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(Box::pin(stream));
+        self.0.lock().push(Box::pin(stream));
     }
 }

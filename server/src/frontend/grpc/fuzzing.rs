@@ -1,4 +1,4 @@
-//! Fuzzing entry point for the request parsing that happens before tonic. Compiled only with `--cfg fuzzing`.
+//! Fuzzing entry point for the request parsing that happens before tonic.
 
 use http::{HeaderMap, HeaderValue};
 use types::limits::REQUEST_TIMEOUT;

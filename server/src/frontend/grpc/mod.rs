@@ -3,7 +3,6 @@
 pub(crate) mod connection;
 #[cfg(test)]
 mod connection_tests;
-#[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 pub(crate) mod health;
 pub(crate) mod idle;

@@ -1,4 +1,6 @@
-//! Fuzzing entry points for `seal.json` and Shamir shares. Compiled only with `--cfg fuzzing`.
+//! Fuzzing entry points for `seal.json` and Shamir shares.
+
+#![expect(clippy::expect_used, reason = "a panic in a fuzz target is a finding")]
 
 use std::path::Path;
 
@@ -20,10 +22,10 @@ const CLUSTER: ClusterId = ClusterId([3; 16]);
 pub fn seal_record(dir: &Path, bytes: &[u8]) -> Option<Vec<u8>> {
     let mut record: SealRecord = serde_json::from_slice(bytes).ok()?;
     let dir = DataDir::open(dir).expect("opens");
-    let place = SealContext { dir: &dir, cluster: CLUSTER, hsm: None };
+    let context = SealContext { dir: &dir, cluster: CLUSTER, hsm: None };
     let wrong = Secret::from_bytes([9; 32]);
-    for offer in [SealCredential::Nothing, SealCredential::ShamirKey(&wrong)] {
-        assert!(unseal(&record, place, offer).is_err(), "unsealed without the right key");
+    for credential in [SealCredential::Nothing, SealCredential::ShamirKey(&wrong)] {
+        assert!(unseal(&record, context, credential).is_err(), "unsealed without the right key");
     }
     let _ = (record.kind_names(), record.active_epoch(), record.epochs(), record.root_ids(), record.staged());
     for quorum in record.quorums() {
@@ -49,8 +51,8 @@ pub fn write_seal_records(path: &Path) -> Vec<Vec<u8>> {
     let (quorum, _) = generate_shares(CLUSTER, 2, 3).expect("generates shares");
     let kinds = [NewSeal::Passphrase(b"correct horse battery"), NewSeal::Shamir(quorum), NewSeal::File];
     let made = kinds.into_iter().map(|with| {
-        let place = SealContext { dir: &dir, cluster: CLUSTER, hsm: None };
-        seal(place, with, &root).expect("seals");
+        let context = SealContext { dir: &dir, cluster: CLUSTER, hsm: None };
+        seal(context, with, &root).expect("seals");
         let record = super::read(&dir).expect("reads").expect("seal.json exists");
         // Also remove the file seal's key file.
         for file in std::fs::read_dir(path).expect("lists") {

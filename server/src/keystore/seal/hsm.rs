@@ -3,8 +3,6 @@
 //! The module is loaded, used and finalized under one lock, because a process may initialize a module only once at a
 //! time. No session or login persists between operations.
 
-use std::sync::{Mutex, PoisonError};
-
 use crypto::SecretBytes;
 use cryptoki::context::{CInitializeArgs, CInitializeFlags, Pkcs11};
 use cryptoki::mechanism::Mechanism;
@@ -13,6 +11,7 @@ use cryptoki::object::{Attribute, AttributeType, KeyType, ObjectClass, ObjectHan
 use cryptoki::session::{Session, UserType};
 use cryptoki::slot::Slot;
 use cryptoki::types::AuthPin;
+use parking_lot::Mutex;
 
 use crate::common::config::{Pkcs11Config, TokenSelector};
 
@@ -86,7 +85,7 @@ fn with_session<T>(
     access: Access,
     work: impl FnOnce(&Session) -> Result<T, HsmError>,
 ) -> Result<T, HsmError> {
-    let _guard = MODULE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = MODULE_LOCK.lock();
     let module = config.module.display();
     let context = Pkcs11::new(&config.module)
         .map_err(|error| HsmError(format!("cannot load PKCS#11 module `{module}`: {error}")))?;

@@ -5,7 +5,6 @@
 //! the Raft log, because the log is encrypted under the root key.
 
 mod file;
-#[cfg(fuzzing)]
 pub(crate) mod fuzzing;
 mod hex;
 mod hsm;

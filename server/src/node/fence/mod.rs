@@ -6,9 +6,10 @@
 mod table;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use proto::member::v1::{AwaitAppliedRequest, RenewLeaseRequest};
 use tokio::time::Instant;
 use types::{NodeId, Reason, Refusal, Revision};
@@ -276,12 +277,12 @@ impl UnsealedNode {
 
 impl LeaseTracker {
     fn table(&self) -> MutexGuard<'_, Option<LeaseTable>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Returns the lock that serializes polls of `node`.
     fn poll_lock(&self, node: NodeId) -> Arc<tokio::sync::Mutex<()>> {
-        let mut poll_locks = self.poll_locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut poll_locks = self.poll_locks.lock();
         Arc::clone(poll_locks.entry(node).or_default())
     }
 }

@@ -16,9 +16,10 @@ mod tests;
 use std::io;
 use std::num::NonZeroUsize;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use types::limits::{ISSUANCE_QUEUE_MAX, ISSUANCE_QUEUE_PER_CALLER_MAX};
 use types::{Action, NamespaceName, Principal, Reason, Refusal};
@@ -173,10 +174,10 @@ impl WorkerPool {
 
     /// Waits for the rate limit and then for requests. Returns a batch and the earliest start of the next one.
     fn next_batch(&self) -> Option<(Vec<Box<dyn SigningRequest>>, Instant)> {
-        let mut next_start = self.next_start.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next_start = self.next_start.lock();
         std::thread::sleep(next_start.saturating_duration_since(Instant::now()));
-        let guard = self.not_empty.wait_while(self.queue(), |queue| queue.as_ref().is_some_and(FairQueue::is_empty));
-        let mut guard = guard.unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.queue();
+        self.not_empty.wait_while(&mut guard, |queue| queue.as_ref().is_some_and(FairQueue::is_empty));
         let queue = guard.as_mut()?;
         let awaited = std::iter::from_fn(|| queue.pop()).filter(|request| request.is_awaited());
         let now = Instant::now();
@@ -187,7 +188,7 @@ impl WorkerPool {
     }
 
     fn queue(&self) -> MutexGuard<'_, Option<FairQueue<Box<dyn SigningRequest>>>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

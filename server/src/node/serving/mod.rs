@@ -9,11 +9,12 @@ pub(crate) mod supplied;
 
 use std::net::IpAddr;
 use std::ops::Range;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use ca::{Authority, AuthorityState, DnsName, SPIFFE_SERVER_NAME};
 use chancery_client::Address;
 use chancery_client::tls::{ALPN_PINNED, Identity};
+use parking_lot::RwLock;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use state::State;
@@ -88,11 +89,11 @@ impl ServingCertificates {
     }
 
     fn current(&self) -> CertificateSet {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     fn update(&self, change: impl FnOnce(&mut CertificateSet)) {
-        change(&mut self.current.write().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.current.write());
     }
 }
 

@@ -254,8 +254,8 @@ fn parse_operand(field: &FieldDescriptor, is_map_entry: bool, operator: Operator
                 Some(Operand::Nanos(time.unix_timestamp_nanos()))
             }
             "google.protobuf.Duration" => {
-                let seconds: i64 = value.strip_suffix('s')?.parse().ok()?;
-                Some(Operand::Nanos(i128::from(seconds) * NANOS_PER_SECOND))
+                let duration: types::Millis = value.parse().ok()?;
+                duration.to_std().as_nanos().try_into().ok().map(Operand::Nanos)
             }
             _ => None,
         },
@@ -334,7 +334,7 @@ fn usage_hint(field: &FieldDescriptor) -> String {
         Kind::Message(message) if message.name() == "Timestamp" => {
             "expected a timestamp such as 2027-01-31T00:00:00Z".to_owned()
         }
-        Kind::Message(message) if message.name() == "Duration" => "expected a duration such as 3600s".to_owned(),
+        Kind::Message(message) if message.name() == "Duration" => "expected a duration such as 3600s or 90d".to_owned(),
         Kind::Message(_) => {
             "this field has fields of its own: compare one of them, or test for presence with :*".to_owned()
         }
@@ -389,6 +389,7 @@ mod tests {
             ("create_time > 2026-11-22T00:00:00Z", true),
             ("create_time > 2026-11-22T00:00:01+00:00", false),
             ("rotation_period <= 3600s", true),
+            ("rotation_period = 1h", true),
             ("usage.uses > 11", true),
             ("usage.start_time:*", false),
             ("destroy_time:*", false),
@@ -413,7 +414,7 @@ mod tests {
             ("algorithm = 256_GCM", "one of ALGORITHM_UNSPECIFIED"),
             ("name > a", "takes = != :"),
             ("create_time > yesterday", "2027-01-31T00:00:00Z"),
-            ("rotation_period = 90d", "3600s"),
+            ("rotation_period = 3M", "90d"),
             ("primary_version = many", "whole number"),
             ("labels = env", ".KEY = VALUE"),
             ("usage = 1", "fields of its own"),

@@ -8,7 +8,7 @@ pub(crate) mod peer_unseal;
 pub(crate) mod root_key;
 pub(crate) mod slots;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use audit::Detail;
@@ -222,8 +222,7 @@ pub(crate) fn seal_status_with(node: &Arc<Node>, record: Option<&seal::SealRecor
         Phase::Removed(id) => (true, true, id.0),
     };
     let quorum = record.filter(|_| sealed).and_then(|record| record.quorum());
-    let shares_given = quorum
-        .map(|quorum| node.shares.lock().unwrap_or_else(PoisonError::into_inner).count(&quorum.id, Instant::now()));
+    let shares_given = quorum.map(|quorum| node.shares.lock().count(&quorum.id, Instant::now()));
     wire::SealStatus {
         sealed,
         seal_type: seal_type_name(record, node),

@@ -7,11 +7,12 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chancery_client::Client;
+use parking_lot::Mutex;
 use proto::kms::v1 as kms;
 use tokio::task::JoinHandle;
 
@@ -231,7 +232,7 @@ impl Writers {
 
     /// Returns the writes acknowledged so far.
     fn checkpoint(&self) -> AckCheckpoint {
-        let ciphertexts = self.state.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner).len();
+        let ciphertexts = self.state.ciphertexts.lock().len();
         AckCheckpoint { keys: self.state.acknowledged().keys().cloned().collect(), ciphertexts }
     }
 
@@ -243,7 +244,7 @@ impl Writers {
         let mut acknowledged = self.state.acknowledged();
         let count_before = acknowledged.len();
         acknowledged.retain(|name, _| before.keys.contains(name));
-        self.state.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner).truncate(before.ciphertexts);
+        self.state.ciphertexts.lock().truncate(before.ciphertexts);
         count_before - acknowledged.len()
     }
 
@@ -251,7 +252,7 @@ impl Writers {
     /// violations.
     async fn check(&self, clients: &ClusterClients) -> Result<Vec<String>, BoxError> {
         let acknowledged = self.state.acknowledged().clone();
-        let ciphertexts = self.state.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let ciphertexts = self.state.ciphertexts.lock().clone();
         let mut violations = Vec::new();
         for (node, client) in clients.per_node.iter().enumerate() {
             let listed = keys(client).await?;
@@ -291,12 +292,12 @@ impl Writers {
 }
 
 impl WriterState {
-    fn acknowledged(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, String>> {
-        self.acknowledged.lock().unwrap_or_else(PoisonError::into_inner)
+    fn acknowledged(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, String>> {
+        self.acknowledged.lock()
     }
 
     fn last_error(&self) -> String {
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_error.lock().clone()
     }
 }
 
@@ -316,7 +317,7 @@ async fn write_loop(state: Arc<WriterState>, client: Client) {
                 state.acknowledged().insert(key.name, key.key_id);
             }
             Err(error) => {
-                *state.last_error.lock().unwrap_or_else(PoisonError::into_inner) = error.to_string();
+                *state.last_error.lock() = error.to_string();
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
@@ -326,7 +327,7 @@ async fn write_loop(state: Arc<WriterState>, client: Client) {
 async fn save_ciphertext(state: &WriterState, client: &Client, name: &str) {
     let request = kms::EncryptRequest { name: name.into(), plaintext: PLAINTEXT.to_vec(), ..Default::default() };
     if let Ok(encrypted) = client.crypto().encrypt(request).await {
-        let mut saved = state.ciphertexts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = state.ciphertexts.lock();
         if saved.len() < CIPHERTEXTS_MAX {
             saved.push(encrypted.ciphertext);
         }

@@ -2,11 +2,12 @@
 //!
 //! One client for each node writes continuously, trying that node first, and records the time of every acknowledgment.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use chancery_client::Client;
+use parking_lot::Mutex;
 use proto::kms::v1 as kms;
 use tokio::task::JoinHandle;
 
@@ -38,7 +39,7 @@ impl WriteMonitor {
 
     /// Returns the longest period without an acknowledgment between `from` and `to`.
     pub(super) fn longest_gap(&self, from: Instant, to: Instant) -> Duration {
-        let mut ack_times = self.state.ack_times.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut ack_times = self.state.ack_times.lock().clone();
         ack_times.retain(|time| *time > from && *time < to);
         ack_times.sort_unstable();
         let ends = ack_times.iter().copied().chain([to]);
@@ -52,7 +53,7 @@ impl WriteMonitor {
         for writer in self.writers {
             writer.await?;
         }
-        Ok(std::mem::take(&mut *self.state.errors.lock().unwrap_or_else(PoisonError::into_inner)))
+        Ok(std::mem::take(&mut *self.state.errors.lock()))
     }
 }
 
@@ -65,8 +66,8 @@ async fn write_loop(state: Arc<MonitorState>, client: Client) {
             ..Default::default()
         };
         match client.keys().create(request).await {
-            Ok(_) => state.ack_times.lock().unwrap_or_else(PoisonError::into_inner).push(Instant::now()),
-            Err(error) => state.errors.lock().unwrap_or_else(PoisonError::into_inner).push(error.to_string()),
+            Ok(_) => state.ack_times.lock().push(Instant::now()),
+            Err(error) => state.errors.lock().push(error.to_string()),
         }
     }
 }

@@ -2,11 +2,12 @@
 //! only one version, and decryption must continue while a node is down.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chancery_client::{Client, Error};
+use parking_lot::Mutex;
 use proto::kms::v1 as kms;
 use tokio::task::JoinHandle;
 
@@ -77,20 +78,14 @@ async fn run_crash_rounds(choose: impl Fn(usize, &mut SeededRng) -> usize) {
             load.writes.load(Ordering::Relaxed) >= before + WRITES_WHILE_DOWN
         })
         .await;
-        let (key, version) =
-            load.last_write.lock().expect("consistent").clone().expect("at least one write should be acknowledged");
+        let (key, version) = load.last_write.lock().clone().expect("at least one write should be acknowledged");
         cluster.nodes[victim].start(&[]);
         wait_until("the killed node to catch up", async || {
             let current_key = node_clients[victim].keys().get(kms::GetKeyRequest { name: key.clone() }).await;
             current_key.is_ok_and(|current_key| current_key.primary_version >= version)
         })
         .await;
-        assert!(
-            load.errors.lock().expect("consistent").is_empty(),
-            "round {round}, seed {}: {}",
-            rng.seed,
-            load.report()
-        );
+        assert!(load.errors.lock().is_empty(), "round {round}, seed {}: {}", rng.seed, load.report());
     }
     load.stop.store(true, Ordering::Relaxed);
     for reader in readers {
@@ -100,7 +95,7 @@ async fn run_crash_rounds(choose: impl Fn(usize, &mut SeededRng) -> usize) {
     for writer in writers {
         acknowledged.extend(writer.await.expect("should finish"));
     }
-    assert!(load.errors.lock().expect("consistent").is_empty(), "seed {}: {}", rng.seed, load.report());
+    assert!(load.errors.lock().is_empty(), "seed {}: {}", rng.seed, load.report());
     assert!(load.reads.load(Ordering::Relaxed) > u64::from(ROUNDS) * 10, "{}", load.report());
     retry_acknowledged_writes(&node_clients, &acknowledged).await;
     for (node, client) in node_clients.iter().enumerate() {
@@ -149,11 +144,11 @@ pub(crate) async fn check_versions(client: &Client, key: &str, writes: &[Acknowl
 impl LoadState {
     pub(crate) fn report(&self) -> String {
         let (writes, reads) = (self.writes.load(Ordering::Relaxed), self.reads.load(Ordering::Relaxed));
-        format!("{writes} writes, {reads} reads, errors: {:?}", self.errors.lock().expect("consistent"))
+        format!("{writes} writes, {reads} reads, errors: {:?}", self.errors.lock())
     }
 
     fn record_error(&self, operation: &str, error: &Error) {
-        self.errors.lock().expect("consistent").push(format!("{operation}: {error}"));
+        self.errors.lock().push(format!("{operation}: {error}"));
     }
 
     fn is_running(&self) -> bool {
@@ -206,7 +201,7 @@ pub(crate) async fn write(
         match result {
             Ok(version) => {
                 acknowledged.entry(name.clone()).or_default().push(AcknowledgedWrite { request, version });
-                *load.last_write.lock().expect("consistent") = Some((name, version));
+                *load.last_write.lock() = Some((name, version));
                 load.writes.fetch_add(1, Ordering::Relaxed);
             }
             Err(error) => load.record_error(&name, &error),

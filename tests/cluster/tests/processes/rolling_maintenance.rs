@@ -116,7 +116,7 @@ async fn rolling_restart_causes_no_client_errors() {
         acknowledged.extend(writer.await.expect("should finish"));
     }
     print_stderr(&load.report());
-    assert!(load.errors.lock().expect("consistent").is_empty(), "{}", load.report());
+    assert!(load.errors.lock().is_empty(), "{}", load.report());
     assert!(load.reads.load(Ordering::Relaxed) > 50, "{}", load.report());
     for (key, writes) in &acknowledged {
         check_versions(&client, key, writes).await.unwrap_or_else(|error| panic!("{error}"));

@@ -1,5 +1,5 @@
 //! The response header about the revocation journal, the external file that keeps a restore from undoing revocations
-//! (docs/spec/ledger.md §3).
+//! (docs/spec/revocation-journal.md §3).
 
 /// Response header that reports whether a revocation journal recorded the change.
 pub const JOURNAL_HEADER: &str = "x-chancery-journal";

@@ -1,6 +1,6 @@
-//! Produces the records of the revocation journal (docs/spec/ledger.md §2). An entry that revokes something also stores
-//! a journal row, so the records that a journal is missing can be derived from the state alone. `reconcile.rs` replays
-//! a journal onto a backup.
+//! Produces the records of the revocation journal (docs/spec/revocation-journal.md §2). An entry that revokes something
+//! also stores a journal row, so the records that a journal is missing can be derived from the state alone.
+//! `reconcile.rs` replays a journal onto a backup.
 
 use audit::JournalEvent;
 use types::limits::{KEY_VERSION_STEP, REVOCATION_HISTORY_MAX};

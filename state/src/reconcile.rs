@@ -1,5 +1,5 @@
-//! Reconciles a backup with revocation journals (docs/spec/ledger.md §4). This runs during a restore, before the new
-//! generation starts. Every change it makes gets a log index of the new generation.
+//! Reconciles a backup with revocation journals (docs/spec/revocation-journal.md §4). This runs during a restore,
+//! before the new generation starts. Every change it makes gets a log index of the new generation.
 
 use audit::{JournalError, JournalEvent, JournalLine, VerifiedJournal};
 use ca::{Authority, AuthorityState, RevocationTarget};

@@ -1,5 +1,5 @@
 //! The revocation journal: a signed hash chain with one line for each revocation that a restore must not undo
-//! (docs/spec/ledger.md).
+//! (docs/spec/revocation-journal.md).
 //!
 //! This module encodes and verifies lines. It performs no I/O and does not sign. It distinguishes a torn tail, which is
 //! an interrupted write that was never acknowledged, from corruption, which makes the affected lines untrusted.

@@ -203,7 +203,7 @@ impl Context {
         if client.has_unjournaled_revocation() {
             output::note(
                 "note: this change is not in a revocation journal, so restoring an older backup would undo it: set \
-                 `journal.file` (docs/operate/ledger.md)",
+                 `journal.file` (docs/operate/revocation-journal.md)",
             );
         }
         if let Some(index) = client.last_index().filter(|_| self.globals.show_index) {

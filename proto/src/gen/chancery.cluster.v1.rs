@@ -3560,7 +3560,7 @@ pub mod cluster_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Initializes the cluster and manages its nodes (docs/spec/formation.md, docs/spec/membership.md).
+    /// Initializes the cluster and manages its nodes (docs/spec/bootstrap.md, docs/spec/membership.md).
     #[derive(Debug, Clone)]
     pub struct ClusterServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4224,7 +4224,7 @@ pub mod cluster_service_server {
             tonic::Status,
         >;
     }
-    /// Initializes the cluster and manages its nodes (docs/spec/formation.md, docs/spec/membership.md).
+    /// Initializes the cluster and manages its nodes (docs/spec/bootstrap.md, docs/spec/membership.md).
     #[derive(Debug)]
     pub struct ClusterServiceServer<T> {
         inner: Arc<T>,

@@ -1,5 +1,5 @@
 //! Checks the inputs of a restore other than the backup: the revocation journals, whose revocations are replayed
-//! (docs/spec/ledger.md §4), and the machine's clock (docs/spec/backup.md §5).
+//! (docs/spec/revocation-journal.md §4), and the machine's clock (docs/spec/backup.md §5).
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
 //! The revocation journal: a file outside the cluster that records revocations, so that a restore cannot undo them. A
-//! revocation is written there before it is acknowledged (docs/spec/ledger.md §3).
+//! revocation is written there before it is acknowledged (docs/spec/revocation-journal.md §3).
 //!
 //! Every unsealed node keeps its journal up to date, and the leader waits for the write before it responds. The file
 //! may be on another machine, so every wait has a timeout.

@@ -1,5 +1,6 @@
-//! The revocation journal file (docs/spec/ledger.md §2). An append locks the file, verifies everything after the last
-//! known line, truncates a torn tail, writes, and syncs the file and its directory. All operations block.
+//! The revocation journal file (docs/spec/revocation-journal.md §2). An append locks the file, verifies everything
+//! after the last known line, truncates a torn tail, writes, and syncs the file and its directory. All operations
+//! block.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};

@@ -14,7 +14,6 @@ pub mod entry;
 pub mod error;
 pub mod federation;
 pub mod issue;
-mod jwks;
 pub mod jwt;
 pub mod keys;
 pub mod lint;

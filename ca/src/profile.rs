@@ -1,4 +1,4 @@
-//! Helpers shared by all certificate profiles: X.509 time conversion and explicit leaf parameters.
+//! Helpers shared by all certificate profiles: X.509 times, leaf parameters, key usage and the common name.
 
 use rcgen::{
     CertificateParams, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyUsagePurpose, SerialNumber,
@@ -7,8 +7,22 @@ use time::OffsetDateTime;
 use time::macros::datetime;
 use types::Time;
 
+use crate::dns::DnsName;
+
 /// The NotAfter value of a certificate with no well-defined expiration date (RFC 5280 §4.1.2.5).
 const NO_EXPIRY: OffsetDateTime = datetime!(9999-12-31 23:59:59 UTC);
+
+/// Maximum length of a common name (`ub-common-name` in RFC 5280 appendix A.1).
+const COMMON_NAME_MAX: usize = 64;
+
+/// The extended key usage of a host certificate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    /// TLS server authentication.
+    Server,
+    /// TLS client authentication.
+    Client,
+}
 
 /// Converts a time to whole seconds. Times after the year 9999 become `NO_EXPIRY`.
 pub(crate) fn x509_time(time: Time) -> OffsetDateTime {
@@ -36,6 +50,12 @@ pub(crate) fn leaf_params(
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.key_identifier_method = KeyIdMethod::PreSpecified(key_identifier);
     params
+}
+
+/// The common name of a leaf: its first DNS name, unless that is too long for the attribute. Some servers, such as
+/// PostgreSQL, identify a client only by its common name.
+pub(crate) fn common_name(dns_names: &[DnsName]) -> Option<&str> {
+    dns_names.first().map(DnsName::as_str).filter(|name| name.len() <= COMMON_NAME_MAX)
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use types::SpkiHash;
 
 use crate::Address;
-use crate::client::Config;
+use crate::config::Config;
 use crate::error::{Error, NodeFailure};
 use crate::retry::{RetryDecision, classify, timed_out};
 use crate::tls::{self, Connector, DangerousRecordingVerifier, Identity};

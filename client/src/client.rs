@@ -11,37 +11,22 @@ use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
-use types::SpkiHash;
 
 use crate::Address;
 use crate::bootstrap::{self, FetchOutcome};
+use crate::config::Config;
 use crate::error::{Error, NodeFailure};
 use crate::freshness::{IndexToken, ObservedHeaders, ReadOptions};
 use crate::hedge::{HedgePolicy, HedgedAttempts};
 use crate::retry::{RetryDecision, backoff, classify, most_informative, timed_out};
 use crate::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier};
-use crate::trust::{TrustCache, TrustDocument};
+use crate::trust::TrustDocument;
 
 /// How long to keep retrying when no endpoint accepts connections. No failover is in progress in that case, so waiting
 /// for the full timeout is pointless.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum timeout of one attempt, regardless of how many nodes share the call's timeout.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Configuration for a [`Client`].
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// API addresses, in the order in which they are first tried. Must not be empty.
-    pub endpoints: Vec<Address>,
-    /// The TLS identity that the client authenticates with.
-    pub identity: Identity,
-    /// SHA-256 hash of the cluster key's SubjectPublicKeyInfo. This is the client's only trust anchor.
-    pub cluster_key_hash: SpkiHash,
-    /// Stores the trust document between runs. If `None`, the client fetches the document when it connects.
-    pub trust_cache: Option<TrustCache>,
-    /// Timeout for a call, including all retries. [`Client::with_timeout`] overrides it.
-    pub timeout: Duration,
-}
 
 /// A client for a Chancery cluster, created with [`Client::connect`]. Clones are cheap and share connections.
 #[derive(Clone)]

@@ -25,6 +25,7 @@ mod address;
 mod bootstrap;
 mod client;
 mod clock;
+mod config;
 mod error;
 mod hedge;
 mod renewal;
@@ -35,7 +36,8 @@ pub use proto;
 
 pub use address::{API_PORT, Address, AddressError};
 pub use ca::certificate_request;
-pub use client::{Client, Config, ResponseFuture, ResponseStream};
+pub use client::{Client, ResponseFuture, ResponseStream};
+pub use config::Config;
 /// A byte buffer for secrets that is zeroized on drop.
 pub use crypto::SecretBytes;
 /// Wraps keys for import and unwraps exported keys.

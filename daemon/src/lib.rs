@@ -5,8 +5,10 @@ mod limiter;
 mod open_files;
 mod stream;
 mod supervisor;
+mod table;
 
-pub use limiter::{ConnectionLimiter, ConnectionSlot, Source};
+pub use limiter::ConnectionLimiter;
 pub use open_files::{OpenFilesError, raise_open_files_limit};
 pub use stream::LimitedStream;
 pub use supervisor::{Supervisor, TaskFailure};
+pub use table::{ConnectionSlot, Source};

@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 use types::{Reason, Refusal, Time};
 
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size};
+use crate::bundle::jwks;
 use crate::federation::{Endpoint, EndpointProfile};
-use crate::jwks;
 use crate::jwt::{HeaderRules, UnverifiedToken};
 
 /// Maximum nesting depth of claims. Deeper claims are ignored.

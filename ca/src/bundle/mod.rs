@@ -1,6 +1,8 @@
 //! Trust bundles. A bundle holds the X.509 roots and JWT keys of one trust domain. It always carries that domain's name
 //! and is never merged with another bundle (SPIFFE Trust Domain and Bundle §3; Federation §7.3).
 
+pub(crate) mod jwks;
+
 use std::collections::BTreeMap;
 
 use crypto::jws::PublicKey;
@@ -9,7 +11,7 @@ use types::limits::BUNDLE_REFRESH_HINT;
 use types::{Millis, TrustDomain};
 
 use crate::parsed::ParsedCertificate;
-use crate::{Authority, CaError, jwks, jwt};
+use crate::{Authority, CaError, jwt};
 
 /// The roots and JWT keys of one trust domain at one sequence number.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -21,16 +21,16 @@ use types::{Millis, NodeId, Reason, Refusal, SpiffeId, SpkiHash, Time, TrustDoma
 use crate::keys::RcgenKey;
 use crate::lint::{self, ExpectedHost, ExpectedNode, ExpectedSvid, LintedCertificate};
 use crate::parsed::ParsedCertificate;
+use crate::profile::common_name;
 use crate::{
     Authority, AuthorityState, CaError, DnsName, Identity, RequestedKey, Serial,
     entry::{NamespaceGrant, check_ttl},
     profile,
 };
 
+pub use crate::profile::Purpose;
 pub use api_root::{ApiRootIssuer, generate_api_root};
 
-/// Maximum length of a common name (`ub-common-name` in RFC 5280 appendix A.1).
-const COMMON_NAME_MAX: usize = 64;
 /// One in this many SVID signatures, chosen at random, is verified after signing to detect faulty hardware.
 const SIGNATURES_PER_CHECK: u8 = 32;
 /// OID of the X.520 serialNumber attribute.
@@ -95,15 +95,6 @@ pub struct NodeSigningRequest<'a> {
     pub serial: Serial,
     /// The current time on the signing node's clock.
     pub now: Time,
-}
-
-/// The extended key usage of a host certificate.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Purpose {
-    /// TLS server authentication.
-    Server,
-    /// TLS client authentication.
-    Client,
 }
 
 /// A request to issue a host certificate, which has no SPIFFE ID, for software that does not support SPIFFE.
@@ -291,7 +282,16 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
         }
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
         let der = key.certify(params, &self.rcgen)?;
-        let expected = ExpectedHost { request, issuer: &self.certificate };
+        let expected = ExpectedHost {
+            purpose,
+            dns_names,
+            addresses,
+            grant,
+            spki: key.spki_der(),
+            ttl,
+            issuer: &self.certificate,
+            now,
+        };
         let certificate = lint::lint_host(der, &expected).map_err(CaError::Lint)?;
         Ok(IssuedCertificate { certificate, serial, not_before, not_after })
     }
@@ -327,12 +327,6 @@ impl<S> std::fmt::Debug for Issuer<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Issuer({}, redacted)", self.key)
     }
-}
-
-/// The common name of a leaf: its first DNS name, unless that is too long for the attribute. Some servers, such as
-/// PostgreSQL, identify a client only by its common name.
-pub(crate) fn common_name(dns_names: &[DnsName]) -> Option<&str> {
-    dns_names.first().map(DnsName::as_str).filter(|name| name.len() <= COMMON_NAME_MAX)
 }
 
 /// Checks that an authority may sign certificates and tokens at `now`.

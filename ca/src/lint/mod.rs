@@ -13,10 +13,11 @@ use std::net::IpAddr;
 use types::limits::{AUTHORITY_LIFETIME, SPIFFE_ID_BYTES_MAX, SVID_BACKDATE, SVID_TTL_MAX};
 use types::{Millis, SpiffeId, SpkiHash, Time, TrustDomain};
 
+use crate::dns::DnsName;
 use crate::entry::{Identity, NamespaceGrant};
-use crate::issue::{HostSigningRequest, Purpose, common_name};
 use crate::keys::{key_identifier, spki_hash};
 use crate::parsed::{AltNames, KeyKind, ParsedCertificate, usage};
+use crate::profile::{Purpose, common_name};
 
 /// A DER certificate that has passed the lint.
 #[derive(Clone, PartialEq, Eq)]
@@ -87,8 +88,14 @@ pub(crate) struct ExpectedNode<'a> {
 
 /// The expected contents of a host certificate, which has no SPIFFE ID.
 pub(crate) struct ExpectedHost<'a> {
-    pub(crate) request: &'a HostSigningRequest<'a>,
+    pub(crate) purpose: Purpose,
+    pub(crate) dns_names: &'a [DnsName],
+    pub(crate) addresses: &'a [IpAddr],
+    pub(crate) grant: NamespaceGrant<'a>,
+    pub(crate) spki: &'a [u8],
+    pub(crate) ttl: Millis,
     pub(crate) issuer: &'a ParsedCertificate,
+    pub(crate) now: Time,
 }
 
 /// Checks an authority certificate against its profile.
@@ -189,10 +196,10 @@ pub(crate) fn lint_node(der: Vec<u8>, expected: &ExpectedNode<'_>) -> Result<Lin
 
 /// Lints a newly issued host certificate.
 pub(crate) fn lint_host(der: Vec<u8>, expected: &ExpectedHost<'_>) -> Result<LintedCertificate, LintFailure> {
-    let ExpectedHost { request, issuer } = expected;
+    let ExpectedHost { purpose, dns_names, addresses, grant, spki, ttl, issuer, now } = *expected;
     let cert = parse(&der)?;
-    let (server, client) = (request.purpose == Purpose::Server, request.purpose == Purpose::Client);
-    check_leaf_with_purposes(&cert, issuer, request.key.spki_der(), (server, client))?;
+    let (server, client) = (purpose == Purpose::Server, purpose == Purpose::Client);
+    check_leaf_with_purposes(&cert, issuer, spki, (server, client))?;
     check_signature(&cert, issuer)?;
     let names = names(&cert)?;
     ensure(
@@ -205,15 +212,15 @@ pub(crate) fn lint_host(der: Vec<u8>, expected: &ExpectedHost<'_>) -> Result<Lin
         "RFC 5280 §4.2.1.6",
         "the SAN extension must be critical if the subject is empty",
     )?;
-    let expected_names = request.dns_names.iter().map(crate::DnsName::as_str);
+    let expected_names = dns_names.iter().map(DnsName::as_str);
     ensure(
-        names.dns.iter().eq(expected_names) && names.addresses == request.addresses,
+        names.dns.iter().eq(expected_names) && names.addresses == addresses,
         "identities §11",
         "the SANs do not match the request",
     )?;
-    request.grant.check_dns_names(request.dns_names).map_err(|refusal| failure("invariant 13", refusal.message))?;
-    check_lifetime(&cert, request.ttl)?;
-    check_validity(&cert, request.now, request.ttl)?;
+    grant.check_dns_names(dns_names).map_err(|refusal| failure("invariant 13", refusal.message))?;
+    check_lifetime(&cert, ttl)?;
+    check_validity(&cert, now, ttl)?;
     Ok(LintedCertificate(der))
 }
 
@@ -230,7 +237,7 @@ fn check_svid_names(names: &AltNames, identity: &Identity, grant: NamespaceGrant
     ensure(id == identity.spiffe_id, "identities §4", "the SPIFFE ID does not match the entry")?;
     let expected_names = &identity.dns_names;
     ensure(
-        names.dns.iter().eq(expected_names.iter().map(crate::DnsName::as_str)),
+        names.dns.iter().eq(expected_names.iter().map(DnsName::as_str)),
         "identities §4",
         "the DNS names do not match the entry",
     )?;

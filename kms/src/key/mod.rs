@@ -1,6 +1,8 @@
 //! The state of a key and its transitions. `apply` calls these methods, so they are deterministic and leave the key
 //! unchanged on error.
 
+mod destroy;
+
 use serde::{Deserialize, Serialize};
 use types::limits::{KEY_VERSION_STEP, KEY_VERSIONS_MAX};
 use types::{KeyId, Labels, Millis, Reason, Refusal, Revision, Time};

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use types::limits::{BUNDLE_REFRESH_HINT, MESSAGE_BYTES_MAX};
 use types::{Millis, TrustDomain};
 
-use crate::bundle::is_ca_certificate;
+use super::{Bundle, JwtKey, is_ca_certificate};
+use crate::CaError;
 use crate::jwt::coordinates;
 use crate::parsed::{KeyKind, ParsedCertificate, rsa_numbers};
-use crate::{Bundle, CaError, JwtKey};
 
 const X509_SVID: &str = "x509-svid";
 const JWT_SVID: &str = "jwt-svid";

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::config::{APPLY_BATCH, APPLY_YIELD_INTERVAL};
 use crate::machine::{Machine, View};
 use crate::member::Members;
-use crate::snapshot::{SnapshotFile, SnapshotStore};
+use crate::storage::snapshot::{SnapshotFile, SnapshotStore};
 use crate::system::{block_in_place, blocking};
 use crate::type_config::{
     LogId, Payload, Reply, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id_parts, to_members,

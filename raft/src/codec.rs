@@ -77,7 +77,7 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> io::Result<StoredMembership> {
 /// Decodes a value and rejects non-canonical encodings. Postcard alone ignores trailing bytes and accepts several
 /// encodings of the same integer or set.
 fn decode_canonical<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    let value: T = postcard::from_bytes(bytes).map_err(io::Error::other)?;
+    let value: T = postcard::from_bytes(bytes).map_err(encoding_error)?;
     let reencoded = postcard::to_stdvec(&value).map_err(io::Error::other)?;
     if reencoded == bytes { Ok(value) } else { Err(encoding_error("non-canonical membership")) }
 }

@@ -8,8 +8,6 @@ use std::time::Duration;
 
 use types::{ClusterId, NodeId, limits};
 
-use crate::disk_monitor::DiskThresholds;
-
 /// Raft settings for one node.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -45,6 +43,17 @@ pub struct Config {
     pub disk_thresholds: DiskThresholds,
     /// Interval between free space checks.
     pub disk_check_interval: Duration,
+}
+
+/// Free space thresholds between the [`DiskSpace`](crate::DiskSpace) levels, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskThresholds {
+    /// Space is low below this threshold.
+    pub low: u64,
+    /// Space is sufficient again at or above this threshold.
+    pub sufficient: u64,
+    /// Space is exhausted below this threshold, if the active log file is also nearly full.
+    pub exhausted: u64,
 }
 
 /// Maximum payload size of an entry: the largest API message plus an allowance for data added by the leader.

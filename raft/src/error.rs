@@ -118,9 +118,9 @@ pub enum ChangeError {
     /// The change did not complete before the timeout, but may still take effect.
     #[error("the change timed out; it may still take effect")]
     NoQuorum,
-    /// The current membership does not allow the change, for example because another change is in progress or the node
-    /// is unknown.
-    #[error("cannot change the membership: {0}")]
+    /// The current state does not allow the change, for example because another change is in progress or the node is
+    /// unknown.
+    #[error("cannot make the change: {0}")]
     Refused(String),
     /// The disk does not have enough free space for the operation.
     #[error("not enough disk space for another snapshot: free up {missing_bytes} more bytes")]

@@ -13,10 +13,10 @@ use types::{ClusterId, NodeId};
 
 use crate::cipher::{FileKind, LocalNode, RecordAuthError, RecordCipher};
 use crate::codec;
-use crate::snapshot::{SnapshotCipher, SnapshotReader, SnapshotWriter};
+use crate::storage::snapshot::{SnapshotCipher, SnapshotReader, SnapshotWriter};
 
-pub use crate::log::fuzzing::{records, watermark_file, write_watermark_file};
 pub use crate::peer::fuzzing::{append, append_response, snapshot_offer, transfer, transfer_reply, vote, vote_reply};
+pub use crate::storage::log::fuzzing::{records, watermark_file, write_watermark_file};
 
 /// Returns an encoded membership with one voter and one learner.
 ///

@@ -5,9 +5,14 @@
 //! configuration in [`PeerPortConfig`]. This crate does not handle keys, certificates or policy, and generates no
 //! secrets. The caller decides which nodes belong to the cluster.
 //!
-//! Start reading at `handle.rs` (public API), then `log/` (durability, and how corruption is distinguished from a torn
-//! tail), `snapshot/` (snapshot files), `apply.rs` (applying entries) and `peer/` (networking). The file formats are
-//! specified in `docs/spec/raft-files.md`.
+//! Start reading at `handle/`. Each layer imports only the layers listed before it:
+//!
+//! 1. Base types: `config`, `error`, `cipher`, `member`, `machine`, `system`, `type_config` and `codec`.
+//! 2. `storage`: the log, snapshot files and free disk space. See `docs/spec/raft-files.md` for the formats.
+//! 3. `apply` and `status`: the state machine adapter, and the status that a node publishes.
+//! 4. `peer`: the network transport and snapshot transfer.
+//! 5. `startup` and `maintenance`: opening a node's files, and its background task.
+//! 6. `handle`, `seed` and `replay`: the public API.
 
 pub mod cipher;
 pub mod config;
@@ -25,24 +30,19 @@ pub mod status;
 
 mod apply;
 mod codec;
-#[cfg(test)]
-mod corruption_tests;
-mod disk_monitor;
-mod erase;
-mod leader_transfer;
-mod log;
 mod maintenance;
 #[cfg(test)]
 mod openraft_suite_tests;
 mod replay;
-mod snapshot;
 mod startup;
+mod storage;
 mod system;
+#[cfg(test)]
+mod testkit;
 mod type_config;
 
 pub use cipher::{FileKind, RecordAuthError, RecordCipher};
-pub use config::Config;
-pub use disk_monitor::{DiskSpace, DiskThresholds};
+pub use config::{Config, DiskThresholds};
 pub use error::{ChangeError, OpenError, ProposeError, ReadError};
 pub use handle::{CommittedEntry, RaftHandle};
 pub use machine::{Machine, View};
@@ -54,3 +54,4 @@ pub use peer::{
 pub use replay::replay;
 pub use seed::seed;
 pub use status::{Role, Status};
+pub use storage::disk_monitor::DiskSpace;

@@ -6,29 +6,14 @@ use std::sync::Arc;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use tokio::sync::watch;
-use types::{ClusterId, NodeId};
 
 use crate::apply::Applier;
-use crate::cipher::{FileKind, LocalNode, RecordAuthError, RecordCipher};
-use crate::config::Config;
-use crate::log::{self, LogStore};
 use crate::machine::Machine;
 use crate::member::Members;
-use crate::snapshot::{SnapshotCipher, SnapshotStore};
+use crate::storage::log;
+use crate::storage::log::LogStore;
+use crate::testkit::{PlaintextCipher, config, snapshot_store};
 use crate::type_config::TypeConfig;
-
-/// A cipher that does not encrypt, for tests that do not depend on encryption.
-pub(crate) struct PlaintextCipher;
-
-impl RecordCipher for PlaintextCipher {
-    fn encrypt(&self, _: FileKind, _: &[u8], plaintext: &[u8]) -> Vec<u8> {
-        plaintext.to_vec()
-    }
-
-    fn decrypt(&self, _: FileKind, _: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, RecordAuthError> {
-        Ok(ciphertext.to_vec())
-    }
-}
 
 /// A state machine that stores the last payload.
 #[derive(Default)]
@@ -67,12 +52,9 @@ impl StoreBuilder<TypeConfig, LogStore, Applier<LastPayloadMachine>, tempfile::T
         &self,
     ) -> Result<(tempfile::TempDir, LogStore, Applier<LastPayloadMachine>), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
-        let config = Config::new(ClusterId([1; 16]), NodeId(1), dir.path());
-        let cipher: Arc<dyn RecordCipher> = Arc::new(PlaintextCipher);
-        let log = log::open(&config, Arc::clone(&cipher)).unwrap();
-        let local_node = LocalNode { cluster: config.cluster, node: config.node };
-        let snapshots =
-            SnapshotStore::open(config.snapshot_dir(), SnapshotCipher { local_node, inner: cipher }).unwrap();
+        let config = config(dir.path());
+        let log = log::open(&config, Arc::new(PlaintextCipher)).unwrap();
+        let snapshots = snapshot_store(&config);
         let (members, _) = watch::channel(Arc::new(Members::default()));
         let applier = Applier::start(LastPayloadMachine::default(), snapshots, None, members).unwrap();
         Ok((dir, log, applier))

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use crate::cipher::{LocalNode, RecordCipher};
 use crate::config::Config;
 use crate::error::OpenError;
-use crate::log;
 use crate::member::Member;
-use crate::snapshot::{SnapshotCipher, SnapshotStore};
+use crate::storage::log;
+use crate::storage::snapshot::{SnapshotCipher, SnapshotStore};
 use crate::type_config::{Membership, SnapshotMeta, StoredMembership, log_id};
 
 /// Creates the files of a node that is the only voter and has applied all entries up to `index`. `write` serializes the

@@ -10,13 +10,14 @@ use tokio::sync::watch;
 use crate::apply::Applier;
 use crate::cipher::{LocalNode, RecordCipher};
 use crate::config::Config;
-use crate::disk_monitor::DiskMonitor;
 use crate::error::OpenError;
-use crate::log::{self, LogStore};
 use crate::machine::Machine;
 use crate::member::Members;
 use crate::peer::{self, ConnectionPool};
-use crate::snapshot::{SnapshotCipher, SnapshotFile, SnapshotStore};
+use crate::storage::disk_monitor::DiskMonitor;
+use crate::storage::log;
+use crate::storage::log::LogStore;
+use crate::storage::snapshot::{SnapshotCipher, SnapshotFile, SnapshotStore};
 use crate::system::blocking;
 use crate::type_config::LogId;
 

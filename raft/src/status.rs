@@ -6,8 +6,8 @@ use std::sync::Arc;
 use openraft::{RaftMetrics, ServerState};
 use types::NodeId;
 
-use crate::disk_monitor::DiskSpace;
 use crate::member::Members;
+use crate::storage::disk_monitor::DiskSpace;
 use crate::type_config::{TypeConfig, to_members};
 
 /// The Raft role of a node.

@@ -1,8 +1,10 @@
-//! Public API of a Raft node: open, propose, read, watch and shut down. Membership changes are in `changes`.
+//! Public API of a Raft node: open, propose, read, watch and shut down. Membership changes are in `changes`, and
+//! erasure is in `erase`.
 //!
 //! Operations that wait for the cluster take a timeout. Payloads are never inspected.
 
 mod changes;
+mod erase;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,20 +25,20 @@ use types::NodeId;
 use crate::apply::{Applier, ViewSender};
 use crate::cipher::{LocalNode, RecordCipher};
 use crate::config::{Config, PAYLOAD_BYTES_MAX};
-use crate::disk_monitor::{DiskMonitor, DiskSpace};
-use crate::erase::ErasureTracker;
 use crate::error::{ChangeError, OpenError, ProposeError, ReadError};
-use crate::log::WeakLogStore;
 use crate::machine::{Machine, View};
 use crate::maintenance::Maintenance;
+use crate::maintenance::erasure::ErasureTracker;
 use crate::member::{Member, Members};
 use crate::peer::{
     self, ConnectionPool, NetworkFactory, PeerAddresses, PeerAdmission, PeerPortConfig, PeerService, SnapshotReceiver,
     serve_peers,
 };
-use crate::snapshot::SnapshotStore;
 use crate::startup::{self, NodeStorage};
 use crate::status::{Role, Status};
+use crate::storage::disk_monitor::{DiskMonitor, DiskSpace};
+use crate::storage::log::WeakLogStore;
+use crate::storage::snapshot::SnapshotStore;
 use crate::system::{DedicatedRuntime, blocking};
 use crate::type_config::{Payload, TypeConfig, log_id_parts};
 
@@ -436,10 +438,6 @@ impl<M: Machine> RaftHandle<M> {
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-    }
-
-    pub(crate) fn erasure(&self) -> &ErasureTracker {
-        &self.inner.erasure
     }
 
     #[cfg(chancery_sim)]

@@ -16,7 +16,7 @@ use super::pool::ConnectionPool;
 use super::snapshot_receiver::{ReceivedSnapshot, SnapshotReceiver};
 use crate::config::PEER_CALL_TIMEOUT;
 use crate::member::{Member, Members};
-use crate::snapshot::{SnapshotFile, SnapshotStore};
+use crate::storage::snapshot::{SnapshotFile, SnapshotStore};
 use crate::system::blocking;
 use crate::type_config::LogId;
 

@@ -17,7 +17,7 @@ use tonic::Status;
 use super::convert;
 use super::network::Network;
 use super::snapshot_sender::{self, PART_BUFFER_SIZE, ResumePoint};
-use crate::snapshot::SnapshotFile;
+use crate::storage::snapshot::SnapshotFile;
 use crate::type_config::{Snapshot, TypeConfig, Vote};
 
 /// Timeout multiplier that applies after the last part is sent, while the peer verifies and loads the whole file.

@@ -25,7 +25,7 @@ use super::auth::AuthenticatedChannel;
 use super::convert;
 use super::pool::ConnectionPool;
 use crate::member::Member;
-use crate::snapshot::SnapshotStore;
+use crate::storage::snapshot::SnapshotStore;
 use crate::type_config::TypeConfig;
 
 /// Creates a [`Network`] for each peer and kind of traffic.

@@ -22,9 +22,9 @@ use super::snapshot_receiver::{ReceivedSnapshot, SnapshotReceiver};
 use super::snapshot_sender::{self, PART_BUFFER_SIZE, ResumePoint};
 use crate::apply::Applier;
 use crate::config::PEER_MESSAGE_BYTES_MAX;
-use crate::disk_monitor::{DiskMonitor, DiskSpace};
 use crate::machine::Machine;
-use crate::snapshot::SnapshotStore;
+use crate::storage::disk_monitor::{DiskMonitor, DiskSpace};
+use crate::storage::snapshot::SnapshotStore;
 use crate::system::blocking;
 use crate::type_config::{Snapshot, TypeConfig};
 

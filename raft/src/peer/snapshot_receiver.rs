@@ -16,7 +16,7 @@ use types::limits::SNAPSHOT_CHUNK_BYTES;
 use wire::snapshot_part::Part;
 
 use super::convert;
-use crate::snapshot::{ChunkSummary, IncomingSnapshot, SnapshotFile, SnapshotStore, checksum};
+use crate::storage::snapshot::{ChunkSummary, IncomingSnapshot, SnapshotFile, SnapshotStore, checksum};
 use crate::system::blocking;
 use crate::type_config::{LogId, SnapshotMeta, Vote};
 

@@ -8,7 +8,9 @@ use tonic::Status;
 
 use super::convert;
 use crate::codec;
-use crate::snapshot::{ChunkSummary, ChunkSummaryBuilder, SnapshotFile, SnapshotReader, SnapshotStore, checksum};
+use crate::storage::snapshot::{
+    ChunkSummary, ChunkSummaryBuilder, SnapshotFile, SnapshotReader, SnapshotStore, checksum, is_corruption,
+};
 use crate::system::blocking;
 use crate::type_config::Vote;
 
@@ -31,8 +33,8 @@ impl From<wire::SnapshotProgress> for ResumePoint {
 /// Channel for outgoing snapshot parts. An error ends the stream.
 pub(super) type PartSender = mpsc::Sender<Result<wire::SnapshotPart, Status>>;
 
-/// Streams a snapshot into `parts`, with backpressure. If the snapshot is unreadable, quarantines it and sends an error
-/// to the receiver.
+/// Streams a snapshot into `parts`, with backpressure. A read error is sent to the receiver, and a corrupt snapshot is
+/// quarantined.
 pub(super) async fn send(
     snapshots: SnapshotStore,
     file: SnapshotFile,
@@ -41,12 +43,15 @@ pub(super) async fn send(
     parts: PartSender,
 ) -> io::Result<()> {
     let Err(error) = stream_parts(&snapshots, &file, vote, resume_point, &parts).await else { return Ok(()) };
-    if error.kind() != io::ErrorKind::BrokenPipe {
+    let status = if is_corruption(&error) {
         let cause = io::Error::new(error.kind(), error.to_string());
         blocking(move || snapshots.quarantine_file(&file, &cause)).await?;
-        // The receiver may already be gone.
-        let _ = parts.send(Err(Status::data_loss("the sender's snapshot is corrupt; request another one"))).await;
-    }
+        Status::data_loss("the sender's snapshot is corrupt; request another one")
+    } else {
+        Status::unavailable("the sender cannot read its snapshot; try again")
+    };
+    // The receiver may already be gone.
+    let _ = parts.send(Err(status)).await;
     Err(error)
 }
 

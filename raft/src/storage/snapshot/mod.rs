@@ -5,17 +5,15 @@
 //! - `store` manages the directory and keeps the two newest snapshots.
 //! - `incoming` stores a snapshot that is being received.
 //! - `summary` computes the totals that sender and receiver compare.
-//! - `durable` provides crash-safe file operations.
 //!
 //! The [`crate::Machine`] defines a snapshot's contents, and the maintenance task decides when to take one.
 
-pub(crate) mod durable;
 mod file;
 mod incoming;
 mod store;
 mod summary;
 
-pub(crate) use file::{SnapshotCipher, SnapshotReader, SnapshotWriter};
+pub(crate) use file::{SnapshotCipher, SnapshotReader, SnapshotWriter, is_corruption};
 pub(crate) use incoming::IncomingSnapshot;
-pub(crate) use store::{SnapshotFile, SnapshotStore};
+pub(crate) use store::{RETAINED_SNAPSHOTS, SnapshotFile, SnapshotStore};
 pub(crate) use summary::{ChunkSummary, ChunkSummaryBuilder, checksum};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::record::{LogPosition, StoredVote};
 use crate::cipher::{FileKind, LocalNode, RecordCipher};
 use crate::error::OpenError;
-use crate::snapshot::durable;
+use crate::storage::durable;
 use crate::system::fs::{self, OpenOptions};
 use crate::type_config::Vote;
 

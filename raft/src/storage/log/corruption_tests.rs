@@ -12,8 +12,8 @@ use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use types::{ClusterId, NodeId};
 
 use crate::config::Config;
-use crate::log;
-use crate::openraft_suite_tests::PlaintextCipher;
+use crate::storage::log;
+use crate::testkit::PlaintextCipher;
 use crate::type_config::{Entry, EntryPayload, LogId, Payload, Vote, log_id};
 
 /// Contents of a log directory, by file name.

@@ -20,7 +20,6 @@ use super::watermark::{Watermark, WatermarkFile};
 use crate::cipher::{FileKind, LocalNode, RecordCipher};
 use crate::codec;
 use crate::config::{APPLY_BATCH, BATCH_BYTES};
-use crate::erase::ClosedLogFile;
 use crate::system::blocking;
 use crate::type_config::{Entry, LogId, TypeConfig, Vote};
 
@@ -45,6 +44,15 @@ struct Shared {
 pub(crate) struct WeakLogStore {
     open_token: Weak<()>,
     shared: Weak<Shared>,
+}
+
+/// A log file that no longer accepts entries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct ClosedLogFile {
+    /// All entries up to this index are in this file or an earlier one.
+    pub(crate) covered_index: u64,
+    /// The file has no entries after this index, so it is removed once the log is purged this far.
+    pub(crate) end_index: u64,
 }
 
 impl WeakLogStore {

@@ -6,6 +6,7 @@ use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::Arc;
 
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use types::limits::SNAPSHOT_CHUNK_BYTES;
 
@@ -109,7 +110,7 @@ impl SnapshotWriter {
 
     /// Resumes a file whose first `length` bytes contain the header and the `received` chunks. Anything after them is
     /// truncated.
-    pub(super) fn resume(
+    pub(crate) fn resume(
         path: &Path,
         cipher: SnapshotCipher,
         meta: &SnapshotMeta,
@@ -236,7 +237,7 @@ impl SnapshotReader {
                 Ok(Some(bytes))
             }
             RecordKind::Trailer => {
-                let trailer: Trailer = postcard::from_bytes(&bytes).map_err(io::Error::other)?;
+                let trailer: Trailer = postcard::from_bytes(&bytes).map_err(corrupt_snapshot_error)?;
                 if trailer != self.totals || self.input.read(&mut [0])? != 0 {
                     return Err(corrupt_snapshot_error("the trailer does not match the contents, or data follows it"));
                 }
@@ -248,7 +249,7 @@ impl SnapshotReader {
     }
 
     /// Returns the file offset after the last record read.
-    pub(super) fn offset(&self) -> u64 {
+    pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
@@ -296,6 +297,13 @@ impl Read for SnapshotReader {
             }
         }
     }
+}
+
+/// Returns whether a read error means that the file is corrupt: its contents are invalid or truncated, or the disk or
+/// file system reports damage. Other errors, such as running out of file descriptors, say nothing about the file.
+pub(crate) fn is_corruption(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+        || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
 }
 
 fn corrupt_snapshot_error(reason: impl std::fmt::Display) -> io::Error {

@@ -22,7 +22,7 @@ pub(crate) struct IncomingSnapshot {
 
 impl IncomingSnapshot {
     /// Resumes the file if it belongs to the snapshot described by `meta`, and starts a new one otherwise.
-    pub(super) fn open(path: PathBuf, cipher: SnapshotCipher, meta: &SnapshotMeta) -> io::Result<Self> {
+    pub(crate) fn open(path: PathBuf, cipher: SnapshotCipher, meta: &SnapshotMeta) -> io::Result<Self> {
         match Self::resume(path.clone(), cipher.clone(), aad_position(meta)) {
             Ok(resumed) if resumed.meta == *meta => Ok(resumed),
             Ok(_) => Self::create(path, cipher, meta.clone()),
@@ -32,7 +32,7 @@ impl IncomingSnapshot {
     }
 
     /// Resumes the partial snapshot with the given position.
-    pub(super) fn resume(path: PathBuf, cipher: SnapshotCipher, position: [u64; 2]) -> io::Result<Self> {
+    pub(crate) fn resume(path: PathBuf, cipher: SnapshotCipher, position: [u64; 2]) -> io::Result<Self> {
         let (mut reader, meta) = SnapshotReader::open(&path, cipher.clone(), position)?;
         let (mut summary, mut end) = (ChunkSummaryBuilder::default(), reader.offset());
         // Treat an unreadable chunk as the end of the file.

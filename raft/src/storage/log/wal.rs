@@ -166,6 +166,23 @@ fn apply_record(log_end: &mut Watermark, record: RaftLogRecord<LogTypes>) {
     }
 }
 
+/// Returns whether raft-log failed because another process holds the directory's lock.
 fn is_locked(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::WouldBlock || error.to_string().contains("lock")
+    error.kind() == io::ErrorKind::WouldBlock
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lock_conflict_counts_as_locked() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = crate::testkit::config(dir.path());
+        fs::create_dir_all(config.log_dir()).unwrap();
+        let _log = open(&config, |_| Ok(())).unwrap();
+        let error = open(&config, |_| Ok(())).err().unwrap();
+        assert!(error.to_string().contains("in use by another process"), "{error}");
+        assert!(!is_locked(&io::Error::new(io::ErrorKind::UnexpectedEof, "torn record in /mnt/block/raft")));
+    }
 }

@@ -8,8 +8,9 @@ use openraft::storage::{IOFlushed, RaftLogStorage, RaftLogStorageExt};
 use types::{ClusterId, NodeId};
 
 use crate::config::{BATCH_BYTES, Config};
-use crate::log::{self, LogStore};
-use crate::openraft_suite_tests::PlaintextCipher;
+use crate::storage::log;
+use crate::storage::log::LogStore;
+use crate::testkit::PlaintextCipher;
 use crate::type_config::{Entry, EntryPayload, Payload, Vote, log_id};
 
 fn config(dir: &tempfile::TempDir) -> Config {

@@ -4,6 +4,9 @@
 //! older of two verified snapshots, checks free disk space and publishes the node's status. It has no effect on the
 //! order of entries.
 
+pub(crate) mod erasure;
+mod leader_transfer;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,15 +17,15 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use self::erasure::ErasureTracker;
+use self::leader_transfer::transfer_to_voter_with_space;
 use crate::apply::Applier;
-use crate::disk_monitor::{DiskMonitor, DiskSpace};
-use crate::erase::ErasureTracker;
-use crate::leader_transfer::transfer_to_voter_with_space;
-use crate::log::LogStore;
 use crate::machine::Machine;
 use crate::peer::ConnectionPool;
-use crate::snapshot::SnapshotStore;
 use crate::status::{Role, Status};
+use crate::storage::disk_monitor::{DiskMonitor, DiskSpace};
+use crate::storage::log::LogStore;
+use crate::storage::snapshot::SnapshotStore;
 use crate::system::blocking;
 use crate::type_config::TypeConfig;
 
@@ -181,17 +184,8 @@ impl<M: Machine> Maintenance<M> {
             }
         }
         let appended = self.log.appended_bytes();
-        if !growth.is_snapshot_due(appended, self.snapshot_log_bytes_min, Instant::now())
-            && !self.snapshots.take_needs_replacement()
-        {
-            return;
-        }
-        // A snapshot allows the log to be purged, but must not use up the remaining disk space. Check again on the next
-        // tick.
-        let (snapshots, disk_monitor) = (self.snapshots.clone(), self.disk_monitor.clone());
-        let fits =
-            blocking(move || Ok(disk_monitor.can_fit(snapshots.newest()?.map_or(Ok(0), |file| file.size())?))).await;
-        if !fits.unwrap_or(false) {
+        let has_grown = growth.is_snapshot_due(appended, self.snapshot_log_bytes_min, Instant::now());
+        if !begin_snapshot(&self.snapshots, &self.disk_monitor, has_grown).await {
             return;
         }
         // Reset the counters even if the snapshot fails, to avoid constant retries on a full disk.
@@ -203,7 +197,7 @@ impl<M: Machine> Maintenance<M> {
 
     async fn growth_baseline(&self) -> LogGrowth {
         let snapshots = self.snapshots.clone();
-        let size = blocking(move || snapshots.newest()?.map_or(Ok(0), |file| file.size())).await.unwrap_or(0);
+        let size = blocking(move || snapshots.newest_size()).await.unwrap_or(0);
         LogGrowth {
             baseline_bytes: self.log.appended_bytes(),
             last_snapshot_at: Instant::now(),
@@ -223,7 +217,7 @@ impl<M: Machine> Maintenance<M> {
         let (snapshots, disk_monitor) = (self.snapshots.clone(), self.disk_monitor.clone());
         let missing_bytes = blocking(move || {
             disk_monitor.refresh()?;
-            Ok(disk_monitor.missing_bytes(snapshots.newest()?.map_or(Ok(0), |file| file.size())?))
+            Ok(disk_monitor.missing_bytes(snapshots.newest_size()?))
         });
         // If the check fails, assume that there is not enough space.
         let missing_bytes = missing_bytes.await.unwrap_or(Some(0));
@@ -261,9 +255,24 @@ impl<M: Machine> Maintenance<M> {
     }
 }
 
+/// Returns whether to take a snapshot now: the log has grown or a corrupt snapshot needs a replacement, and the snapshot
+/// would not use up the remaining disk space. A replacement stays pending until this returns true.
+async fn begin_snapshot(snapshots: &SnapshotStore, disk_monitor: &DiskMonitor, has_grown: bool) -> bool {
+    if !has_grown && !snapshots.needs_replacement() {
+        return false;
+    }
+    let store = snapshots.clone();
+    let fits = blocking(move || store.newest_size()).await.is_ok_and(|size| disk_monitor.can_fit(size));
+    if fits {
+        snapshots.clear_needs_replacement();
+    }
+    fits
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testkit::{config, snapshot_store};
 
     #[test]
     fn snapshot_is_due_after_growth_or_interval() {
@@ -283,5 +292,22 @@ mod tests {
             large.is_snapshot_due(10, 10, last_snapshot_at + 4 * SNAPSHOT_INTERVAL),
             "after a large snapshot, the interval equals its transfer time"
         );
+    }
+
+    #[tokio::test]
+    async fn replacement_waits_for_disk_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = config(dir.path());
+        std::fs::create_dir_all(config.log_dir()).unwrap();
+        let snapshots = snapshot_store(&config);
+        std::fs::write(config.snapshot_dir().join(format!("{:020}-{:020}.snapshot", 6, 1)), "corrupt").unwrap();
+        assert!(snapshots.newest().unwrap().is_none());
+        let [full, empty] = [u64::MAX, 0].map(|low| {
+            config.disk_thresholds.low = low;
+            DiskMonitor::open(&config).unwrap()
+        });
+        assert!(!begin_snapshot(&snapshots, &full, false).await);
+        assert!(begin_snapshot(&snapshots, &empty, false).await);
+        assert!(!begin_snapshot(&snapshots, &empty, false).await, "one replacement is enough");
     }
 }

@@ -17,12 +17,12 @@ pub fn checksum_cipher() -> Arc<dyn RecordCipher> {
 }
 
 /// Returns the plaintext of a record without verifying its checksum.
-pub(super) fn plaintext(record: &[u8]) -> &[u8] {
+pub(crate) fn plaintext(record: &[u8]) -> &[u8] {
     record.split_last_chunk::<CHECKSUM_BYTES>().map_or(record, |(plaintext, _)| plaintext)
 }
 
 /// Returns a hash that is the same in every process.
-pub(super) fn digest(bytes: &[u8]) -> u64 {
+pub(crate) fn digest(bytes: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(bytes);
     hasher.finish()

@@ -1,8 +1,9 @@
 //! The snapshot directory. It contains at most two complete snapshots, named by log position, and at most one partially
 //! received snapshot.
 //!
-//! An unreadable snapshot is quarantined: it is renamed to `.damaged` instead of being deleted, and is then ignored.
-//! The log is only purged up to snapshots that have been verified.
+//! A corrupt snapshot is quarantined: it is renamed to `.damaged` instead of being deleted, and is then ignored. Any
+//! other read error is returned and leaves the file in place. The log is only purged up to snapshots that have
+//! been verified.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,14 +13,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::durable;
-use super::file::{SnapshotCipher, SnapshotReader, SnapshotWriter, aad_position};
+use super::file::{SnapshotCipher, SnapshotReader, SnapshotWriter, aad_position, is_corruption};
 use super::incoming::IncomingSnapshot;
+use crate::storage::durable;
 use crate::system::fs;
 use crate::type_config::SnapshotMeta;
 
 /// Number of snapshots to keep.
-const RETAINED_SNAPSHOTS: usize = 2;
+pub(crate) const RETAINED_SNAPSHOTS: usize = 2;
 /// File extension of complete snapshots.
 const COMPLETE_EXTENSION: &str = "snapshot";
 /// File extension of partially received snapshots.
@@ -56,7 +57,7 @@ struct SnapshotPosition {
 }
 
 impl SnapshotFile {
-    pub(super) fn new(path: PathBuf, meta: SnapshotMeta) -> Self {
+    pub(crate) fn new(path: PathBuf, meta: SnapshotMeta) -> Self {
         Self { path, meta }
     }
 
@@ -89,22 +90,29 @@ impl SnapshotStore {
         for position in self.positions()?.into_iter().rev() {
             match self.verify(position) {
                 Ok(file) => return Ok(Some(file)),
-                Err(error) => self.quarantine(position, &error)?,
+                Err(error) if is_corruption(&error) => self.quarantine(position, &error)?,
+                Err(error) => return Err(error),
             }
         }
         Ok(None)
     }
 
     /// Returns the newest snapshot with a readable header, without verifying the rest. Quarantines newer ones whose
-    /// header is unreadable.
+    /// header is corrupt.
     pub(crate) fn newest(&self) -> io::Result<Option<SnapshotFile>> {
         for position in self.positions()?.into_iter().rev() {
             match self.reader_at(position) {
                 Ok((_, meta)) => return Ok(Some(SnapshotFile { path: self.path(position), meta })),
-                Err(error) => self.quarantine(position, &error)?,
+                Err(error) if is_corruption(&error) => self.quarantine(position, &error)?,
+                Err(error) => return Err(error),
             }
         }
         Ok(None)
+    }
+
+    /// Returns the size of the newest snapshot in bytes, or 0 if there is none.
+    pub(crate) fn newest_size(&self) -> io::Result<u64> {
+        self.newest()?.map_or(Ok(0), |file| file.size())
     }
 
     /// Starts or resumes receiving the given snapshot. Removes any other partial snapshot, which is now obsolete.
@@ -125,9 +133,14 @@ impl SnapshotStore {
         Ok(IncomingSnapshot::resume(path, self.shared.cipher.clone(), header_position).ok())
     }
 
-    /// Returns whether a snapshot was quarantined since the previous call.
-    pub(crate) fn take_needs_replacement(&self) -> bool {
-        self.shared.needs_replacement.swap(false, Ordering::Relaxed)
+    /// Returns whether a snapshot was quarantined and no replacement has been started.
+    pub(crate) fn needs_replacement(&self) -> bool {
+        self.shared.needs_replacement.load(Ordering::Relaxed)
+    }
+
+    /// Records that a new snapshot is being taken, which replaces a quarantined one.
+    pub(crate) fn clear_needs_replacement(&self) {
+        self.shared.needs_replacement.store(false, Ordering::Relaxed);
     }
 
     /// Removes all quarantined snapshots.
@@ -141,7 +154,7 @@ impl SnapshotStore {
         durable::sync_parent_dir(&self.shared.dir.join("any"))
     }
 
-    /// Quarantines an unreadable snapshot. Does nothing if the file is not in the store.
+    /// Quarantines a corrupt snapshot. Does nothing if the file is not in the store.
     pub(crate) fn quarantine_file(&self, file: &SnapshotFile, error: &io::Error) -> io::Result<()> {
         let position = SnapshotPosition::from_meta(&file.meta);
         if self.path(position) == file.path && fs::metadata(&file.path).is_ok() {
@@ -194,6 +207,9 @@ impl SnapshotStore {
             if !self.is_verified(*position)
                 && let Err(error) = self.verify(*position)
             {
+                if !is_corruption(&error) {
+                    return Err(error);
+                }
                 self.quarantine(*position, &error)?;
                 return Ok(None);
             }
@@ -221,7 +237,7 @@ impl SnapshotStore {
 
     fn quarantine(&self, position: SnapshotPosition, error: &io::Error) -> io::Result<()> {
         let path = self.path(position);
-        tracing::error!(%error, path = %path.display(), "a snapshot is unreadable; renaming it to .damaged");
+        tracing::error!(%error, path = %path.display(), "a snapshot is corrupt; renaming it to .damaged");
         self.shared.needs_replacement.store(true, Ordering::Relaxed);
         self.shared.verified.lock().remove(&position);
         durable::publish(&path, &path.with_extension("damaged"))
@@ -289,5 +305,38 @@ impl SnapshotPosition {
         let name = path.file_name()?.to_str()?.strip_suffix(extension)?.strip_suffix('.')?;
         let (next_index, term) = name.split_once('-')?;
         Some(Self { next_index: next_index.parse().ok()?, term: term.parse().ok()? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testkit::{config, snapshot_store};
+    use crate::type_config::{StoredMembership, log_id};
+
+    #[test]
+    fn only_corruption_quarantines_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = config(dir.path());
+        let store = snapshot_store(&config);
+        let meta = SnapshotMeta { last_log_id: Some(log_id(1, 5)), last_membership: StoredMembership::default() };
+        let (writer, file) = store.create_temporary(&meta).unwrap();
+        writer.finish().unwrap();
+        let path = store.insert(&file).unwrap().path;
+        let contents = fs::read(&path).unwrap();
+
+        // A symlink to itself makes `open` fail for a reason that is unrelated to the contents.
+        fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        let store = snapshot_store(&config);
+        assert!(store.newest().is_err());
+        assert!(store.newest_verified().is_err());
+        assert!(store.purgeable_index().is_err());
+        assert!(!store.needs_replacement());
+
+        fs::remove_file(&path).unwrap();
+        fs::write(&path, &contents[..contents.len() - 1]).unwrap();
+        assert!(store.newest_verified().unwrap().is_none());
+        assert!(store.needs_replacement() && path.with_extension("damaged").exists());
     }
 }

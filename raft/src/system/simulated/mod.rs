@@ -1,6 +1,9 @@
 //! Simulated implementation of `crate::system`: turmoil's sockets and files, blocking work that runs inline after a
 //! delay, and an openraft runtime with seeded randomness.
 
+pub(crate) mod bug;
+pub mod rng;
+
 use std::future::Future;
 use std::io;
 use std::path::Path;
@@ -11,8 +14,7 @@ use openraft::OptionalSend;
 use openraft::rt::AsyncRuntime;
 use openraft::rt::deterministic_rng::DeterministicRng;
 
-use super::disk::{Bug, is_injected};
-use super::rng;
+use self::bug::{Bug, is_injected};
 
 pub(crate) use turmoil::fs::shim::std::fs;
 pub(crate) use turmoil::net::{TcpListener, TcpStream};

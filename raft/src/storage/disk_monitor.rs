@@ -13,7 +13,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use crate::config::{BATCH_BYTES, Config, PAYLOAD_BYTES_MAX};
+use crate::config::{BATCH_BYTES, Config, DiskThresholds, PAYLOAD_BYTES_MAX};
 
 /// Space held in reserve in a log file: one maximum-size batch of entries, and the same amount for votes.
 const RESERVED_BYTES: u64 = 2 * (BATCH_BYTES + PAYLOAD_BYTES_MAX) as u64;
@@ -30,17 +30,6 @@ pub enum DiskSpace {
     Low,
     /// No entries are accepted. Votes and heartbeats continue.
     Exhausted,
-}
-
-/// Free space thresholds between the [`DiskSpace`] levels, in bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DiskThresholds {
-    /// Space is low below this threshold.
-    pub low: u64,
-    /// Space is sufficient again at or above this threshold.
-    pub sufficient: u64,
-    /// Space is exhausted below this threshold, if the active log file is also nearly full.
-    pub exhausted: u64,
 }
 
 /// Tracks the last measured free space and the reservations made since then. Clones share the same state.

@@ -1,14 +1,18 @@
 //! The Raft log: encrypted payloads in raft-log's write-ahead files, with one fdatasync per batch.
 //!
 //! - `open` checks that the log on disk is intact.
-//! - `wal` opens raft-log's files.
+//! - `wal` opens raft-log's files. `simulated` replaces it in the simulation.
 //! - `store` implements openraft's storage traits.
 //! - `watermark` records how far the log has been synced.
 //! - `record` defines the on-disk encoding.
 
+#[cfg(test)]
+mod corruption_tests;
 pub(crate) mod fuzzing;
 mod open;
 mod record;
+#[cfg(chancery_sim)]
+pub(crate) mod simulated;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -17,11 +21,7 @@ mod wal;
 mod watermark;
 
 #[cfg(chancery_sim)]
-use crate::simulation::wal;
+use simulated as wal;
 
 pub(crate) use open::open;
-#[cfg(chancery_sim)]
-pub(crate) use record::{EncryptedPayload, FlushCallback, LogPosition, LogTypes, StoredVote};
-pub(crate) use store::{LogStore, WeakLogStore};
-#[cfg(chancery_sim)]
-pub(crate) use watermark::Watermark;
+pub(crate) use store::{ClosedLogFile, LogStore, WeakLogStore};

@@ -1,14 +1,18 @@
 //! Simulated implementation of `log/wal.rs`: raft-log's interface and validation on top of a [`Disk`].
 
+pub(crate) mod cipher;
+pub(crate) mod disk;
+
 use std::io;
 
 use raft_log::Segment;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 
-use super::disk::{Disk, LogImage, Record};
+use self::disk::{Disk, LogImage, Record};
+use super::record::{EncryptedPayload, FlushCallback, LogPosition, LogTypes, StoredVote};
+use super::watermark::Watermark;
 use crate::config::Config;
 use crate::error::OpenError;
-use crate::log::{EncryptedPayload, FlushCallback, LogPosition, LogTypes, StoredVote, Watermark};
 
 /// The write-ahead log of one process.
 pub(crate) struct Wal {

@@ -25,7 +25,7 @@ const LAG_MAX: u64 = 1_000;
 
 /// Transfers leadership to a voter with enough disk space, if there is one. Always sleeps afterward, so that not every
 /// disk check queries the voters.
-pub(crate) async fn transfer_to_voter_with_space<M: Machine>(
+pub(super) async fn transfer_to_voter_with_space<M: Machine>(
     raft: &Raft<TypeConfig, Applier<M>>,
     pool: &ConnectionPool,
     status: &Status,

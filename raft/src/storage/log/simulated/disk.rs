@@ -4,7 +4,7 @@
 //! The disk outlives the processes that use it. A sync takes a random time and makes all earlier writes durable. A
 //! power loss keeps the synced records and a random prefix of the unsynced ones.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -15,33 +15,16 @@ use parking_lot::{Mutex, MutexGuard};
 use raft_log::Callback;
 use types::NodeId;
 
-use super::{cipher, rng};
+use super::cipher;
 use crate::codec;
-use crate::log::{EncryptedPayload, FlushCallback, LogPosition, StoredVote};
 use crate::member::Members;
+use crate::storage::log::record::{EncryptedPayload, FlushCallback, LogPosition, StoredVote};
+use crate::system::simulated::bug::{Bug, is_injected};
+use crate::system::simulated::rng;
 use crate::type_config::to_members;
 
 thread_local! {
     static DISKS: RefCell<BTreeMap<NodeId, Disk>> = const { RefCell::new(BTreeMap::new()) };
-    static INJECTED_BUG: Cell<Option<Bug>> = const { Cell::new(None) };
-}
-
-/// A bug that can be injected to verify that the simulation detects it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Bug {
-    /// Entries are reported as synced as soon as they are written.
-    AcknowledgeOnAppend,
-    /// A vote is acknowledged without syncing the log or the watermark.
-    VoteNotSynced,
-}
-
-/// Injects a bug into all disks, or clears it with `None`.
-pub fn inject_bug(bug: Option<Bug>) {
-    INJECTED_BUG.set(bug);
-}
-
-pub(super) fn is_injected(bug: Bug) -> bool {
-    INJECTED_BUG.get() == Some(bug)
 }
 
 /// An event in the history of a log.
@@ -106,7 +89,7 @@ struct Flush {
 
 /// A change to a log.
 #[derive(Clone, Debug)]
-pub(super) enum Record {
+pub(crate) enum Record {
     Vote(StoredVote),
     Append(LogPosition, EncryptedPayload),
     Commit(LogPosition),
@@ -121,7 +104,7 @@ pub(crate) struct LogImage {
     last: Option<LogPosition>,
     committed: Option<LogPosition>,
     purged: Option<LogPosition>,
-    pub(super) entries: BTreeMap<u64, (LogPosition, EncryptedPayload)>,
+    pub(crate) entries: BTreeMap<u64, (LogPosition, EncryptedPayload)>,
 }
 
 impl Disk {
@@ -180,11 +163,11 @@ impl Disk {
             || durable.entries.get(&index).is_some_and(|(position, _)| position.term == term)
     }
 
-    pub(super) fn image(&self) -> LogImage {
+    pub(crate) fn image(&self) -> LogImage {
         self.lock().durable.clone()
     }
 
-    pub(super) fn write(&self, record: Record, previous: Option<LogPosition>) {
+    pub(crate) fn write(&self, record: Record, previous: Option<LogPosition>) {
         let mut contents = self.lock();
         match &record {
             Record::Append(position, encrypted) => {
@@ -207,7 +190,7 @@ impl Disk {
         contents.written += 1;
     }
 
-    pub(super) fn flush(&self, sync: bool, vote: Option<StoredVote>, callback: Option<FlushCallback>) {
+    pub(crate) fn flush(&self, sync: bool, vote: Option<StoredVote>, callback: Option<FlushCallback>) {
         let mut contents = self.lock();
         let ack_early = is_injected(Bug::AcknowledgeOnAppend) && matches!(callback, Some(FlushCallback::Entries(..)));
         let unsynced = is_injected(Bug::VoteNotSynced) && vote.is_some();
@@ -291,7 +274,7 @@ impl LogImage {
         self.purged.as_ref()
     }
 
-    pub(super) fn apply(&mut self, record: Record) {
+    pub(crate) fn apply(&mut self, record: Record) {
         match record {
             Record::Vote(stored_vote) => self.vote = Some(stored_vote),
             Record::Append(position, encrypted) => {

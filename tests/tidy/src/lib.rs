@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 pub mod files;
 pub mod layers;
 pub mod lints;
+pub mod modules;
 pub mod pages;
 pub mod proto_gen;
 pub mod proto_redact;

@@ -2,13 +2,13 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::LazyLock;
 
 use syn::visit::{self, Visit};
 use tidy::files::{self, RustFile};
-use tidy::{layers, lints, pages, proto_gen, proto_redact, root, source_rules};
+use tidy::{layers, lints, modules, pages, proto_gen, proto_redact, root, source_rules};
 
 #[track_caller]
 fn assert_no_violations(violations: Vec<String>) {
@@ -23,6 +23,7 @@ struct SourceReport {
     lint_reasons: Vec<String>,
     test_sleeps: Vec<String>,
     bans: Vec<String>,
+    imports: BTreeMap<String, modules::Imports>,
     tests: TestNames,
 }
 
@@ -41,6 +42,7 @@ static REPORT: LazyLock<SourceReport> = LazyLock::new(|| {
         lint_reasons: run_check(source_rules::check_lint_reasons),
         test_sleeps: run_check(source_rules::check_test_sleeps),
         bans: run_check(lints::check_bans),
+        imports: modules::imports_by_crate(&sources),
         tests,
     }
 });
@@ -48,6 +50,17 @@ static REPORT: LazyLock<SourceReport> = LazyLock::new(|| {
 #[test]
 fn crate_dependencies_follow_import_table() {
     assert_no_violations(layers::check_imports(&layers::members(&root()).unwrap()));
+}
+
+#[test]
+fn modules_follow_layer_order() {
+    let check = |(dir, order): &(&str, modules::Layers)| modules::check_layers(dir, &REPORT.imports[*dir], order);
+    assert_no_violations(modules::LAYERS.iter().flat_map(check).collect());
+}
+
+#[test]
+fn top_level_modules_have_no_import_cycles() {
+    assert_no_violations(REPORT.imports.values().flat_map(modules::check_cycles).collect());
 }
 
 #[test]

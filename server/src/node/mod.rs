@@ -60,7 +60,6 @@ use crate::common::limiter::ConcurrencyLimiter;
 use crate::common::metrics::Metrics;
 use crate::common::node_file::Membership;
 use crate::keystore::seal::{SealContext, ShareCollector};
-use crate::lifecycle::peer_unseal::manual_seal;
 use crate::node::authn_failures::AuthnFailureCounter;
 use crate::node::connection_limits::Limiters;
 use crate::node::issuing::Signers;

@@ -36,7 +36,7 @@ pub type Imports = BTreeMap<String, BTreeMap<String, String>>;
 /// Returns the imports of every crate, by crate directory.
 pub fn imports_by_crate(files: &[RustFile]) -> BTreeMap<String, Imports> {
     let mut crates: BTreeMap<String, Imports> = BTreeMap::new();
-    for file in files {
+    for file in files.iter().filter(|file| !file.path.starts_with("tests/")) {
         let Some((dir, path)) = file.path.split_once("/src/") else { continue };
         let path: Vec<&str> = path.trim_end_matches(".rs").split('/').filter(|part| *part != "mod").collect();
         let is_exempt = path.iter().any(|part| EXEMPT.contains(part) || part.ends_with("_tests"));
@@ -104,7 +104,6 @@ fn find_root_paths(tokens: TokenStream, depth: usize, found: &mut dyn FnMut(&pro
         match (first, after) {
             // Skip a test-only item, which ends with a semicolon or a block.
             (TokenTree::Group(attribute), _) if is_test_attribute(attribute) => {
-                let is_block = |token: &TokenTree| matches!(token, TokenTree::Group(group) if group.delimiter() == Delimiter::Brace);
                 let end = after.iter().position(|token| is_punct(token, ';') || is_block(token));
                 rest = end.and_then(|end| after.get(end + 1..)).unwrap_or_default();
             }
@@ -136,6 +135,10 @@ fn find_root_paths(tokens: TokenStream, depth: usize, found: &mut dyn FnMut(&pro
             _ => {}
         }
     }
+}
+
+fn is_block(token: &TokenTree) -> bool {
+    matches!(token, TokenTree::Group(group) if group.delimiter() == Delimiter::Brace)
 }
 
 fn is_test_attribute(group: &proc_macro2::Group) -> bool {

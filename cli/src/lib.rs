@@ -8,6 +8,7 @@ mod args;
 mod commands;
 mod context;
 mod dev;
+mod dispatch;
 mod exit;
 mod failure;
 mod input;
@@ -18,6 +19,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::args::Cli;
+use crate::dispatch::dispatch;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::Format;
@@ -74,10 +76,10 @@ fn run_with_args(arguments: Vec<OsString>) -> ExitCode {
 /// commands handle signals themselves.
 async fn run_interruptible(cli: Cli) -> Option<Result<(), Failure>> {
     if cli.command.handles_signals() {
-        return Some(commands::dispatch(cli).await);
+        return Some(dispatch(cli).await);
     }
     tokio::select! {
-        outcome = commands::dispatch(cli) => Some(outcome),
+        outcome = dispatch(cli) => Some(outcome),
         _ = tokio::signal::ctrl_c() => None,
     }
 }

@@ -3,21 +3,15 @@
 mod examples;
 pub(crate) mod global_flags;
 
-use std::path::PathBuf;
-
-use chancery_client::Address;
-use chancery_client::freshness::IndexToken;
-use clap::{Args, Parser, Subcommand};
-use types::{Millis, NamespaceName};
+use clap::{Parser, Subcommand};
 
 use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, rewrap, sign};
 use crate::commands::{
     agent, alias, approval, attestor, audit, backup, ca, cluster, completions, entry, federation, identity, init,
     journal, key, man, namespace, operator, role, seal, server, svid,
 };
+use crate::context::GlobalArgs;
 use crate::dev;
-use crate::input::values;
-use crate::output::Format;
 
 /// Key management and SPIFFE certificate authority with a verifiable audit log.
 #[derive(Parser, Debug)]
@@ -34,46 +28,6 @@ pub(crate) struct Cli {
     pub(crate) globals: GlobalArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
-}
-
-/// Options shared by all commands.
-#[derive(Args, Debug, Clone)]
-#[command(next_help_heading = "Global options")]
-pub(crate) struct GlobalArgs {
-    /// Comma-separated API addresses of nodes [default: the addresses saved with the credentials]
-    #[arg(long, global = true, env = "CHANCERY_ADDR", value_name = "HOST:PORT", value_delimiter = ',')]
-    pub(crate) addr: Vec<Address>,
-    /// Directory of the credentials to authenticate with [default: `chancery/default` in the user's configuration
-    /// directory]
-    #[arg(long, global = true, env = "CHANCERY_IDENTITY", value_name = "DIR")]
-    pub(crate) identity: Option<PathBuf>,
-    /// Namespace in which short names are resolved
-    #[arg(long, global = true, env = "CHANCERY_NAMESPACE", value_name = "NAME", default_value = "default")]
-    pub(crate) namespace: NamespaceName,
-    /// Whether `--namespace` was given on the command line, rather than taken from the environment or the default.
-    #[arg(skip)]
-    pub(crate) namespace_is_explicit: bool,
-    /// Output format
-    #[arg(short, long, global = true, env = "CHANCERY_OUTPUT", value_name = "FORMAT", default_value = "table")]
-    pub(crate) output: Format,
-    /// Time limit for a request, including retries [default: 10s, or 1m to create an RSA key]
-    #[arg(long, global = true, env = "CHANCERY_TIMEOUT", value_name = "DURATION", value_parser = values::parse_duration)]
-    pub(crate) timeout: Option<Millis>,
-    /// Validate a change without applying it
-    #[arg(long, global = true)]
-    pub(crate) dry_run: bool,
-    /// Allow reads from a node's local state without contacting the leader; the maximum staleness is printed to stderr
-    #[arg(long, global = true, env = "CHANCERY_STALE")]
-    pub(crate) stale: bool,
-    /// Read from a state that includes the change at this index (see `--show-index`)
-    #[arg(long, global = true, value_name = "INDEX")]
-    pub(crate) after: Option<IndexToken>,
-    /// Print to stderr the log index of a change, or the index that a read observed
-    #[arg(long, global = true)]
-    pub(crate) show_index: bool,
-    /// File whose first line is the passphrase of the credentials' private key; must have mode 0600
-    #[arg(long, global = true, env = "CHANCERY_PASSPHRASE_FILE", value_name = "FILE")]
-    pub(crate) passphrase_file: Option<PathBuf>,
 }
 
 /// Top-level commands.

@@ -382,6 +382,6 @@ mod tests {
     fn approval_output_fields_are_filterable() {
         let action = "KeyService.DestroyKey".to_owned();
         let view = to_view(Approval { action, ..Approval::default() }).expect("approval converts to a view");
-        crate::input::pagination::tests::assert_fields_filterable("chancery.cluster.v1.Approval", &view);
+        crate::commands::tests::assert_fields_filterable("chancery.cluster.v1.Approval", &view);
     }
 }

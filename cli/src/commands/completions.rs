@@ -1,8 +1,7 @@
 //! `chancery completions`: prints a shell completion script.
 
-use clap::{Args, CommandFactory as _};
+use clap::Args;
 
-use crate::args::Cli;
 use crate::failure::Failure;
 use crate::output;
 
@@ -14,8 +13,8 @@ pub(crate) struct CompletionsArgs {
 }
 
 /// Prints a completion script.
-pub(crate) fn run(args: &CompletionsArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &CompletionsArgs, mut root: clap::Command) -> Result<(), Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "chancery", &mut script);
+    clap_complete::generate(args.shell, &mut root, "chancery", &mut script);
     output::print_line(String::from_utf8_lossy(&script).trim_end())
 }

@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, CommandFactory as _};
+use clap::Args;
 
-use crate::args::Cli;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output;
@@ -18,12 +17,12 @@ pub(crate) struct ManArgs {
 }
 
 /// Writes the man pages.
-pub(crate) fn run(args: &ManArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &ManArgs, root: clap::Command) -> Result<(), Failure> {
     let failed = |error: std::io::Error| {
         Failure::new(Exit::Failed, format!("cannot write to `{}`: {error}", args.out.display()))
     };
     std::fs::create_dir_all(&args.out).map_err(failed)?;
-    clap_mangen::generate_to(Cli::command(), &args.out).map_err(failed)?;
+    clap_mangen::generate_to(root, &args.out).map_err(failed)?;
     output::note(&format!("man pages → {}", args.out.display()));
     Ok(())
 }

@@ -9,7 +9,6 @@ use clap::{Args, ValueEnum};
 use server::config::{
     Config, Listener, LogFormat, LogSettings, SealKind, SealSettings, Settings, TlsSettings, WebSettings,
 };
-use tokio::io::AsyncReadExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -19,7 +18,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::process::log_reload;
 use crate::process::log_reload::FilterHandle;
-use crate::process::private_memory;
+use crate::process::{private_memory, stdin_closed};
 
 /// Arguments of `server`. Settings can also come from the configuration file or from `CHANCERY_…` environment
 /// variables.
@@ -195,12 +194,6 @@ pub(crate) fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output
             () = stdin_closed(), if until_stdin_closes => {}
         }
     })
-}
-
-/// Resolves when standard input is closed.
-pub(crate) async fn stdin_closed() {
-    let (mut stdin, mut ignored) = (tokio::io::stdin(), [0; 64]);
-    while stdin.read(&mut ignored).await.is_ok_and(|count| count > 0) {}
 }
 
 impl NodeArgs {

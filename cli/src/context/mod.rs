@@ -1,6 +1,7 @@
 //! Turns the global options into what a command needs: credentials, a client and an output format.
 
 pub(crate) mod all_nodes;
+mod global_args;
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -15,7 +16,7 @@ use etcetera::BaseStrategy as _;
 use serde::Serialize;
 use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason};
 
-use crate::args::GlobalArgs;
+pub(crate) use self::global_args::GlobalArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::{passphrase, values};

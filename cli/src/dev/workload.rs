@@ -17,9 +17,9 @@ use types::{Reason, SpiffeId};
 use super::report::print_line;
 use super::step_error::StepError;
 use super::wait::{PollResult, poll_until};
-use crate::commands::server::stdin_closed;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::process::stdin_closed;
 
 /// Maximum wait for the first SVID. An entry normally reaches the agent within milliseconds.
 const SVID_TIMEOUT: Duration = Duration::from_secs(10);

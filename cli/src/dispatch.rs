@@ -1,0 +1,62 @@
+//! Maps each parsed command to the function that runs it.
+
+use clap::CommandFactory as _;
+use types::Reason;
+
+use crate::args::{Cli, Command};
+use crate::commands::{
+    agent, alias, approval, attestor, audit, backup, ca, cluster, completions, crypto, entry, federation, identity,
+    init, journal, key, man, namespace, operator, role, seal, server, svid, version, whoami,
+};
+use crate::context::Context;
+use crate::dev;
+use crate::failure::Failure;
+
+/// Runs the parsed command.
+pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
+    let context = Context::new(cli.globals);
+    let result = match cli.command {
+        Command::Init(args) => init::run(args, &context).await,
+        Command::Server(args) => server::run(args).await,
+        Command::Status => cluster::run(cluster::ClusterCommand::Status, &context).await,
+        Command::Agent(command) => agent::run(command, &context).await,
+        Command::Dev(args) => dev::run(args, context.format()).await,
+        Command::DevWorkload(args) => dev::workload::run(args).await,
+        Command::Key(command) => key::run(command, &context).await,
+        Command::Alias(command) => alias::run(command, &context).await,
+        Command::Encrypt(args) => crypto::encrypt::run(args, &context).await,
+        Command::Decrypt(args) => crypto::decrypt::run(args, &context).await,
+        Command::Rewrap(args) => crypto::rewrap::run(args, &context).await,
+        Command::DataKey(args) => crypto::data_key::run(args, &context).await,
+        Command::Random(args) => crypto::random::run(&args, &context).await,
+        Command::Sign(args) => crypto::sign::run(args, &context).await,
+        Command::Verify(args) => crypto::sign::run_verify(args, &context).await,
+        Command::Mac(command) => crypto::mac::run(command, &context).await,
+        Command::Namespace(command) => namespace::run(command, &context).await,
+        Command::Entry(command) => entry::run(command, &context).await,
+        Command::Identity(command) => identity::run(command, &context).await,
+        Command::Federation(command) => federation::run(command, &context).await,
+        Command::Attestor(command) => attestor::run(command, &context).await,
+        Command::Svid(command) => svid::run(command, &context).await,
+        Command::Cluster(command) => cluster::run(command, &context).await,
+        Command::Approval(command) => approval::run(command, &context).await,
+        Command::Operator(command) => operator::run(command, &context).await,
+        Command::Role(command) => role::run(command, &context).await,
+        Command::Seal(command) => seal::run(command, &context).await,
+        Command::Audit(command) => audit::run(command, &context).await,
+        Command::Journal(command) => journal::run(command, &context),
+        Command::Backup(command) => backup::run(command, &context).await,
+        Command::Ca(command) => ca::run(command, &context).await,
+        Command::Bundle(command) => ca::run_bundle(command, &context).await,
+        Command::Whoami => whoami::run(&context).await,
+        Command::Completions(args) => completions::run(&args, Cli::command()),
+        Command::Man(args) => man::run(&args, Cli::command()),
+        Command::Version => version::run(&context),
+    };
+    if result.is_ok() {
+        context.update_trust_cache().await;
+        context.print_notes();
+    }
+    // If the namespace itself is missing, replace any hint to list its contents.
+    result.map_err(|failure| failure.hint_if_mentions(Reason::NotFound, "namespace `", "chancery namespace list"))
+}

@@ -29,9 +29,9 @@ pub async fn check_trust_until_deleted(dev: &DevCluster) {
     let endpoint_is_ready = || openssl::is_server_trusted(&foreign.web_address(), files);
     eventually("the bundle endpoint to present a valid certificate", || ready(endpoint_is_ready().then_some(()))).await;
 
-    let script = shell_blocks("identities.md", "Other trust domains").concat();
-    let (foreign_script, local_script) =
-        script.split_once("# here\n").expect("documentation should mark the local commands with `# here`");
+    let [foreign_script, local_script] = &shell_blocks("identities.md", "Federate with other trust domains")[..] else {
+        panic!("documentation should have one code block for each trust domain");
+    };
     foreign.shell(foreign_script, files);
     assert!(!is_trusted(dev, files).await, "foreign SVID should not be trusted before federation");
     dev.shell(&local_script.replace("kms.there.example:7446", &foreign.web_address()), files);

@@ -44,10 +44,10 @@ pub fn check_key_lifecycle(dev: &DevCluster) {
 }
 
 fn create_and_use_key(session: &ShellSession<'_>) {
-    session.run(&shell_blocks("keys.md", "Make one").concat());
+    session.run(&shell_blocks("keys.md", "Create a key").concat());
     // The documentation shows a placeholder MAC, so substitute the real one.
     let actual_mac = "\"$(chancery mac generate cookies --in session.json)\"";
-    let output = session.run(&shell_blocks("keys.md", "Use it").concat().replace("'nP0m…'", actual_mac));
+    let output = session.run(&shell_blocks("keys.md", "Use a key").concat().replace("'nP0m…'", actual_mac));
     assert!(output.lines().any(|line| line == "good"), "{output}");
     assert_eq!(std::fs::read(session.dir.join("backup.tar")).expect("decrypted file should exist"), b"backup.tar");
 }

@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use chancery_client::Address;
 use chancery_client::token::JoinToken;
-use types::{AttestorName, ClusterId, SpkiHash};
+use serde::Deserialize;
+use types::{AttestorName, ClusterId, SpiffeId, SpkiHash};
 
-use crate::cache::Cache;
-use crate::files::FileDelivery;
-use crate::kubelet::KubeletConfig;
+use crate::common::cache_file::Cache;
 
 /// The default path of the workload socket.
 pub const SOCKET_PATH_DEFAULT: &str = "/run/chancery/agent.sock";
@@ -82,4 +81,38 @@ pub enum Evidence {
         /// The path of the private key.
         key: PathBuf,
     },
+}
+
+/// The configuration for delivering an SVID to one program as files.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FileDelivery {
+    /// The absolute path of the output directory. Created if missing, and must be writable only by root and the agent.
+    pub directory: PathBuf,
+    /// The owner of the files: a user name, a uid or `uid:gid`.
+    pub user: String,
+    /// Selects the identity with this SPIFFE ID instead of the default identity.
+    pub spiffe_id: Option<SpiffeId>,
+    /// Selects the identity with this hint instead of the default identity.
+    pub hint: Option<String>,
+    /// If set, a PKCS#12 keystore is also written, protected by the password in this file (mode 0600).
+    pub pkcs12_password_file: Option<PathBuf>,
+    /// The signal to send to the program after an update: HUP, USR1, USR2, INT or TERM.
+    pub signal: Option<String>,
+    /// The file that contains the program's process ID.
+    pub pid_file: Option<PathBuf>,
+    /// A program and its arguments to run after an update, instead of sending a signal. It runs as the agent's user.
+    #[serde(default)]
+    pub command: Vec<String>,
+}
+
+/// Settings for connecting to the local kubelet.
+#[derive(Clone, Debug)]
+pub struct KubeletConfig {
+    /// The kubelet's URL, `https://{node name}:10250`.
+    pub url: String,
+    /// The PEM file with the CA certificates that verify the kubelet's certificate.
+    pub ca_file: PathBuf,
+    /// The file with the bearer token. It is read for every request.
+    pub token_file: PathBuf,
 }

@@ -2,10 +2,10 @@
 
 use proto::ca::v1::{IssueX509SvidResponse, WatchResponse};
 
-use crate::wire;
+use crate::upstream::wire;
 
-pub use crate::h2_authority_fix::rewrite_connection;
-pub use crate::kubelet::parse_pods;
+pub use crate::attest::kubelet::parse_pods;
+pub use crate::endpoints::socket::h2_authority_fix::rewrite_connection;
 
 /// Decodes a watch response and returns the number of valid entries.
 #[must_use]
@@ -28,5 +28,5 @@ pub fn parse_credentials(status: &str) -> bool {
 /// Parses the content of `/proc/{pid}/cgroup` into a systemd unit or container selector.
 #[must_use]
 pub fn parse_cgroup(cgroup: &str) -> Option<ca::Selector> {
-    crate::cgroup::parse_selector(cgroup)
+    crate::attest::cgroup::parse_selector(cgroup)
 }

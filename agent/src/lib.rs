@@ -6,57 +6,33 @@
 //! returns the SVIDs of the matching entries. Workload private keys are generated here and sent only to the workload.
 //! The agent makes no policy decisions: entries assign identities, and the cluster signs. See
 //! `docs/spec/workload-api.md` for the guarantees and `docs/operate/agent.md` for operation.
+//!
+//! Start reading at `run.rs`. Each layer imports only the layers listed before it:
+//!
+//! 1. `common`, `error` and `config`.
+//! 2. `attest`: identifies a calling process and derives its selectors.
+//! 3. `upstream`: enrollment, and the connection to the cluster.
+//! 4. `manager`: obtains, renews and caches SVIDs.
+//! 5. `endpoints`: the Workload API, SDS, file delivery and health checks.
+//! 6. `run`: starts and stops everything.
 
 pub mod upstream;
 
 mod attest;
-mod cache;
-mod call_tracking;
-mod cgroup;
-mod claims;
-mod clock;
-mod cluster_sync;
+mod common;
 mod config;
-mod context;
-mod enroll;
+mod endpoints;
 mod error;
-mod evidence;
-mod executable_hashes;
-mod files;
 #[doc(hidden)]
 pub mod fuzzing;
-mod grpc_upstream;
-mod h2_authority_fix;
-mod health;
-mod jwt_cache;
-mod kubelet;
-mod mismatch;
-mod peer;
-mod process_paths;
-mod responses;
+mod manager;
 mod run;
-mod safe_fs;
-mod sds;
-mod serve;
-mod socket;
-mod subscribers;
-mod svid;
-mod svid_manager;
-mod svid_slot;
 #[cfg(test)]
 mod testkit;
-mod uid_limiter;
-mod update_stream;
-mod view;
-mod wire;
-mod workload_api;
 
-pub use cache::Cache;
-pub use config::{Attestation, Config, Evidence, SOCKET_PATH_DEFAULT, ServeConfig};
+pub use common::cache_file::Cache;
+pub use config::{Attestation, Config, Evidence, FileDelivery, KubeletConfig, SOCKET_PATH_DEFAULT, ServeConfig};
+pub use endpoints::health::{HealthStatus, check_health};
 pub use error::AgentError;
-pub use files::FileDelivery;
-pub use health::{HealthStatus, check_health};
-pub use kubelet::KubeletConfig;
-pub use run::run;
-pub use serve::serve;
+pub use run::{run, serve};
 pub use upstream::Upstream;

@@ -1,15 +1,41 @@
-//! The agent's entry point: enrolls, connects to the cluster and serves workloads.
+//! The agent's entry points: enroll, start the background tasks, and serve the workload socket until shutdown.
 
 use std::future::Future;
+use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
+use daemon::Supervisor;
 use futures::future::BoxFuture;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use types::limits::TOKEN_CALLS_PER_UID_MAX;
 
+use crate::attest::ProcessAttestor;
+use crate::attest::peer;
+use crate::common::uid_limiter::UidLimiter;
 use crate::config::{Config, ServeConfig};
-use crate::enroll::enroll;
+use crate::endpoints::context::WorkloadContext;
+use crate::endpoints::files::{FileWriter, run_delivery};
+use crate::endpoints::health::{Health, report_health, set_health};
+use crate::endpoints::router::router;
+use crate::endpoints::socket::{Socket, connection_limiter};
 use crate::error::AgentError;
-use crate::grpc_upstream::GrpcUpstream;
-use crate::serve::serve;
+use crate::manager::cached_state;
+use crate::manager::cluster_sync::{acknowledge_bundles, watch_cluster};
+use crate::manager::jwt_cache::JwtSvidCache;
+use crate::manager::subscribers::Subscribers;
+use crate::manager::svid_manager::SvidManager;
+use crate::manager::view::View;
+use crate::upstream::Upstream;
+use crate::upstream::enroll::enroll;
+use crate::upstream::grpc::GrpcUpstream;
+
+/// Time allowed for connections to close after their streams have ended.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Capacity of the SVID manager's request queue. Callers wait when it is full.
+const SVID_REQUEST_QUEUE_LEN: usize = 1_024;
 
 /// Runs the agent until `shutdown` resolves. The first start enrolls the agent; later starts need no join token.
 ///
@@ -18,6 +44,89 @@ use crate::serve::serve;
 /// agent an unreachable cluster is not an error: it serves its cached SVIDs while they are valid.
 pub async fn run(config: Config, shutdown: impl Future<Output = ()> + Send) -> Result<(), AgentError> {
     run_boxed(config, Box::pin(shutdown)).await
+}
+
+/// Serves the Workload API and SDS on a Unix socket, backed by `upstream`, until `shutdown` resolves. The socket
+/// accepts calls immediately and returns `Unavailable` until the agent has state from the cluster or the cache.
+///
+/// # Errors
+/// Fails if the kernel cannot identify callers, the socket cannot be bound, a file delivery is misconfigured, or a
+/// background task fails.
+pub async fn serve<U: Upstream>(
+    upstream: U,
+    config: ServeConfig,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), AgentError> {
+    let ServeConfig { socket_path, deliveries, kubelet, cache } = config;
+    peer::check_kernel_support().map_err(AgentError::Kernel)?;
+    let limiter = connection_limiter()?;
+    let socket =
+        Socket::bind(&socket_path).map_err(|source| AgentError::Socket { path: socket_path.clone(), source })?;
+    let deliveries = deliveries.into_iter().map(FileWriter::new).collect::<Result<Vec<_>, _>>()?;
+    let upstream = Arc::new(upstream);
+    let (events_tx, events) = mpsc::channel(1);
+    let (svid_requests_tx, svid_requests) = mpsc::channel(SVID_REQUEST_QUEUE_LEN);
+    let (view_tx, view) = watch::channel(Arc::new(View::default()));
+    let subscribers = Arc::new(Subscribers::default());
+    let cancel = CancellationToken::new();
+    let (reporter, health) = tonic_health::server::health_reporter();
+    set_health(&reporter, Health::default()).await;
+
+    let supervisor = Supervisor::new(cancel.clone());
+    let mut tasks = JoinSet::new();
+    let cached = cache.as_deref().and_then(cached_state::load);
+    tasks.spawn(supervisor.supervise("cluster watch", watch_cluster(Arc::clone(&upstream), events_tx, cache.clone())));
+    let manager = SvidManager::new(Arc::clone(&upstream), events, svid_requests, view_tx, cached);
+    tasks.spawn(supervisor.supervise("SVID renewal", manager.run()));
+    let jwt_upstream = Arc::clone(&upstream);
+    tasks.spawn(
+        supervisor
+            .supervise("bundle acknowledgment", acknowledge_bundles(upstream, view.clone(), Arc::clone(&subscribers))),
+    );
+    tasks.spawn(supervisor.supervise("health reporting", report_health(reporter, view.clone())));
+
+    if let Some(cache) = &cache {
+        tasks.spawn(supervisor.supervise("cache writer", cached_state::run_writer(Arc::clone(cache), view.clone())));
+    }
+    let attestor = ProcessAttestor::new(kubelet);
+    let jwt_limiter = Arc::new(UidLimiter::new(TOKEN_CALLS_PER_UID_MAX));
+    let context = WorkloadContext {
+        view: view.clone(),
+        svid_requests: svid_requests_tx,
+        subscribers,
+        attestor,
+        mismatches: Arc::default(),
+        jwt_limiter,
+        shutdown: cancel.clone(),
+    };
+    for delivery in deliveries {
+        tasks.spawn(supervisor.supervise("file delivery", run_delivery(context.clone(), delivery)));
+    }
+    let connections = futures::stream::unfold((socket, limiter), |(socket, limiter)| async move {
+        let connection = socket.accept(&limiter).await;
+        Some((Ok::<_, io::Error>(connection), (socket, limiter)))
+    });
+    let router = router(context, JwtSvidCache::new(jwt_upstream))?.add_service(health);
+    tracing::info!(socket = %socket_path.display(), "listening for workloads");
+    let server = router.serve_with_incoming_shutdown(Box::pin(connections), cancel.cancelled());
+    tokio::pin!(server, shutdown);
+    tokio::select! {
+        result = &mut server => result?,
+        // At this point only a failed background task cancels the token.
+        () = cancel.cancelled() => {}
+        () = &mut shutdown => {}
+    }
+    if let Some(failure) = supervisor.failure() {
+        return Err(failure.into());
+    }
+    // End all streams with `Unavailable` first, so that the connections can drain.
+    cancel.cancel();
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, &mut server).await;
+    if let Some(cache) = &cache {
+        let final_view = Arc::clone(&view.borrow());
+        cached_state::save_now(cache, final_view).await;
+    }
+    Ok(())
 }
 
 /// Takes and returns boxed futures, so that the agent is compiled once in this crate and not in each caller.
@@ -41,4 +150,38 @@ async fn run_inner(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Resul
         cache: Some(Arc::clone(enrollment.cache())),
     };
     serve(GrpcUpstream::new(enrollment), serve_config, shutdown).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::upstream::{BundleProgress, IssuedCertificate, IssuedJwt, SnapshotStream, UpstreamError, Workload};
+
+    struct PanickingUpstream;
+
+    impl Upstream for PanickingUpstream {
+        async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
+            panic!("injected")
+        }
+
+        async fn issue_x509(&self, _: &Workload, _: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
+            std::future::pending().await
+        }
+
+        async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {
+            std::future::pending().await
+        }
+
+        async fn acknowledge(&self, _: BundleProgress) -> Result<(), UpstreamError> {
+            std::future::pending().await
+        }
+    }
+
+    #[tokio::test]
+    async fn failed_task_stops_agent_with_task_name() {
+        let directory = tempfile::tempdir().expect("create temp dir");
+        let config = ServeConfig::new(directory.path().join("agent.sock"));
+        let error = serve(PanickingUpstream, config, std::future::pending()).await.expect_err("fails");
+        assert_eq!(error.to_string(), "the agent has stopped: background task `cluster watch` panicked");
+    }
 }

@@ -6,7 +6,7 @@ use ca::{Authority, DnsName, Issuer, NodeSigningRequest, Serial, Step};
 use crypto::sign::P256Signer;
 use types::{Millis, NodeId, TrustDomain};
 
-use crate::clock;
+use crate::common::clock;
 
 /// A host with a certificate issued by its platform.
 pub(crate) struct Host {

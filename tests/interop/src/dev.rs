@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::in_process::eventually;
+use agent_tests::eventually;
 
 /// A running `chancery dev` cluster, or a second cluster started manually next to it.
 pub struct DevCluster {

@@ -12,7 +12,7 @@ use chancery_client::workload::socket_path;
 use chancery_client::{Client, Config, Reason, SpiffeId};
 
 use crate::dev::DevCluster;
-use crate::in_process::eventually;
+use agent_tests::eventually;
 
 macro_rules! examples {
     ($($name:ident in $file:literal;)*) => {$(

@@ -7,8 +7,8 @@ use std::path::Path;
 use spiffe::WorkloadApiClient;
 
 use crate::dev::DevCluster;
-use crate::in_process::eventually;
 use crate::{openssl, shell_blocks};
+use agent_tests::eventually;
 
 /// The foreign trust domain used in the documentation.
 const FOREIGN_DOMAIN: &str = "there.example";

@@ -21,7 +21,6 @@ pub mod dev;
 pub mod examples;
 pub mod exec;
 pub mod federation;
-pub mod in_process;
 pub mod key_lifecycle;
 pub mod openssl;
 pub mod proxies;

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::client::TlsStream;
 use types::SpiffeId;
 
-use crate::in_process::eventually;
+use agent_tests::eventually;
 
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: application\r\n\r\n";
 const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello";

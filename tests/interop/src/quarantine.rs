@@ -5,8 +5,8 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use crate::dev::DevCluster;
-use crate::in_process::eventually;
 use crate::openssl::KillOnDrop;
+use agent_tests::eventually;
 
 const ID: &str = "spiffe://dev.chancery/ns/default/suspect";
 

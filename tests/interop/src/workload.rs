@@ -8,7 +8,7 @@ use spiffe::{JwtSvid, TrustDomain, WorkloadApiClient, X509Source, X509Svid};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
 
-use crate::in_process::eventually;
+use agent_tests::eventually;
 
 /// Time allowed for a rotation to be pushed. SVIDs with the minimum TTL are renewed after 30 seconds.
 const ROTATION_TIMEOUT: Duration = Duration::from_secs(60);

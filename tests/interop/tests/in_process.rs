@@ -1,7 +1,7 @@
 //! Tests third-party clients against our agent, over a real Unix socket and with an in-process CA.
 #![allow(clippy::expect_used, reason = "tests fail by panicking")]
 
-use interop::in_process::{Cluster, RunningAgent, own_uid};
+use agent_tests::{Cluster, RunningAgent, own_uid};
 use interop::{openssl, workload};
 
 /// Name of the entry that matches every process of the current user.

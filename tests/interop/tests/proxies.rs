@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use agent::{FileDelivery, ServeConfig};
+use agent_tests::{Cluster, RunningAgent, eventually, own_uid};
 use interop::debian;
-use interop::in_process::{Cluster, RunningAgent, eventually, own_uid};
 use interop::proxies::{Connection, Proxy, free_port, render_config, request_succeeds, start_backend, svid};
 use interop::python;
 use tokio::net::TcpStream;

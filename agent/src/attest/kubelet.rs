@@ -1,0 +1,334 @@
+//! Derives `k8s` selectors (namespace, service account, pod and container names, labels) from the local kubelet.
+//!
+//! The kubelet is queried only if an entry uses such selectors. Its pod list is cached, so a burst of processes causes
+//! one request.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use ca::Selector;
+use chancery_client::https;
+use chancery_client::https::GetRequest;
+use parking_lot::MutexGuard;
+use serde::Deserialize;
+use tokio::sync::Mutex;
+use types::limits::PODS_BYTES_MAX;
+use zeroize::Zeroizing;
+
+use crate::config::KubeletConfig;
+
+/// Maximum age of the pod list for a listed container. Labels can change while a pod runs.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// Minimum interval between requests for an unlisted container, which may have just started.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A cache of the pods on this host.
+#[derive(Debug)]
+pub(crate) struct PodCache {
+    kubelet: KubeletConfig,
+    cached: parking_lot::Mutex<CachedPods>,
+    /// Held during a request to the kubelet.
+    fetch_lock: Mutex<()>,
+}
+
+/// The selectors from the last pod list, by container ID.
+#[derive(Default, Debug)]
+struct CachedPods {
+    fetched_at: Option<Instant>,
+    containers_by_id: BTreeMap<String, BTreeSet<Selector>>,
+}
+
+impl PodCache {
+    pub(crate) fn new(kubelet: KubeletConfig) -> Self {
+        Self { kubelet, cached: parking_lot::Mutex::default(), fetch_lock: Mutex::default() }
+    }
+
+    /// Returns the pod selectors of a container, or `None` if the kubelet has not listed it or cannot be queried.
+    pub(crate) async fn container_selectors(&self, id: &str) -> Option<BTreeSet<Selector>> {
+        if self.needs_refresh(id) {
+            // A listed container uses the cached selectors instead of waiting for a request in progress.
+            let is_listed = self.cached().containers_by_id.contains_key(id);
+            let guard = if is_listed { self.fetch_lock.try_lock().ok() } else { Some(self.fetch_lock.lock().await) };
+            if guard.is_some() && self.needs_refresh(id) {
+                let result = self.fetch().await;
+                let mut cached = self.cached();
+                match result {
+                    Ok(fetched) => cached.containers_by_id = fetched,
+                    // Keep the previous list, which still applies to the containers in it.
+                    Err(error) => tracing::warn!(%error, "cannot list pods from the kubelet"),
+                }
+                // Record the time after the request, so that waiting callers do not each retry an unresponsive kubelet.
+                cached.fetched_at = Some(Instant::now());
+            }
+        }
+        self.cached().containers_by_id.get(id).cloned()
+    }
+
+    fn needs_refresh(&self, id: &str) -> bool {
+        let cached = self.cached();
+        let max_age = if cached.containers_by_id.contains_key(id) { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+        cached.fetched_at.is_none_or(|fetched_at| fetched_at.elapsed() >= max_age)
+    }
+
+    fn cached(&self) -> MutexGuard<'_, CachedPods> {
+        self.cached.lock()
+    }
+
+    async fn fetch(&self) -> Result<BTreeMap<String, BTreeSet<Selector>>, String> {
+        let KubeletConfig { url, ca_file, token_file: token } = &self.kubelet;
+        let tls = https::tls_from_file(ca_file)?;
+        let token_text = std::fs::read_to_string(token).map_err(|error| format!("`{}`: {error}", token.display()));
+        let token = Zeroizing::new(token_text?);
+        let url = format!("{}/pods", url.trim_end_matches('/'));
+        let request = GetRequest { url: &url, tls, bearer_token: Some(token.trim()), max_bytes: PODS_BYTES_MAX };
+        let response = https::get_direct(request).await.map_err(|error| error.to_string())?;
+        if response.status != 200 {
+            return Err(format!("`{url}` returned HTTP status {}", response.status));
+        }
+        parse_pod_list(&response.body).map_err(|error| error.to_string())
+    }
+}
+
+#[derive(Deserialize)]
+struct PodList {
+    #[serde(default)]
+    items: Vec<Pod>,
+}
+
+#[derive(Deserialize)]
+struct Pod {
+    metadata: Metadata,
+    spec: Spec,
+    #[serde(default)]
+    status: Status,
+}
+
+#[derive(Deserialize)]
+struct Metadata {
+    name: String,
+    namespace: String,
+    #[serde(default)]
+    labels: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Spec {
+    #[serde(default)]
+    service_account_name: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Status {
+    container_statuses: Vec<Container>,
+    init_container_statuses: Vec<Container>,
+    ephemeral_container_statuses: Vec<Container>,
+}
+
+#[derive(Deserialize)]
+struct Container {
+    name: String,
+    /// `containerd://{id}`. Empty until the container has started.
+    #[serde(rename = "containerID", default)]
+    id: String,
+}
+
+/// Parses a Kubernetes core/v1 PodList into selectors by container ID. Values that are not valid in a selector are
+/// omitted.
+fn parse_pod_list(list: &[u8]) -> serde_json::Result<BTreeMap<String, BTreeSet<Selector>>> {
+    let PodList { items } = serde_json::from_slice(list)?;
+    let mut by_id = BTreeMap::new();
+    for Pod { metadata, spec, status } in items {
+        let labels = metadata.labels.iter().map(|(key, value)| format!("k8s:label:{key}:{value}"));
+        let pod_selectors: Vec<String> = [
+            format!("k8s:ns:{}", metadata.namespace),
+            format!("k8s:sa:{}", spec.service_account_name),
+            format!("k8s:pod:{}", metadata.name),
+        ]
+        .into_iter()
+        .chain(labels)
+        .collect();
+        let Status { container_statuses, init_container_statuses, ephemeral_container_statuses } = status;
+        let statuses =
+            container_statuses.into_iter().chain(init_container_statuses).chain(ephemeral_container_statuses);
+        for Container { name, id } in statuses {
+            let Some((_, id)) = id.split_once("://") else { continue };
+            let container_selector = format!("k8s:container:{name}");
+            let selectors = pod_selectors
+                .iter()
+                .chain([&container_selector])
+                .filter_map(|text| Selector::parse(text).ok())
+                .collect();
+            by_id.insert(id.to_owned(), selectors);
+        }
+    }
+    Ok(by_id)
+}
+
+/// Fuzzing entry point: parses a pod list into selectors by container ID.
+#[must_use]
+pub fn parse_pods(list: &[u8]) -> Option<BTreeMap<String, BTreeSet<Selector>>> {
+    parse_pod_list(list).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+    use tempfile::TempDir;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+    use tokio::sync::watch;
+    use tokio_rustls::TlsAcceptor;
+
+    use super::*;
+    use crate::testkit::Host;
+
+    const TOKEN: &str = "a-token";
+    const EMPTY_POD_LIST: &str = r#"{"items":[]}"#;
+    const CONTAINER: &str = "0f";
+    const POD_LIST: &str = r#"{"items":[{"metadata":{"name":"api-7d4","namespace":"pay"},"spec":{},
+        "status":{"containerStatuses":[{"name":"app","containerID":"containerd://0f"}]}}]}"#;
+
+    /// The `authorization` header of each request received.
+    type AuthHeaders = Arc<parking_lot::Mutex<Vec<String>>>;
+
+    /// A fake kubelet that serves its pod list over TLS and requires the token.
+    struct FakeKubelet {
+        settings: KubeletConfig,
+        pods: watch::Sender<&'static str>,
+        auth_headers: AuthHeaders,
+        dir: TempDir,
+    }
+
+    impl FakeKubelet {
+        async fn start() -> Self {
+            let (host, dir) = (Host::new("node.example"), tempfile::tempdir().expect("create temp dir"));
+            let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(host.key.to_pkcs8().expose().to_vec()));
+            let tls = rustls::ServerConfig::builder_with_provider(crypto::tls::provider())
+                .with_protocol_versions(&[&rustls::version::TLS13])
+                .expect("TLS 1.3")
+                .with_no_client_auth()
+                .with_single_cert(vec![host.certificate.into()], key)
+                .expect("certificate should match key");
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
+            let url = format!("https://{}/", listener.local_addr().expect("bound"));
+            let (ca_file, token) = (dir.path().join("roots.pem"), dir.path().join("token"));
+            std::fs::write(&ca_file, ca::certificate_pem(&host.root)).expect("writes");
+            std::fs::write(&token, format!("{TOKEN}\n")).expect("writes");
+            let (pods, pods_rx) = watch::channel(EMPTY_POD_LIST);
+            let auth_headers = AuthHeaders::default();
+            tokio::spawn(serve_pods(listener, TlsAcceptor::from(Arc::new(tls)), pods_rx, Arc::clone(&auth_headers)));
+            Self { settings: KubeletConfig { url, ca_file, token_file: token }, pods, auth_headers, dir }
+        }
+
+        fn auth_headers(&self) -> Vec<String> {
+            self.auth_headers.lock().clone()
+        }
+    }
+
+    async fn serve_pods(
+        listener: TcpListener,
+        tls: TlsAcceptor,
+        pods_rx: watch::Receiver<&'static str>,
+        auth_headers: AuthHeaders,
+    ) {
+        while let Ok((tcp, _)) = listener.accept().await {
+            let Ok(mut stream) = tls.accept(tcp).await else { continue };
+            let (mut request, mut chunk) = (Vec::new(), [0; 4_096]);
+            while !request.ends_with(b"\r\n\r\n") {
+                let Ok(bytes @ 1..) = stream.read(&mut chunk).await else { break };
+                request.extend_from_slice(&chunk[..bytes]);
+            }
+            let request = String::from_utf8_lossy(&request);
+            let token = request.lines().find_map(|line| line.strip_prefix("authorization: ")).unwrap_or_default();
+            auth_headers.lock().push(token.to_owned());
+            let is_authorized =
+                request.starts_with("GET /pods HTTP/1.1\r\n") && token.strip_prefix("Bearer ") == Some(TOKEN);
+            // The success and failure responses differ only in their status.
+            let (status, body) = (if is_authorized { "200 OK" } else { "401 Unauthorized" }, *pods_rx.borrow());
+            let length = body.len();
+            let response = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
+            stream.write_all(response.as_bytes()).await.ok();
+            stream.shutdown().await.ok();
+        }
+    }
+
+    #[tokio::test]
+    async fn retries_until_kubelet_lists_container() {
+        let server = FakeKubelet::start().await;
+        let pods = PodCache::new(server.settings.clone());
+        let set_cache_age = |ago: Duration| pods.cached().fetched_at = Instant::now().checked_sub(ago);
+        let both = tokio::join!(pods.container_selectors(CONTAINER), pods.container_selectors(CONTAINER));
+        assert_eq!(
+            (both, server.auth_headers().len()),
+            ((None, None), 1),
+            "concurrent lookups should share one request"
+        );
+        server.pods.send_replace(POD_LIST);
+        set_cache_age(RETRY_INTERVAL);
+        let selectors = pods.container_selectors(CONTAINER).await.expect("the container should be listed");
+        assert!(selectors.contains(&Selector::parse("k8s:ns:pay").expect("valid selector")), "{selectors:?}");
+        set_cache_age(RETRY_INTERVAL);
+        pods.container_selectors(CONTAINER).await.expect("the container should be cached");
+        assert_eq!(
+            server.auth_headers(),
+            ["Bearer a-token"; 2],
+            "a listed container should not trigger another request yet"
+        );
+
+        // The token file is read for each request, so this invalid token is sent next.
+        std::fs::write(&server.settings.token_file, "expired").expect("writes");
+        set_cache_age(REFRESH_INTERVAL);
+        assert_eq!(
+            pods.container_selectors(CONTAINER).await,
+            Some(selectors),
+            "cached selectors should survive a failed refresh"
+        );
+        assert_eq!(server.auth_headers().last().map(String::as_str), Some("Bearer expired"));
+    }
+
+    #[tokio::test]
+    async fn no_selectors_with_wrong_token_or_ca() {
+        let server = FakeKubelet::start().await;
+        server.pods.send_replace(POD_LIST);
+        let (token, ca_file) = (server.dir.path().join("another"), server.dir.path().join("others.pem"));
+        std::fs::write(&token, "another").expect("writes");
+        std::fs::write(&ca_file, ca::certificate_pem(&Host::new("node.example").root)).expect("writes");
+        let settings = || server.settings.clone();
+        for settings in [KubeletConfig { token_file: token, ..settings() }, KubeletConfig { ca_file, ..settings() }] {
+            assert_eq!(PodCache::new(settings).container_selectors(CONTAINER).await, None);
+        }
+        assert_eq!(server.auth_headers(), ["Bearer another"], "the token should not be sent to an untrusted server");
+        assert!(
+            PodCache::new(settings()).container_selectors(CONTAINER).await.is_some(),
+            "the valid settings should work"
+        );
+    }
+
+    #[test]
+    fn containers_inherit_pod_selectors() {
+        let list = r#"{"kind":"PodList","items":[
+            {"metadata":{"name":"api-7d4","namespace":"pay","labels":{"app.kubernetes.io/name":"api","note":""}},
+             "spec":{"serviceAccountName":"api","nodeName":"n1"},
+             "status":{"containerStatuses":[{"name":"app","containerID":"containerd://0f"},{"name":"waiting"}],
+                       "initContainerStatuses":[{"name":"setup","containerID":"containerd://1e"}]}},
+            {"metadata":{"name":"new","namespace":"pay"},"spec":{}}]}"#;
+        let parsed = parse_pod_list(list.as_bytes()).expect("parse pod list");
+        assert_eq!(parsed.keys().collect::<Vec<_>>(), ["0f", "1e"]);
+        let selectors: Vec<_> = parsed["0f"].iter().map(ToString::to_string).collect();
+        let expected = [
+            "k8s:container:app",
+            "k8s:label:app.kubernetes.io/name:api",
+            "k8s:ns:pay",
+            "k8s:pod:api-7d4",
+            "k8s:sa:api",
+        ];
+        assert_eq!(selectors, expected);
+        assert!(
+            parse_pod_list(b"{}").expect("parse_pod_list should succeed").is_empty() && parse_pod_list(b"[").is_err()
+        );
+    }
+}

@@ -1,0 +1,31 @@
+//! Delays between retries of a failed operation.
+
+use types::Millis;
+
+/// Initial and maximum retry delay.
+const BACKOFF_INITIAL: Millis = Millis(250);
+const BACKOFF_MAX: Millis = Millis::from_secs(10);
+
+/// Exponential backoff with jitter. Each wait is 50% to 100% of the current delay, so that agents do not all retry at
+/// once.
+pub(crate) struct Backoff {
+    delay: Millis,
+}
+
+impl Backoff {
+    pub(crate) fn new() -> Self {
+        Self { delay: BACKOFF_INITIAL }
+    }
+
+    pub(crate) fn reset(&mut self) {
+        self.delay = BACKOFF_INITIAL;
+    }
+
+    pub(crate) async fn wait(&mut self) {
+        let [random] = crypto::entropy::array::<1>();
+        let half = self.delay.0 / 2;
+        let jittered = Millis(half + half * u64::from(random) / 255);
+        self.delay = Millis(self.delay.0.saturating_mul(2)).min(BACKOFF_MAX);
+        tokio::time::sleep(jittered.to_std()).await;
+    }
+}

@@ -1,0 +1,92 @@
+//! The agent's `grpc.health.v1` service, and a client for probes that do not speak gRPC.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use chancery_client::workload::WorkloadError;
+use chancery_client::{Error, tls};
+use proto::workload::spiffe_workload_api_server::SERVICE_NAME as WORKLOAD_API_SERVICE;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+use tonic_health::ServingStatus;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus as ReportedStatus;
+use tonic_health::pb::health_client::HealthClient;
+use tonic_health::server::HealthReporter;
+
+use crate::manager::view::View;
+
+/// The service name that gRPC health checking uses for the whole server.
+const OVERALL_SERVICE: &str = "";
+
+/// The health that an agent reports.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HealthStatus {
+    /// The agent is serving workloads and renewing their SVIDs on time.
+    Healthy,
+    /// The agent is serving workloads, but the renewal of an SVID is overdue.
+    RenewalOverdue,
+    /// The agent is not serving workloads because it has not reached the cluster yet.
+    NotReady,
+}
+
+/// Queries the health of the agent that listens on `socket`.
+///
+/// # Errors
+/// Fails if no agent listens on the socket or the health check call fails.
+pub async fn check_health(socket: &Path) -> Result<HealthStatus, WorkloadError> {
+    let channel = tls::unix_channel(socket).await;
+    let channel = channel.map_err(|source| WorkloadError::AgentUnreachable { path: socket.to_owned(), source })?;
+    let mut client = HealthClient::new(channel);
+    if is_serving(&mut client, OVERALL_SERVICE).await? {
+        return Ok(HealthStatus::Healthy);
+    }
+    Ok(if is_serving(&mut client, WORKLOAD_API_SERVICE).await? {
+        HealthStatus::RenewalOverdue
+    } else {
+        HealthStatus::NotReady
+    })
+}
+
+async fn is_serving(client: &mut HealthClient<Channel>, service: &str) -> Result<bool, WorkloadError> {
+    let response = client.check(HealthCheckRequest { service: service.to_owned() }).await;
+    let response = response.map_err(|status| Error::from_status(&status))?.into_inner();
+    Ok(response.status() == ReportedStatus::Serving)
+}
+
+/// The state reported through the gRPC health service.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Health {
+    /// True once the agent has a snapshot, including while the cluster is unreachable.
+    is_serving: bool,
+    /// True if a renewal is still failing halfway between its due time and expiry. The server then reports unhealthy
+    /// well before the SVID expires.
+    is_renewal_overdue: bool,
+}
+
+pub(crate) async fn set_health(reporter: &HealthReporter, health: Health) {
+    let status = |is_healthy: bool| if is_healthy { ServingStatus::Serving } else { ServingStatus::NotServing };
+    reporter.set_service_status(WORKLOAD_API_SERVICE, status(health.is_serving)).await;
+    reporter.set_service_status(OVERALL_SERVICE, status(health.is_serving && !health.is_renewal_overdue)).await;
+}
+
+/// Updates the health service whenever the view changes.
+pub(crate) async fn report_health(reporter: HealthReporter, mut view: watch::Receiver<Arc<View>>) {
+    let mut reported = Health::default();
+    loop {
+        let health = {
+            let view = view.borrow_and_update();
+            Health { is_serving: view.snapshot.is_some(), is_renewal_overdue: view.is_renewal_overdue }
+        };
+        if health != reported {
+            if health.is_renewal_overdue {
+                tracing::error!("SVID renewal is overdue: check that the cluster is reachable");
+            }
+            set_health(&reporter, health).await;
+            reported = health;
+        }
+        if view.changed().await.is_err() {
+            return;
+        }
+    }
+}

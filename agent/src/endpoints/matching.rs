@@ -1,0 +1,63 @@
+//! Matches the selectors of a process against the registration entries. Performs no I/O.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use ca::{Bundle, Identity, Pattern, Selector};
+use tonic::Status;
+use types::limits::IDENTITIES_PER_PROCESS_MAX;
+
+use crate::upstream::{Registration, Snapshot, Workload};
+
+/// An entry that matches a process, and the resulting identity.
+#[derive(Debug)]
+pub(crate) struct MatchedEntry<'a> {
+    pub(crate) entry: &'a Registration,
+    pub(crate) workload: Workload,
+    pub(crate) identity: Identity,
+}
+
+/// Returns the entries that match `selectors`, oldest first. Entries beyond the per-process limit are dropped newest
+/// first, so adding an entry never takes an identity from a running workload.
+///
+/// # Errors
+/// Returns `PermissionDenied` if no entry matches.
+pub(crate) fn match_entries<'a>(
+    snapshot: &'a Snapshot,
+    selectors: &BTreeSet<Selector>,
+) -> Result<Vec<MatchedEntry<'a>>, Status> {
+    let mut matched: Vec<_> =
+        snapshot.candidates(selectors).filter_map(|entry| match_entry(snapshot, entry, selectors)).collect();
+    if matched.is_empty() {
+        return Err(Status::permission_denied("no identity issued"));
+    }
+    for dropped in matched.drain(IDENTITIES_PER_PROCESS_MAX.min(matched.len())..) {
+        tracing::warn!(entry = %dropped.entry.name, "ignoring an entry because the process matches too many; use narrower selectors");
+    }
+    Ok(matched)
+}
+
+fn match_entry<'a>(
+    snapshot: &Snapshot,
+    entry: &'a Registration,
+    selectors: &BTreeSet<Selector>,
+) -> Option<MatchedEntry<'a>> {
+    let values = Pattern::match_all(&entry.spec.selectors, selectors)?;
+    match entry.spec.identity(&values) {
+        Ok(identity) if snapshot.trust_policy().revocations.is_quarantined(&identity.spiffe_id) => None,
+        Ok(identity) => {
+            Some(MatchedEntry { entry, workload: Workload { entry: Arc::clone(&entry.name), values }, identity })
+        }
+        Err(refusal) => {
+            tracing::warn!(entry = %entry.name, reason = refusal.message, "the entry matches a process but does not yield a valid identity for it");
+            None
+        }
+    }
+}
+
+/// Returns the bundles of the trust domains that the matched entries federate with, sorted by name.
+pub(crate) fn federated_bundles<'a>(matched: &[MatchedEntry<'_>], snapshot: &'a Snapshot) -> Vec<&'a Bundle> {
+    let trust_domains: BTreeSet<_> =
+        matched.iter().flat_map(|entry_match| &entry_match.entry.spec.federates_with).collect();
+    trust_domains.into_iter().filter_map(|trust_domain| snapshot.trust_policy().federated.get(trust_domain)).collect()
+}

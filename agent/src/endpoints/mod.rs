@@ -1,0 +1,17 @@
+//! The interfaces through which workloads receive their identities: `workload_api`, Envoy's `sds`, and `files`.
+//!
+//! `socket` accepts connections, and `router` passes calls to the gRPC services, which include `health`. `context`
+//! attests the caller, `matching` finds its entries, and `update_stream` sends it a message after each change.
+
+pub(crate) mod context;
+pub(crate) mod files;
+pub(crate) mod health;
+mod matching;
+mod mismatch_log;
+mod response_builder;
+pub(crate) mod router;
+mod sds;
+pub(crate) mod socket;
+mod status;
+mod update_stream;
+mod workload_api;

@@ -1,0 +1,413 @@
+//! Envoy's secret discovery service (SDS v3) on the workload socket. It serves the same SVIDs and bundles as the
+//! Workload API, under these resource names:
+//!
+//! - `default`: the default SVID of the process.
+//! - A workload's SPIFFE ID: the SVID with that ID.
+//! - `ROOTCA`: the bundle of the local trust domain.
+//! - `spiffe://td`: the bundle of that trust domain.
+//! - `ALL`: every bundle available to the process, each valid only for its own trust domain.
+//!
+//! Envoy does not send the Workload API security header, so it is not required here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crypto::hash;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use prost::Message as _;
+use prost_types::Any;
+use proto::envoy as wire;
+use proto::envoy::secret_discovery_service_server::SecretDiscoveryService;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::endpoints::context::WorkloadContext;
+use crate::endpoints::matching::{MatchedEntry, federated_bundles};
+use crate::endpoints::response_builder::{BuildResult, MessageDigest, ResponseBuilder};
+use crate::endpoints::socket::call_tracking::request_peer;
+use crate::endpoints::status::upstream_status;
+use crate::endpoints::update_stream::UpdateStream;
+use crate::manager::svid::Svid;
+use crate::manager::view::{SvidStatus, View};
+use crate::upstream::Snapshot;
+
+const SECRET_TYPE_URL: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
+const VALIDATOR_TYPE_URL: &str =
+    "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.SPIFFECertValidatorConfig";
+const VALIDATOR_NAME: &str = "envoy.tls.cert_validator.spiffe";
+const DEFAULT_SVID: &str = "default";
+const LOCAL_BUNDLE: &str = "ROOTCA";
+const ALL_BUNDLES: &str = "ALL";
+
+/// Encoded secrets by name.
+type Secrets = BTreeMap<String, Vec<u8>>;
+
+/// The resource names that an Envoy has subscribed to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum ResourceNames {
+    All,
+    Only(BTreeSet<String>),
+}
+
+impl ResourceNames {
+    fn from_list(names: Vec<String>) -> Self {
+        if names.is_empty() { Self::All } else { Self::Only(names.into_iter().collect()) }
+    }
+
+    fn contains(&self, name: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(names) => names.contains(name),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        matches!(self, Self::Only(names) if names.is_empty())
+    }
+}
+
+impl ResponseBuilder for ResourceNames {
+    type Message = Secrets;
+    const NEEDS_CERTIFICATES: bool = true;
+
+    fn build(
+        &self,
+        matched: &[MatchedEntry<'_>],
+        view: &View,
+        snapshot: &Snapshot,
+    ) -> Result<BuildResult<Secrets>, Status> {
+        let (mut secrets, mut failure) = (Secrets::new(), None);
+        for (index, entry_match) in matched.iter().enumerate() {
+            let id = entry_match.identity.spiffe_id.to_string();
+            let names = [Some(id.as_str()), (index == 0).then_some(DEFAULT_SVID)];
+            for name in names.into_iter().flatten().filter(|name| self.contains(name)) {
+                match view.svid_status(&entry_match.workload) {
+                    SvidStatus::Pending => return Ok(BuildResult::Pending),
+                    SvidStatus::Failed(error) => failure = Some(error),
+                    SvidStatus::Ready(svid) | SvidStatus::Replacing(svid) => {
+                        secrets.insert(name.to_owned(), svid_secret(name, svid));
+                    }
+                }
+            }
+        }
+        secrets.extend(bundle_secrets(matched, snapshot).into_iter().filter(|(name, _)| self.contains(name)));
+        match failure {
+            _ if !secrets.is_empty() => {
+                let mut digest = MessageDigest::new();
+                digest.add_map(&secrets);
+                Ok(BuildResult::Ready { message: secrets, digest: digest.finish() })
+            }
+            Some(error) => Err(upstream_status(error)),
+            None => Err(Status::permission_denied(
+                "no SVID or bundle with the requested names is available to this process",
+            )),
+        }
+    }
+}
+
+fn svid_secret(name: &str, svid: &Svid) -> Vec<u8> {
+    let source = |pem: &str| Some(wire::DataSource { inline_bytes: pem.as_bytes().to_vec() });
+    let pair =
+        wire::TlsCertificate { certificate_chain: source(&svid.chain_pem()), private_key: source(&svid.key_pem()) };
+    wire::Secret { name: name.to_owned(), tls_certificate: Some(pair), validation_context: None }.encode_to_vec()
+}
+
+/// Returns a secret for each bundle available to the process, and the combined `ALL` secret.
+fn bundle_secrets(matched: &[MatchedEntry<'_>], snapshot: &Snapshot) -> Secrets {
+    let local = snapshot.bundle();
+    let source = |pem: String| Some(wire::DataSource { inline_bytes: pem.into_bytes() });
+    let (mut secrets, mut trust_domains) = (Secrets::new(), Vec::new());
+    let mut insert = |name: String, context: wire::CertificateValidationContext| {
+        let secret = wire::Secret { name: name.clone(), tls_certificate: None, validation_context: Some(context) };
+        secrets.insert(name, secret.encode_to_vec());
+    };
+    let federated = federated_bundles(matched, snapshot).into_iter().filter(|bundle| !bundle.roots.is_empty());
+    for bundle in std::iter::once(local).chain(federated) {
+        let context = wire::CertificateValidationContext {
+            trusted_ca: source(bundle.roots_pem()),
+            custom_validator_config: None,
+        };
+        if bundle.trust_domain == local.trust_domain {
+            insert(LOCAL_BUNDLE.to_owned(), context.clone());
+        }
+        insert(bundle.trust_domain.id().to_string(), context);
+        let name = bundle.trust_domain.to_string();
+        trust_domains.push(wire::SpiffeTrustDomain { name, trust_bundle: source(bundle.roots_pem()) });
+    }
+    let config = wire::SpiffeCertValidatorConfig { trust_domains };
+    let typed_config = Some(Any { type_url: VALIDATOR_TYPE_URL.to_owned(), value: config.encode_to_vec() });
+    let validator = wire::TypedExtensionConfig { name: VALIDATOR_NAME.to_owned(), typed_config };
+    let context = wire::CertificateValidationContext { trusted_ca: None, custom_validator_config: Some(validator) };
+    insert(ALL_BUNDLES.to_owned(), context);
+    secrets
+}
+
+/// An xDS protocol variant: state-of-the-world or delta.
+trait Protocol: Default + Send + 'static {
+    type Request: Send + 'static;
+    type Response: Send + 'static;
+
+    /// Updates the subscription from a request and classifies the request.
+    fn handle_request(&mut self, request: Self::Request) -> Result<RequestKind, Status>;
+
+    /// Builds the response for the current secrets.
+    fn build_response(&mut self, secrets: Secrets) -> Self::Response;
+}
+
+/// The meaning of a discovery request.
+enum RequestKind {
+    /// The request refers to an outdated response and is ignored.
+    Stale,
+    /// Envoy accepted the last response.
+    Ack,
+    /// Envoy rejected the last response and keeps its previous secrets.
+    Nack,
+    /// Envoy subscribed to these names and needs a new response.
+    Subscribe(ResourceNames),
+}
+
+/// The state-of-the-world protocol, in which every response contains all subscribed secrets.
+#[derive(Default)]
+struct StateOfTheWorld {
+    subscription: Option<ResourceNames>,
+    nonce: u64,
+}
+
+/// The delta protocol, in which a response contains only changed and removed secrets.
+#[derive(Default)]
+struct Delta {
+    subscription: Option<ResourceNames>,
+    nonce: u64,
+    /// The version of each secret that Envoy has, by name.
+    client_versions: BTreeMap<String, String>,
+}
+
+impl Protocol for StateOfTheWorld {
+    type Request = wire::DiscoveryRequest;
+    type Response = wire::DiscoveryResponse;
+
+    fn handle_request(&mut self, request: Self::Request) -> Result<RequestKind, Status> {
+        check_type(&request.type_url)?;
+        let ack = ack_or_nack(request.error_detail);
+        if !request.response_nonce.is_empty() && request.response_nonce != self.nonce.to_string() {
+            return Ok(RequestKind::Stale);
+        }
+        let names = match (&self.subscription, ResourceNames::from_list(request.resource_names)) {
+            // An empty list is a wildcard only until a name has been requested. After that it unsubscribes from
+            // everything.
+            (Some(ResourceNames::Only(_)), ResourceNames::All) => ResourceNames::Only(BTreeSet::new()),
+            (_, names) => names,
+        };
+        if self.subscription.as_ref() == Some(&names) {
+            return Ok(ack);
+        }
+        self.subscription = Some(names.clone());
+        Ok(RequestKind::Subscribe(names))
+    }
+
+    fn build_response(&mut self, secrets: Secrets) -> Self::Response {
+        self.nonce += 1;
+        let version = secrets.values().map(|secret| version(secret)).collect::<String>();
+        wire::DiscoveryResponse {
+            version_info: self::version(version.as_bytes()),
+            resources: secrets.into_values().map(to_any).collect(),
+            type_url: SECRET_TYPE_URL.to_owned(),
+            nonce: self.nonce.to_string(),
+        }
+    }
+}
+
+impl Protocol for Delta {
+    type Request = wire::DeltaDiscoveryRequest;
+    type Response = wire::DeltaDiscoveryResponse;
+
+    fn handle_request(&mut self, request: Self::Request) -> Result<RequestKind, Status> {
+        check_type(&request.type_url)?;
+        let ack = ack_or_nack(request.error_detail);
+        let (subscribed, unsubscribed) = (request.resource_names_subscribe, request.resource_names_unsubscribe);
+        let is_first = self.subscription.is_none();
+        let mut names = match self.subscription.take() {
+            None => {
+                self.client_versions = request.initial_resource_versions;
+                ResourceNames::from_list(subscribed.clone())
+            }
+            Some(names) => names,
+        };
+        if let ResourceNames::Only(names) = &mut names {
+            names.extend(subscribed.iter().cloned());
+            names.retain(|name| !unsubscribed.contains(name));
+        }
+        // Subscribing to a name again must resend the resource.
+        self.client_versions.retain(|name, _| !unsubscribed.contains(name) && (is_first || !subscribed.contains(name)));
+        self.subscription = Some(names.clone());
+        let has_changed = is_first || !subscribed.is_empty() || !unsubscribed.is_empty();
+        let is_current_nonce = request.response_nonce == self.nonce.to_string();
+        Ok(match (has_changed, is_current_nonce) {
+            (true, _) => RequestKind::Subscribe(names),
+            (false, true) => ack,
+            (false, false) => RequestKind::Stale,
+        })
+    }
+
+    fn build_response(&mut self, secrets: Secrets) -> Self::Response {
+        self.nonce += 1;
+        let removed = self.client_versions.keys().filter(|name| !secrets.contains_key(*name)).cloned().collect();
+        let versions: BTreeMap<_, _> = secrets.iter().map(|(name, secret)| (name.clone(), version(secret))).collect();
+        let is_new = |(name, _): &(String, Vec<u8>)| self.client_versions.get(name) != versions.get(name);
+        let resources = secrets.into_iter().filter(is_new).map(|(name, secret)| {
+            let version = versions.get(&name).cloned().unwrap_or_default();
+            wire::Resource { version, resource: Some(to_any(secret)), name }
+        });
+        let resources = resources.collect();
+        self.client_versions = versions;
+        wire::DeltaDiscoveryResponse {
+            system_version_info: String::new(),
+            resources,
+            type_url: SECRET_TYPE_URL.to_owned(),
+            nonce: self.nonce.to_string(),
+            removed_resources: removed,
+        }
+    }
+}
+
+fn check_type(type_url: &str) -> Result<(), Status> {
+    if type_url.is_empty() || type_url == SECRET_TYPE_URL {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!("unsupported resource type: this agent serves only `{SECRET_TYPE_URL}`")))
+}
+
+fn ack_or_nack(error: Option<wire::ErrorDetail>) -> RequestKind {
+    let Some(error) = error else { return RequestKind::Ack };
+    tracing::warn!(error = error.message, "Envoy rejected an SDS response");
+    RequestKind::Nack
+}
+
+fn to_any(secret: Vec<u8>) -> Any {
+    Any { type_url: SECRET_TYPE_URL.to_owned(), value: secret }
+}
+
+/// Returns a version string for a secret. The truncated hash reveals nothing useful about a private key.
+fn version(secret: &[u8]) -> String {
+    hash::sha256(secret).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// One SDS stream. Each response waits until Envoy has acknowledged or rejected the previous one, so a bundle counts as
+/// delivered only when Envoy uses it.
+struct SdsStream<P: Protocol> {
+    requests: Streaming<P::Request>,
+    protocol: P,
+    updates: UpdateStream<ResourceNames>,
+    can_send: bool,
+}
+
+impl<P: Protocol> SdsStream<P> {
+    async fn next(&mut self) -> Result<Option<P::Response>, Status> {
+        loop {
+            let Self { requests, protocol, updates, can_send } = self;
+            let update = async { if *can_send { updates.next().await } else { Err(updates.closed().await) } };
+            tokio::select! {
+                biased;
+                request = requests.message() => {
+                    let Some(request) = request? else { return Ok(None) };
+                    match protocol.handle_request(request)? {
+                        RequestKind::Stale => {}
+                        RequestKind::Ack => *can_send = true,
+                        RequestKind::Nack => {
+                            updates.mark_rejected();
+                            *can_send = true;
+                        }
+                        RequestKind::Subscribe(names) => {
+                            *can_send = !names.is_empty();
+                            updates.reset(names);
+                        }
+                    }
+                }
+                secrets = update => {
+                    *can_send = false;
+                    return Ok(Some(protocol.build_response(secrets?)));
+                }
+            }
+        }
+    }
+}
+
+/// The SDS gRPC service.
+pub(crate) struct SdsService {
+    context: WorkloadContext,
+}
+
+impl SdsService {
+    pub(crate) fn new(context: WorkloadContext) -> Self {
+        Self { context }
+    }
+
+    fn open_stream<P: Protocol>(&self, request: Request<Streaming<P::Request>>) -> StreamResult<P::Response> {
+        let no_names = ResourceNames::Only(BTreeSet::new());
+        let updates = UpdateStream::new(self.context.clone(), request_peer(&request)?, no_names);
+        let stream = SdsStream { requests: request.into_inner(), protocol: P::default(), updates, can_send: false };
+        let responses = futures::stream::unfold(Some(stream), |stream| async move {
+            let mut stream = stream?;
+            match stream.next().await {
+                Ok(response) => response.map(|response| (Ok(response), Some(stream))),
+                Err(status) => Some((Err(status), None)),
+            }
+        });
+        Ok(Response::new(responses.boxed()))
+    }
+}
+
+type StreamResult<R> = Result<Response<BoxStream<'static, Result<R, Status>>>, Status>;
+
+#[tonic::async_trait]
+impl SecretDiscoveryService for SdsService {
+    type DeltaSecretsStream = BoxStream<'static, Result<wire::DeltaDiscoveryResponse, Status>>;
+    type StreamSecretsStream = BoxStream<'static, Result<wire::DiscoveryResponse, Status>>;
+
+    async fn delta_secrets(
+        &self,
+        request: Request<Streaming<wire::DeltaDiscoveryRequest>>,
+    ) -> StreamResult<wire::DeltaDiscoveryResponse> {
+        self.open_stream::<Delta>(request)
+    }
+
+    async fn stream_secrets(
+        &self,
+        request: Request<Streaming<wire::DiscoveryRequest>>,
+    ) -> StreamResult<wire::DiscoveryResponse> {
+        self.open_stream::<StateOfTheWorld>(request)
+    }
+
+    async fn fetch_secrets(
+        &self,
+        request: Request<wire::DiscoveryRequest>,
+    ) -> Result<Response<wire::DiscoveryResponse>, Status> {
+        let (peer, request) = (request_peer(&request)?, request.into_inner());
+        check_type(&request.type_url)?;
+        let secrets = UpdateStream::new(self.context.clone(), peer, ResourceNames::from_list(request.resource_names))
+            .next()
+            .await?;
+        Ok(Response::new(StateOfTheWorld::default().build_response(secrets)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn handles_ack_nack_and_unsubscribe() {
+        let mut protocol = StateOfTheWorld::default();
+        let mut send = |names: &[&str], error_detail| {
+            let resource_names = names.iter().map(|name| (*name).to_owned()).collect();
+            let request = wire::DiscoveryRequest { resource_names, error_detail, ..Default::default() };
+            protocol.handle_request(request).expect("the request should be valid")
+        };
+        assert!(matches!(send(&[DEFAULT_SVID], None), RequestKind::Subscribe(ResourceNames::Only(_))));
+        assert!(matches!(send(&[DEFAULT_SVID], None), RequestKind::Ack));
+        assert!(matches!(send(&[DEFAULT_SVID], Some(wire::ErrorDetail::default())), RequestKind::Nack));
+        assert!(
+            matches!(send(&[], None), RequestKind::Subscribe(names) if names.is_empty()),
+            "an empty list should now unsubscribe from everything"
+        );
+    }
+}

@@ -1,0 +1,225 @@
+//! Saves the trust bundles, entries and SVIDs with their keys to the [`Cache`], so that an agent can serve workloads if
+//! it restarts while the cluster is unreachable. Cached SVIDs are not served after they expire.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ca::{Bundle, EntrySpec, Revocation, RevocationTarget, Selector, TemplateValues};
+use crypto::SecretBytes;
+use postcard::ser_flavors::Size;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use types::{Millis, NamespaceName, Time, TrustDomain};
+
+use crate::common::cache_file::Cache;
+use crate::manager::svid::Svid;
+use crate::manager::view::{SvidStatus, View};
+use crate::upstream::{IssuedCertificate, Registration, Snapshot, Trust, TrustPolicy, Workload};
+
+/// Delay before each write, so that a burst of changes is written once.
+const WRITE_DELAY: Duration = Duration::from_secs(1);
+/// After a write, the writer sleeps for this multiple of the time that the write took.
+const WRITE_BACKOFF_FACTOR: u32 = 20;
+
+/// The state loaded from the cache file.
+pub(crate) struct CachedState {
+    pub(crate) snapshot: Snapshot,
+    pub(crate) svids: Vec<(Workload, Svid)>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredState<'a> {
+    entries: Vec<StoredEntry<'a>>,
+    bundle: StoredBundle<'a>,
+    tainted: StoredBundle<'a>,
+    federated: Vec<StoredBundle<'a>>,
+    revocations: Vec<(NamespaceName, RevocationTarget, Option<u64>)>,
+    unparsed_revocations: Cow<'a, [Option<NamespaceName>]>,
+    node_selectors: Cow<'a, BTreeSet<Selector>>,
+    svids: Vec<StoredSvid<'a>>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredEntry<'a> {
+    name: Cow<'a, str>,
+    created: Time,
+    spec: Cow<'a, EntrySpec>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredBundle<'a> {
+    trust_domain: TrustDomain,
+    sequence: u64,
+    refresh_hint: Millis,
+    roots: Cow<'a, [Vec<u8>]>,
+    /// A JWK set.
+    jwt_keys: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct StoredSvid<'a> {
+    entry: Cow<'a, str>,
+    values: Cow<'a, BTreeMap<String, String>>,
+    chain: Cow<'a, [Vec<u8>]>,
+    key: Cow<'a, [u8]>,
+    renew_at: Time,
+    expires: Time,
+}
+
+/// Loads the cached state, if there is a usable one.
+pub(crate) fn load(cache: &Cache) -> Option<CachedState> {
+    cache.load(|plaintext| postcard::from_bytes::<StoredState<'_>>(plaintext).ok()?.into_cached_state())
+}
+
+/// Saves the view whenever it changes, until the agent stops.
+pub(crate) async fn run_writer(cache: Arc<Cache>, mut view: watch::Receiver<Arc<View>>) {
+    while view.changed().await.is_ok() {
+        tokio::time::sleep(WRITE_DELAY).await;
+        let started = Instant::now();
+        let latest = Arc::clone(&view.borrow_and_update());
+        save_now(&cache, latest).await;
+        tokio::time::sleep(started.elapsed() * WRITE_BACKOFF_FACTOR).await;
+    }
+}
+
+/// Saves `view` on a blocking thread and logs any failure.
+pub(crate) async fn save_now(cache: &Arc<Cache>, view: Arc<View>) {
+    let cache = Arc::clone(cache);
+    let result = tokio::task::spawn_blocking(move || save(&cache, &view)).await;
+    if let Err(error) = result.unwrap_or_else(|join_error| Err(join_error.to_string())) {
+        tracing::warn!(error, "cannot write the cache file");
+    }
+}
+
+/// Writes `view` to the cache, unless it has no snapshot.
+fn save(cache: &Cache, view: &View) -> Result<(), String> {
+    let Some(snapshot) = &view.snapshot else { return Ok(()) };
+    let stored = StoredState::from_view(snapshot, view);
+    // Allocate the exact size first: a reallocation would leave private keys in freed memory.
+    let size = postcard::serialize_with_flavor(&stored, Size::default()).map_err(|error| error.to_string())?;
+    let plaintext = postcard::to_extend(&stored, Vec::with_capacity(size)).map_err(|error| error.to_string())?;
+    cache.save(&SecretBytes::from_vec(plaintext))
+}
+
+impl<'a> StoredState<'a> {
+    fn from_view(snapshot: &'a Snapshot, view: &'a View) -> Self {
+        let entry = |entry: &'a Arc<Registration>| StoredEntry {
+            name: Cow::Borrowed(&entry.name),
+            created: entry.created,
+            spec: Cow::Borrowed(&entry.spec),
+        };
+        let trust_policy = snapshot.trust_policy();
+        Self {
+            entries: snapshot.registrations().iter().map(entry).collect(),
+            bundle: StoredBundle::from_bundle(snapshot.bundle()),
+            tainted: StoredBundle::from_bundle(snapshot.trust().tainted()),
+            federated: trust_policy.federated.values().map(StoredBundle::from_bundle).collect(),
+            revocations: trust_policy
+                .revocations
+                .iter()
+                .cloned()
+                .map(|revocation| (revocation.namespace, revocation.target, revocation.max_sequence))
+                .collect(),
+            unparsed_revocations: Cow::Borrowed(&trust_policy.unparsed_revocations),
+            node_selectors: Cow::Borrowed(snapshot.node_selectors()),
+            svids: view
+                .svids
+                .iter()
+                .filter_map(|(workload, svid)| StoredSvid::from_status(workload, svid, snapshot))
+                .collect(),
+        }
+    }
+
+    fn into_cached_state(self) -> Option<CachedState> {
+        let entry = |entry: StoredEntry<'_>| {
+            let (name, spec) = (entry.name.into_owned().into(), entry.spec.into_owned());
+            Arc::new(Registration { name, created: entry.created, spec })
+        };
+        let trust = Arc::new(Trust::new(self.bundle.into_bundle()?, self.tainted.into_bundle()?));
+        let federated = self.federated.into_iter().filter_map(StoredBundle::into_bundle);
+        let to_revocation = |(namespace, target, max_sequence)| Revocation { namespace, target, max_sequence };
+        let trust_policy = TrustPolicy {
+            revocations: self.revocations.into_iter().map(to_revocation).collect(),
+            unparsed_revocations: self.unparsed_revocations.into_owned(),
+            federated: federated.map(|bundle| (bundle.trust_domain.clone(), bundle)).collect(),
+        };
+        let snapshot = Snapshot::new(self.entries.into_iter().map(entry).collect(), trust);
+        let snapshot =
+            snapshot.with_node_selectors(self.node_selectors.into_owned()).with_trust_policy(Arc::new(trust_policy));
+        let svids = self.svids.into_iter().filter_map(|svid| svid.into_svid(&snapshot)).collect();
+        Some(CachedState { snapshot, svids })
+    }
+}
+
+impl<'a> StoredBundle<'a> {
+    fn from_bundle(bundle: &'a Bundle) -> Self {
+        Self {
+            trust_domain: bundle.trust_domain.clone(),
+            sequence: bundle.sequence,
+            refresh_hint: bundle.refresh_hint,
+            roots: Cow::Borrowed(&bundle.roots),
+            jwt_keys: bundle.jwt_jwks_json(),
+        }
+    }
+
+    fn into_bundle(self) -> Option<Bundle> {
+        let keys = Bundle::from_json(self.trust_domain, &self.jwt_keys).ok()?;
+        let (sequence, refresh_hint) = (self.sequence, self.refresh_hint);
+        Some(Bundle { sequence, refresh_hint, roots: self.roots.into_owned(), ..keys })
+    }
+}
+
+impl<'a> StoredSvid<'a> {
+    /// Returns `None` unless the SVID is ready and matches the current version of its entry.
+    fn from_status(workload: &'a Workload, status: &'a SvidStatus, snapshot: &Snapshot) -> Option<Self> {
+        let SvidStatus::Ready(svid) = status else { return None };
+        snapshot.identity(workload).filter(|identity| identity == svid.identity())?;
+        Some(Self {
+            entry: Cow::Borrowed(&workload.entry),
+            values: Cow::Borrowed(workload.values.as_map()),
+            chain: Cow::Borrowed(svid.chain()),
+            key: Cow::Borrowed(svid.key().expose()),
+            renew_at: svid.renew_at(),
+            expires: svid.expires(),
+        })
+    }
+
+    fn into_svid(self, snapshot: &Snapshot) -> Option<(Workload, Svid)> {
+        let key = SecretBytes::from_vec(self.key.into_owned());
+        let workload = Workload {
+            entry: self.entry.into_owned().into(),
+            values: TemplateValues::new(self.values.into_owned()).ok()?,
+        };
+        let issued = IssuedCertificate { chain: self.chain.into_owned(), expires: self.expires };
+        let svid = Svid::from_cached(snapshot.identity(&workload)?, issued, key, self.renew_at);
+        Some((workload, svid))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalidated_cache_ignores_writes() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let cache = Cache::new(dir.path().join("cache"), &SecretBytes::from_vec(vec![1; 32]));
+        let bundle = Bundle::from_authorities(TrustDomain::parse("td").expect("valid name"), 1, []);
+        let policy = TrustPolicy { unparsed_revocations: vec![None], ..TrustPolicy::default() };
+        let snapshot =
+            Snapshot::new(Vec::new(), Arc::new(Trust::new(bundle.clone(), bundle))).with_trust_policy(Arc::new(policy));
+        let view = View { snapshot: Some(Arc::new(snapshot)), ..View::default() };
+        let is_saved = || {
+            save(&cache, &view).expect("writes");
+            load(&cache).is_some()
+        };
+        assert!(is_saved());
+        assert_eq!(load(&cache).expect("loads").snapshot.trust_policy().unparsed_revocations, [None]);
+        cache.invalidate();
+        assert!(load(&cache).is_none() && !is_saved(), "writes should stay disabled after invalidation");
+        cache.enable();
+        assert!(is_saved());
+    }
+}

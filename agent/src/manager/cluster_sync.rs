@@ -1,0 +1,105 @@
+//! Two background tasks that talk to the cluster. One watches the agent's state and reconnects after failures. The
+//! other acknowledges each bundle once every subscribed workload has it.
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use tokio::sync::{mpsc, watch};
+
+use crate::common::backoff::Backoff;
+use crate::common::cache_file::Cache;
+use crate::manager::subscribers::Subscribers;
+use crate::manager::svid_manager::ClusterEvent;
+use crate::manager::view::{SvidStatus, View};
+use crate::upstream::{BundleProgress, Snapshot, Trust, Upstream, UpstreamError};
+
+/// Forwards every snapshot from the cluster to the SVID manager, until the manager stops.
+pub(crate) async fn watch_cluster<U: Upstream>(
+    upstream: Arc<U>,
+    events: mpsc::Sender<ClusterEvent>,
+    cache: Option<Arc<Cache>>,
+) {
+    let mut backoff = Backoff::new();
+    loop {
+        match watch_once(&*upstream, &events, &mut backoff, cache.as_deref()).await {
+            Ok(()) if events.is_closed() => return,
+            Ok(()) => tracing::info!("the cluster closed the watch stream; reconnecting"),
+            Err(error) => {
+                tracing::warn!(%error, "the cluster watch failed; retrying");
+                if matches!(error, UpstreamError::Refused(_)) {
+                    cache.iter().for_each(|cache| cache.invalidate());
+                    if events.send(ClusterEvent::Refused).await.is_err() {
+                        return;
+                    }
+                }
+            }
+        }
+        backoff.wait().await;
+    }
+}
+
+async fn watch_once<U: Upstream>(
+    upstream: &U,
+    events: &mpsc::Sender<ClusterEvent>,
+    backoff: &mut Backoff,
+    cache: Option<&Cache>,
+) -> Result<(), UpstreamError> {
+    let mut snapshots = upstream.watch().await?;
+    while let Some(snapshot) = snapshots.next().await {
+        let snapshot = snapshot?;
+        cache.iter().for_each(|cache| cache.enable());
+        if events.send(ClusterEvent::Snapshot(snapshot)).await.is_err() {
+            return Ok(());
+        }
+        backoff.reset();
+    }
+    Ok(())
+}
+
+/// Acknowledges each bundle after all current subscribers have received it. A bundle with tainted authorities is
+/// acknowledged a second time once all SVIDs that they signed have been replaced.
+pub(crate) async fn acknowledge_bundles<U: Upstream>(
+    upstream: Arc<U>,
+    mut view: watch::Receiver<Arc<View>>,
+    subscribers: Arc<Subscribers>,
+) {
+    let mut acknowledged = None;
+    let mut backoff = Backoff::new();
+    loop {
+        let latest = {
+            let view = view.borrow_and_update();
+            let replaced = !view.svids.values().any(|status| matches!(status, SvidStatus::Replacing(_)));
+            // Each new watch delivers a new `Trust` value, which triggers another acknowledgment in case the cluster
+            // has lost its record of this agent.
+            let to_progress = |snapshot: &Arc<Snapshot>| {
+                (Arc::clone(snapshot.trust()), BundleProgress { sequence: snapshot.bundle().sequence, replaced })
+            };
+            view.snapshot.as_ref().map(to_progress)
+        };
+        let is_acknowledged = |(trust, latest): &(Arc<Trust>, BundleProgress)| {
+            acknowledged
+                .as_ref()
+                .is_some_and(|(last_trust, last_progress)| Arc::ptr_eq(last_trust, trust) && last_progress == latest)
+        };
+        match latest.filter(|latest| !is_acknowledged(latest)) {
+            Some((trust, latest)) => {
+                subscribers.wait_for_delivery(latest).await;
+                match upstream.acknowledge(latest).await {
+                    Ok(()) => {
+                        acknowledged = Some((trust, latest));
+                        backoff.reset();
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, sequence = latest.sequence, "cannot acknowledge the bundle; retrying");
+                        backoff.wait().await;
+                    }
+                }
+            }
+            None => {
+                if view.changed().await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Keeps the agent's SVIDs and bundles current.
+//!
+//! `cluster_sync` passes snapshots from the cluster to `svid_manager`, which obtains and renews X.509-SVIDs and publishes
+//! a `view` for the endpoints to read. `jwt_cache` obtains JWT-SVIDs on demand. `subscribers` tracks which bundle the
+//! workloads have received, and `cached_state` preserves the view across restarts.
+
+pub(crate) mod cached_state;
+pub(crate) mod cluster_sync;
+pub(crate) mod jwt_cache;
+pub(crate) mod subscribers;
+pub(crate) mod svid;
+pub(crate) mod svid_manager;
+mod svid_slot;
+pub(crate) mod view;

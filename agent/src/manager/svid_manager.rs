@@ -1,0 +1,324 @@
+//! Obtains and renews X.509-SVIDs.
+//!
+//! Each workload has one SVID, shared by its processes. It is requested when the first process calls, and renewed while
+//! it is in use. A single task owns all state and publishes a new [`View`] after each change. It makes no authorization
+//! decisions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ca::Identity;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use types::limits::ISSUANCES_MAX;
+use types::{Millis, Time};
+
+use crate::common::clock;
+use crate::manager::cached_state::CachedState;
+use crate::manager::svid::{Svid, SvidRequest, SvidValidator};
+use crate::manager::svid_slot::SvidSlot;
+use crate::manager::view::View;
+use crate::upstream::{Snapshot, Upstream, UpstreamError, Workload};
+
+/// Maximum time between wall clock checks. The clock can jump, for example when a laptop resumes.
+const SLEEP_MAX: Millis = Millis::from_secs(15);
+
+/// Minimum interval between views, per workload. Every stream inspects every view, so a host with more workloads
+/// publishes less often.
+const PUBLISH_INTERVAL_PER_WORKLOAD: Duration = Duration::from_micros(10);
+
+/// The workloads for which a process needs SVIDs.
+pub(crate) type WorkloadSet = BTreeSet<Workload>;
+
+/// Time to wait for the cluster at startup before serving the cached state.
+const CACHE_FALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An event from the cluster watch.
+pub(crate) enum ClusterEvent {
+    /// The cluster sent a new snapshot.
+    Snapshot(Snapshot),
+    /// The cluster no longer recognizes this agent, or has banned it.
+    Refused,
+}
+
+/// The result of one issuance task.
+struct IssuanceResult {
+    workload: Workload,
+    identity: Identity,
+    result: Result<Svid, UpstreamError>,
+}
+
+/// The state of the task that manages all X.509-SVIDs.
+pub(crate) struct SvidManager<U> {
+    upstream: Arc<U>,
+    events: mpsc::Receiver<ClusterEvent>,
+    svid_requests: mpsc::Receiver<WorkloadSet>,
+    view: watch::Sender<Arc<View>>,
+    /// When the view was last published. `publish_pending` is set while a newer view may be held back.
+    last_published: Instant,
+    publish_pending: bool,
+    /// The state loaded from the cache, until it is applied or discarded.
+    cached: Option<CachedState>,
+    /// Whether the current snapshot comes from the cache and not from the cluster.
+    is_serving_cache: bool,
+    snapshot: Option<Arc<Snapshot>>,
+    slots: BTreeMap<Workload, SvidSlot>,
+    issuances: JoinSet<IssuanceResult>,
+}
+
+impl<U: Upstream> SvidManager<U> {
+    pub(crate) fn new(
+        upstream: Arc<U>,
+        events: mpsc::Receiver<ClusterEvent>,
+        svid_requests: mpsc::Receiver<WorkloadSet>,
+        view: watch::Sender<Arc<View>>,
+        cached: Option<CachedState>,
+    ) -> Self {
+        Self {
+            upstream,
+            events,
+            svid_requests,
+            view,
+            last_published: Instant::now(),
+            publish_pending: false,
+            cached,
+            is_serving_cache: false,
+            snapshot: None,
+            slots: BTreeMap::new(),
+            issuances: JoinSet::new(),
+        }
+    }
+
+    /// Runs until one of the input channels is closed.
+    pub(crate) async fn run(mut self) {
+        let fallback_timer = tokio::time::sleep(CACHE_FALLBACK_TIMEOUT);
+        tokio::pin!(fallback_timer);
+        loop {
+            let sleep_for = self.next_wakeup_delay(clock::now());
+            tokio::select! {
+                event = self.events.recv() => match event {
+                    Some(ClusterEvent::Snapshot(snapshot)) => {
+                        self.is_serving_cache = false;
+                        self.apply_snapshot(snapshot, clock::now());
+                    }
+                    Some(ClusterEvent::Refused) => self.discard_cached_state(),
+                    None => return,
+                },
+                () = &mut fallback_timer, if self.cached.is_some() => self.fall_back_to_cache(clock::now()),
+                workloads = self.svid_requests.recv() => match workloads {
+                    Some(workloads) => self.request_svids(workloads, clock::now()),
+                    None => return,
+                },
+                Some(outcome) = self.issuances.join_next() => self.finish_issuance(outcome, clock::now()),
+                () = tokio::time::sleep(sleep_for) => {}
+            }
+            // Drain the queues first, because each reconciliation scans all workloads.
+            while let Ok(workloads) = self.svid_requests.try_recv() {
+                self.request_svids(workloads, clock::now());
+            }
+            while let Some(outcome) = self.issuances.try_join_next() {
+                self.finish_issuance(outcome, clock::now());
+            }
+            self.reconcile(clock::now());
+        }
+    }
+
+    /// Serves the cached state until the cluster responds.
+    fn fall_back_to_cache(&mut self, now: Time) {
+        let Some(cached) = &self.cached else { return };
+        tracing::warn!(svids = cached.svids.len(), "the cluster is not responding; serving cached state");
+        let snapshot = cached.snapshot.clone();
+        self.is_serving_cache = true;
+        self.apply_snapshot(snapshot, now);
+    }
+
+    /// Discards the cached state, even if it is already being served, because the cluster rejected this agent.
+    fn discard_cached_state(&mut self) {
+        self.cached = None;
+        if std::mem::take(&mut self.is_serving_cache) {
+            self.snapshot = None;
+            self.slots.clear();
+        }
+    }
+
+    fn apply_snapshot(&mut self, snapshot: Snapshot, now: Time) {
+        for (workload, svid) in self.cached.take().into_iter().flat_map(|cached| cached.svids) {
+            if snapshot.identity(&workload).is_some()
+                && SvidValidator::for_snapshot(&snapshot).check(&svid, now).is_ok()
+            {
+                self.slots.insert(workload, SvidSlot::from_cached(svid));
+            }
+        }
+        let has_same_trust = |current: &Arc<Snapshot>| {
+            Arc::ptr_eq(current.trust(), snapshot.trust())
+                && Arc::ptr_eq(current.trust_policy(), snapshot.trust_policy())
+        };
+        let validator =
+            (!self.snapshot.as_ref().is_some_and(has_same_trust)).then(|| SvidValidator::for_snapshot(&snapshot));
+        self.slots.retain(|workload, slot| match snapshot.identity(workload) {
+            Some(identity) => {
+                slot.apply_snapshot(&identity, validator, now);
+                true
+            }
+            None => false,
+        });
+        self.snapshot = Some(Arc::new(snapshot));
+    }
+
+    fn request_svids(&mut self, workloads: WorkloadSet, now: Time) {
+        let Some(snapshot) = &self.snapshot else { return };
+        for workload in workloads {
+            // The entry may have been deleted since it was matched.
+            let Some(identity) = snapshot.identity(&workload) else { continue };
+            self.slots.entry(workload).or_insert_with(|| SvidSlot::new(&identity)).request(now);
+        }
+    }
+
+    fn finish_issuance(&mut self, outcome: Result<IssuanceResult, tokio::task::JoinError>, now: Time) {
+        let outcome = match outcome {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                // The failed task's workload is unknown, so fail and retry every issuance in flight.
+                tracing::error!(%error, "an SVID issuance task failed");
+                self.slots.values_mut().for_each(|slot| slot.abort_issuance(now));
+                return;
+            }
+        };
+        // The entry or the bundle may have changed during the issuance.
+        let (Some(slot), Some(snapshot)) = (self.slots.get_mut(&outcome.workload), &self.snapshot) else { return };
+        if let Err(error) = &outcome.result {
+            tracing::warn!(entry = &*outcome.workload.entry, %error, "cannot obtain an X.509-SVID");
+        }
+        slot.finish_issuance(&outcome.identity, outcome.result, SvidValidator::for_snapshot(snapshot), now);
+    }
+
+    /// Drops expired and unused SVIDs, starts the issuances that are due, and publishes the result.
+    fn reconcile(&mut self, now: Time) {
+        self.slots.retain(|_, slot| slot.tick(now));
+        let capacity = ISSUANCES_MAX.saturating_sub(self.issuances.len());
+        for (workload, slot) in self.slots.iter_mut().filter(|(_, slot)| slot.is_due(now)).take(capacity) {
+            let (upstream, workload, identity) = (Arc::clone(&self.upstream), workload.clone(), slot.start_issuance());
+            self.issuances.spawn(async move {
+                let result = issue(&*upstream, &workload, identity.clone()).await;
+                IssuanceResult { workload, identity, result }
+            });
+        }
+        self.publish(now);
+    }
+
+    /// Returns the time remaining until the next view may be published.
+    fn publish_delay(&self) -> Duration {
+        let workloads = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
+        PUBLISH_INTERVAL_PER_WORKLOAD.saturating_mul(workloads).saturating_sub(self.last_published.elapsed())
+    }
+
+    fn publish(&mut self, now: Time) {
+        self.publish_pending = !self.publish_delay().is_zero();
+        if self.publish_pending {
+            return;
+        }
+        let certificates = self.slots.iter().map(|(workload, slot)| (workload.clone(), slot.status())).collect();
+        let is_overdue = self.slots.values().any(|slot| slot.is_overdue(now));
+        let next = View { snapshot: self.snapshot.clone(), svids: certificates, is_renewal_overdue: is_overdue };
+        if !self.view.borrow().is_same(&next) {
+            self.view.send_replace(Arc::new(next));
+            self.last_published = Instant::now();
+        }
+    }
+
+    fn next_wakeup_delay(&self, now: Time) -> Duration {
+        let next = self.slots.values().filter_map(|slot| slot.next_deadline(now)).min().unwrap_or(Time::NEVER);
+        // The minimum avoids a busy loop when a slot is due but the limit on concurrent issuances is reached.
+        let duration = next.since(now).clamp(Millis(20), SLEEP_MAX).to_std();
+        if self.publish_pending { duration.min(self.publish_delay()) } else { duration }
+    }
+}
+
+async fn issue<U: Upstream>(upstream: &U, workload: &Workload, identity: Identity) -> Result<Svid, UpstreamError> {
+    let request = SvidRequest::new(identity);
+    let issued = upstream.issue_x509(workload, request.csr()?).await?;
+    let [jitter] = crypto::entropy::array::<1>();
+    request.finish(issued, clock::now(), jitter)
+}
+
+#[cfg(test)]
+mod tests {
+    use ca::Bundle;
+    use types::TrustDomain;
+
+    use super::*;
+    use crate::upstream::{BundleProgress, IssuedCertificate, IssuedJwt, SnapshotStream, Trust};
+
+    struct UnresponsiveUpstream;
+
+    impl Upstream for UnresponsiveUpstream {
+        async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
+            std::future::pending().await
+        }
+        async fn issue_x509(&self, _: &Workload, _: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
+            std::future::pending().await
+        }
+        async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {
+            std::future::pending().await
+        }
+        async fn acknowledge(&self, _: BundleProgress) -> Result<(), UpstreamError> {
+            std::future::pending().await
+        }
+    }
+
+    fn snapshot(sequence: u64) -> Snapshot {
+        let bundle = Bundle::from_authorities(TrustDomain::parse("td").expect("valid name"), sequence, []);
+        Snapshot::new(Vec::new(), Arc::new(Trust::new(bundle.clone(), bundle)))
+    }
+
+    /// Sends each event in turn, waits, and records the sequence number of the bundle being served.
+    async fn served_sequences(
+        event: impl IntoIterator<Item = Option<ClusterEvent>>,
+        wait: Duration,
+    ) -> Vec<Option<u64>> {
+        let (events_tx, events) = mpsc::channel(1);
+        let (_requests_tx, svid_requests) = mpsc::channel(1);
+        let (view_tx, view) = watch::channel(Arc::new(View::default()));
+        let cached = CachedState { snapshot: snapshot(7), svids: Vec::new() };
+        let manager = tokio::spawn(
+            SvidManager::new(Arc::new(UnresponsiveUpstream), events, svid_requests, view_tx, Some(cached)).run(),
+        );
+        let mut served = Vec::new();
+        for event in event {
+            if let Some(event) = event {
+                events_tx.send(event).await.expect("the manager should be running");
+            }
+            // Time is paused, so it advances only when all tasks are idle.
+            let _ = tokio::time::timeout(wait, std::future::pending::<()>()).await;
+            served.push(view.borrow().snapshot.as_ref().map(|snapshot| snapshot.bundle().sequence));
+        }
+        manager.abort();
+        served
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cache_is_served_only_until_cluster_responds() {
+        let (before_timeout, after_timeout) = (CACHE_FALLBACK_TIMEOUT / 2, CACHE_FALLBACK_TIMEOUT * 2);
+        assert_eq!(
+            served_sequences([None], before_timeout).await,
+            [None],
+            "the cache should not be used before the timeout"
+        );
+        assert_eq!(served_sequences([None], after_timeout).await, [Some(7)]);
+        assert_eq!(served_sequences([Some(ClusterEvent::Snapshot(snapshot(8)))], after_timeout).await, [Some(8)]);
+        let refused = served_sequences([Some(ClusterEvent::Refused)], after_timeout).await;
+        assert_eq!(refused, [None], "a banned agent should serve nothing");
+        assert_eq!(
+            served_sequences([None, Some(ClusterEvent::Refused)], after_timeout).await,
+            [Some(7), None],
+            "a late rejection should also discard the cached state"
+        );
+        let state = || Some(ClusterEvent::Snapshot(snapshot(8)));
+        assert_eq!(
+            served_sequences([None, state(), Some(ClusterEvent::Refused)], after_timeout).await,
+            [Some(7), Some(8), Some(8)]
+        );
+    }
+}

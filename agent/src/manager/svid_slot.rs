@@ -1,0 +1,296 @@
+//! The state machine for one workload's X.509-SVID: request, issuance, renewal at half-life, retry after failure, and
+//! removal when unused. Performs no I/O; the caller supplies the time and the issuance results.
+
+use std::sync::Arc;
+
+use ca::Identity;
+use types::{Millis, Time};
+
+use crate::manager::svid::{Svid, SvidValidator};
+use crate::manager::view::SvidStatus;
+use crate::upstream::UpstreamError;
+
+/// Initial and maximum retry delay after a failed issuance.
+const RETRY_INITIAL: Millis = Millis::from_secs(1);
+const RETRY_MAX: Millis = Millis::from_secs(30);
+
+#[derive(Debug)]
+pub(crate) struct SvidSlot {
+    identity: Identity,
+    svid: Option<Arc<Svid>>,
+    /// Whether the SVID's authority is tainted. The SVID is served until its replacement arrives.
+    tainted: bool,
+    error: Option<Arc<UpstreamError>>,
+    /// Whether a process has requested the SVID since the last issuance began. Streams request it on every update, so
+    /// this stays set while one is open.
+    requested: bool,
+    in_flight: bool,
+    failures: u32,
+    /// After a failed renewal, the midpoint between the renewal time and expiry. Only a successful issuance clears it;
+    /// expiry does not.
+    overdue_at: Option<Time>,
+    /// The time of the next issuance, provided the SVID has been requested.
+    due_at: Time,
+}
+
+impl SvidSlot {
+    pub(crate) fn new(identity: &Identity) -> Self {
+        Self {
+            identity: identity.clone(),
+            svid: None,
+            tainted: false,
+            error: None,
+            requested: false,
+            in_flight: false,
+            failures: 0,
+            overdue_at: None,
+            due_at: Time::EPOCH,
+        }
+    }
+
+    /// Creates a slot for an SVID loaded from the cache.
+    pub(crate) fn from_cached(svid: Svid) -> Self {
+        let slot = Self::new(svid.identity());
+        Self { due_at: svid.renew_at(), svid: Some(Arc::new(svid)), ..slot }
+    }
+
+    /// Records that a matching process needs the SVID.
+    pub(crate) fn request(&mut self, now: Time) {
+        self.requested = true;
+        if self.svid.as_ref().is_some_and(|svid| now >= svid.renew_at()) && self.failures == 0 {
+            self.due_at = now;
+        }
+    }
+
+    /// Applies a new snapshot in which the workload has `identity`. `validator` is `Some` only if the bundle or the
+    /// trust policy changed.
+    pub(crate) fn apply_snapshot(&mut self, identity: &Identity, validator: Option<SvidValidator<'_>>, now: Time) {
+        let changed = self.identity != *identity;
+        let fails_validation = |svid: &Svid| validator.is_some_and(|validator| validator.check(svid, now).is_err());
+        let is_invalid = |svid: &Svid| svid.identity().spiffe_id != identity.spiffe_id || fails_validation(svid);
+        let invalid = self.svid.as_deref().is_some_and(is_invalid);
+        if invalid {
+            self.svid = None;
+        }
+        let is_tainted = |svid: &Svid| validator.is_some_and(|validator| validator.is_tainted(svid, now));
+        let tainted = self.svid.as_deref().is_some_and(is_tainted);
+        self.tainted |= tainted;
+        self.requested |= invalid || tainted; // open streams are waiting for the replacement
+        if changed {
+            self.identity = identity.clone();
+        }
+        // A new snapshot means that the cluster is reachable or has changed, so reset the backoff.
+        if changed || invalid || tainted || self.error.is_some() {
+            self.error = None;
+            self.failures = 0;
+            self.due_at = now;
+        }
+    }
+
+    /// Records the result of an issuance that was started for `identity`.
+    pub(crate) fn finish_issuance(
+        &mut self,
+        identity: &Identity,
+        result: Result<Svid, UpstreamError>,
+        validator: SvidValidator<'_>,
+        now: Time,
+    ) {
+        self.in_flight = false;
+        if *identity != self.identity {
+            self.due_at = now;
+            self.requested = true;
+            return;
+        }
+        match result.and_then(|svid| validator.check(&svid, now).map(|()| svid)) {
+            // The node signed just before it learned of the taint.
+            Ok(svid) if validator.is_tainted(&svid, now) => {
+                self.fail(UpstreamError::Unavailable("the signing authority is tainted".to_owned()), now);
+            }
+            Ok(svid) => {
+                self.tainted = false;
+                self.due_at = svid.renew_at();
+                self.svid = Some(Arc::new(svid));
+                self.error = None;
+                self.failures = 0;
+                self.overdue_at = None;
+            }
+            Err(error) => self.fail(error, now),
+        }
+    }
+
+    /// Fails the issuance in flight, if any, because its task ended without a result.
+    pub(crate) fn abort_issuance(&mut self, now: Time) {
+        if self.in_flight {
+            self.in_flight = false;
+            self.fail(UpstreamError::Unavailable("internal agent error; see the agent's log".to_owned()), now);
+        }
+    }
+
+    fn fail(&mut self, error: UpstreamError, now: Time) {
+        let delay = RETRY_INITIAL.0.saturating_mul(1 << self.failures.min(10)).min(RETRY_MAX.0);
+        self.failures = self.failures.saturating_add(1);
+        self.error = Some(Arc::new(error));
+        self.due_at = now.after(Millis(delay));
+        let midpoint = |svid: &Arc<Svid>| svid.renew_at().after(Millis(svid.expires().since(svid.renew_at()).0 / 2));
+        self.overdue_at = self.svid.as_ref().map(midpoint).or(self.overdue_at);
+        // Retry automatically while an SVID remains; otherwise only when a process requests one again.
+        self.requested |= self.svid.is_some();
+    }
+
+    /// Drops an expired SVID. Returns `false` if the slot is unused and can be removed.
+    pub(crate) fn tick(&mut self, now: Time) -> bool {
+        if self.svid.as_ref().is_some_and(|svid| now >= svid.expires()) {
+            self.svid = None;
+        }
+        if self.failures > 0 {
+            // Cap the retry delay in case the clock was set back.
+            self.due_at = self.due_at.min(now.after(RETRY_MAX));
+        }
+        self.in_flight || self.requested || self.svid.is_some() || now < self.due_at
+    }
+
+    /// Returns whether an issuance should start now.
+    pub(crate) fn is_due(&self, now: Time) -> bool {
+        self.requested && !self.in_flight && now >= self.due_at
+    }
+
+    /// Marks an issuance as in flight and returns the identity to request.
+    pub(crate) fn start_issuance(&mut self) -> Identity {
+        self.in_flight = true;
+        self.requested = false;
+        self.identity.clone()
+    }
+
+    /// Returns whether renewal has been failing for half of the time between its due time and expiry.
+    pub(crate) fn is_overdue(&self, now: Time) -> bool {
+        self.overdue_at.is_some_and(|overdue_at| now >= overdue_at)
+    }
+
+    /// Returns the next time at which the slot changes without an external event.
+    pub(crate) fn next_deadline(&self, now: Time) -> Option<Time> {
+        let expiry = self.svid.as_ref().map(|svid| svid.expires());
+        let due = (!self.in_flight && (self.requested || self.svid.is_none())).then_some(self.due_at);
+        let overdue_at = self.overdue_at.filter(|overdue_at| now < *overdue_at);
+        expiry.into_iter().chain(due).chain(overdue_at).min()
+    }
+
+    /// Returns the status to publish to streams.
+    pub(crate) fn status(&self) -> SvidStatus {
+        match (&self.svid, &self.error) {
+            (Some(svid), _) if self.tainted => SvidStatus::Replacing(Arc::clone(svid)),
+            (Some(svid), _) => SvidStatus::Ready(Arc::clone(svid)),
+            (None, Some(error)) => SvidStatus::Failed(Arc::clone(error)),
+            (None, None) => SvidStatus::Pending,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ca::{Bundle, RevocationSet};
+    use crypto::SecretBytes;
+    use types::TrustDomain;
+
+    use super::*;
+    use crate::upstream::{IssuedCertificate, Trust};
+
+    fn empty_trust() -> Trust {
+        let trust_domain = TrustDomain::parse("td").expect("valid name");
+        let bundle = Bundle::from_authorities(trust_domain, 1, []);
+        Trust::new(bundle.clone(), bundle)
+    }
+
+    fn identity(path: &str) -> Identity {
+        let spiffe_id = TrustDomain::parse("td").expect("valid name").workload(path).expect("valid SPIFFE ID");
+        Identity { spiffe_id, dns_names: Vec::new(), svid_ttl: Millis::from_hours(1), expires: None }
+    }
+
+    fn fail_issuance(slot: &mut SvidSlot, now: Time) {
+        let (trust, revocations) = (empty_trust(), RevocationSet::default());
+        let identity = slot.start_issuance();
+        let validator = SvidValidator::new(&trust, &revocations);
+        slot.finish_issuance(&identity, Err(UpstreamError::Unavailable("away".to_owned())), validator, now);
+    }
+
+    #[test]
+    fn issues_only_on_request() {
+        let mut slot = SvidSlot::new(&identity("/ns/a/b"));
+        assert!(!slot.is_due(Time(5)));
+        slot.request(Time(5));
+        assert!(slot.is_due(Time(5)));
+        slot.start_issuance();
+        slot.request(Time(5));
+        assert!(!slot.is_due(Time(5)), "only one issuance should be in flight");
+    }
+
+    #[test]
+    fn failures_back_off_and_unused_slot_is_removed() {
+        let mut slot = SvidSlot::new(&identity("/ns/a/b"));
+        let mut now = Time(0);
+        for seconds in [1, 2, 4, 8, 16, 30, 30] {
+            slot.request(now);
+            fail_issuance(&mut slot, now);
+            slot.request(now);
+            assert!(matches!(slot.status(), SvidStatus::Failed(_)));
+            assert!(!slot.is_due(now.after(Millis(seconds * 1_000 - 1))), "{seconds} s");
+            now = now.after(Millis::from_secs(seconds));
+            assert!(slot.is_due(now), "{seconds} s");
+        }
+        fail_issuance(&mut slot, now);
+        assert!(slot.tick(now), "the failure should be kept for new callers");
+        assert!(!slot.tick(now.after(RETRY_MAX)), "an unused slot should be removed");
+    }
+
+    #[test]
+    fn clock_rollback_does_not_extend_backoff() {
+        let (mut slot, hour) = (SvidSlot::new(&identity("/ns/a/b")), Time(3_600_000));
+        slot.request(hour);
+        fail_issuance(&mut slot, hour);
+        slot.request(Time(0));
+        assert!(slot.tick(Time(0)));
+        assert!(slot.is_due(Time::EPOCH.after(RETRY_MAX)));
+    }
+
+    #[test]
+    fn result_for_outdated_identity_is_discarded() {
+        let mut slot = SvidSlot::new(&identity("/ns/a/b"));
+        slot.request(Time(0));
+        let old = slot.start_issuance();
+        slot.apply_snapshot(&identity("/ns/a/c"), None, Time(1));
+        let (trust, revocations) = (empty_trust(), RevocationSet::default());
+        let validator = SvidValidator::new(&trust, &revocations);
+        slot.finish_issuance(&old, Err(UpstreamError::Refused("no such entry".to_owned())), validator, Time(2));
+        assert!(matches!(slot.status(), SvidStatus::Pending));
+        assert!(slot.is_due(Time(2)));
+        assert_eq!(slot.start_issuance(), identity("/ns/a/c"));
+    }
+
+    #[test]
+    fn new_snapshot_resets_backoff() {
+        let mut slot = SvidSlot::new(&identity("/ns/a/b"));
+        slot.request(Time(0));
+        fail_issuance(&mut slot, Time(0));
+        slot.request(Time(1));
+        slot.apply_snapshot(&identity("/ns/a/b"), None, Time(1));
+        assert!(slot.is_due(Time(1)));
+    }
+
+    #[test]
+    fn failed_renewal_is_overdue_before_expiry() {
+        let identity = identity("/ns/a/b");
+        let issued = IssuedCertificate { chain: Vec::new(), expires: Time(200) };
+        let svid = Svid::from_cached(identity.clone(), issued, SecretBytes::from_vec(Vec::new()), Time(100));
+        let mut slot = SvidSlot::from_cached(svid);
+        assert!(!slot.is_due(Time(100)), "an unused SVID should not be renewed");
+        slot.request(Time(100));
+        assert!(
+            slot.is_due(Time(100)) && !slot.is_overdue(Time(199)),
+            "renewal should not be overdue before a failure"
+        );
+        fail_issuance(&mut slot, Time(100));
+        assert_eq!(slot.next_deadline(Time(100)), Some(Time(150)));
+        assert!(!slot.is_overdue(Time(149)) && slot.is_overdue(Time(150)));
+        slot.apply_snapshot(&identity, None, Time(160));
+        assert!(slot.tick(Time(200)) && slot.is_overdue(Time(200)), "renewal should stay overdue after expiry");
+    }
+}

@@ -1,0 +1,304 @@
+//! Agent enrollment.
+//!
+//! The agent generates a key, proves possession of it, and registers it with the cluster by presenting a single-use
+//! join token or attestation evidence. From then on the key alone authenticates the agent.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chancery_client::credentials::{CredentialsDir, Profile, Protection};
+use chancery_client::tls::Identity;
+use chancery_client::token::{JoinToken, TokenKind};
+use chancery_client::{Address, Client, Config as ClientConfig, Error};
+use crypto::SecretBytes;
+use parking_lot::Mutex;
+use proto::ca::v1::RedeemTokenRequest;
+use proto::cluster::v1::WhoAmIRequest;
+use rustix::fs::FlockOperation;
+use types::{AgentName, ClusterId, Reason};
+
+use crate::common::cache_file::Cache;
+use crate::common::clock;
+use crate::config::{Attestation, Config};
+use crate::error::AgentError;
+use crate::upstream::node_attestation;
+
+const LOCK_FILE: &str = "agent.lock";
+const CACHE_FILE: &str = "cache.sealed";
+/// Timeout for one call to the cluster, including retries across all nodes.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The credentials and settings of an enrolled agent.
+#[derive(Debug)]
+pub(crate) struct Enrollment {
+    dir: CredentialsDir,
+    /// The agent's key and a client that presents it. Replaced when the cluster no longer accepts the key.
+    credentials: Mutex<(Identity, Client)>,
+    profile: Profile,
+    /// Addresses to try first.
+    preferred_endpoints: Vec<Address>,
+    /// Used to enroll again if the cluster no longer recognizes this agent.
+    attestation: Option<Attestation>,
+    /// A join token for this agent's name, which may still be unused.
+    join_token: Option<JoinToken>,
+    cache: Arc<Cache>,
+    /// Held while the agent runs, because the cluster could not distinguish two agents that share a directory.
+    _lock: File,
+}
+
+impl Enrollment {
+    /// Returns the agent's resource name, `agents/{id}`.
+    pub(crate) fn name(&self) -> &str {
+        &self.profile.name
+    }
+
+    /// Returns the cache that preserves state across restarts.
+    pub(crate) fn cache(&self) -> &Arc<Cache> {
+        &self.cache
+    }
+
+    /// Returns the client that presents the current key.
+    pub(crate) fn client(&self) -> Client {
+        self.credentials.lock().1.clone()
+    }
+
+    /// Returns the TLS identity for the current key.
+    pub(crate) fn identity(&self) -> Identity {
+        self.credentials.lock().0.clone()
+    }
+
+    /// Creates a client for `endpoints`.
+    ///
+    /// # Errors
+    /// Fails if `endpoints` is empty or the trust document cannot be obtained.
+    pub(crate) async fn connect(&self, endpoints: Vec<Address>) -> Result<Client, Error> {
+        connect(&self.dir, &self.identity(), &self.profile, endpoints).await
+    }
+
+    /// Enrolls again by attestation or with a new join token, after the agent was removed or its enrollment expired.
+    ///
+    /// # Errors
+    /// Fails if there is no evidence or join token, if the cluster rejects it, or if it yields a different agent name.
+    pub(crate) async fn reenroll(&self) -> Result<(), AgentError> {
+        match self.join_with_current_key().await {
+            Err(error) if is_key_refused(&error) => {
+                tracing::warn!(agent = self.name(), %error, "the cluster refuses this agent's key; joining with a new key");
+                self.replace_key().await?;
+                self.join_with_current_key().await
+            }
+            result => result,
+        }
+    }
+
+    /// Stores a new key before it is used, so that a crash cannot lose a key that the cluster has enrolled.
+    async fn replace_key(&self) -> Result<(), AgentError> {
+        let signer = self.dir.replace_key(&Protection::DangerousUnencrypted)?;
+        let identity = Identity::self_signed(&signer, &self.profile.name, clock::now())?;
+        self.cache.set_agent_key(&signer.to_pkcs8());
+        let client = connect(&self.dir, &identity, &self.profile, self.endpoints()).await?;
+        *self.credentials.lock() = (identity, client);
+        Ok(())
+    }
+
+    async fn join_with_current_key(&self) -> Result<(), AgentError> {
+        let Some(attestation) = &self.attestation else {
+            let token = self.join_token.as_ref().ok_or(AgentError::NotEnrolled)?;
+            return redeem(&self.client(), token, &self.profile.name).await;
+        };
+        let name = attest(&self.client(), attestation, &self.identity()).await?;
+        if name == self.profile.name {
+            return Ok(());
+        }
+        Err(AgentError::NameMismatch { expected: self.profile.name.clone(), actual: name })
+    }
+
+    /// Returns all known node addresses without duplicates: first the configured ones, then those in the trust
+    /// document, then those saved at enrollment.
+    pub(crate) fn endpoints(&self) -> Vec<Address> {
+        let trust = self.client().trust_document();
+        let listed = trust.statement().nodes.iter().map(|node| node.api_address.clone());
+        let mut addresses: Vec<Address> = Vec::new();
+        for address in
+            self.preferred_endpoints.iter().cloned().chain(listed).chain(self.profile.endpoints.iter().cloned())
+        {
+            if !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        addresses
+    }
+}
+
+/// Opens the agent's data directory and enrolls the agent if it is not enrolled yet.
+///
+/// # Errors
+/// Fails if the directory is unusable, if there is no join token or evidence, or if the cluster rejects it.
+pub(crate) async fn enroll(config: &Config, join_token: Option<JoinToken>) -> Result<Enrollment, AgentError> {
+    let dir = CredentialsDir::create(&config.data_dir)?;
+    let lock = lock(&dir)?;
+    let signer =
+        if dir.has_key() { dir.read_key(&no_passphrase)? } else { dir.create_key(&Protection::DangerousUnencrypted)? };
+    let attestation = config.attestation.clone();
+    let saved_profile = dir.profile()?;
+    if saved_profile.is_none() {
+        // A rejected enrollment may have left a trust document, possibly from another cluster.
+        dir.trust_cache().remove()?;
+    }
+    let (mut profile, method) = match (saved_profile, &join_token, &attestation) {
+        (Some(profile), token, evidence_config) => {
+            let attestation_cluster = evidence_config.as_ref().map(|attestation| attestation.cluster_id);
+            (check_same_cluster(profile, token.as_ref(), attestation_cluster)?, None)
+        }
+        (None, Some(token), _) => (profile_from_token(token, &config.endpoints)?, Some(JoinMethod::Token(token))),
+        (None, None, Some(attestation)) => {
+            (provisional_profile(attestation, &config.endpoints), Some(JoinMethod::Attestation(attestation)))
+        }
+        (None, None, None) => return Err(AgentError::NotEnrolled),
+    };
+    let mut identity = Identity::self_signed(&signer, &profile.name, clock::now())?;
+    let preferred_endpoints = config.endpoints.clone();
+    let endpoints =
+        if preferred_endpoints.is_empty() { profile.endpoints.clone() } else { preferred_endpoints.clone() };
+    let client = connect(&dir, &identity, &profile, endpoints).await?;
+    match method {
+        None => {}
+        Some(JoinMethod::Token(token)) => {
+            redeem(&client, token, &profile.name).await?;
+            dir.write_profile(&profile)?;
+        }
+        Some(JoinMethod::Attestation(attestation)) => {
+            profile.name = attest(&client, attestation, &identity).await?;
+            dir.write_profile(&profile)?;
+            identity = Identity::self_signed(&signer, &profile.name, clock::now())?;
+        }
+    }
+    let cache = Arc::new(Cache::new(dir.path().join(CACHE_FILE), &signer.to_pkcs8()));
+    let is_for_this_agent =
+        |token: &JoinToken| matches!(&token.kind, TokenKind::Agent(name) if resource_name(name) == profile.name);
+    let join_token = join_token.filter(is_for_this_agent);
+    let credentials = Mutex::new((identity, client));
+    Ok(Enrollment { dir, credentials, profile, preferred_endpoints, attestation, join_token, cache, _lock: lock })
+}
+
+/// Returns whether the cluster may have refused the agent's key, for example because another key has replaced it. An
+/// enrolled key never gets this error, so it is safe to generate a new one.
+fn is_key_refused(error: &AgentError) -> bool {
+    matches!(error, AgentError::Cluster(error) if error.reason() == Some(Reason::PreconditionFailed))
+}
+
+/// The method by which a new agent enrolls.
+enum JoinMethod<'a> {
+    Token(&'a JoinToken),
+    Attestation(&'a Attestation),
+}
+
+/// Returns a temporary profile for an agent that learns its name from attestation.
+fn provisional_profile(attestation: &Attestation, endpoints: &[Address]) -> Profile {
+    Profile {
+        name: format!("attestors/{}", attestation.attestor),
+        cluster_id: attestation.cluster_id,
+        cluster_key_hash: attestation.cluster_key_hash,
+        endpoints: endpoints.to_vec(),
+    }
+}
+
+/// Presents the evidence and returns the agent name that the cluster assigns.
+async fn attest(client: &Client, attestation: &Attestation, identity: &Identity) -> Result<String, AgentError> {
+    let request = node_attestation::build_request(attestation, identity.spki())?;
+    match client.agents().attest(request).await {
+        Ok(agent) => Ok(agent.name),
+        Err(error) if error.reason() == Some(Reason::TokenRejected) => {
+            Err(AgentError::AttestationRejected { attestor: attestation.attestor.clone() })
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn lock(dir: &CredentialsDir) -> Result<File, AgentError> {
+    let path = dir.path().join(LOCK_FILE);
+    let lock_error = |source: std::io::Error| AgentError::Lock { path: path.clone(), source };
+    let file = File::create(&path).map_err(lock_error)?;
+    match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(file),
+        Err(rustix::io::Errno::WOULDBLOCK) => Err(AgentError::AlreadyRunning { dir: dir.path().to_owned() }),
+        Err(error) => Err(lock_error(error.into())),
+    }
+}
+
+/// The agent starts unattended, so its key is stored unencrypted in a file that only the agent can read.
+fn no_passphrase() -> Result<SecretBytes, String> {
+    Err("the agent's key must not be encrypted".to_owned())
+}
+
+fn check_same_cluster(
+    profile: Profile,
+    token: Option<&JoinToken>,
+    attestation_cluster: Option<ClusterId>,
+) -> Result<Profile, AgentError> {
+    if let Some(other) = attestation_cluster.filter(|attestation_cluster| *attestation_cluster != profile.cluster_id) {
+        return Err(AgentError::ClusterMismatch { enrolled: profile.cluster_id, configured: other });
+    }
+    match token {
+        Some(token) if token.cluster_id != profile.cluster_id => {
+            Err(AgentError::ClusterMismatch { enrolled: profile.cluster_id, configured: token.cluster_id })
+        }
+        Some(_) => {
+            tracing::info!(agent = %profile.name, "already enrolled; the join token will be used only if the cluster no longer recognizes this agent");
+            Ok(profile)
+        }
+        None => Ok(profile),
+    }
+}
+
+fn profile_from_token(token: &JoinToken, preferred_endpoints: &[Address]) -> Result<Profile, AgentError> {
+    let TokenKind::Agent(name) = &token.kind else {
+        return Err(AgentError::TokenForNode);
+    };
+    let endpoints = if preferred_endpoints.is_empty() { token.endpoints.clone() } else { preferred_endpoints.to_vec() };
+    Ok(Profile {
+        name: resource_name(name),
+        cluster_id: token.cluster_id,
+        cluster_key_hash: token.cluster_key_hash,
+        endpoints,
+    })
+}
+
+fn resource_name(name: &AgentName) -> String {
+    format!("agents/{name}")
+}
+
+async fn connect(
+    dir: &CredentialsDir,
+    identity: &Identity,
+    profile: &Profile,
+    endpoints: Vec<Address>,
+) -> Result<Client, Error> {
+    Client::connect(ClientConfig {
+        endpoints,
+        identity: identity.clone(),
+        cluster_key_hash: profile.cluster_key_hash,
+        trust_cache: Some(dir.trust_cache()),
+        timeout: CALL_TIMEOUT,
+    })
+    .await
+}
+
+async fn redeem(client: &Client, token: &JoinToken, name: &str) -> Result<(), AgentError> {
+    let text = token.encode()?;
+    let request = RedeemTokenRequest { token: text.to_string(), request_id: String::new() };
+    match client.agents().redeem_token(request).await {
+        Ok(agent) if agent.name == name => Ok(()),
+        Ok(agent) => Err(AgentError::NameMismatch { expected: name.to_owned(), actual: agent.name }),
+        // After a crash between enrolling and saving the profile, the token is used up but our key is enrolled.
+        Err(error) if error.reason() == Some(Reason::TokenRejected) && is_enrolled_as(client, name).await => Ok(()),
+        Err(error) if error.reason() == Some(Reason::TokenRejected) => {
+            Err(AgentError::TokenRejected { name: name.to_owned() })
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn is_enrolled_as(client: &Client, name: &str) -> bool {
+    client.cluster().who_am_i(WhoAmIRequest {}).await.is_ok_and(|response| response.principal == name)
+}

@@ -1,0 +1,124 @@
+//! The gRPC implementation of [`Upstream`]. Calls go to any node that responds. A broken watch is reopened using all
+//! known node addresses.
+
+use chancery_client::{Client, Error};
+use futures::StreamExt;
+use proto::ca::v1::{AckBundleRequest, IssueJwtSvidRequest, IssueX509SvidRequest, WatchRequest};
+use tokio::sync::RwLock;
+use types::Reason;
+
+use crate::upstream::enroll::Enrollment;
+use crate::upstream::wire;
+use crate::upstream::{
+    BundleProgress, IssuedCertificate, IssuedJwt, SnapshotStream, Upstream, UpstreamError, Workload,
+};
+
+/// An enrolled agent's gRPC connection to the cluster.
+pub(crate) struct GrpcUpstream {
+    enrollment: Enrollment,
+    client: RwLock<Client>,
+}
+
+impl GrpcUpstream {
+    pub(crate) fn new(enrollment: Enrollment) -> Self {
+        let client = RwLock::new(enrollment.client());
+        Self { enrollment, client }
+    }
+
+    async fn client(&self) -> Client {
+        self.client.read().await.clone()
+    }
+
+    /// Refreshes the trust document and reconnects if the node addresses changed. Failures are only logged, because the
+    /// current addresses may still work.
+    async fn refresh_endpoints(&self) {
+        if let Err(error) = self.enrollment.client().refresh_trust().await {
+            tracing::debug!(%error, "cannot refresh the trust document");
+        }
+        let endpoints = self.enrollment.endpoints();
+        let current = self.client().await;
+        if current.addresses().eq(endpoints.iter()) {
+            return;
+        }
+        match self.enrollment.connect(endpoints).await {
+            Ok(client) => *self.client.write().await = client,
+            Err(error) => tracing::warn!(%error, "cannot connect to the new node addresses; keeping the current ones"),
+        }
+    }
+}
+
+impl Upstream for GrpcUpstream {
+    async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
+        self.refresh_endpoints().await;
+        let mut stream = self.client().await.agents().watch(WatchRequest {}).await;
+        if let Err(error) = &stream
+            && error.reason() == Some(Reason::CredentialRejected)
+        {
+            let key = self.enrollment.identity().spki();
+            let result = self.enrollment.reenroll().await;
+            if self.enrollment.identity().spki() != key {
+                *self.client.write().await = self.enrollment.client();
+            }
+            result.map_err(|reason| UpstreamError::Refused(format!("{error}; re-enrollment failed: {reason}")))?;
+            tracing::info!(
+                agent = self.enrollment.name(),
+                "enrolled again because the cluster no longer recognized this agent"
+            );
+            stream = self.client().await.agents().watch(WatchRequest {}).await;
+        }
+        let stream = stream.map_err(|error| to_upstream_error(&error))?;
+        Ok(futures::stream::try_unfold(
+            (stream, wire::SnapshotBuilder::default()),
+            |(mut stream, mut builder)| async move {
+                // A snapshot may span several messages. An incomplete snapshot is discarded.
+                while let Some(message) = stream.next().await.map_err(|error| to_upstream_error(&error))? {
+                    if let Some(snapshot) = builder.apply(message)? {
+                        return Ok(Some((snapshot, (stream, builder))));
+                    }
+                }
+                Ok(None)
+            },
+        )
+        .boxed())
+    }
+
+    async fn issue_x509(&self, workload: &Workload, csr: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
+        let (entry, values) = (workload.entry.to_string(), workload.values.as_map().clone());
+        let request = IssueX509SvidRequest { entry, csr, variables: values };
+        let response =
+            self.client().await.svids().issue_x509(request).await.map_err(|error| to_upstream_error(&error))?;
+        wire::parse_x509_response(response)
+    }
+
+    async fn issue_jwt(&self, workload: &Workload, audience: &[String]) -> Result<IssuedJwt, UpstreamError> {
+        let (entry, values) = (workload.entry.to_string(), workload.values.as_map().clone());
+        let request = IssueJwtSvidRequest { entry, audience: audience.to_vec(), variables: values };
+        let response =
+            self.client().await.svids().issue_jwt(request).await.map_err(|error| to_upstream_error(&error))?;
+        wire::parse_jwt_response(response)
+    }
+
+    async fn acknowledge(&self, progress: BundleProgress) -> Result<(), UpstreamError> {
+        let BundleProgress { sequence, replaced } = progress;
+        let request_id = chancery_client::api::request_id();
+        let request = AckBundleRequest { sequence, replacement_pending: !replaced, request_id };
+        let response = self.client().await.agents().ack_bundle(request).await;
+        response.map(drop).map_err(|error| to_upstream_error(&error))
+    }
+}
+
+/// Classifies a client error. Errors that a retry or another node may resolve become `Unavailable`, so that the
+/// workload retries.
+fn to_upstream_error(error: &Error) -> UpstreamError {
+    match error.reason() {
+        Some(
+            Reason::NotFound
+            | Reason::PermissionDenied
+            | Reason::InvalidArgument
+            | Reason::OutsideNamespace
+            | Reason::CredentialRejected
+            | Reason::Unimplemented,
+        ) => UpstreamError::Refused(error.to_string()),
+        _ => UpstreamError::Unavailable(error.to_string()),
+    }
+}

@@ -1,0 +1,92 @@
+//! The agent's connection to the cluster.
+//!
+//! [`Upstream`] is the interface that the rest of the agent uses, and no protobuf types appear in it. `grpc` implements
+//! it with the credentials from `enroll`, and `wire` converts its messages. Tests implement it with an in-process CA.
+
+pub(crate) mod enroll;
+pub(crate) mod grpc;
+mod node_attestation;
+mod snapshot;
+mod trust;
+pub(crate) mod wire;
+
+use std::future::Future;
+
+use futures::stream::BoxStream;
+use types::Time;
+
+pub use self::snapshot::{Registration, Snapshot, Workload};
+pub use self::trust::{Trust, TrustPolicy};
+
+/// A certificate chain from the cluster that the agent has not verified yet.
+#[derive(Clone, Debug)]
+pub struct IssuedCertificate {
+    /// DER certificates, leaf first.
+    pub chain: Vec<Vec<u8>>,
+    /// The expiry time.
+    pub expires: Time,
+}
+
+/// A JWT-SVID from the cluster that the agent has not verified yet.
+#[derive(Clone, PartialEq, Eq)]
+pub struct IssuedJwt {
+    /// The token in JWS compact serialization.
+    pub token: String,
+    /// The expiry time.
+    pub expires: Time,
+}
+
+impl std::fmt::Debug for IssuedJwt {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "IssuedJwt(expires {}, redacted)", self.expires)
+    }
+}
+
+/// The progress of a bundle's delivery to the workloads on this host.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub struct BundleProgress {
+    /// The sequence number of the bundle that has been delivered.
+    pub sequence: u64,
+    /// Whether all SVIDs signed by the bundle's tainted authorities have been replaced.
+    pub replaced: bool,
+}
+
+/// A failed call to the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum UpstreamError {
+    /// The cluster refused the request. An immediate retry will not help.
+    #[error("the cluster refused the request: {0}")]
+    Refused(String),
+    /// The cluster is unreachable or temporarily unable to serve the request.
+    #[error("the cluster is unavailable: {0}")]
+    Unavailable(String),
+    /// The response is invalid, which indicates a bug in the cluster or the agent.
+    #[error("invalid response from the cluster: {0}")]
+    InvalidResponse(String),
+}
+
+/// A stream of snapshots. An error ends the stream, and the agent then starts a new watch.
+pub type SnapshotStream = BoxStream<'static, Result<Snapshot, UpstreamError>>;
+
+/// The cluster operations that the agent needs.
+pub trait Upstream: Send + Sync + 'static {
+    /// Streams the full state, once immediately and again after every change.
+    fn watch(&self) -> impl Future<Output = Result<SnapshotStream, UpstreamError>> + Send;
+
+    /// Issues an X.509-SVID for `workload` and the key in `csr` (PKCS#10, DER).
+    fn issue_x509(
+        &self,
+        workload: &Workload,
+        csr: Vec<u8>,
+    ) -> impl Future<Output = Result<IssuedCertificate, UpstreamError>> + Send;
+
+    /// Issues a JWT-SVID for `workload`.
+    fn issue_jwt(
+        &self,
+        workload: &Workload,
+        audience: &[String],
+    ) -> impl Future<Output = Result<IssuedJwt, UpstreamError>> + Send;
+
+    /// Reports the delivery progress of a bundle.
+    fn acknowledge(&self, progress: BundleProgress) -> impl Future<Output = Result<(), UpstreamError>> + Send;
+}

@@ -1,0 +1,144 @@
+//! The state that the cluster sends to an agent: its registration entries, indexed by selector, and what it trusts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ca::{Bundle, EntrySpec, Identity, Pattern, Selector, TemplateValues};
+use types::Time;
+
+use crate::attest::AttestOptions;
+use crate::upstream::trust::{Trust, TrustPolicy};
+
+/// A registration entry that this agent serves.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Registration {
+    /// The resource name, `namespaces/{ns}/entries/{entry}`.
+    pub name: Arc<str>,
+    /// The creation time. The oldest matching entry provides a workload's default identity.
+    pub created: Time,
+    /// The entry's SPIFFE ID, selectors and other settings.
+    pub spec: EntrySpec,
+}
+
+/// An entry together with values for its template variables. All processes of a workload share its SVIDs.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Workload {
+    /// The entry's resource name, `namespaces/{ns}/entries/{entry}`.
+    pub entry: Arc<str>,
+    /// The values of the entry's template variables.
+    pub values: TemplateValues,
+}
+
+/// The complete state that the cluster has sent to this agent, never a delta.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    registrations: Vec<Arc<Registration>>,
+    /// Indexes into `registrations`, by entry name.
+    by_name: BTreeMap<Arc<str>, usize>,
+    /// Indexes into `registrations`, by exact selector. Each entry is listed under its least common one.
+    by_selector: BTreeMap<Selector, Vec<usize>>,
+    /// Indexes of the entries that have no exact selector.
+    unindexed: Vec<usize>,
+    trust: Arc<Trust>,
+    trust_policy: Arc<TrustPolicy>,
+    /// Selectors from node attestation, which apply to every process on this host.
+    node_selectors: BTreeSet<Selector>,
+    attest_options: AttestOptions,
+}
+
+impl Snapshot {
+    /// Creates a snapshot, sorting the entries in the order that workloads see: oldest first, then by name.
+    #[must_use]
+    pub fn new(mut registrations: Vec<Arc<Registration>>, trust: Arc<Trust>) -> Self {
+        registrations.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
+        let by_name = registrations.iter().enumerate().map(|(index, entry)| (Arc::clone(&entry.name), index)).collect();
+        let attest_options = required_attest_options(registrations.iter().flat_map(|entry| &entry.spec.selectors));
+        let mut entry_counts: BTreeMap<&Selector, usize> = BTreeMap::new();
+        for selector in registrations.iter().flat_map(|entry| exact_selectors(entry)) {
+            *entry_counts.entry(selector).or_default() += 1;
+        }
+        let (mut by_selector, mut unindexed) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for (index, entry) in registrations.iter().enumerate() {
+            match exact_selectors(entry).min_by_key(|selector| entry_counts.get(selector)) {
+                Some(rarest) => by_selector.entry(rarest.clone()).or_default().push(index),
+                None => unindexed.push(index),
+            }
+        }
+        let (trust_policy, node_selectors) = (Arc::default(), BTreeSet::new());
+        Self { registrations, by_name, by_selector, unindexed, trust, trust_policy, node_selectors, attest_options }
+    }
+
+    /// Sets the selectors that apply to every process on this host.
+    #[must_use]
+    pub fn with_node_selectors(self, node_selectors: BTreeSet<Selector>) -> Self {
+        Self { node_selectors, ..self }
+    }
+
+    /// Sets the revocations and federated bundles.
+    #[must_use]
+    pub fn with_trust_policy(self, trust_policy: Arc<TrustPolicy>) -> Self {
+        Self { trust_policy, ..self }
+    }
+
+    /// Returns the entries, oldest first.
+    #[must_use]
+    pub fn registrations(&self) -> &[Arc<Registration>] {
+        &self.registrations
+    }
+
+    /// Returns the entries that may match `selectors`, oldest first. The index avoids scanning the thousands of entries
+    /// that a host can have.
+    pub(crate) fn candidates(&self, selectors: &BTreeSet<Selector>) -> impl Iterator<Item = &Registration> {
+        let indexed = selectors.iter().filter_map(|selector| self.by_selector.get(selector)).flatten();
+        let mut indexes: Vec<usize> = indexed.chain(&self.unindexed).copied().collect();
+        indexes.sort_unstable();
+        indexes.into_iter().filter_map(|index| self.registrations.get(index).map(Arc::as_ref))
+    }
+
+    /// Returns the current identity of `workload`, or `None` if its entry was deleted, its values no longer fit the
+    /// entry, or the identity is quarantined.
+    pub(crate) fn identity(&self, workload: &Workload) -> Option<Identity> {
+        let entry = self.by_name.get(&workload.entry).and_then(|index| self.registrations.get(*index))?;
+        let identity = entry.spec.identity(&workload.values).ok();
+        identity.filter(|identity| !self.trust_policy.revocations.is_quarantined(&identity.spiffe_id))
+    }
+
+    /// Returns the bundle of the local trust domain.
+    #[must_use]
+    pub fn bundle(&self) -> &Bundle {
+        self.trust.bundle()
+    }
+
+    /// Returns the trust state. Snapshots share the `Arc` until the cluster sends a bundle again.
+    pub(crate) fn trust(&self) -> &Arc<Trust> {
+        &self.trust
+    }
+
+    /// Returns the trust policy. Snapshots share the `Arc` until the cluster replaces the policy.
+    pub(crate) fn trust_policy(&self) -> &Arc<TrustPolicy> {
+        &self.trust_policy
+    }
+
+    pub(crate) fn node_selectors(&self) -> &BTreeSet<Selector> {
+        &self.node_selectors
+    }
+
+    /// Returns the expensive attestation steps that the entries need.
+    pub(crate) fn attest_options(&self) -> AttestOptions {
+        self.attest_options
+    }
+}
+
+/// Returns the selectors of `entry` that contain no variables.
+fn exact_selectors(entry: &Registration) -> impl Iterator<Item = &Selector> {
+    entry.spec.selectors.iter().filter_map(|pattern| match pattern {
+        Pattern::Literal(selector) => Some(selector),
+        Pattern::Templated(_) => None,
+    })
+}
+
+fn required_attest_options<'a>(mut patterns: impl Iterator<Item = &'a Pattern> + Clone) -> AttestOptions {
+    let is_hash = |pattern: &Pattern| matches!(pattern, Pattern::Literal(Selector::UnixSha256(_)));
+    let pod = patterns.clone().any(|pattern| pattern.to_string().starts_with("k8s:"));
+    AttestOptions { hash_executable: patterns.any(is_hash), lookup_pod: pod }
+}

@@ -1,0 +1,216 @@
+//! End-to-end tests of the agent against a fake node over TLS: enrollment, restarts and serving during an outage.
+
+use std::path::Path;
+
+use agent::{AgentError, Config};
+use agent_tests::{Cluster, eventually, own_uid, soon};
+use chancery_client::tls::Identity;
+use chancery_client::token::JoinToken;
+use proto::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
+use proto::workload::{X509svid, X509svidRequest};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tonic::Request;
+
+use crate::channel;
+use crate::fake_node::Node;
+
+struct AgentHandle {
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<Result<(), AgentError>>,
+}
+
+fn start(dir: &Path, join_token: Option<JoinToken>) -> AgentHandle {
+    run(Config { join_token, ..config(dir) })
+}
+
+fn config(dir: &Path) -> Config {
+    Config {
+        data_dir: dir.join("data"),
+        socket_path: dir.join("agent.sock"),
+        deliveries: Vec::new(),
+        kubelet: None,
+        endpoints: Vec::new(),
+        join_token: None,
+        attestation: None,
+    }
+}
+
+fn run(config: Config) -> AgentHandle {
+    let (stop, stopped) = oneshot::channel::<()>();
+    let task = tokio::spawn(agent::run(config, async {
+        stopped.await.ok();
+    }));
+    AgentHandle { stop, task }
+}
+
+impl AgentHandle {
+    /// Waits until the agent serves an SVID to this process, and returns it.
+    async fn wait_for_svid(&self, dir: &Path) -> X509svid {
+        let socket = dir.join("agent.sock");
+        eventually("the socket exists", || async { socket.exists().then_some(()) }).await;
+        let client = SpiffeWorkloadApiClient::new(channel(&socket).await);
+        eventually("the agent serves an SVID", || {
+            let mut client = client.clone();
+            async move {
+                let mut request = Request::new(X509svidRequest {});
+                request.metadata_mut().insert("workload.spiffe.io", "true".parse().expect("valid header value"));
+                let message = client.fetch_x509svid(request).await.ok()?.into_inner().message().await.ok()??;
+                message.svids.into_iter().next()
+            }
+        })
+        .await
+    }
+
+    async fn stop(self) {
+        self.stop.send(()).expect("runs");
+        soon("the agent exits", self.task)
+            .await
+            .expect("should finish")
+            .expect("the agent should stop without an error");
+    }
+
+    async fn wait_for_error(self) -> AgentError {
+        soon("the agent exits", self.task).await.expect("should finish").expect_err("fails")
+    }
+}
+
+async fn node() -> Node {
+    let cluster = Cluster::new();
+    cluster.register("api", &[own_uid()], 1, "");
+    Node::start(cluster).await
+}
+
+#[tokio::test]
+async fn restart_needs_no_join_token() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let agent = start(dir.path(), Some(node.token()));
+    assert_eq!(agent.wait_for_svid(dir.path()).await.spiffe_id, node.cluster.id("api").to_string());
+    eventually("the bundle is acknowledged", || async {
+        node.cluster.acknowledged().contains(&node.cluster.sequence()).then_some(())
+    })
+    .await;
+    let second = start(dir.path(), None).wait_for_error().await;
+    assert!(matches!(second, AgentError::AlreadyRunning { .. }), "{second}");
+    agent.stop().await;
+    let restarted = start(dir.path(), None);
+    restarted.wait_for_svid(dir.path()).await;
+    restarted.stop().await;
+    let with_new_token = start(dir.path(), Some(node.token()));
+    with_new_token.wait_for_svid(dir.path()).await;
+    with_new_token.stop().await;
+}
+
+#[tokio::test]
+async fn client_reconnects_and_keeps_spiffe_id() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let agent = start(dir.path(), Some(node.token()));
+    agent.wait_for_svid(dir.path()).await;
+    let socket = dir.path().join("agent.sock");
+    let identity = Identity::from_workload_api(&socket, None).await.expect("fetch workload identity");
+    let first = identity.spki();
+    agent.stop().await;
+    // Without the cache the agent generates new keys. The older entry becomes the default identity.
+    std::fs::remove_file(dir.path().join("data/cache.sealed")).expect("remove cache file");
+    node.cluster.register("aaa", &[own_uid()], 0, "other");
+    let restarted = start(dir.path(), None);
+    eventually("the client receives a new SVID", || async { (identity.spki() != first).then_some(()) }).await;
+    let is_default = || async { (restarted.wait_for_svid(dir.path()).await.hint == "other").then_some(()) };
+    eventually("the new entry is the default", is_default).await;
+    let named =
+        Identity::from_workload_api(&socket, Some(&node.cluster.id("api"))).await.expect("fetch workload identity");
+    assert_eq!(identity.spki(), named.spki());
+    restarted.stop().await;
+}
+
+/// The SVIDs and their keys are restored from the encrypted cache in the data directory.
+#[tokio::test]
+async fn restart_during_outage_serves_same_svids() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let agent = start(dir.path(), Some(node.token()));
+    let before = agent.wait_for_svid(dir.path()).await;
+    agent.stop().await;
+    node.stop().await;
+    let cache_file = std::fs::read(dir.path().join("data/cache.sealed")).expect("should exist");
+    let key = &before.x509_svid_key;
+    assert!(!cache_file.windows(key.len()).any(|window| window == key), "the cache file contains a plaintext key");
+    let restarted = start(dir.path(), None);
+    assert_eq!(restarted.wait_for_svid(dir.path()).await, before);
+    restarted.stop().await;
+}
+
+#[tokio::test]
+async fn used_join_token_gives_clear_error() {
+    let node = node().await;
+    let token = node.token();
+    let token_copy = JoinToken::parse(&token.encode().expect("text")).expect("parse join token");
+    let (first, second) =
+        (tempfile::tempdir().expect("create temp dir"), tempfile::tempdir().expect("create temp dir"));
+    let agent = start(first.path(), Some(token));
+    agent.wait_for_svid(first.path()).await;
+    let error = start(second.path(), Some(token_copy)).wait_for_error().await.to_string();
+    assert!(error.contains("`agents/dev` was refused: it has been used"), "{error}");
+    agent.stop().await;
+    let other_node = self::node().await;
+    let agent = start(second.path(), Some(other_node.token()));
+    agent.wait_for_svid(second.path()).await; // the failed attempt left no state from the first cluster
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn recovers_from_crash_after_redeeming_token() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let token = node.token();
+    let token_copy = JoinToken::parse(&token.encode().expect("text")).expect("parse join token");
+    let agent = start(dir.path(), Some(token));
+    agent.wait_for_svid(dir.path()).await;
+    agent.stop().await;
+    std::fs::remove_file(dir.path().join("data/identity.json")).expect("remove profile");
+    let recovered = start(dir.path(), Some(token_copy));
+    recovered.wait_for_svid(dir.path()).await;
+    recovered.stop().await;
+}
+
+#[tokio::test]
+async fn rejects_missing_token_and_wrong_cluster() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let error = start(dir.path(), None).wait_for_error().await;
+    assert!(matches!(error, AgentError::NotEnrolled), "{error}");
+    let agent = start(dir.path(), Some(node.token()));
+    agent.wait_for_svid(dir.path()).await;
+    agent.stop().await;
+    let other_cluster_token = JoinToken { cluster_id: types::ClusterId([8; 16]), ..node.token() };
+    let error = start(dir.path(), Some(other_cluster_token)).wait_for_error().await;
+    assert!(matches!(error, AgentError::ClusterMismatch { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn attestation_enrolls_and_reenrolls_agent() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let file = dir.path().join("evidence");
+    let start_with_attestation = || {
+        let (endpoints, attestation) = (vec![node.address()], Some(node.attestation(&file)));
+        run(Config { endpoints, attestation, ..config(dir.path()) })
+    };
+    std::fs::write(&file, "something else").expect("written");
+    let error = start_with_attestation().wait_for_error().await;
+    assert!(matches!(error, AgentError::AttestationRejected { .. }), "{error}");
+    std::fs::write(&file, format!("{}\n", node.evidence())).expect("written");
+    let agent = start_with_attestation();
+    agent.wait_for_svid(dir.path()).await;
+    agent.stop().await;
+    node.remove_agents();
+    let restarted = start_with_attestation();
+    restarted.wait_for_svid(dir.path()).await;
+    restarted.stop().await;
+}
+
+#[tokio::test]
+async fn token_is_not_sent_to_untrusted_node() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let token = JoinToken { cluster_key_hash: types::SpkiHash([0; 32]), ..node.token() };
+    let id = token.id;
+    let error = start(dir.path(), Some(token)).wait_for_error().await;
+    assert!(matches!(error, AgentError::Cluster(_)), "{error}");
+    assert!(!node.is_token_used(id), "the token should not have been sent");
+}

@@ -1,0 +1,473 @@
+//! A fake node that serves the agent's RPCs and a signed trust document on a real TLS port. It tracks enrolled keys and
+//! used join tokens in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use agent::Upstream;
+use agent::upstream::{BundleProgress, Workload};
+use agent_tests::{Cluster, now};
+use chancery_client::Address;
+use chancery_client::tls::{AnyKeyClientVerifier, CertificateSlot, Identity, peer_spki_hash, server_config};
+use chancery_client::token::{JoinToken, TokenKind};
+use chancery_client::trust::{TrustStatement, TrustedNode, sign};
+use crypto::jws::PublicKey;
+use crypto::sign::P256Signer;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use parking_lot::Mutex;
+use proto::ca::v1::agent_service_server::{AgentService, AgentServiceServer};
+use proto::ca::v1::svid_service_server::{SvidService, SvidServiceServer};
+use proto::ca::v1 as ca_wire;
+use proto::cluster::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
+use proto::cluster::v1 as wire;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tonic::{Request, Response, Status};
+use tonic::transport::server::Connected;
+use types::{AgentName, ClusterId, NodeId, SpkiHash, TokenId};
+
+/// The fake node. Clones share state.
+#[derive(Clone)]
+pub(crate) struct Node {
+    pub(crate) cluster: Cluster,
+    key: Arc<P256Signer>,
+    identity: Identity,
+    address: Address,
+    enrolled: Arc<Mutex<BTreeSet<SpkiHash>>>,
+    used_tokens: Arc<Mutex<BTreeSet<TokenId>>>,
+    /// The task that accepts connections.
+    accept_task: Arc<Mutex<Option<JoinHandle<()>>>>,
+}
+
+impl Node {
+    pub(crate) async fn start(cluster: Cluster) -> Self {
+        let identity = Identity::self_signed(&P256Signer::generate(), "nodes/1", now()).expect("create TLS identity");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind listener");
+        let address =
+            Address::parse(&listener.local_addr().expect("get local address").to_string()).expect("parse address");
+        let node = Self {
+            cluster,
+            key: Arc::new(P256Signer::generate()),
+            identity,
+            address,
+            enrolled: Arc::default(),
+            used_tokens: Arc::default(),
+            accept_task: Arc::default(),
+        };
+        let tls = server_config(CertificateSlot::new(&node.identity), AnyKeyClientVerifier::required()).expect("TLS");
+        let acceptor = TlsAcceptor::from(Arc::new(tls));
+        let connections = futures::stream::unfold((listener, acceptor), |(listener, acceptor)| async move {
+            let (tcp, _) = listener.accept().await.ok()?;
+            let connection = acceptor.accept(tcp).await.map(Connection);
+            Some((connection, (listener, acceptor)))
+        });
+        let router = tonic::transport::Server::builder()
+            .add_service(ClusterServiceServer::new(node.clone()))
+            .add_service(AgentServiceServer::new(node.clone()))
+            .add_service(SvidServiceServer::new(node.clone()));
+        let server = router.serve_with_incoming(Box::pin(connections));
+        let accept_task = tokio::spawn(async move { server.await.expect("serves") });
+        *node.accept_task.lock() = Some(accept_task);
+        node
+    }
+
+    /// Stops accepting connections. Existing connections stay open.
+    pub(crate) async fn stop(&self) {
+        let accept_task = self.accept_task.lock().take().expect("listens");
+        accept_task.abort();
+        accept_task.await.expect_err("the task should be canceled");
+    }
+
+    pub(crate) fn token(&self) -> JoinToken {
+        JoinToken {
+            cluster_id: ClusterId([7; 16]),
+            kind: TokenKind::Agent(AgentName::parse("dev").expect("valid name")),
+            endpoints: vec![self.address.clone()],
+            cluster_key_hash: ca::spki_hash(&self.key.spki_der()),
+            id: TokenId(crypto::entropy::array()),
+            secret: crypto::entropy::secret(),
+            expires: now().after(types::Millis::from_hours(1)),
+        }
+    }
+
+    /// Returns attestation settings that present the content of `file`. The node accepts only [`Node::evidence`].
+    pub(crate) fn attestation(&self, file: &std::path::Path) -> agent::Attestation {
+        agent::Attestation {
+            attestor: types::AttestorName::parse("platform").expect("valid name"),
+            cluster_id: ClusterId([7; 16]),
+            cluster_key_hash: ca::spki_hash(&self.key.spki_der()),
+            evidence: agent::Evidence::Token(file.to_owned()),
+        }
+    }
+
+    pub(crate) fn evidence(&self) -> &'static str {
+        "a token of the platform"
+    }
+
+    pub(crate) fn address(&self) -> Address {
+        self.address.clone()
+    }
+
+    /// Removes all enrolled agents.
+    pub(crate) fn remove_agents(&self) {
+        self.enrolled.lock().clear();
+    }
+
+    pub(crate) fn is_token_used(&self, token: TokenId) -> bool {
+        self.used_tokens.lock().contains(&token)
+    }
+
+    fn caller<T>(&self, request: &Request<T>) -> Result<SpkiHash, Status> {
+        let key = *request.extensions().get::<SpkiHash>().expect("TLS should require a client certificate");
+        let is_enrolled = self.enrolled.lock().contains(&key);
+        if is_enrolled { Ok(key) } else { Err(refusal("CREDENTIAL_REJECTED")) }
+    }
+
+    fn state(&self) -> ca_wire::WatchResponse {
+        let bundle = self.cluster.bundle();
+        let entries = self.cluster.entries();
+        ca_wire::WatchResponse {
+            entries: entries.iter().map(|(name, entry)| wire_entry(name, entry)).collect(),
+            bundle: Some(ca_wire::Bundle {
+                trust_domain: bundle.trust_domain.to_string(),
+                sequence: bundle.sequence,
+                refresh_hint: None,
+                x509_authorities: bundle.roots,
+                jwt_authorities: jwt_points(&bundle.jwt_keys),
+                ..Default::default()
+            }),
+            ..ca_wire::WatchResponse::default()
+        }
+    }
+}
+
+fn refusal(reason: &str) -> Status {
+    use tonic_types::{ErrorDetails, StatusExt};
+    let details = ErrorDetails::with_error_info(reason, "chancery", []);
+    Status::with_error_details(tonic::Code::Unauthenticated, "refused", details)
+}
+
+fn timestamp(time: types::Time) -> Option<prost_types::Timestamp> {
+    let nanos = i32::try_from(time.0 % 1_000 * 1_000_000).expect("nanoseconds should fit in i32");
+    Some(prost_types::Timestamp { seconds: i64::try_from(time.0 / 1_000).expect("seconds should fit in i64"), nanos })
+}
+
+fn workload(entry: String, values: BTreeMap<String, String>) -> Workload {
+    Workload { entry: entry.into(), values: ca::TemplateValues::new(values).expect("values") }
+}
+
+fn wire_entry(name: &str, entry: &ca::Entry) -> ca_wire::Entry {
+    let spec = entry.spec();
+    ca_wire::Entry {
+        name: name.to_owned(),
+        spiffe_id: spec.spiffe_id.to_string(),
+        selectors: spec.selectors.iter().map(ToString::to_string).collect(),
+        hint: spec.hint.clone(),
+        create_time: timestamp(entry.created()),
+        ..ca_wire::Entry::default()
+    }
+}
+
+#[tonic::async_trait]
+impl AgentService for Node {
+    type WatchStream = BoxStream<'static, Result<ca_wire::WatchResponse, Status>>;
+
+    async fn redeem_token(
+        &self,
+        request: Request<ca_wire::RedeemTokenRequest>,
+    ) -> Result<Response<ca_wire::Agent>, Status> {
+        let key = *request.extensions().get::<SpkiHash>().expect("TLS should require a client certificate");
+        let token = JoinToken::parse(&request.get_ref().token).map_err(|_| refusal("TOKEN_REJECTED"))?;
+        assert!(
+            types::RequestId::parse(&request.get_ref().request_id).is_some(),
+            "a mutation should have a request ID"
+        );
+        if !self.used_tokens.lock().insert(token.id) {
+            return Err(refusal("TOKEN_REJECTED"));
+        }
+        self.enrolled.lock().insert(key);
+        Ok(Response::new(ca_wire::Agent { name: "agents/dev".to_owned(), ..ca_wire::Agent::default() }))
+    }
+
+    async fn watch(&self, request: Request<ca_wire::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+        self.caller(&request)?;
+        let states =
+            futures::stream::unfold((self.clone(), self.cluster.changes()), |(node, mut changes)| async move {
+                changes.changed().await.ok()?;
+                Some((futures::stream::iter(split_snapshot(node.state()).into_iter().map(Ok)), (node, changes)))
+            });
+        Ok(Response::new(states.flatten().boxed()))
+    }
+
+    async fn ack_bundle(
+        &self,
+        request: Request<ca_wire::AckBundleRequest>,
+    ) -> Result<Response<ca_wire::AckBundleResponse>, Status> {
+        self.caller(&request)?;
+        assert!(
+            types::RequestId::parse(&request.get_ref().request_id).is_some(),
+            "a mutation should have a request ID"
+        );
+        let progress =
+            BundleProgress { sequence: request.get_ref().sequence, replaced: !request.get_ref().replacement_pending };
+        self.cluster.acknowledge(progress).await.expect("acknowledge should succeed");
+        Ok(Response::new(ca_wire::AckBundleResponse {}))
+    }
+
+    async fn list_agents(
+        &self,
+        _request: Request<ca_wire::ListAgentsRequest>,
+    ) -> Result<Response<ca_wire::ListAgentsResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn attest(&self, request: Request<ca_wire::AttestRequest>) -> Result<Response<ca_wire::Agent>, Status> {
+        let key = *request.extensions().get::<SpkiHash>().expect("TLS should require a client certificate");
+        if request.get_ref().token != self.evidence() {
+            return Err(refusal("TOKEN_REJECTED"));
+        }
+        self.enrolled.lock().insert(key);
+        Ok(Response::new(ca_wire::Agent { name: "agents/dev".to_owned(), ..ca_wire::Agent::default() }))
+    }
+
+    async fn set_attestor(
+        &self,
+        _request: Request<ca_wire::SetAttestorRequest>,
+    ) -> Result<Response<ca_wire::Attestor>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn delete_attestor(
+        &self,
+        _request: Request<ca_wire::DeleteAttestorRequest>,
+    ) -> Result<Response<ca_wire::DeleteAttestorResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn list_attestors(
+        &self,
+        _request: Request<ca_wire::ListAttestorsRequest>,
+    ) -> Result<Response<ca_wire::ListAttestorsResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn revoke_agent(
+        &self,
+        _request: Request<ca_wire::RevokeAgentRequest>,
+    ) -> Result<Response<ca_wire::Agent>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn delete_agent(
+        &self,
+        _request: Request<ca_wire::DeleteAgentRequest>,
+    ) -> Result<Response<ca_wire::DeleteAgentResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+}
+
+#[tonic::async_trait]
+impl SvidService for Node {
+    async fn issue_x509_svid(
+        &self,
+        request: Request<ca_wire::IssueX509SvidRequest>,
+    ) -> Result<Response<ca_wire::IssueX509SvidResponse>, Status> {
+        self.caller(&request)?;
+        let ca_wire::IssueX509SvidRequest { entry, csr, variables: values } = request.into_inner();
+        let issued = self.cluster.issue_x509(&workload(entry, values), csr).await;
+        let issued = issued.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        Ok(Response::new(ca_wire::IssueX509SvidResponse {
+            chain: issued.chain,
+            expire_time: timestamp(issued.expires),
+            ..ca_wire::IssueX509SvidResponse::default()
+        }))
+    }
+
+    async fn issue_certificate(
+        &self,
+        _: Request<ca_wire::IssueCertificateRequest>,
+    ) -> Result<Response<ca_wire::IssueCertificateResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn issue_jwt_svid(
+        &self,
+        request: Request<ca_wire::IssueJwtSvidRequest>,
+    ) -> Result<Response<ca_wire::IssueJwtSvidResponse>, Status> {
+        self.caller(&request)?;
+        let ca_wire::IssueJwtSvidRequest { entry, audience, variables: values } = request.into_inner();
+        let issued = self.cluster.issue_jwt(&workload(entry, values), &audience).await;
+        let issued = issued.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        let expire_time = timestamp(issued.expires);
+        Ok(Response::new(ca_wire::IssueJwtSvidResponse { token: issued.token, expire_time, ..Default::default() }))
+    }
+}
+
+#[tonic::async_trait]
+impl ClusterService for Node {
+    async fn get_trust_document(
+        &self,
+        _request: Request<wire::GetTrustDocumentRequest>,
+    ) -> Result<Response<wire::TrustDocument>, Status> {
+        let statement = TrustStatement {
+            cluster_id: ClusterId([7; 16]),
+            generation: 0,
+            sequence: 1,
+            nodes: vec![TrustedNode { node: NodeId(1), spki: self.identity.spki(), api_address: self.address.clone() }],
+            trust_domain: self.cluster.trust_domain(),
+            x509_authorities: self.cluster.bundle().roots,
+        };
+        Ok(Response::new(sign(&statement, &self.key)))
+    }
+
+    async fn who_am_i(&self, request: Request<wire::WhoAmIRequest>) -> Result<Response<wire::WhoAmIResponse>, Status> {
+        self.caller(&request)?;
+        let principal = "agents/dev".to_owned();
+        Ok(Response::new(wire::WhoAmIResponse { principal, ..wire::WhoAmIResponse::default() }))
+    }
+
+    async fn init(&self, _request: Request<wire::InitRequest>) -> Result<Response<wire::InitResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn get_status(
+        &self,
+        _request: Request<wire::GetStatusRequest>,
+    ) -> Result<Response<wire::ClusterStatus>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn create_join_token(
+        &self,
+        _request: Request<wire::CreateJoinTokenRequest>,
+    ) -> Result<Response<wire::CreateJoinTokenResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn list_join_tokens(
+        &self,
+        _request: Request<wire::ListJoinTokensRequest>,
+    ) -> Result<Response<wire::ListJoinTokensResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn revoke_join_token(
+        &self,
+        _request: Request<wire::RevokeJoinTokenRequest>,
+    ) -> Result<Response<wire::RevokeJoinTokenResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn redeem_node_token(
+        &self,
+        _request: Request<wire::RedeemNodeTokenRequest>,
+    ) -> Result<Response<wire::RedeemNodeTokenResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn transfer_leader(
+        &self,
+        _request: Request<wire::TransferLeaderRequest>,
+    ) -> Result<Response<wire::TransferLeaderResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn drain_node(
+        &self,
+        _request: Request<wire::DrainNodeRequest>,
+    ) -> Result<Response<wire::DrainNodeResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn remove_node(
+        &self,
+        _request: Request<wire::RemoveNodeRequest>,
+    ) -> Result<Response<wire::RemoveNodeResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn promote_node(
+        &self,
+        _request: Request<wire::PromoteNodeRequest>,
+    ) -> Result<Response<wire::PromoteNodeResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn set_lease(
+        &self,
+        _request: Request<wire::SetLeaseRequest>,
+    ) -> Result<Response<wire::SetLeaseResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn reset_time(
+        &self,
+        _request: Request<wire::ResetTimeRequest>,
+    ) -> Result<Response<wire::ResetTimeResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn confirm_time(
+        &self,
+        _request: Request<wire::ConfirmTimeRequest>,
+    ) -> Result<Response<wire::ConfirmTimeResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
+    async fn upgrade(
+        &self,
+        _request: Request<wire::UpgradeRequest>,
+    ) -> Result<Response<wire::UpgradeResponse>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+}
+
+/// A TLS connection that exposes the hash of the client's public key.
+struct Connection(TlsStream<TcpStream>);
+
+impl Connected for Connection {
+    type ConnectInfo = SpkiHash;
+
+    fn connect_info(&self) -> SpkiHash {
+        peer_spki_hash(self.0.get_ref().1).expect("TLS should require a client certificate")
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, out)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<std::io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+/// Splits a snapshot into one message per entry, as the cluster splits large snapshots.
+fn split_snapshot(mut state: ca_wire::WatchResponse) -> Vec<ca_wire::WatchResponse> {
+    let entries = std::mem::take(&mut state.entries).into_iter();
+    let entries =
+        entries.map(|entry| ca_wire::WatchResponse { entries: vec![entry], has_more: true, ..Default::default() });
+    entries.chain([state]).collect()
+}
+
+fn jwt_points(keys: &[ca::JwtKey]) -> Vec<Vec<u8>> {
+    let point = |key: &ca::JwtKey| if let PublicKey::P256(point) = &key.key { Some(point.clone()) } else { None };
+    keys.iter().filter_map(point).collect()
+}

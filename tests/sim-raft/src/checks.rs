@@ -57,7 +57,7 @@ impl SafetyChecker {
     pub(crate) fn step(&mut self) -> CheckResult {
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in &ids {
-            for event in Disk::of(*node).take_events() {
+            for event in Disk::for_node(*node).take_events() {
                 self.on_disk_event(*node, event)?;
             }
         }
@@ -153,7 +153,7 @@ impl SafetyChecker {
                     self.check_election_safety(term, NodeId(voted_for))?;
                 }
             }
-            Event::Cut(last) => {
+            Event::PowerLoss(last) => {
                 self.recorder.trace(&format!("{node} lost power with its log at {last:?}"));
                 observed.log.split_off(&last.map_or(0, |last| last + 1));
             }
@@ -181,7 +181,7 @@ impl SafetyChecker {
             return Err(format!("entry {index} was committed in two terms"));
         }
         let holders: Vec<NodeId> =
-            self.nodes.keys().copied().filter(|node| Disk::of(*node).holds(term, index)).collect();
+            self.nodes.keys().copied().filter(|node| Disk::for_node(*node).is_durable(term, index)).collect();
         let has_majority =
             |group: &Vec<NodeId>| 2 * group.iter().filter(|node| holders.contains(node)).count() > group.len();
         let leader = self.leader().unwrap_or(node);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raft::simulation::chance;
+use raft::simulation::rng;
 use state::{Command, Reply};
 use types::{KeyName, NodeId, OperatorName, Principal, RequestId, TokenId};
 
@@ -41,9 +41,9 @@ impl Client {
     /// Performs random operations until `stop` is set.
     pub(crate) async fn run(mut self) -> turmoil::Result {
         while !self.stop.load(Ordering::Relaxed) {
-            tokio::time::sleep(chance::within(Duration::from_millis(60))).await;
-            let key = key(chance::below(KEYS.len() as u64));
-            match chance::below(100) {
+            tokio::time::sleep(rng::duration_below(Duration::from_millis(60))).await;
+            let key = key(rng::next_below(KEYS.len() as u64));
+            match rng::next_below(100) {
                 0..=49 => drop(self.rotate(&key).await),
                 50..=74 => drop(self.read(&key).await),
                 75..=91 => self.query_revocation_status().await,
@@ -87,7 +87,7 @@ impl Client {
         let request = self.request_id();
         let number = self.history.start_rotation(key, request, now());
         let message = SimRequest::Change { request, change: Change::Rotate { key: key.clone() } };
-        if chance::per_mille(60) {
+        if rng::per_mille(60) {
             // Send the same request to a random node concurrently, as a hedging proxy would.
             let (other, message, history) = (self.any_node(), message.clone(), self.history.clone());
             tokio::spawn(async move {
@@ -104,7 +104,7 @@ impl Client {
         };
         self.history.ack_rotation(number, now(), version);
         self.recorder.count("rotations");
-        if chance::per_mille(50) {
+        if rng::per_mille(50) {
             // Retry although the request succeeded, as if the response had been lost.
             if let Some(SimResponse::Applied(Ok(Reply::Version(retried_version)))) =
                 self.send_with_retries(&message).await
@@ -117,7 +117,7 @@ impl Client {
     }
 
     async fn read(&mut self, key: &KeyName) -> Option<u32> {
-        let operator = operator(self.number, chance::below(self.next_operator + 1));
+        let operator = operator(self.number, rng::next_below(self.next_operator + 1));
         let message = SimRequest::Read { key: key.clone(), operator: operator.clone() };
         for _ in 0..6 {
             let sent_at = now();
@@ -129,7 +129,7 @@ impl Client {
                 self.recorder.count("reads");
                 return Some(version);
             }
-            tokio::time::sleep(chance::within(Duration::from_millis(200))).await;
+            tokio::time::sleep(rng::duration_below(Duration::from_millis(200))).await;
         }
         None
     }
@@ -186,23 +186,23 @@ impl Client {
                     return Some(response);
                 }
             }
-            if attempt > 1 && chance::per_mille(60) {
+            if attempt > 1 && rng::per_mille(60) {
                 return None;
             }
-            tokio::time::sleep(chance::within(Duration::from_millis(40 + 40 * attempt))).await;
+            tokio::time::sleep(rng::duration_below(Duration::from_millis(40 + 40 * attempt))).await;
         }
         None
     }
 
     fn any_node(&self) -> NodeId {
-        let index = usize::try_from(chance::below(self.nodes.len() as u64)).unwrap_or(0);
+        let index = usize::try_from(rng::next_below(self.nodes.len() as u64)).unwrap_or(0);
         self.nodes.get(index).copied().unwrap_or(NodeId(1))
     }
 
     fn request_id(&self) -> RequestId {
         let mut id = [0; 16];
-        id[..8].copy_from_slice(&chance::bits().to_be_bytes());
-        id[8..].copy_from_slice(&chance::bits().to_be_bytes());
+        id[..8].copy_from_slice(&rng::next_u64().to_be_bytes());
+        id[8..].copy_from_slice(&rng::next_u64().to_be_bytes());
         id[..6].copy_from_slice(&self.clock.now().0.to_be_bytes()[2..]);
         id[6] = 0x70 | id[6] & 0x0f;
         id[8] = 0x80 | id[8] & 0x3f;
@@ -244,7 +244,7 @@ impl Client {
     /// Creates a join token for a node, redeems it, and adds the node as a learner.
     pub(crate) async fn add_learner_node(&mut self, sim_node: &SimNode) -> Result<(), String> {
         let mut token = [0; 16];
-        token[..8].copy_from_slice(&chance::bits().to_be_bytes());
+        token[..8].copy_from_slice(&rng::next_u64().to_be_bytes());
         let token = TokenId(token);
         let request = self.request_id();
         let token_response =

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft::Role;
-use raft::simulation::{Disk, chance};
+use raft::simulation::{Disk, rng};
 use turmoil::Sim;
 use types::NodeId;
 
@@ -58,7 +58,7 @@ impl FaultInjector {
             let due: Vec<(Duration, ScriptAction)> = due;
             due.into_iter().for_each(|(_, action)| self.run_action(sim, checker, action));
         } else if now >= self.next_fault_at {
-            self.next_fault_at = now + Duration::from_millis(200) + chance::within(Duration::from_millis(1_600));
+            self.next_fault_at = now + Duration::from_millis(200) + rng::duration_below(Duration::from_millis(1_600));
             self.inject_random_fault(sim, checker, now);
         }
     }
@@ -71,7 +71,7 @@ impl FaultInjector {
         }
         for sim_node in &self.sim_nodes {
             sim_node.clock.set_skew(0);
-            Disk::of(sim_node.node).slow(Duration::from_millis(2));
+            Disk::for_node(sim_node.node).set_max_sync_time(Duration::from_millis(2));
         }
         self.heal_all(sim);
         Self::reset_network(sim);
@@ -102,7 +102,7 @@ impl FaultInjector {
                 ScheduledEvent::Cut(links) => Self::cut_links(sim, &links),
                 ScheduledEvent::Release(one, other) => sim.release(host_name(one), host_name(other)),
                 ScheduledEvent::ResetNetwork => Self::reset_network(sim),
-                ScheduledEvent::FastDisk(node) => Disk::of(node).slow(Duration::from_millis(2)),
+                ScheduledEvent::FastDisk(node) => Disk::for_node(node).set_max_sync_time(Duration::from_millis(2)),
             }
         }
     }
@@ -121,7 +121,7 @@ impl FaultInjector {
 
     fn inject_random_fault(&mut self, sim: &mut Sim<'_>, checker: &mut SafetyChecker, now: Duration) {
         let node = self.any_node();
-        match chance::below(100) {
+        match rng::next_below(100) {
             0..=24 => self.crash(sim, checker, node, now),
             25..=28 => {
                 let all: Vec<NodeId> = self.sim_nodes.iter().map(|sim_node| sim_node.node).collect();
@@ -143,22 +143,22 @@ impl FaultInjector {
             }
             71..=77 => {
                 self.trace("messages are delayed".to_owned());
-                sim.set_max_message_latency(Duration::from_millis(50 + chance::below(400)));
+                sim.set_max_message_latency(Duration::from_millis(50 + rng::next_below(400)));
                 self.schedule(now, 2_500, ScheduledEvent::ResetNetwork);
             }
             78..=83 => {
                 self.trace("messages are dropped".to_owned());
-                sim.set_fail_rate(0.002 + 0.002 * f64::from(u32::try_from(chance::below(10)).unwrap_or(0)));
+                sim.set_fail_rate(0.002 + 0.002 * f64::from(u32::try_from(rng::next_below(10)).unwrap_or(0)));
                 self.schedule(now, 2_500, ScheduledEvent::ResetNetwork);
             }
             84..=89 => {
                 self.trace(format!("disk of {node} is slow"));
-                Disk::of(node).slow(Duration::from_millis(50 + chance::below(400)));
+                Disk::for_node(node).set_max_sync_time(Duration::from_millis(50 + rng::next_below(400)));
                 self.schedule(now, 3_000, ScheduledEvent::FastDisk(node));
             }
             90..=94 => {
                 self.trace(format!("disk of {node} fails"));
-                Disk::of(node).fail();
+                Disk::for_node(node).fail_syncs();
             }
             _ => self.skew_clock(node),
         }
@@ -189,9 +189,11 @@ impl FaultInjector {
             }
             (ScriptAction::Heal, ..) => self.heal_all(sim),
             (ScriptAction::SlowDisks(longest), ..) => {
-                self.sim_nodes.iter().for_each(|sim_node| Disk::of(sim_node.node).slow(Duration::from_millis(longest)));
+                self.sim_nodes.iter().for_each(|sim_node| {
+                    Disk::for_node(sim_node.node).set_max_sync_time(Duration::from_millis(longest))
+                });
             }
-            (ScriptAction::LoseLog, ..) => self.down.iter().for_each(|node| Disk::of(*node).wipe()),
+            (ScriptAction::LoseLog, ..) => self.down.iter().for_each(|node| Disk::for_node(*node).wipe()),
             _ => self.trace("action skipped: no suitable node".to_owned()),
         }
     }
@@ -204,7 +206,7 @@ impl FaultInjector {
         self.trace(format!("{node} crashes"));
         self.watches().remove(node);
         sim.crash(host_name(node));
-        Disk::of(node).cut();
+        Disk::for_node(node).lose_power();
         checker.on_node_exit(node);
         self.down.push(node);
         self.count("crashes");
@@ -217,10 +219,10 @@ impl FaultInjector {
         }
         self.power_off(sim, checker, node);
         let sim_node = self.sim_nodes.iter().find(|sim_node| sim_node.node == node);
-        if let Some(sim_node) = sim_node.filter(|_| chance::per_mille(300)) {
+        if let Some(sim_node) = sim_node.filter(|_| rng::per_mille(300)) {
             sim_node.corrupt_snapshot.store(true, Ordering::Relaxed);
         }
-        let restart_at = now + DOWNTIME_MIN + chance::within(DOWNTIME_JITTER);
+        let restart_at = now + DOWNTIME_MIN + rng::duration_below(DOWNTIME_JITTER);
         self.scheduled.push((restart_at, ScheduledEvent::Start(node)));
     }
 
@@ -230,7 +232,7 @@ impl FaultInjector {
             .sim_nodes
             .iter()
             .map(|sim_node| sim_node.node)
-            .filter(|node| *node == member || chance::per_mille(350))
+            .filter(|node| *node == member || rng::per_mille(350))
             .collect();
         side.dedup();
         let links = self.links(|from, to| side.contains(&from) != side.contains(&to));
@@ -240,7 +242,7 @@ impl FaultInjector {
 
     /// Blocks either all incoming or all outgoing messages of a node.
     fn one_way(&mut self, sim: &mut Sim<'_>, node: NodeId, now: Duration) {
-        let block_inbound = chance::per_mille(500);
+        let block_inbound = rng::per_mille(500);
         let links = self.links(|from, to| if block_inbound { to == node } else { from == node });
         self.trace(format!("{node} is {}", if block_inbound { "deaf" } else { "mute" }));
         self.cut(sim, links, now);
@@ -266,9 +268,9 @@ impl FaultInjector {
         let mut when = now;
         for _ in 0..4 {
             self.scheduled.push((when, ScheduledEvent::Cut(links.clone())));
-            when += Duration::from_millis(50) + chance::within(Duration::from_millis(500));
+            when += Duration::from_millis(50) + rng::duration_below(Duration::from_millis(500));
             self.scheduled.push((when, ScheduledEvent::Heal(links.clone())));
-            when += Duration::from_millis(50) + chance::within(Duration::from_millis(500));
+            when += Duration::from_millis(50) + rng::duration_below(Duration::from_millis(500));
         }
         self.count("partitions");
     }
@@ -276,7 +278,7 @@ impl FaultInjector {
     fn skew_clock(&mut self, node: NodeId) {
         const HOUR: i64 = 3_600_000;
         let offsets = [HOUR, -HOUR, -48 * HOUR, 20_000, -20_000, 0];
-        let position = usize::try_from(chance::below(offsets.len() as u64)).unwrap_or(0);
+        let position = usize::try_from(rng::next_below(offsets.len() as u64)).unwrap_or(0);
         let offset_ms = offsets.get(position).copied().unwrap_or(0);
         self.trace(format!("clock of {node} is {offset_ms} ms ahead"));
         if let Some(sim_node) = self.sim_nodes.iter().find(|sim_node| sim_node.node == node) {
@@ -314,12 +316,12 @@ impl FaultInjector {
     }
 
     fn schedule(&mut self, now: Duration, within_ms: u64, event: ScheduledEvent) {
-        let when = now + Duration::from_millis(300) + chance::within(Duration::from_millis(within_ms));
+        let when = now + Duration::from_millis(300) + rng::duration_below(Duration::from_millis(within_ms));
         self.scheduled.push((when, event));
     }
 
     fn any_node(&self) -> NodeId {
-        let position = usize::try_from(chance::below(self.sim_nodes.len() as u64)).unwrap_or(0);
+        let position = usize::try_from(rng::next_below(self.sim_nodes.len() as u64)).unwrap_or(0);
         self.sim_nodes.get(position).map_or(NodeId(1), |sim_node| sim_node.node)
     }
 

@@ -94,7 +94,7 @@ impl LeaseManager {
         let Some(table) = leases.table.as_mut().filter(|table| table.term() == term) else {
             return SimResponse::Unknown;
         };
-        table.holds(
+        table.record_remaining(
             request.node,
             received,
             GrantId { term: request.current_grant.0, number: request.current_grant.1 },
@@ -103,10 +103,10 @@ impl LeaseManager {
         // Only a node that is not in the table has an expired lease at time zero.
         let ignored = self.bug == Some(InjectedBug::NewNodeIgnored) && table.is_expired(request.node, Duration::ZERO);
         if !ignored {
-            table.has_applied(request.node, request.applied);
+            table.record_applied(request.node, request.applied);
         }
         // The table alone decides, as in the server. A more lenient condition here would hide the table's bugs.
-        if !table.has(request.node, table.fenced()) {
+        if !table.is_applied(request.node, table.fenced_index()) {
             return SimResponse::Unknown;
         }
         let name = table.grants(request.node, received, LEASE_DURATION);
@@ -144,7 +144,7 @@ impl LeaseManager {
                 if let Ok(Ok(SimResponse::AppliedIndex(applied))) = tokio::time::timeout(remaining, query).await
                     && let Some(table) = &mut self.lock().table
                 {
-                    table.has_applied(node, applied);
+                    table.record_applied(node, applied);
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -174,7 +174,7 @@ impl LeaseManager {
     /// the fence keeps waiting.
     fn pending_nodes(&self, index: u64) -> BTreeMap<NodeId, Duration> {
         let now = self.clock.boot_time();
-        let pending = self.lock().table.as_ref().map(|table| table.waits_for(index, now));
+        let pending = self.lock().table.as_ref().map(|table| table.blocking_nodes(index, now));
         pending.unwrap_or_else(|| BTreeMap::from([(self.node, FENCE_TIMEOUT)]))
     }
 

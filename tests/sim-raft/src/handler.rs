@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kms::{Algorithm, RotationCause, WrappedMaterial};
-use raft::simulation::chance;
+use raft::simulation::rng;
 use raft::{ChangeError, ProposeError, RaftHandle};
 use state::{Command, IdempotencyKey, JoinKind, NodeInfo, Proposal, State};
 use types::{
@@ -79,7 +79,7 @@ impl RequestHandler {
             namespace_kek_wrapped: sim::wrapped_under(1, [3; 44]),
             namespace_id: KeyId([4; 16]),
         };
-        self.propose(Proposal { actor: Principal::LocalAdmin, at, request: None, basis: None, command }).await.0
+        self.propose(Proposal { actor: Principal::LocalAdmin, at, request: None, preconditions: None, command }).await.0
     }
 
     /// Serves from the applied state under the node's lease, which is checked again before responding.
@@ -88,19 +88,24 @@ impl RequestHandler {
             return SimResponse::Unknown;
         }
         let revoked = self.raft.state().state.operator(operator).is_some_and(|row| row.revoked.is_some());
-        tokio::time::sleep(chance::within(Duration::from_millis(3))).await;
+        tokio::time::sleep(rng::duration_below(Duration::from_millis(3))).await;
         if self.fences.may_serve() { SimResponse::LeaseRead { revoked } } else { SimResponse::Unknown }
     }
 
     fn internal_proposal(&self, actor: Principal, command: Command) -> Proposal {
-        Proposal { actor, at: self.clock.now(), request: None, basis: None, command }
+        Proposal { actor, at: self.clock.now(), request: None, preconditions: None, command }
     }
 
     async fn change(&self, id: RequestId, change: &Change) -> SimResponse {
         let actor = Principal::Operator(root_operator());
-        let body = crypto::hash::sha256(&postcard::to_stdvec(change).unwrap_or_default());
-        let record =
-            self.raft.state().state.idempotency_record(&actor, id).filter(|record| record.body == body).cloned();
+        let body_hash = crypto::hash::sha256(&postcard::to_stdvec(change).unwrap_or_default());
+        let record = self
+            .raft
+            .state()
+            .state
+            .idempotency_record(&actor, id)
+            .filter(|record| record.body_hash == body_hash)
+            .cloned();
         if let Some(record) = record.filter(|_| self.bug != Some(InjectedBug::DedupeOff)) {
             if record.fenced && !self.fences.fence(record.index, None).await {
                 return SimResponse::Unknown;
@@ -110,25 +115,25 @@ impl RequestHandler {
         for _ in 0..limits::MUTATION_ATTEMPTS_MAX {
             let view = self.raft.state();
             let command = command(&view.state, id, change, self.clock.now());
-            let basis = view.state.preconditions(&command, view.state.time().after(limits::DECISION_TTL));
-            if chance::per_mille(300) {
+            let preconditions = view.state.preconditions(&command, view.state.time().after(limits::DECISION_TTL));
+            if rng::per_mille(300) {
                 // Simulate the time spent on authorization and key wrapping, during which the state can change.
-                tokio::time::sleep(chance::within(Duration::from_millis(40))).await;
+                tokio::time::sleep(rng::duration_below(Duration::from_millis(40))).await;
             }
-            let request = Some(IdempotencyKey { id, body });
+            let request = Some(IdempotencyKey { id, body_hash });
             let at = self.clock.now();
-            let proposal = Proposal { actor: actor.clone(), at, request, basis: Some(basis), command };
-            let takes_away = proposal.command.takes_away();
+            let proposal = Proposal { actor: actor.clone(), at, request, preconditions: Some(preconditions), command };
+            let requires_fence = proposal.command.requires_fence();
             match self.propose(proposal).await {
-                (SimResponse::Applied(Err(refusal)), _) if refusal.reason == Reason::Stale => {}
-                (SimResponse::Applied(Ok(reply)), Some((index, term))) if takes_away => {
+                (SimResponse::Applied(Err(refusal)), _) if refusal.reason == Reason::Conflict => {}
+                (SimResponse::Applied(Ok(reply)), Some((index, term))) if requires_fence => {
                     let fenced = self.fences.fence(index, Some(term)).await;
                     return if fenced { SimResponse::Applied(Ok(reply)) } else { SimResponse::Unknown };
                 }
                 (response, _) => return response,
             }
         }
-        SimResponse::Applied(Err(Refusal::new(Reason::Stale, "preconditions kept changing")))
+        SimResponse::Applied(Err(Refusal::new(Reason::Conflict, "preconditions kept changing")))
     }
 
     /// Proposes an entry. Returns the response and, if the entry was applied, its index and term.
@@ -201,8 +206,8 @@ fn to_response(result: Result<raft::CommittedEntry, ProposeError>) -> (SimRespon
 fn command(state: &State, id: RequestId, change: &Change, now: Time) -> Command {
     let namespace = NamespaceName::default_namespace();
     let mut wrapped = id.0.to_vec();
-    wrapped.extend_from_slice(&chance::bits().to_be_bytes());
-    let material = WrappedMaterial::secret(wrapped);
+    wrapped.extend_from_slice(&rng::next_u64().to_be_bytes());
+    let material = WrappedMaterial::symmetric(wrapped);
     match change {
         Change::CreateKey { key } => {
             let mut key_id = [0; 16];
@@ -237,7 +242,7 @@ fn command(state: &State, id: RequestId, change: &Change, now: Time) -> Command 
             secret_hash: [7; 32],
             kind: JoinKind::Node,
             expires: state.time().after(Millis::from_hours(1)),
-            delivers: Vec::new(),
+            allowed_namespaces: Vec::new(),
         },
     }
 }

@@ -49,7 +49,7 @@ impl Machine for SimMachine {
         postcard::to_stdvec(&outcome.reply).unwrap_or_default()
     }
 
-    fn applied_members(&mut self, _: u64, _: &Members) {}
+    fn on_membership_applied(&mut self, _: u64, _: &Members) {}
 
     fn snapshot(&self) -> State {
         self.state.clone()

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raft::simulation::{chance, envelope, purge_to_newest_snapshot};
 use raft::{Config, Member, PeerPortConfig, RaftHandle, Status};
+use raft::simulation::{checksum_cipher, purge_to_newest_snapshot, rng};
 use state::{Command, NodeReport};
 use tokio::sync::watch;
 use turmoil::fs::shim::std::fs;
@@ -22,8 +22,9 @@ use crate::fences::LeaseManager;
 use crate::handler::{RequestHandler, info};
 use crate::machine::SimMachine;
 use crate::recorder::Recorder;
-use crate::tls::Identity;
-use crate::wire::{self, API_PORT, SimRequest, SimResponse};
+use crate::tls::NodeCredentials;
+use crate::wire;
+use crate::wire::{API_PORT, SimRequest, SimResponse};
 
 /// ID of the simulated cluster.
 pub(crate) const CLUSTER_ID: ClusterId = ClusterId([0xc1; 16]);
@@ -47,7 +48,7 @@ pub(crate) struct SimNode {
     pub(crate) recorder: Recorder,
     pub(crate) clock: Clock,
     pub(crate) bug: Option<InjectedBug>,
-    pub(crate) identity: Identity,
+    pub(crate) identity: NodeCredentials,
     pub(crate) keys: Arc<BTreeMap<NodeId, SpkiHash>>,
     pub(crate) watches: NodeWatches,
     /// If set, the newest snapshot is corrupted before the next start.
@@ -119,24 +120,24 @@ impl SimNode {
         // Peers that this node can fetch a snapshot from if its own are corrupt.
         let others = self.keys.iter().filter(|(node, _)| **node != self.node);
         let others = others.map(|(node, spki)| (*node, member(*node, *spki))).collect();
-        let peering = PeerPortConfig {
+        let peer_config = PeerPortConfig {
             listener,
-            server_tls: self.identity.server(keys.values().copied().collect()),
-            client_tls: Arc::new(move |_, member: &Member| identity.client(member.spki)),
-            key_of: Arc::new(|certificate| ca::spki_hash_of_cert(certificate).ok()),
+            server_tls: self.identity.server_config(keys.values().copied().collect()),
+            client_tls: Arc::new(move |_, member: &Member| identity.client_config(member.spki)),
+            spki_hasher: Arc::new(|certificate| ca::spki_hash_of_cert(certificate).ok()),
             trust: Arc::new(move |node, spki| keys.get(&node) == Some(spki)),
             routes: tonic::service::Routes::default(),
-            vouch: Arc::new(AcceptAllPeers),
-            seed: raft::Members { all: others, ..raft::Members::default() },
+            authenticator: Arc::new(AcceptAllPeers),
+            known_members: raft::Members { all: others, ..raft::Members::default() },
         };
         let machine = SimMachine::new(self.node, self.recorder.clone(), self.bug);
-        Ok(RaftHandle::open(config, machine, envelope(), peering).await?)
+        Ok(RaftHandle::open(config, machine, checksum_cipher(), peer_config).await?)
     }
 
     /// Reports this node's clock to the leader about once a second.
     async fn report_loop(self, raft: RaftHandle<SimMachine>) {
         loop {
-            tokio::time::sleep(Duration::from_millis(700) + chance::within(Duration::from_millis(600))).await;
+            tokio::time::sleep(Duration::from_millis(700) + rng::duration_below(Duration::from_millis(600))).await;
             if self.bug == Some(InjectedBug::PurgeTooEarly) {
                 let _ = purge_to_newest_snapshot(&raft).await;
             }
@@ -147,7 +148,7 @@ impl SimNode {
                 audit_size: 0,
                 audit_root: [0; 32],
                 api_address: info(self.node).api_address,
-                supports: state::VERSION_NEWEST,
+                max_version: state::VERSION_NEWEST,
                 serves_bundle: false,
             };
             let command = Box::new(Command::ReportNode(report));
@@ -165,7 +166,7 @@ fn member(node: NodeId, spki: SpkiHash) -> Member {
 async fn renew_lease_loop(fences: LeaseManager) {
     loop {
         fences.renew().await;
-        tokio::time::sleep(Duration::from_millis(800) + chance::within(Duration::from_millis(400))).await;
+        tokio::time::sleep(Duration::from_millis(800) + rng::duration_below(Duration::from_millis(400))).await;
     }
 }
 
@@ -195,9 +196,9 @@ fn corrupt_newest_snapshot() -> std::io::Result<bool> {
         paths.iter().filter(|path| path.extension().is_some_and(|extension| extension == "snapshot")).collect();
     let [_, newest] = snapshots.as_slice() else { return Ok(false) };
     let mut bytes = fs::read(newest)?;
-    let offset = usize::try_from(chance::below(bytes.len() as u64)).unwrap_or(0);
+    let offset = usize::try_from(rng::next_below(bytes.len() as u64)).unwrap_or(0);
     if let Some(byte) = bytes.get_mut(offset) {
-        *byte ^= 1 << chance::below(8);
+        *byte ^= 1 << rng::next_below(8);
     }
     fs::write(newest, &bytes)?;
     fs::OpenOptions::new().write(true).open(newest)?.sync_all()?;
@@ -212,7 +213,7 @@ impl raft::PeerAuthenticator for AcceptAllPeers {
         "simulated".to_owned()
     }
 
-    fn check(&self, _: NodeId, proof: &str) -> bool {
+    fn verify(&self, _: NodeId, proof: &str) -> bool {
         proof == "simulated"
     }
 }

@@ -62,7 +62,7 @@ impl Recorder {
             if inner.applied.last_key_value().is_some_and(|(last, _)| *last > index) {
                 inner.violations.push(format!("{node} applied entry {index}, which all other nodes skipped"));
             }
-            if let Err(message) = inner.model.judge(before, entry, outcome, after) {
+            if let Err(message) = inner.model.check_entry(before, entry, outcome, after) {
                 inner.violations.push(format!("entry {index}: {message}: {:?}", entry.proposal.command));
             }
             inner.trace.write(&result.hash);
@@ -94,7 +94,7 @@ impl Recorder {
 
     /// Checks a complete state against the model and the state's own invariants.
     pub(crate) fn check_whole(&self, state: &State) -> Result<(), String> {
-        self.lock().model.check_whole(state)?;
+        self.lock().model.check_state(state)?;
         state.check()
     }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crypto::sign::P256Signer;
 use parking_lot::Mutex;
-use raft::simulation::{Disk, chance, plant};
 use raft::{Role, Status};
+use raft::simulation::{Disk, inject_bug, rng};
 use turmoil::Sim;
 use types::NodeId;
 
@@ -22,7 +22,7 @@ use crate::history::History;
 use crate::node::{NodeWatches, SimNode};
 use crate::recorder::Recorder;
 use crate::scripts::Script;
-use crate::tls::Identity;
+use crate::tls::{Identity, NodeCredentials};
 use crate::wire::host_name;
 
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -93,9 +93,9 @@ struct World<'a> {
 /// Returns a description of the first violation.
 pub(crate) fn run(seed: u64, bug: Option<InjectedBug>, script: Option<&'static Script>) -> Result<RunSummary, String> {
     crypto::tls::install_provider();
-    chance::seed(seed);
-    plant(bug.and_then(InjectedBug::disk_bug));
-    let voters = match chance::below(10) {
+    rng::seed(seed);
+    inject_bug(bug.and_then(InjectedBug::disk_bug));
+    let voters = match rng::next_below(10) {
         _ if script.is_some() => 3,
         0 => 1,
         1..=6 => 3,
@@ -133,9 +133,9 @@ impl World<'_> {
         let sim_nodes = create_nodes(voters + spares, &recorder, &watches, bug);
         for sim_node in &sim_nodes {
             let sim_node = sim_node.clone();
-            Disk::of(sim_node.node).slow(Duration::from_millis(2));
-            sim_node.clock.set_drift(i64::try_from(chance::below(8_000)).unwrap_or(0) - 4_000);
-            sim_node.clock.set_skew(i64::try_from(chance::below(4_000)).unwrap_or(0) - 2_000);
+            Disk::for_node(sim_node.node).set_max_sync_time(Duration::from_millis(2));
+            sim_node.clock.set_drift(i64::try_from(rng::next_below(8_000)).unwrap_or(0) - 4_000);
+            sim_node.clock.set_skew(i64::try_from(rng::next_below(4_000)).unwrap_or(0) - 2_000);
             sim.host(host_name(sim_node.node), move || sim_node.clone().run());
         }
         let checker =
@@ -304,7 +304,7 @@ impl World<'_> {
 
 fn create_nodes(count: u64, recorder: &Recorder, watches: &NodeWatches, bug: Option<InjectedBug>) -> Vec<SimNode> {
     let identities: Vec<(NodeId, Identity)> =
-        (1..=count).map(|number| (NodeId(number), Identity::new(&P256Signer::generate()))).collect();
+        (1..=count).map(|number| (NodeId(number), NodeCredentials::new(&P256Signer::generate()))).collect();
     let keys = Arc::new(identities.iter().map(|(node, identity)| (*node, identity.spki)).collect::<BTreeMap<_, _>>());
     let sim_node = |(node, identity)| SimNode {
         node,
@@ -346,12 +346,13 @@ async fn run_admin(
     }
     while progress.is_phase(1) {
         let constant_transfers = script.is_some_and(|script| script.constant_transfers);
-        tokio::time::sleep(chance::within(Duration::from_millis(if constant_transfers { 600 } else { 3_000 }))).await;
-        let index = usize::try_from(chance::below(members.len() as u64)).unwrap_or(0);
+        tokio::time::sleep(rng::duration_below(Duration::from_millis(if constant_transfers { 600 } else { 3_000 })))
+            .await;
+        let index = usize::try_from(rng::next_below(members.len() as u64)).unwrap_or(0);
         let Some(node) = members.get(index).copied() else { continue };
-        match chance::below(6) {
+        match rng::next_below(6) {
             _ if script.is_some() && !constant_transfers => {}
-            _ if constant_transfers || chance::per_mille(400) => {
+            _ if constant_transfers || rng::per_mille(400) => {
                 if admin.transfer(node).await {
                     admin.recorder.count("transfers");
                 }

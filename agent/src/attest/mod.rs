@@ -25,7 +25,6 @@ use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::limits::EXECUTABLE_HASHING_MAX;
 
-use self::cgroup;
 use self::executable_hashes::HashCache;
 use self::kubelet::PodCache;
 use self::peer::{FileId, Peer};

@@ -1,7 +1,7 @@
 //! The `SpiffeWorkloadAPI` gRPC service. Each call checks the security header and then attests the caller. WIT-SVID
 //! calls return `Unimplemented`.
 
-mod responses;
+pub(super) mod responses;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -62,12 +62,7 @@ impl<U: Upstream> JwtSvidCache<U> {
         }
         let now = clock::now();
         let renew_at = Time(now.0.saturating_add(issued.expires.since(now).0 / 2));
-        insert(
-            &mut self.cached.lock(),
-            cache_key,
-            (issued.clone(), renew_at),
-            now,
-        );
+        insert(&mut self.cached.lock(), cache_key, (issued.clone(), renew_at), now);
         Ok(issued)
     }
 }

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raft::{Config, Member, PeerPortConfig, RaftHandle, Status};
 use raft::simulation::{checksum_cipher, purge_to_newest_snapshot, rng};
+use raft::{Config, Member, PeerPortConfig, RaftHandle, Status};
 use state::{Command, NodeReport};
 use tokio::sync::watch;
 use turmoil::fs::shim::std::fs;

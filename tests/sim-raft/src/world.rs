@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crypto::sign::P256Signer;
 use parking_lot::Mutex;
-use raft::{Role, Status};
 use raft::simulation::{Disk, inject_bug, rng};
+use raft::{Role, Status};
 use turmoil::Sim;
 use types::NodeId;
 

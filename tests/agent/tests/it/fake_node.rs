@@ -18,18 +18,18 @@ use crypto::sign::P256Signer;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
+use proto::ca::v1 as ca_wire;
 use proto::ca::v1::agent_service_server::{AgentService, AgentServiceServer};
 use proto::ca::v1::svid_service_server::{SvidService, SvidServiceServer};
-use proto::ca::v1 as ca_wire;
-use proto::cluster::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use proto::cluster::v1 as wire;
+use proto::cluster::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
-use tonic::{Request, Response, Status};
 use tonic::transport::server::Connected;
+use tonic::{Request, Response, Status};
 use types::{AgentName, ClusterId, NodeId, SpkiHash, TokenId};
 
 /// The fake node. Clones share state.

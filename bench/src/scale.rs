@@ -19,7 +19,10 @@ use crypto::sign::P256Signer;
 use parking_lot::Mutex;
 use raft::{Config, FileKind, Machine, Member, Members, PeerPortConfig, RaftHandle, RecordAuthError, RecordCipher};
 use serde::{Deserialize, Serialize};
-use state::{Command, Entry, NamespaceSettings, NodeInfo, Proposal, State};
+use state::{
+    ClusterCommand, Command, Entry, KeyCommand, NamespaceCommand, NamespaceSettings, NewCluster, NodeInfo, Proposal,
+    State,
+};
 use tokio::net::TcpListener;
 use types::limits::SNAPSHOT_LOG_BYTES_MIN;
 use types::{
@@ -188,11 +191,11 @@ async fn update_keys(
 /// Updates a pseudorandom key, using `n` as the generator state. Returns the size of the proposal in bytes.
 async fn update_key(handle: &RaftHandle<BenchMachine>, keys: usize, n: &mut usize) -> Result<u64, BoxError> {
     *n = n.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-    let command = Command::UpdateKey {
+    let command = Command::Key(KeyCommand::Update {
         namespace: NamespaceName::default_namespace(),
         name: key_name(*n % keys)?,
         change: kms::KeyChange::with_rotation_period(Some(Millis::from_hours(24 + (*n % 100) as u64))),
-    };
+    });
     let preconditions = Some(handle.state().state.0.preconditions(&command, Time::NEVER));
     let proposal = Proposal { actor: operator()?, at: now()?, request: None, preconditions, command };
     let payload = postcard::to_stdvec(&proposal)?;
@@ -246,10 +249,10 @@ impl BenchMachine {
         let settings = NamespaceSettings { keys_max: Some(u32::try_from(keys)?), ..NamespaceSettings::default() };
         machine.apply_command(
             operator()?,
-            Command::UpdateNamespace { name: NamespaceName::default_namespace(), settings },
+            Command::Namespace(NamespaceCommand::Update { name: NamespaceName::default_namespace(), settings }),
         )?;
         for n in 0..keys {
-            let command = Command::CreateKey {
+            let command = Command::Key(KeyCommand::Create {
                 namespace: NamespaceName::default_namespace(),
                 name: key_name(n)?,
                 id: KeyId((n as u128).to_be_bytes()),
@@ -257,7 +260,7 @@ impl BenchMachine {
                 settings: kms::KeySettings::with_rotation_period(Some(Millis::from_hours(24))),
                 // Same length as real wrapped key material.
                 material: kms::WrappedMaterial::symmetric(crypto::entropy::array::<81>().to_vec()),
-            };
+            });
             machine.apply_command(operator()?, command)?;
         }
         Ok(machine)
@@ -377,7 +380,7 @@ fn key_name(n: usize) -> Result<KeyName, BoxError> {
 
 fn init_command() -> Result<Command, BoxError> {
     let wrapped = vec![3; 64];
-    Ok(Command::Init {
+    Ok(Command::Cluster(ClusterCommand::Init(NewCluster {
         cluster: CLUSTER,
         trust_domain: TrustDomain::parse("bench.chancery").map_err(|_| "invalid trust domain")?,
         cluster_spki: vec![2; 91],
@@ -394,5 +397,5 @@ fn init_command() -> Result<Command, BoxError> {
         operator_expires: now()?.after(types::limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: wrapped,
         namespace_id: KeyId([7; 16]),
-    })
+    })))
 }

@@ -3,8 +3,11 @@
 
 use ::kms::{ActivityKind, Algorithm, KeySettings, RotationCause, VersionActivity, WrappedMaterial};
 use ::state::{
-    AuthorityStep, Command, Entry, EntryBatch, EntryBody, IdempotencyKey, JoinKind, KeyTransfer, NamespaceSettings,
-    NodeInfo, NodeReport, Proposal, SealProof, State, read_snapshot, write_snapshot,
+    AgentCommand, AliasCommand, AuthorityCommand, AuthorityStep, ClusterCommand, Command, Entry, EntryBatch, EntryBody,
+    EntryCommand, IdempotencyKey, JoinKind, JoinTokenCommand, KeyCommand, KeyTransfer, NamespaceCommand,
+    NamespaceSettings, NewCluster, NewGeneration, NodeCommand, NodeInfo, NodeReport, OperatorCommand,
+    PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, UsageCommand, read_snapshot,
+    write_snapshot,
 };
 use ::types::{
     AgentName, AliasName, Binding, ClusterId, EntryName, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId,
@@ -49,7 +52,7 @@ fn node_info() -> NodeInfo {
 }
 
 fn initialized_state() -> State {
-    let command = Command::Init {
+    let command = Command::Cluster(ClusterCommand::Init(NewCluster {
         cluster: ClusterId([1; 16]),
         trust_domain: TrustDomain::parse("example.org").unwrap(),
         cluster_spki: vec![2; 91],
@@ -61,7 +64,7 @@ fn initialized_state() -> State {
         operator_expires: INIT_TIME.after(::types::limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: vec![6; 64],
         namespace_id: KeyId([7; 16]),
-    };
+    }));
     let mut state = State::new();
     let proposal =
         Proposal { actor: Principal::LocalAdmin, at: INIT_TIME, request: None, preconditions: None, command };
@@ -76,12 +79,12 @@ fn proposal(command: Command) -> Proposal {
         body_hash: [8; 32],
     });
     let actor = match &command {
-        Command::ReportNode(_)
-        | Command::PublishAuthority { .. }
-        | Command::StageRootKey { .. }
-        | Command::LeaseUsage { .. }
-        | Command::CountUses { .. }
-        | Command::SettleLease { .. } => {
+        Command::Node(NodeCommand::Report(_))
+        | Command::Authority(AuthorityCommand::Publish { .. })
+        | Command::RootKey(RootKeyCommand::Stage { .. })
+        | Command::Usage(UsageCommand::Lease { .. })
+        | Command::Usage(UsageCommand::Count { .. })
+        | Command::Cluster(ClusterCommand::SettleLease { .. }) => {
             return Proposal {
                 actor: Principal::Node(NodeId(1)),
                 at: INIT_TIME,
@@ -90,7 +93,9 @@ fn proposal(command: Command) -> Proposal {
                 command,
             };
         }
-        Command::RedeemNodeToken { .. } | Command::RedeemAgentToken { .. } => Principal::JoinToken,
+        Command::Node(NodeCommand::RedeemToken { .. }) | Command::Agent(AgentCommand::RedeemToken { .. }) => {
+            Principal::JoinToken
+        }
         _ => Principal::Operator(OperatorName::parse("root").unwrap()),
     };
     // Derive the request ID from the command, so that different commands are not treated as retries.
@@ -138,24 +143,37 @@ fn commands() -> Vec<Command> {
         (TokenId([9; 16]), [7; 32], SpkiHash([6; 32]), INIT_TIME.after(Millis::from_hours(1)));
     let mut all = key_commands();
     all.extend([
-        Command::CreateEntry { namespace: namespace(), name: EntryName::parse("api").unwrap(), body: body() },
-        Command::UpdateEntry { namespace: namespace(), name: EntryName::parse("api").unwrap(), body: body() },
-        Command::WriteEntries(EntryBatch {
+        Command::Entry(EntryCommand::Create {
+            namespace: namespace(),
+            name: EntryName::parse("api").unwrap(),
+            body: body(),
+        }),
+        Command::Entry(EntryCommand::Update {
+            namespace: namespace(),
+            name: EntryName::parse("api").unwrap(),
+            body: body(),
+        }),
+        Command::Entry(EntryCommand::WriteBatch(EntryBatch {
             namespace: namespace(),
             deletes: vec![EntryName::parse("api").unwrap()],
             updates: Vec::new(),
             creates: vec![(EntryName::parse("web").unwrap(), body())],
-        }),
-        Command::DeleteEntry { namespace: namespace(), name: EntryName::parse("web").unwrap() },
-        Command::CreateJoinToken {
+        })),
+        Command::Entry(EntryCommand::Delete { namespace: namespace(), name: EntryName::parse("web").unwrap() }),
+        Command::JoinToken(JoinTokenCommand::Create {
             id: token,
             secret_hash,
             kind: JoinKind::Node,
             expires,
             allowed_namespaces: Vec::new(),
-        },
-        Command::RedeemNodeToken { token, secret_hash, info: NodeInfo { spki, ..node_info() }, learner: false },
-        Command::CreateNamespace {
+        }),
+        Command::Node(NodeCommand::RedeemToken {
+            token,
+            secret_hash,
+            info: NodeInfo { spki, ..node_info() },
+            learner: false,
+        }),
+        Command::Namespace(NamespaceCommand::Create {
             name: NamespaceName::parse("pay").unwrap(),
             id: KeyId([8; 16]),
             settings: NamespaceSettings {
@@ -163,12 +181,12 @@ fn commands() -> Vec<Command> {
                 ..NamespaceSettings::default()
             },
             kek_wrapped: vec![6; 64],
-        },
-        Command::EnrollOperator { name: OperatorName::parse("bob").unwrap(), spki, expires },
-        Command::GrantRole(binding()),
-        Command::RevokeRole(binding()),
-        Command::ReportNode(report),
-        Command::RedeemAgentToken { token, secret_hash, spki, expires },
+        }),
+        Command::Operator(OperatorCommand::Enroll { name: OperatorName::parse("bob").unwrap(), spki, expires }),
+        Command::Role(RoleCommand::Grant(binding())),
+        Command::Role(RoleCommand::Revoke(binding())),
+        Command::Node(NodeCommand::Report(report)),
+        Command::Agent(AgentCommand::RedeemToken { token, secret_hash, spki, expires }),
     ]);
     all.extend(admin_commands(spki, expires));
     all.extend(lifecycle_commands());
@@ -185,22 +203,22 @@ fn key_commands() -> Vec<Command> {
         KeySettings { usage, ..KeySettings::with_rotation_period(Some(Millis::from_days(1))) }
     };
     vec![
-        Command::CreateKey {
+        Command::Key(KeyCommand::Create {
             namespace: namespace(),
             name: key(),
             id: KeyId([3; 16]),
             algorithm: Algorithm::Aes256Gcm,
             settings,
             material: material(),
-        },
-        Command::AddKeyVersion {
+        }),
+        Command::Key(KeyCommand::AddVersion {
             namespace: namespace(),
             name: key(),
             expected_last_version: 1,
             cause: RotationCause::Schedule,
             material: material(),
-        },
-        Command::AddKeyVersion {
+        }),
+        Command::Key(KeyCommand::AddVersion {
             namespace: namespace(),
             name: key(),
             expected_last_version: 2,
@@ -210,23 +228,29 @@ fn key_commands() -> Vec<Command> {
                 check_value: ::kms::CheckValue::from_public_key(b"any"),
                 ..material()
             },
-        },
-        Command::LeaseUsage {
+        }),
+        Command::Usage(UsageCommand::Lease {
             node: NodeId(1),
             namespace: namespace(),
             name: key(),
             version: 1,
             min_block: ::kms::Usage { uses: 1, bytes: 100 },
-        },
-        Command::CountUses {
+        }),
+        Command::Usage(UsageCommand::Count {
             node: NodeId(1),
             start: 0,
             end: 1,
             through: INIT_TIME,
             uses: vec![(KeyId([3; 16]), 1, VersionActivity::new(ActivityKind::Process, 1, INIT_TIME))],
-        },
-        Command::SetKeyEnabled { namespace: namespace(), name: key(), version: Some(1), enabled: false },
-        Command::DestroyKey { namespace: namespace(), name: key(), version: Some(1), urgent: false, force: false },
+        }),
+        Command::Key(KeyCommand::SetEnabled { namespace: namespace(), name: key(), version: Some(1), enabled: false }),
+        Command::Key(KeyCommand::Destroy {
+            namespace: namespace(),
+            name: key(),
+            version: Some(1),
+            urgent: false,
+            force: false,
+        }),
     ]
 }
 
@@ -236,22 +260,27 @@ fn lifecycle_commands() -> Vec<Command> {
     let pay = || NamespaceName::parse("pay").unwrap();
     let material = WrappedMaterial::symmetric([&[1, 0, 0, 0, 1][..], &[2; 81]].concat());
     vec![
-        Command::CreateAlias { namespace: namespace(), name: alias(), key: key() },
-        Command::UpdateAlias { namespace: namespace(), name: alias(), key: key() },
-        Command::DeleteAlias { namespace: namespace(), name: alias() },
-        Command::AddPreActiveVersion { namespace: namespace(), name: key(), expected_last_version: 2, material },
-        Command::ActivateVersion { namespace: namespace(), name: key(), version: 3 },
-        Command::RestoreKey { namespace: namespace(), name: key(), version: Some(1) },
-        Command::ExecuteDestruction { namespace: namespace(), name: key(), version: None },
-        Command::DestroyNamespace {
+        Command::Alias(AliasCommand::Create { namespace: namespace(), name: alias(), key: key() }),
+        Command::Alias(AliasCommand::Update { namespace: namespace(), name: alias(), key: key() }),
+        Command::Alias(AliasCommand::Delete { namespace: namespace(), name: alias() }),
+        Command::Key(KeyCommand::AddPreActiveVersion {
+            namespace: namespace(),
+            name: key(),
+            expected_last_version: 2,
+            material,
+        }),
+        Command::Key(KeyCommand::ActivateVersion { namespace: namespace(), name: key(), version: 3 }),
+        Command::Key(KeyCommand::Restore { namespace: namespace(), name: key(), version: Some(1) }),
+        Command::Key(KeyCommand::ExecuteDestruction { namespace: namespace(), name: key(), version: None }),
+        Command::Namespace(NamespaceCommand::Destroy {
             name: pay(),
             waiting_period: Some(Millis::from_days(7)),
             urgent: true,
             force: false,
-        },
-        Command::RestoreNamespace { name: pay() },
-        Command::ExecuteNamespaceDestruction { name: pay() },
-        Command::ConfirmTime { to: Time(1) },
+        }),
+        Command::Namespace(NamespaceCommand::Restore { name: pay() }),
+        Command::Namespace(NamespaceCommand::ExecuteDestruction { name: pay() }),
+        Command::Cluster(ClusterCommand::ConfirmTime { to: Time(1) }),
     ]
 }
 
@@ -259,47 +288,51 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
     let (node, root) = (NodeId(2), OperatorName::parse("root").unwrap());
     let key = KeyName::parse("orders").unwrap();
     vec![
-        Command::AckBundle { agent: AgentName::parse("node-1").unwrap(), sequence: u64::MAX, tainted_replaced: true },
-        Command::AdvanceAuthority { authority: spki, step: AuthorityStep::Activate },
-        Command::TaintAuthority { authority: spki, force: true },
-        Command::RotateAuthorities,
-        Command::PruneAgent { name: AgentName::parse("node-1").unwrap() },
-        Command::RevokeAgent { name: AgentName::parse("node-1").unwrap(), ban: false },
-        Command::PublishAuthority {
+        Command::Agent(AgentCommand::AckBundle {
+            agent: AgentName::parse("node-1").unwrap(),
+            sequence: u64::MAX,
+            tainted_replaced: true,
+        }),
+        Command::Authority(AuthorityCommand::Advance { authority: spki, step: AuthorityStep::Activate }),
+        Command::Authority(AuthorityCommand::Taint { authority: spki, force: true }),
+        Command::Authority(AuthorityCommand::Rotate),
+        Command::Agent(AgentCommand::Prune { name: AgentName::parse("node-1").unwrap() }),
+        Command::Agent(AgentCommand::Revoke { name: AgentName::parse("node-1").unwrap(), ban: false }),
+        Command::Authority(AuthorityCommand::Publish {
             node: NodeId(1),
             certificate: vec![0x30, 0],
             jwt_key: vec![4; 65],
             generated: INIT_TIME,
             not_after: expires,
-        },
-        Command::RemoveNode { node, final_audit_size: Some(3), forced: true, compromised: true },
-        Command::PromoteNode { node },
-        Command::RaiseVersion { version: 1 },
-        Command::SetLease { duration: Millis::from_secs(10) },
-        Command::SettleLease { revision: Revision(1) },
-        Command::ResetTime,
-        Command::OpenGeneration {
+        }),
+        Command::Node(NodeCommand::Remove { node, final_audit_size: Some(3), forced: true, compromised: true }),
+        Command::Node(NodeCommand::Promote { node }),
+        Command::Cluster(ClusterCommand::RaiseVersion { version: 1 }),
+        Command::Cluster(ClusterCommand::SetLease { duration: Millis::from_secs(10) }),
+        Command::Cluster(ClusterCommand::SettleLease { revision: Revision(1) }),
+        Command::Cluster(ClusterCommand::ResetTime),
+        Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
             generation: Generation::FIRST,
             backup_hash: Some([1; 32]),
             info: node_info(),
             compromised: true,
             quarantine: None,
             replayed_count: 0,
-        },
-        Command::ReleaseNamespace { name: namespace() },
-        Command::ReportErasure { node: NodeId(1), through: Revision(u64::MAX) },
-        Command::SettleDeparture { node },
-        Command::RotateRootKey { quorum: Some(vec![1, 2]) },
-        Command::StageRootKey { epoch: 2, id: RootId([2; 16]) },
-        Command::ConfirmRootKey { node: NodeId(1), epoch: 2, id: RootId([2; 16]) },
-        Command::ActivateRootKey {
+        })),
+        Command::Namespace(NamespaceCommand::Release { name: namespace() }),
+        Command::Node(NodeCommand::ReportErasure { node: NodeId(1), through: Revision(u64::MAX) }),
+        Command::Node(NodeCommand::SettleDeparture { node }),
+        Command::RootKey(RootKeyCommand::Rotate { quorum: Some(vec![1, 2]) }),
+        Command::RootKey(RootKeyCommand::Stage { epoch: 2, id: RootId([2; 16]) }),
+        Command::RootKey(RootKeyCommand::Confirm { node: NodeId(1), epoch: 2, id: RootId([2; 16]) }),
+        Command::RootKey(RootKeyCommand::Activate {
             epoch: 2,
             id: RootId([2; 16]),
             keks_wrapped: vec![(namespace(), vec![6; 64])],
             cluster_key_wrapped: vec![3; 64],
-        },
-        Command::CancelRootKeyRotation,
-        Command::RecoverOperator {
+        }),
+        Command::RootKey(RootKeyCommand::CancelRotation),
+        Command::Operator(OperatorCommand::Recover {
             name: root.clone(),
             spki,
             expires,
@@ -310,25 +343,25 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
                 description: "file".to_owned(),
             },
             root_epoch: 1,
-        },
-        Command::SetPeerUnseal { enabled: true },
-        Command::ApproveUnseal { node },
-        Command::TransferRootKey(KeyTransfer {
+        }),
+        Command::PeerUnseal(PeerUnsealCommand::SetEnabled { enabled: true }),
+        Command::PeerUnseal(PeerUnsealCommand::Approve { node }),
+        Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(KeyTransfer {
             node,
             leader: NodeId(1),
             address: "127.0.0.1".to_owned(),
             address_verified: true,
-        }),
-        Command::CancelUnsealGrant { node },
-        Command::RevokeJoinToken { id: TokenId([9; 16]) },
-        Command::UpdateNode {
+        })),
+        Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node }),
+        Command::JoinToken(JoinTokenCommand::Revoke { id: TokenId([9; 16]) }),
+        Command::Node(NodeCommand::Update {
             node,
             change: ::state::NodeChange::Addresses { peer: "a:1".to_owned(), api: "a:2".to_owned() },
-        },
-        Command::UpdateKey { namespace: namespace(), name: key, change: ::kms::KeyChange::default() },
-        Command::SuspendOperator { name: OperatorName::parse("bob").unwrap() },
-        Command::ResumeOperator { name: OperatorName::parse("bob").unwrap() },
-        Command::RevokeOperator { name: root },
+        }),
+        Command::Key(KeyCommand::Update { namespace: namespace(), name: key, change: ::kms::KeyChange::default() }),
+        Command::Operator(OperatorCommand::Suspend { name: OperatorName::parse("bob").unwrap() }),
+        Command::Operator(OperatorCommand::Resume { name: OperatorName::parse("bob").unwrap() }),
+        Command::Operator(OperatorCommand::Revoke { name: root }),
     ]
 }
 

@@ -2,7 +2,7 @@
 
 use crypto::sign::P256Signer;
 use state::rows::QuarantineReason;
-use state::{Command, Entry, NodeInfo, Outcome, Proposal, Reply, State};
+use state::{ClusterCommand, Command, Entry, NewGeneration, NodeInfo, Outcome, Proposal, Reply, State};
 use types::{Generation, NodeId, Principal, Time};
 
 use crate::backup::BackupError;
@@ -39,14 +39,14 @@ pub(crate) fn start_generation(mut state: State, params: GenerationParams) -> Re
         replayed_revocations: accounted,
         now,
     } = params;
-    let command = Command::OpenGeneration {
+    let command = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
         generation: state.next_generation(latest_generation)?,
         backup_hash: backup,
         info,
         compromised,
         quarantine,
         replayed_count: accounted,
-    };
+    }));
     let proposal = Proposal { actor: Principal::LocalAdmin, at: now, request: None, preconditions: None, command };
     let Outcome { reply, record, .. } = state.apply(&Entry { index: state.index().saturating_add(1), proposal });
     match reply.map_err(|refusal| BackupError::Failed(refusal.message))? {

@@ -7,7 +7,10 @@ use crypto::recipients::{Identity, Recipient};
 use crypto::sign::P256Signer;
 use crypto::{LockedSecret, SecretBytes};
 use kms::wrapping::MaterialWrapContext;
-use state::{Command, Entry, NamespaceSettings, NodeInfo, Proposal, Reply, State};
+use state::{
+    ClusterCommand, Command, Entry, KeyCommand, NamespaceCommand, NamespaceSettings, NewCluster, NodeInfo, Proposal,
+    Reply, State,
+};
 use types::{
     ClusterId, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, SpkiHash, Time,
     TrustDomain, limits,
@@ -46,7 +49,7 @@ impl TestCluster {
         let default = NamespaceName::default_namespace();
         cluster.apply(
             Principal::LocalAdmin,
-            Command::Init {
+            Command::Cluster(ClusterCommand::Init(NewCluster {
                 cluster: CLUSTER,
                 trust_domain: TrustDomain::parse("test.chancery").expect("parses"),
                 cluster_spki: cluster.signer.spki_der(),
@@ -66,28 +69,33 @@ impl TestCluster {
                 operator_expires: START.after(limits::ENROLLMENT_TTL_MAX),
                 namespace_kek_wrapped: cluster.keyring.generate_namespace_key(EPOCH, &default).expect("generates key"),
                 namespace_id: KeyId([3; 16]),
-            },
+            })),
         );
         let pay = NamespaceName::parse("pay").expect("parses");
         let settings = NamespaceSettings::default();
         let kek_wrapped = cluster.keyring.generate_namespace_key(EPOCH, &pay).expect("generates key");
-        cluster.apply_as_admin(Command::CreateNamespace { name: pay, id: KeyId([4; 16]), settings, kek_wrapped });
+        cluster.apply_as_admin(Command::Namespace(NamespaceCommand::Create {
+            name: pay,
+            id: KeyId([4; 16]),
+            settings,
+            kek_wrapped,
+        }));
         let (name, id) = (KeyName::parse("invoices").expect("parses"), KeyId([5; 16]));
-        cluster.apply_as_admin(Command::CreateKey {
+        cluster.apply_as_admin(Command::Key(KeyCommand::Create {
             namespace: default.clone(),
             name: name.clone(),
             id,
             algorithm: kms::Algorithm::Aes256Gcm,
             settings: kms::KeySettings::with_rotation_period(None),
             material: cluster.material(&default, id, 1),
-        });
-        cluster.apply_as_admin(Command::AddKeyVersion {
+        }));
+        cluster.apply_as_admin(Command::Key(KeyCommand::AddVersion {
             namespace: default.clone(),
             name,
             expected_last_version: 1,
             cause: kms::RotationCause::Operator,
             material: cluster.material(&default, id, 2),
-        });
+        }));
         cluster
     }
 
@@ -106,14 +114,14 @@ impl TestCluster {
             .expect("generates material");
         change(&mut material);
         let name = KeyName::parse(&format!("key-{number}")).expect("parses");
-        self.apply_as_admin(Command::CreateKey {
+        self.apply_as_admin(Command::Key(KeyCommand::Create {
             namespace,
             name,
             id,
             algorithm,
             settings: kms::KeySettings::default(),
             material,
-        });
+        }));
         self
     }
 
@@ -316,7 +324,7 @@ fn rejects_probe_from_other_namespace_or_index() {
     assert!(cluster.verify(&swapped).is_err());
     let pay = NamespaceName::parse("pay").expect("parses");
     let settings = NamespaceSettings { min_rotation_period: Millis::from_hours(2), ..NamespaceSettings::default() };
-    cluster.apply_as_admin(Command::UpdateNamespace { name: pay, settings });
+    cluster.apply_as_admin(Command::Namespace(NamespaceCommand::Update { name: pay, settings }));
     assert!(cluster.verify(&cluster.backup(|parts| parts.probes = before)).is_err(), "probes from another log index");
 }
 

@@ -3,8 +3,8 @@
 
 use ca::{Authority, AuthorityState, Serial};
 use crypto::sign::P256Signer;
-use state::command::AuthorityStep;
-use state::{Command, State};
+use state::AuthorityStep;
+use state::{AuthorityCommand, Command, State};
 use types::{Reason, Refusal, Time, limits};
 
 use crate::common::errors::internal;
@@ -41,7 +41,7 @@ pub(super) async fn advance_authorities(unsealed: &UnsealedNode, state: &State) 
             // Each voter publishes its own authorities, and only operators taint them.
             _ => continue,
         };
-        let command = Command::AdvanceAuthority { authority, step };
+        let command = Command::Authority(AuthorityCommand::Advance { authority, step });
         if let Err(refusal) = unsealed.propose_as_leader(command).await {
             tracing::debug!(%authority, ?step, %refusal, "failed to advance an authority");
         }
@@ -66,12 +66,12 @@ async fn publish_authority(node: &Node, unsealed: &UnsealedNode, state: &State) 
         |key: &types::SpkiHash| state.authorities().filter(may_sign).any(|authority| uses_key(authority, key));
     let keys = [signer, jwt_signer];
     unsealed.ca_keys.add(&node.data_dir, keys, is_needed).map_err(internal)?;
-    let command = Command::PublishAuthority {
+    let command = Command::Authority(AuthorityCommand::Publish {
         node: unsealed.node,
         certificate: certificate.into_der(),
         jwt_key,
         generated: generated_at,
         not_after: generated_at.after(limits::AUTHORITY_LIFETIME),
-    };
+    });
     unsealed.propose_own(command).await.map(drop)
 }

@@ -1,7 +1,7 @@
 //! Destroys keys and namespaces at the end of their waiting period. Runs on the leader. Each node then removes the
 //! key material from its disk in `erasure`.
 
-use state::{Command, DestructionDue, State};
+use state::{Command, DestructionDue, KeyCommand, NamespaceCommand, State};
 use types::Reason;
 
 use crate::node::unsealed::UnsealedNode;
@@ -18,10 +18,14 @@ pub(super) async fn destroy_due(unsealed: &UnsealedNode, state: &State) {
             return;
         }
         let command = match due {
-            DestructionDue::Key { namespace, name, version } => {
-                Command::ExecuteDestruction { namespace: namespace.clone(), name: name.clone(), version }
+            DestructionDue::Key { namespace, name, version } => Command::Key(KeyCommand::ExecuteDestruction {
+                namespace: namespace.clone(),
+                name: name.clone(),
+                version,
+            }),
+            DestructionDue::Namespace(name) => {
+                Command::Namespace(NamespaceCommand::ExecuteDestruction { name: name.clone() })
             }
-            DestructionDue::Namespace(name) => Command::ExecuteNamespaceDestruction { name: name.clone() },
         };
         match unsealed.propose_as_leader(command).await {
             Ok(_) => tracing::info!(?due, "destroyed after the waiting period"),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft::ChangeError;
-use state::Command;
+use state::{Command, NodeCommand};
 use types::Revision;
 
 use crate::node::unsealed::UnsealedNode;
@@ -48,7 +48,7 @@ async fn erase(unsealed: &UnsealedNode, upto: u64) -> bool {
             return matches!(error, ChangeError::DiskFull { .. });
         }
     };
-    let command = Command::ReportErasure { node: unsealed.node, through: Revision(erased) };
+    let command = Command::Node(NodeCommand::ReportErasure { node: unsealed.node, through: Revision(erased) });
     match unsealed.propose_own(command).await {
         Ok(_) => tracing::info!(through_index = erased, "erased destroyed key material from disk"),
         Err(refusal) => {

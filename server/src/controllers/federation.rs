@@ -13,7 +13,7 @@ use ca::Endpoint;
 use ca::federation::{is_newer, parse_bundle};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use state::{Command, FederationChange, TrustChange, rows};
+use state::{Command, FederationCommand, rows};
 use types::limits::{BUNDLE_FETCHES_MAX, BUNDLE_REFRESH_HINT, BUNDLE_REFRESH_MAX, BUNDLE_REFRESH_MIN};
 use types::{Action, Principal, Reason, Revision, TrustDomain};
 
@@ -77,8 +77,8 @@ async fn refresh_bundle(node: &Node, unsealed: &UnsealedNode, state: StateView, 
     let error = parsed.as_ref().err().map(|reason| fetch_error(reason));
     if error != due.row.fetch_error {
         let change =
-            FederationChange::SetFetchError { trust_domain: due.name.clone(), revision: due.row.revision, error };
-        store_fetch_error(unsealed, Command::Trust(TrustChange::Federation(change))).await;
+            FederationCommand::SetFetchError { trust_domain: due.name.clone(), revision: due.row.revision, error };
+        store_fetch_error(unsealed, Command::Federation(change)).await;
     }
     let Ok((document, bundle)) = parsed else { return };
     let stored = parse_bundle(&due.name, &due.row.document);
@@ -86,8 +86,8 @@ async fn refresh_bundle(node: &Node, unsealed: &UnsealedNode, state: StateView, 
         return;
     }
     let (trust_domain, revision) = (due.name.clone(), due.row.revision);
-    let update = FederationChange::UpdateBundle { trust_domain, revision, document };
-    let command = Command::Trust(TrustChange::Federation(update));
+    let update = FederationCommand::UpdateBundle { trust_domain, revision, document };
+    let command = Command::Federation(update);
     match unsealed.propose_as_leader(command).await {
         Ok(_) => {
             tracing::info!(trust_domain = %due.name, sequence = bundle.sequence, "stored a newer federated bundle")

@@ -11,7 +11,7 @@ use audit::{Detail, Event, Outcome, Text};
 use ca::attest::TokenIssuer;
 use ca::{Endpoint, EndpointProfile, TrustSource};
 use futures::future::join_all;
-use state::{AttestorChange, Command, rows};
+use state::{AttestorCommand, Command, rows};
 use types::limits::{BUNDLE_REFRESH_MIN, ISSUER_KEYS_REFRESH_INTERVAL};
 use types::{Action, AttestorName, Principal, Reason, Revision};
 
@@ -59,8 +59,8 @@ async fn refresh_issuer_keys(
     let fetched = fetch_issuer_keys(node, state, issuer).await;
     let error = fetched.as_ref().err().map(|reason| fetch_error(reason));
     if error != row.fetch_error {
-        let change = AttestorChange::SetFetchError { name: name.clone(), revision: row.revision, error };
-        store_fetch_error(unsealed, Command::Attestors(change)).await;
+        let change = AttestorCommand::SetFetchError { name: name.clone(), revision: row.revision, error };
+        store_fetch_error(unsealed, Command::Attestor(change)).await;
     }
     let keys = match fetched {
         Ok(keys) if keys == issuer.keys => return true,
@@ -76,8 +76,8 @@ async fn refresh_issuer_keys(
             return false;
         }
     };
-    let update = AttestorChange::UpdateKeys { name: name.clone(), revision: row.revision, keys };
-    match unsealed.propose_as_leader(Command::Attestors(update)).await {
+    let update = AttestorCommand::UpdateKeys { name: name.clone(), revision: row.revision, keys };
+    match unsealed.propose_as_leader(Command::Attestor(update)).await {
         Ok(_) => tracing::info!(attestor = %name, "stored an issuer's new keys"),
         Err(refusal) => tracing::debug!(attestor = %name, %refusal, "an issuer's fetched keys were not stored"),
     }

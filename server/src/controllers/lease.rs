@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::member::v1::RenewLeaseRequest;
-use state::Command;
+use state::{ClusterCommand, Command, NodeCommand};
 use types::{Reason, Refusal, limits};
 
 use crate::node::fence::{GrantId, LeaseGrant};
@@ -54,7 +54,7 @@ impl LeaseRenewal {
 /// need not allow for it.
 pub(super) async fn settle_lease(unsealed: &UnsealedNode) {
     let Some(revision) = unsealed.lease_to_settle().await else { return };
-    let command = Command::SettleLease { revision };
+    let command = Command::Cluster(ClusterCommand::SettleLease { revision });
     match unsealed.propose_as_leader(command).await {
         Ok(_) => tracing::info!("all leases of the previous, longer length have expired"),
         Err(refusal) => tracing::debug!(%refusal, "failed to clear the previous lease length"),
@@ -65,7 +65,7 @@ pub(super) async fn settle_lease(unsealed: &UnsealedNode) {
 /// them.
 pub(super) async fn settle_departures(unsealed: &UnsealedNode) {
     for node in unsealed.departures_to_settle().await {
-        let command = Command::SettleDeparture { node };
+        let command = Command::Node(NodeCommand::SettleDeparture { node });
         match unsealed.propose_as_leader(command).await {
             Ok(_) => tracing::info!(%node, "the lease of a removed node has expired"),
             Err(refusal) => {

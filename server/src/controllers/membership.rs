@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft::{ChangeError, Member, Members};
-use state::{Command, State};
+use state::{Command, NodeCommand, State};
 
 use super::leader::{TICK_INTERVAL, next_leader_tick};
 use crate::node::Node;
@@ -114,12 +114,12 @@ async fn finish_replacements(node: &Node, unsealed: &UnsealedNode, state: &State
             None
         }
     };
-    let command = Command::RemoveNode {
+    let command = Command::Node(NodeCommand::Remove {
         node: old,
         final_audit_size: audit_closed,
         forced: audit_closed.is_none(),
         compromised: false,
-    };
+    });
     match unsealed.propose_as_leader(command).await {
         Ok(_) => tracing::info!(node = %old, "removed a replaced node"),
         Err(refusal) => tracing::warn!(node = %old, %refusal, "failed to remove a replaced node"),

@@ -1,6 +1,6 @@
 //! Reports this node's clock, audit log head and addresses to the cluster.
 
-use state::{Command, NodeChange};
+use state::{Command, NodeChange, NodeCommand};
 use types::limits;
 
 use crate::node::Node;
@@ -24,7 +24,7 @@ impl NodeReporter {
         }
         record_own_addresses(node, unsealed).await;
         let report = build_node_report(node, unsealed);
-        match unsealed.propose_own(Command::ReportNode(report)).await {
+        match unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await {
             Ok(_) => self.last_report = Some(now),
             Err(refusal) => tracing::debug!(%refusal, "failed to anchor the audit head"),
         }
@@ -41,7 +41,7 @@ async fn record_own_addresses(node: &Node, unsealed: &UnsealedNode) {
         return;
     }
     let change = NodeChange::Addresses { peer: node.peer_address.clone(), api: node.api_address.clone() };
-    match unsealed.propose_own(Command::UpdateNode { node: unsealed.node, change }).await {
+    match unsealed.propose_own(Command::Node(NodeCommand::Update { node: unsealed.node, change })).await {
         Ok(_) => {
             tracing::info!(peer = %node.peer_address, api = %node.api_address, "the cluster recorded this node's new addresses")
         }

@@ -1,6 +1,6 @@
 //! Removes expired objects from the state. Runs on the leader.
 
-use state::{Command, State};
+use state::{AgentCommand, Command, EntryCommand, KeyCommand, State};
 
 use crate::node::unsealed::UnsealedNode;
 
@@ -11,13 +11,14 @@ const PRUNED_PER_TICK: usize = 64;
 /// remains of keys that were destroyed long ago.
 pub(super) async fn prune(unsealed: &UnsealedNode, state: &State) {
     let entries = state.entries_due(state.time()).take(PRUNED_PER_TICK);
-    let entries =
-        entries.map(|(namespace, name)| Command::PruneEntry { namespace: namespace.clone(), name: name.clone() });
+    let entries = entries.map(|(namespace, name)| {
+        Command::Entry(EntryCommand::Prune { namespace: namespace.clone(), name: name.clone() })
+    });
     let agents = state.agents_due(state.time()).take(PRUNED_PER_TICK);
-    let agents = agents.map(|(name, _)| Command::PruneAgent { name: name.clone() });
+    let agents = agents.map(|(name, _)| Command::Agent(AgentCommand::Prune { name: name.clone() }));
     let keys = state.tombstones_due(state.time()).take(PRUNED_PER_TICK).map(|(namespace, name)| {
         let (namespace, name, version) = (namespace.clone(), name.clone(), None);
-        Command::ExecuteDestruction { namespace, name, version }
+        Command::Key(KeyCommand::ExecuteDestruction { namespace, name, version })
     });
     let due: Vec<Command> = entries.chain(agents).chain(keys).collect();
     for command in due {

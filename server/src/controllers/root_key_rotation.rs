@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use proto::member::v1::FetchStagedRootKeyRequest;
 use state::rows::StagedRoot;
-use state::{Command, State};
+use state::{Command, RootKeyCommand, State};
 use types::{NodeId, Reason, Refusal, RootId};
 
 use crate::common::errors::internal;
@@ -161,7 +161,8 @@ impl RootKeyRotator {
         }
         progress.missing_since = None;
         if !staged.confirmed.contains(&self.unsealed.node) {
-            let confirmed = Command::ConfirmRootKey { node: self.unsealed.node, epoch: staged.epoch, id };
+            let confirmed =
+                Command::RootKey(RootKeyCommand::Confirm { node: self.unsealed.node, epoch: staged.epoch, id });
             self.unsealed.propose_own(confirmed).await?;
             tracing::info!(epoch = staged.epoch, "this node stored and confirmed the new root key");
         }
@@ -233,7 +234,7 @@ impl RootKeyRotator {
             && !state.has_staged_root_confirmation();
         if staged.id.is_none() || lost {
             let root = Arc::new(Root::generate(staged.epoch).map_err(internal)?);
-            let command = Command::StageRootKey { epoch: staged.epoch, id: root.id };
+            let command = Command::RootKey(RootKeyCommand::Stage { epoch: staged.epoch, id: root.id });
             progress.generated = Some(root);
             progress.missing_since = None;
             return self.unsealed.propose_as_leader(command).await.map(drop);
@@ -308,5 +309,5 @@ fn build_activation(unsealed: &UnsealedNode, state: &State, epoch: u32, id: Root
         state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
     let cluster_key = unsealed.keyring.cluster_key(active, &cluster.key_wrapped)?;
     let cluster_key_wrapped = unsealed.keyring.wrap_cluster_key(epoch, &cluster_key)?;
-    Ok(Command::ActivateRootKey { epoch, id, keks_wrapped, cluster_key_wrapped })
+    Ok(Command::RootKey(RootKeyCommand::Activate { epoch, id, keks_wrapped, cluster_key_wrapped }))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use state::Command;
+use state::{Command, NodeCommand};
 use types::Refusal;
 
 use crate::common::node_file::write_removed;
@@ -40,7 +40,7 @@ pub(crate) async fn retire(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Re
     unsealed.suspend_lease().await;
     let report = build_node_report(node, unsealed);
     let size = report.audit_size;
-    let reported = unsealed.propose_own(Command::ReportNode(report)).await;
+    let reported = unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await;
     if let Err(refusal) = key_activity::flush(unsealed).await {
         tracing::warn!(%refusal, "failed to report this node's final key activity; no key version can be considered idle until a week after the node's removal");
     }

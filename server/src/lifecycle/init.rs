@@ -7,8 +7,8 @@ use crypto::SecretBytes;
 use crypto::sign::P256Signer;
 use proto::cluster::v1::{InitRequest, InitResponse};
 use raft::{Member, Members};
-use state::command::NodeInfo;
-use state::{Command, Proposal};
+use state::NodeInfo;
+use state::{ClusterCommand, Command, NewCluster, Proposal};
 use types::{
     ClusterId, KeyId, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, Time, TrustDomain, limits,
 };
@@ -228,7 +228,7 @@ async fn commit_first_entry(
 fn init_command(node: &Node, params: InitParams, keyring: &Keyring) -> Result<Command, Refusal> {
     let cluster_key = P256Signer::generate();
     let default = NamespaceName::default_namespace();
-    Ok(Command::Init {
+    Ok(Command::Cluster(ClusterCommand::Init(NewCluster {
         cluster: params.cluster,
         trust_domain: params.trust_domain,
         cluster_spki: cluster_key.spki_der(),
@@ -245,5 +245,5 @@ fn init_command(node: &Node, params: InitParams, keyring: &Keyring) -> Result<Co
         operator_expires: clock::now().after(limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: keyring.generate_namespace_key(FIRST_EPOCH, &default)?,
         namespace_id: KeyId(crypto::entropy::array()),
-    })
+    })))
 }

@@ -12,7 +12,7 @@ use audit::{Detail, Event, Outcome, Text};
 use crypto::SecretBytes;
 use prost::Message as _;
 use proto::cluster::v1::{RecoverOperatorRequest, RecoverOperatorResponse};
-use state::{Command, IdempotencyKey, SealKind, SealProof};
+use state::{Command, IdempotencyKey, OperatorCommand, SealKind, SealProof};
 use types::{Action, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, SpkiHash, Time};
 
 use crate::common::clock;
@@ -87,7 +87,13 @@ async fn execute(
     let verified_seal = verify_seal_secret(node, unsealed, root_epoch, secret).await?;
     authorize(&state, &Principal::Seal, Action::RecoverOperator, &Target::Operator(name.clone()))?;
     let (spki, expires) = parse_enrollment(&state, request)?;
-    let command = Command::RecoverOperator { name: name.clone(), spki, expires, seal_proof: verified_seal, root_epoch };
+    let command = Command::Operator(OperatorCommand::Recover {
+        name: name.clone(),
+        spki,
+        expires,
+        seal_proof: verified_seal,
+        root_epoch,
+    });
     let applied = propose(unsealed, &command, key).await?;
     applied.reply.map_err(RecoveryError::Audited)?;
     unsealed.raft.await_applied(applied.index, types::limits::CALL_TIMEOUT.to_std()).await.map_err(log_internal)?;

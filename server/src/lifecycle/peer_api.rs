@@ -12,7 +12,10 @@ use chancery_client::journal::{JOURNAL_HEADER, JOURNAL_NONE};
 use proto::member::v1 as wire;
 use proto::member::v1::member_service_server::MemberService;
 use raft::PeerInfo;
-use state::{Command, IdempotencyKey};
+use state::{
+    AuthorityCommand, Command, IdempotencyKey, NodeCommand, OperatorCommand, PeerUnsealCommand, RootKeyCommand,
+    UsageCommand,
+};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 use types::{Action, ClusterId, Millis, NodeId, Principal, Reason, Refusal, RootId, limits};
@@ -209,23 +212,23 @@ impl PeerService {
         let undecodable = || Refusal::new(Reason::InvalidArgument, "the command cannot be decoded");
         let command: Command = decode_exact(&command).ok_or_else(undecodable)?;
         let subject_node = match &command {
-            Command::ReportNode(report) => Some(report.node),
-            Command::PublishAuthority { node, .. }
-            | Command::ReportErasure { node, .. }
-            | Command::UpdateNode { node, .. }
-            | Command::ConfirmRootKey { node, .. }
-            | Command::LeaseUsage { node, .. }
-            | Command::CountUses { node, .. }
-            | Command::CancelUnsealGrant { node } => Some(*node),
+            Command::Node(NodeCommand::Report(report)) => Some(report.node),
+            Command::Authority(AuthorityCommand::Publish { node, .. })
+            | Command::Node(NodeCommand::ReportErasure { node, .. })
+            | Command::Node(NodeCommand::Update { node, .. })
+            | Command::RootKey(RootKeyCommand::Confirm { node, .. })
+            | Command::Usage(UsageCommand::Lease { node, .. })
+            | Command::Usage(UsageCommand::Count { node, .. })
+            | Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node }) => Some(*node),
             // The node has the root key, so we trust its claim that its seal was verified.
-            Command::RecoverOperator { seal_proof: opened, .. } => Some(opened.node),
+            Command::Operator(OperatorCommand::Recover { seal_proof: opened, .. }) => Some(opened.node),
             _ => None,
         };
         if subject_node != Some(peer_id) {
             return Err(Refusal::new(Reason::PermissionDenied, "a node may propose only commands about itself"));
         }
         let proposal = match command {
-            Command::RecoverOperator { .. } => {
+            Command::Operator(OperatorCommand::Recover { .. }) => {
                 let request: IdempotencyKey = decode_exact(&request).ok_or_else(undecodable)?;
                 seal_holder_proposal(command, request)
             }

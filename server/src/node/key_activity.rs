@@ -12,7 +12,7 @@ use futures::future::join_all;
 use kms::{ActivityKind, VersionActivity};
 use parking_lot::{Mutex, MutexGuard};
 use proto::member::v1::FlushActivityRequest;
-use state::{Command, State};
+use state::{Command, State, UsageCommand};
 use types::limits::{NODE_REPORT_INTERVAL, PAGE_SIZE_MAX, USAGE_REPORT_INTERVAL, USAGE_REPORT_VERSIONS_MAX};
 use types::{Action, KeyId, Reason, Refusal, Time};
 
@@ -263,13 +263,13 @@ async fn report_pending(unsealed: &UnsealedNode, mut due: bool) -> Result<bool, 
             NextStep::Read(upto) => read_tally(unsealed, counted, upto).await?,
         };
         let Tally { from, upto, through, .. } = tally;
-        let command = Command::CountUses {
+        let command = Command::Usage(UsageCommand::Count {
             node: unsealed.node,
             start: from,
             end: upto,
             through,
             uses: resolve_key_ids(&state, tally.uses),
-        };
+        });
         unsealed.propose_own(command).await?;
         // The next iteration needs a state that includes this entry.
         unsealed.fresh_state().await?;

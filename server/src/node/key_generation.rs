@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kms::wrapping::MaterialWrapContext;
 use kms::{Algorithm, WrappedMaterial};
-use state::{Command, State};
+use state::{Command, KeyCommand, State};
 use types::{KeyName, NamespaceName, Reason, Refusal};
 
 use crate::keystore::keyring::{Keyring, WrappedKek, namespace_kek};
@@ -71,11 +71,11 @@ pub(crate) fn add_version_command(
     state.check_not_closed(namespace)?;
     let binding =
         MaterialWrapContext { namespace, key_id: key.id, version: key.next_version()?, algorithm: key.algorithm };
-    Ok(Command::AddKeyVersion {
+    Ok(Command::Key(KeyCommand::AddVersion {
         namespace: namespace.clone(),
         name: name.clone(),
         expected_last_version: key.last_version,
         cause,
         material: wrap_material(namespace_kek(state, row), binding)?,
-    })
+    }))
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use state::Command;
+use state::{Command, PeerUnsealCommand};
 use types::{Reason, Refusal};
 
 use crate::common::data_dir::{DataDir, DataDirError};
@@ -76,7 +76,7 @@ async fn cancel_approval(unsealed: &UnsealedNode) -> Result<(), Refusal> {
     if !state.peer_unseal().is_some_and(|row| row.grants.contains_key(&unsealed.node)) {
         return Ok(());
     }
-    unsealed.propose_own(Command::CancelUnsealGrant { node: unsealed.node }).await.map(drop)
+    unsealed.propose_own(Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node: unsealed.node })).await.map(drop)
 }
 
 #[cfg(test)]

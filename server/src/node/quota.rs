@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use kms::{Key, KeyVersion, Usage, VersionUsage};
 use parking_lot::{Mutex, MutexGuard};
-use state::{Command, Reply, State};
+use state::{Command, Reply, State, UsageCommand};
 use tokio::sync::{Notify, mpsc};
 use types::{KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
 
@@ -381,8 +381,13 @@ async fn request_block(
         check_within_limit(&state, key, (*version, row), min_amount).map_err(map_limits_removed)?;
     }
     let (namespace, name) = (namespace.clone(), name.clone());
-    let command =
-        Command::LeaseUsage { node: unsealed.node, namespace, name, version: *version, min_block: min_amount };
+    let command = Command::Usage(UsageCommand::Lease {
+        node: unsealed.node,
+        namespace,
+        name,
+        version: *version,
+        min_block: min_amount,
+    });
     match unsealed.propose_own(command).await.map_err(map_limits_removed)? {
         Reply::Usage { block, limits_revision: limits } => {
             unsealed.quotas.counters.leased();

@@ -180,7 +180,7 @@ pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, Refusal> {
 
 #[cfg(test)]
 mod tests {
-    use state::Command;
+    use state::{ClusterCommand, Command};
     use types::{NodeId, Principal, Time};
 
     use super::*;
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn undecodable_entry_stops_node_with_reason() {
         let (mut machine, _channels) = machine(state::VERSION_NEWEST);
-        let (actor, command) = (Principal::Node(NodeId(1)), Command::ResetTime);
+        let (actor, command) = (Principal::Node(NodeId(1)), Command::Cluster(ClusterCommand::ResetTime));
         let known = Proposal { actor, at: Time(1), request: None, preconditions: None, command };
         let mut payload = postcard::to_stdvec(&known).expect("encodes");
         machine.apply(7, &payload);
@@ -209,8 +209,8 @@ mod tests {
 
     #[test]
     fn trailing_bytes_are_rejected() {
-        let bytes = postcard::to_stdvec(&Command::ResetTime).expect("encodes");
-        assert_eq!(decode_exact::<Command>(&bytes), Some(Command::ResetTime));
+        let bytes = postcard::to_stdvec(&Command::Cluster(ClusterCommand::ResetTime)).expect("encodes");
+        assert_eq!(decode_exact::<Command>(&bytes), Some(Command::Cluster(ClusterCommand::ResetTime)));
         assert_eq!(decode_exact::<Command>(&[&bytes[..], &[0]].concat()), None);
         assert_eq!(decode_exact::<Command>(&[]), None);
     }

@@ -2,7 +2,7 @@
 
 use proto::member::v1 as wire;
 use raft::Role;
-use state::command::NodeReport;
+use state::NodeReport;
 
 use crate::common::clock;
 use crate::node::authority::signing_nodes;

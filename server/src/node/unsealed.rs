@@ -12,7 +12,7 @@ use futures::TryFutureExt as _;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{ProposeRequest, RenewLeaseRequest};
 use raft::{PeerHeaders, ProposeError, RaftHandle, Role};
-use state::{AttestorChange, Command, FederationChange, IdempotencyKey, Proposal, Reply, State, TrustChange};
+use state::{Command, IdempotencyKey, Proposal, Reply, State};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::interceptor::InterceptedService;
@@ -272,7 +272,7 @@ impl UnsealedNode {
         let payload = postcard::to_stdvec(proposal)
             .map_err(|_| Refusal::new(Reason::Internal, "the change could not be encoded"))?;
         let deadline = limits::CALL_TIMEOUT.to_std();
-        let proposed = if needs_disk_space(&proposal.command) {
+        let proposed = if proposal.command.grows_state() {
             self.raft.propose(payload, deadline).await
         } else {
             self.raft.propose_critical(payload, deadline).await
@@ -447,41 +447,6 @@ pub(crate) fn node_proposal(node: NodeId, command: Command) -> Proposal {
     Proposal { actor: Principal::Node(node), at: clock::now(), request: None, preconditions: None, command }
 }
 
-/// Returns whether `command` grows the state and is therefore refused while the leader's disk is nearly full.
-///
-/// Commands that keep the cluster running or revoke access are exempt. An operator must not have to free disk space
-/// before disabling a stolen key.
-const fn needs_disk_space(command: &Command) -> bool {
-    match command {
-        // Changes that revoke access or set deletion protection are exempt.
-        Command::UpdateKey { change, .. } => !change.may_restrict_use() && change.deletion_protection.is_none(),
-        Command::WriteEntries(batch) => batch.grows_state(),
-        _ => matches!(
-            command,
-            Command::CreateNamespace { .. }
-                | Command::UpdateNamespace { .. }
-                | Command::EnrollOperator { .. }
-                | Command::GrantRole(_)
-                | Command::CreateJoinToken { .. }
-                | Command::RedeemNodeToken { .. }
-                | Command::RedeemAgentToken { .. }
-                | Command::Attestors(AttestorChange::Set { .. } | AttestorChange::Admit { .. })
-                | Command::Trust(TrustChange::Federation(FederationChange::Set { .. }))
-                | Command::CreateKey { .. }
-                | Command::AddKeyVersion { .. }
-                | Command::AddPreActiveVersion { .. }
-                | Command::ActivateVersion { .. }
-                | Command::SetKeyEnabled { enabled: true, .. }
-                | Command::CreateEntry { .. }
-                | Command::UpdateEntry { .. }
-                | Command::CreateAlias { .. }
-                | Command::UpdateAlias { .. }
-                // Affects only keys with usage limits, which become usable again once space is freed.
-                | Command::LeaseUsage { .. }
-        ),
-    }
-}
-
 pub(crate) fn no_leader() -> Refusal {
     Refusal::new(Reason::NoQuorum, "no leader can be reached: a majority of the nodes must be up and unsealed")
 }
@@ -514,45 +479,4 @@ fn propose_error_to_refusal(error: &ProposeError, closing: bool) -> Refusal {
 /// `apply`.
 pub(crate) fn effective_time(state: &State) -> Time {
     state.time().max(clock::now())
-}
-
-#[cfg(test)]
-mod tests {
-    use kms::{KeyChange, UsageChange, UsageLimits, UsagePolicy};
-    use types::{KeyName, NamespaceName};
-
-    use super::*;
-
-    /// A full disk must not keep an operator from canceling a destruction before its waiting period expires.
-    #[test]
-    fn protective_commands_are_accepted_on_full_disk() {
-        let (namespace, name) = (NamespaceName::default_namespace(), KeyName::parse("orders").expect("valid name"));
-        let update = |change| Command::UpdateKey { namespace: namespace.clone(), name: name.clone(), change };
-        let limits = UsageLimits { uses: Some(5_000), bytes: None };
-        let usage_limit = UsageChange::from_policy(UsagePolicy { usage_limit: limits, ..UsagePolicy::default() });
-        let rotate_after = UsageChange::from_policy(UsagePolicy { rotate_after: limits, ..UsagePolicy::default() });
-        for exempt in [
-            Command::RestoreKey { namespace: namespace.clone(), name: name.clone(), version: None },
-            Command::RestoreNamespace { name: namespace.clone() },
-            update(KeyChange { deletion_protection: Some(true), ..KeyChange::default() }),
-            update(KeyChange { min_version: Some(2), ..KeyChange::default() }),
-            update(KeyChange { usage: usage_limit, ..KeyChange::default() }),
-            Command::DestroyKey {
-                namespace: namespace.clone(),
-                name: name.clone(),
-                version: None,
-                urgent: false,
-                force: false,
-            },
-        ] {
-            assert!(!needs_disk_space(&exempt), "{exempt:?}");
-        }
-        for refused in [
-            update(KeyChange::with_rotation_period(None)),
-            update(KeyChange { usage: rotate_after, ..KeyChange::default() }),
-            Command::ActivateVersion { namespace: namespace.clone(), name: name.clone(), version: 2 },
-        ] {
-            assert!(needs_disk_space(&refused), "{refused:?}");
-        }
-    }
 }

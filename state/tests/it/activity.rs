@@ -3,7 +3,10 @@
 
 use crate::common::{Cluster, INIT_TIME, proposal};
 use kms::{ActivityKind, KeyChange, KeySettings, RotationCause, VersionActivity, WrappedMaterial};
-use state::{Command, NamespaceSettings, NodeReport, Reply, State, read_snapshot, write_snapshot};
+use state::{
+    Command, KeyCommand, NamespaceCommand, NamespaceSettings, NodeCommand, NodeReport, Reply, State, UsageCommand,
+    read_snapshot, write_snapshot,
+};
 use types::limits::{DESTROYED_KEY_RETENTION, WAITING_PERIOD_DEFAULT};
 use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
 
@@ -26,11 +29,11 @@ fn cluster_with_key() -> Cluster {
     let material = WrappedMaterial::symmetric(vec![0x91; 81]);
     let (namespace, name) = (ns(), orders());
     cluster
-        .execute(Command::CreateKey { namespace, name, id: ID, algorithm, settings, material: material.clone() })
+        .execute(KeyCommand::Create { namespace, name, id: ID, algorithm, settings, material: material.clone() })
         .expect("create key");
     let (namespace, name, cause) = (ns(), orders(), RotationCause::Operator);
     cluster
-        .execute(Command::AddKeyVersion { namespace, name, expected_last_version: 1, cause, material })
+        .execute(KeyCommand::AddVersion { namespace, name, expected_last_version: 1, cause, material })
         .expect("add second version");
     cluster
 }
@@ -40,12 +43,16 @@ fn report_audit_size(cluster: &mut Cluster, clock: Time, audit_size: u64) {
     let (audit_root, api_address) = ([0; 32], "127.0.0.1:7443".to_owned());
     let report =
         NodeReport { node: NODE, clock, audit_size, audit_root, api_address, max_version: 1, serves_bundle: false };
-    cluster.propose(proposal(Principal::Node(NODE), Command::ReportNode(report))).reply.expect("report is accepted");
+    cluster
+        .propose(proposal(Principal::Node(NODE), Command::Node(NodeCommand::Report(report))))
+        .reply
+        .expect("report is accepted");
 }
 
 fn count_uses(cluster: &mut Cluster, from: u64, upto: u64, uses: &[(u32, VersionActivity)]) -> Result<Reply, Refusal> {
     let uses = uses.iter().map(|(version, used)| (ID, *version, *used)).collect();
-    let command = Command::CountUses { node: NODE, start: from, end: upto, through: cluster.state.time(), uses };
+    let command =
+        Command::Usage(UsageCommand::Count { node: NODE, start: from, end: upto, through: cluster.state.time(), uses });
     let outcome = cluster.propose(proposal(Principal::Node(NODE), command));
     assert_eq!(outcome.record.is_none(), outcome.reply.is_ok(), "only a refused count should be audited");
     outcome.reply
@@ -57,8 +64,8 @@ fn one_decryption(at: Time) -> (u32, VersionActivity) {
 
 fn disable_and_destroy(cluster: &mut Cluster, force: bool) -> Result<Reply, Refusal> {
     let (namespace, name, version) = (ns(), orders(), Some(1));
-    cluster.execute(Command::SetKeyEnabled { namespace, name, version, enabled: false }).expect("disables");
-    cluster.execute(Command::DestroyKey { namespace: ns(), name: orders(), version, urgent: false, force })
+    cluster.execute(KeyCommand::SetEnabled { namespace, name, version, enabled: false }).expect("disables");
+    cluster.execute(KeyCommand::Destroy { namespace: ns(), name: orders(), version, urgent: false, force })
 }
 
 /// Returns the state as a node would load it from a snapshot.
@@ -74,7 +81,7 @@ fn snapshot_roundtrip(cluster: &Cluster) -> State {
 
 fn raise_min_version(cluster: &mut Cluster, force: bool) -> Result<Reply, Refusal> {
     let change = KeyChange { min_version: Some(2), force, ..KeyChange::default() };
-    cluster.execute(Command::UpdateKey { namespace: ns(), name: orders(), change })
+    cluster.execute(KeyCommand::Update { namespace: ns(), name: orders(), change })
 }
 
 #[test]
@@ -161,12 +168,19 @@ fn destroying_key_requires_all_versions_idle() {
     report_audit_size(&mut cluster, later, 1);
     count_uses(&mut cluster, 0, 1, &[]).expect("counted");
     let (cause, material) = (RotationCause::Operator, WrappedMaterial::symmetric(vec![0x91; 81]));
-    let rotate = Command::AddKeyVersion { namespace: ns(), name: orders(), expected_last_version: 2, cause, material };
+    let rotate = Command::Key(KeyCommand::AddVersion {
+        namespace: ns(),
+        name: orders(),
+        expected_last_version: 2,
+        cause,
+        material,
+    });
     cluster.execute(rotate).expect("add third version");
     report_audit_size(&mut cluster, later.after(Millis::from_secs(60)), 2);
     let (namespace, name, version) = (ns(), orders(), None);
-    cluster.execute(Command::SetKeyEnabled { namespace, name, version, enabled: false }).expect("disables");
-    let destroy = |force| Command::DestroyKey { namespace: ns(), name: orders(), version, urgent: false, force };
+    cluster.execute(KeyCommand::SetEnabled { namespace, name, version, enabled: false }).expect("disables");
+    let destroy =
+        |force| Command::Key(KeyCommand::Destroy { namespace: ns(), name: orders(), version, urgent: false, force });
     let refusal = cluster.execute(destroy(false)).expect_err("version 3 is not known to be idle");
     assert_eq!(refusal.reason, Reason::VersionInUse);
     assert!(refusal.message.contains("version 3"), "{refusal}");
@@ -178,16 +192,18 @@ fn destroying_key_requires_all_versions_idle() {
 fn destroying_recently_used_namespace_requires_force() {
     let mut cluster = cluster_with_key();
     let pay = || NamespaceName::parse("pay").expect("valid name");
-    let create = Command::CreateNamespace {
+    let create = Command::Namespace(NamespaceCommand::Create {
         name: pay(),
         id: KeyId([9; 16]),
         settings: NamespaceSettings::default(),
         kek_wrapped: vec![1; 85],
-    };
+    });
     cluster.execute(create).expect("create empty namespace");
     report_audit_size(&mut cluster, INIT_TIME, 1);
     count_uses(&mut cluster, 0, 1, &[one_decryption(INIT_TIME)]).expect("counted");
-    let destroy = |name, force| Command::DestroyNamespace { name, waiting_period: None, urgent: false, force };
+    let destroy = |name, force| {
+        Command::Namespace(NamespaceCommand::Destroy { name, waiting_period: None, urgent: false, force })
+    };
     let later = INIT_TIME.after(Millis::from_days(6));
     report_audit_size(&mut cluster, later, 1);
     cluster.execute(destroy(pay(), false)).expect("empty namespace can be destroyed");
@@ -212,21 +228,22 @@ fn namespace_last_use_survives_key_removal() {
     let mut cluster = cluster_with_key();
     let (algorithm, material) = (kms::Algorithm::Aes256Gcm, WrappedMaterial::symmetric(vec![0x92; 81]));
     let (name, settings) = (KeyName::parse("letters").expect("valid name"), KeySettings::default());
-    let other = Command::CreateKey { namespace: ns(), name, id: KeyId([9; 16]), algorithm, settings, material };
+    let other =
+        Command::Key(KeyCommand::Create { namespace: ns(), name, id: KeyId([9; 16]), algorithm, settings, material });
     cluster.execute(other).expect("create second key");
     let (namespace, name, version) = (ns(), orders(), None);
-    cluster.execute(Command::SetKeyEnabled { namespace, name, version, enabled: false }).expect("disables");
+    cluster.execute(KeyCommand::SetEnabled { namespace, name, version, enabled: false }).expect("disables");
     let (namespace, name) = (ns(), orders());
-    cluster.execute(Command::DestroyKey { namespace, name, version, urgent: false, force: false }).expect("scheduled");
+    cluster.execute(KeyCommand::Destroy { namespace, name, version, urgent: false, force: false }).expect("scheduled");
     let execute_destruction = |cluster: &mut Cluster| {
-        let command = Command::ExecuteDestruction { namespace: ns(), name: orders(), version };
+        let command = Command::Key(KeyCommand::ExecuteDestruction { namespace: ns(), name: orders(), version });
         cluster.propose(proposal(Principal::Node(NODE), command)).reply
     };
     let destroyed_at = INIT_TIME.after(WAITING_PERIOD_DEFAULT);
     report_audit_size(&mut cluster, destroyed_at, 1);
     execute_destruction(&mut cluster).expect("destroyed");
     let upto = Revision(cluster.index);
-    let erasure_report = Command::ReportErasure { node: NODE, through: upto };
+    let erasure_report = Command::Node(NodeCommand::ReportErasure { node: NODE, through: upto });
     cluster.propose(proposal(Principal::Node(NODE), erasure_report)).reply.expect("erased");
     let later = destroyed_at.after(DESTROYED_KEY_RETENTION);
     report_audit_size(&mut cluster, later, 1);
@@ -235,7 +252,8 @@ fn namespace_last_use_survives_key_removal() {
     assert_eq!(cluster.state.activity(&ID, 1), None);
 
     let mut from_snapshot = Cluster { state: snapshot_roundtrip(&cluster), index: cluster.index };
-    let close = Command::DestroyNamespace { name: ns(), waiting_period: None, urgent: false, force: false };
+    let close =
+        Command::Namespace(NamespaceCommand::Destroy { name: ns(), waiting_period: None, urgent: false, force: false });
     let refusal = cluster.execute(close.clone()).expect_err("a key in the namespace was used today");
     assert_eq!(refusal.reason, Reason::VersionInUse);
     assert_eq!(from_snapshot.execute(close), Err(refusal));

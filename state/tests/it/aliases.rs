@@ -2,7 +2,10 @@
 //! unchanged by a refused command.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use state::{Command, NamespaceSettings, Proposal, Reply, State, read_snapshot, write_snapshot};
+use state::{
+    AliasCommand, Command, KeyCommand, NamespaceCommand, NamespaceSettings, Proposal, Reply, State, read_snapshot,
+    write_snapshot,
+};
 use types::{AliasName, KeyId, KeyName, Millis, NamespaceName, Reason, Refusal, Time};
 
 use crate::common::{Cluster, INIT_TIME, proposal, request_id, root};
@@ -24,15 +27,15 @@ fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
 }
 
 fn create(namespace: &str, name: &str, target: &str) -> Command {
-    Command::CreateAlias { namespace: ns(namespace), name: alias(name), key: key(target) }
+    Command::Alias(AliasCommand::Create { namespace: ns(namespace), name: alias(name), key: key(target) })
 }
 
 fn update(namespace: &str, name: &str, target: &str) -> Command {
-    Command::UpdateAlias { namespace: ns(namespace), name: alias(name), key: key(target) }
+    Command::Alias(AliasCommand::Update { namespace: ns(namespace), name: alias(name), key: key(target) })
 }
 
 fn delete(namespace: &str, name: &str) -> Command {
-    Command::DeleteAlias { namespace: ns(namespace), name: alias(name) }
+    Command::Alias(AliasCommand::Delete { namespace: ns(namespace), name: alias(name) })
 }
 
 /// Returns a cluster with two namespaces, each with the keys `blue` and `green`.
@@ -40,20 +43,21 @@ fn cluster_with_keys() -> Cluster {
     let mut cluster = Cluster::initialized();
     let settings = NamespaceSettings { min_waiting_period: Millis::ZERO, ..NamespaceSettings::default() };
     let kek_wrapped = vec![6; 64];
-    let command = Command::CreateNamespace { name: ns("pay"), id: KeyId([9; 16]), settings, kek_wrapped };
+    let command =
+        Command::Namespace(NamespaceCommand::Create { name: ns("pay"), id: KeyId([9; 16]), settings, kek_wrapped });
     cluster.execute(command).expect("create namespace");
     cluster.allow_immediate_destruction();
     for (number, (namespace, name)) in
         (1..).zip([("default", "blue"), ("default", "green"), ("pay", "blue"), ("pay", "green")])
     {
-        let command = Command::CreateKey {
+        let command = Command::Key(KeyCommand::Create {
             namespace: ns(namespace),
             name: key(name),
             id: KeyId([number; 16]),
             algorithm: kms::Algorithm::Aes256Gcm,
             settings: kms::KeySettings { waiting_period: Some(Millis::ZERO), ..kms::KeySettings::default() },
             material: kms::WrappedMaterial::symmetric(vec![number; 81]),
-        };
+        });
         cluster.execute(command).expect("create key");
     }
     cluster
@@ -96,11 +100,23 @@ fn alias_is_retargeted_atomically() {
 fn invalid_alias_commands_change_nothing() {
     let mut cluster = cluster_with_keys();
     cluster.execute(create("default", "current", "blue")).expect("create alias");
-    let green = |enabled| Command::SetKeyEnabled { namespace: ns("pay"), name: key("green"), version: None, enabled };
+    let green = |enabled| {
+        Command::Key(KeyCommand::SetEnabled { namespace: ns("pay"), name: key("green"), version: None, enabled })
+    };
     cluster.execute(green(false)).expect("disabled");
-    let destroy =
-        Command::DestroyKey { namespace: ns("pay"), name: key("green"), version: None, urgent: false, force: false };
-    let version = Command::SetKeyEnabled { namespace: ns("pay"), name: key("green"), version: Some(1), enabled: false };
+    let destroy = Command::Key(KeyCommand::Destroy {
+        namespace: ns("pay"),
+        name: key("green"),
+        version: None,
+        urgent: false,
+        force: false,
+    });
+    let version = Command::Key(KeyCommand::SetEnabled {
+        namespace: ns("pay"),
+        name: key("green"),
+        version: Some(1),
+        enabled: false,
+    });
     cluster.execute(version).expect("disabled");
     cluster.execute(destroy).expect("destroyed");
     cluster.execute(create("pay", "current", "blue")).expect("same alias name in another namespace");
@@ -153,7 +169,7 @@ fn alias_limit_is_per_namespace() {
     assert_eq!(refusal.reason, Reason::LimitExceeded);
     cluster.execute(create("pay", "more", "blue")).expect("other namespaces are unaffected");
     let (namespace, name) = (ns("default"), AliasName::parse("a0").expect("valid name"));
-    cluster.execute(Command::DeleteAlias { namespace, name }).expect("deleted");
+    cluster.execute(AliasCommand::Delete { namespace, name }).expect("deleted");
     cluster.execute(create("default", "more", "blue")).expect("below the limit again");
     cluster.state.check().expect("consistent");
 }

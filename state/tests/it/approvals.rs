@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 
 use crypto::sign::P256Signer;
 use state::rows::QuarantineReason;
-use state::{Command, IdempotencyKey, JoinKind, NamespaceSettings, NodeInfo, Proposal, Reply};
+use state::{
+    ApprovalCommand, ClusterCommand, Command, IdempotencyKey, JoinKind, JoinTokenCommand, NamespaceCommand,
+    NamespaceSettings, NewGeneration, NodeCommand, NodeInfo, OperatorCommand, PeerUnsealCommand, Proposal, Reply,
+    RoleCommand, RootKeyCommand,
+};
 use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
 use types::limits::{
     APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_PER_OPERATOR_MAX, OPERATOR_SUSPENSION,
@@ -42,18 +46,18 @@ impl ApprovalFixture {
             let (principal, scope) = (Principal::Operator(operator_name(name)), Scope::Cluster);
             fixture
                 .cluster
-                .execute(Command::GrantRole(Binding { principal, role: Role::Admin, scope }))
+                .execute(RoleCommand::Grant(Binding { principal, role: Role::Admin, scope }))
                 .expect("granted");
             fixture.signers.insert(name, signer);
         }
-        fixture.cluster.execute(Command::SetApprovalRules { required: Some(required) }).expect("set");
+        fixture.cluster.execute(ApprovalCommand::SetRules { required: Some(required) }).expect("set");
         fixture
     }
 
     fn enroll(&mut self, name: &str, signer: &P256Signer) -> Result<Reply, Refusal> {
         let expires = self.cluster.state.time().after(Millis::from_days(30));
         let spki = ca::spki_hash(&signer.spki_der());
-        self.cluster.execute(Command::EnrollOperator { name: operator_name(name), spki, expires })
+        self.cluster.execute(OperatorCommand::Enroll { name: operator_name(name), spki, expires })
     }
 
     /// Proposes `command` as the first operator, with `request` as the request bytes.
@@ -75,7 +79,7 @@ impl ApprovalFixture {
     }
 
     fn request_approval(&mut self, action: Action, request: &[u8]) -> Revision {
-        match self.cluster.execute(Command::RequestApproval { action, request: request.to_vec() }) {
+        match self.cluster.execute(ApprovalCommand::Request { action, request: request.to_vec() }) {
             Ok(Reply::Approval(approval_id)) => approval_id,
             other => unreachable!("{other:?}"),
         }
@@ -86,7 +90,7 @@ impl ApprovalFixture {
         let cluster = self.cluster.state.cluster().expect("formed").id;
         let signer = self.signers.get(name).expect("known admin");
         let (spki, signature) = (signer.spki_der(), signer.sign(&signed_bytes(cluster, approval, &change)));
-        self.approve_as(name, Command::Approve { approval, spki, signature })
+        self.approve_as(name, Command::Approval(ApprovalCommand::Approve { approval, spki, signature }))
     }
 
     fn approve_as(&mut self, name: &str, command: Command) -> Result<Reply, Refusal> {
@@ -102,24 +106,24 @@ fn uniform_rules(count: u32) -> BTreeMap<ApprovalKind, u32> {
 }
 
 fn destroy_namespace(name: &str) -> Command {
-    Command::DestroyNamespace {
+    Command::Namespace(NamespaceCommand::Destroy {
         name: NamespaceName::parse(name).expect("valid name"),
         waiting_period: None,
         urgent: false,
         force: false,
-    }
+    })
 }
 
 const DESTROY: Action = Action::DestroyNamespace;
 const EXPORT: Action = Action::ExportKeyVersion;
 
 const fn delete_approval(approval: Revision) -> Command {
-    Command::DeleteApproval { approval, action: Action::DeleteApproval }
+    Command::Approval(ApprovalCommand::Delete { approval, action: Action::DeleteApproval })
 }
 
 /// Returns the command that consumes an approval before a key is exported.
 const fn consume_for_export(approval: Revision) -> Command {
-    Command::DeleteApproval { approval, action: EXPORT }
+    Command::Approval(ApprovalCommand::Delete { approval, action: EXPORT })
 }
 
 fn refusal_reason(reply: Result<Reply, Refusal>) -> Option<Reason> {
@@ -161,7 +165,7 @@ fn two_approvals_authorize_one_change_once() {
         "no change and no new approval request"
     );
     let name = NamespaceName::default_namespace();
-    fixture.cluster.execute(Command::RestoreNamespace { name }).expect("restore needs no approval");
+    fixture.cluster.execute(NamespaceCommand::Restore { name }).expect("restore needs no approval");
     assert_eq!(
         refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default"))),
         Some(Reason::ApprovalRequired),
@@ -196,12 +200,12 @@ fn guarded_changes() -> [GuardedChange; 5] {
     let lower = |settings| GuardedChange {
         kind: ApprovalKind::Loosen,
         action: Action::UpdateNamespace,
-        command: Command::UpdateNamespace { name: NamespaceName::default_namespace(), settings },
+        command: Command::Namespace(NamespaceCommand::Update { name: NamespaceName::default_namespace(), settings }),
         prepare: raise_minimums,
     };
     let defaults = NamespaceSettings::default;
-    let release = Command::ReleaseNamespace { name: NamespaceName::default_namespace() };
-    let rotate_root = Command::RotateRootKey { quorum: None };
+    let release = Command::Namespace(NamespaceCommand::Release { name: NamespaceName::default_namespace() });
+    let rotate_root = Command::RootKey(RootKeyCommand::Rotate { quorum: None });
     [
         lower(NamespaceSettings { min_rotation_period: ROTATION_PERIOD_MIN, ..defaults() }),
         lower(NamespaceSettings { min_waiting_period: Millis::ZERO, ..defaults() }),
@@ -214,7 +218,7 @@ fn guarded_changes() -> [GuardedChange; 5] {
         GuardedChange {
             kind: ApprovalKind::ResetTime,
             action: Action::ResetTime,
-            command: Command::ResetTime,
+            command: Command::Cluster(ClusterCommand::ResetTime),
             prepare: run_clocks_ahead,
         },
         GuardedChange {
@@ -228,14 +232,14 @@ fn guarded_changes() -> [GuardedChange; 5] {
 
 fn raise_minimums(cluster: &mut Cluster) {
     let (name, settings) = (NamespaceName::default_namespace(), NamespaceSettings::default());
-    cluster.execute(Command::UpdateNamespace { name, settings }).expect("raising a minimum needs no approval");
+    cluster.execute(NamespaceCommand::Update { name, settings }).expect("raising a minimum needs no approval");
 }
 
 /// Restores from a backup without a revocation journal, which quarantines every namespace.
 fn restore_without_journal(cluster: &mut Cluster) {
     let generation = cluster.state.generation().next().expect("next generation");
     let spki = SpkiHash([u8::try_from(generation.get()).expect("generation fits in u8"); 32]);
-    let open = Command::OpenGeneration {
+    let open = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
         generation,
         backup_hash: Some([0xbb; 32]),
         info: NodeInfo {
@@ -247,7 +251,7 @@ fn restore_without_journal(cluster: &mut Cluster) {
         compromised: false,
         quarantine: Some(QuarantineReason::NoJournal),
         replayed_count: 0,
-    };
+    }));
     cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opens");
     // Request IDs from the moment of the restore may belong to the previous generation and are refused.
     cluster.advance_to(cluster.state.time().after(Millis(1)));
@@ -262,7 +266,7 @@ fn run_clocks_ahead(cluster: &mut Cluster) {
 
 fn cancel_root_rotation(cluster: &mut Cluster) {
     if cluster.state.staged_root().is_some() {
-        cluster.execute(Command::CancelRootKeyRotation).expect("canceling needs no approval");
+        cluster.execute(RootKeyCommand::CancelRotation).expect("canceling needs no approval");
     }
 }
 
@@ -299,7 +303,11 @@ fn approval_requires_signature_of_current_admin() {
     let approval_id = fixture.request_approval(DESTROY, b"default");
     let signer = P256Signer::generate();
     let (spki, signature) = (signer.spki_der(), signer.sign(b"anything"));
-    let with_wrong_key = Command::Approve { approval: approval_id, spki: spki.clone(), signature: signature.clone() };
+    let with_wrong_key = Command::Approval(ApprovalCommand::Approve {
+        approval: approval_id,
+        spki: spki.clone(),
+        signature: signature.clone(),
+    });
     assert_eq!(
         refusal_reason(fixture.approve_as("root", with_wrong_key.clone())),
         Some(Reason::PermissionDenied),
@@ -307,14 +315,14 @@ fn approval_requires_signature_of_current_admin() {
     );
     assert_eq!(refusal_reason(fixture.approve_as("alice", with_wrong_key)), Some(Reason::InvalidArgument), "wrong key");
     let spki = fixture.signers.get("alice").expect("known admin").spki_der();
-    let forged = Command::Approve { approval: approval_id, spki, signature };
+    let forged = Command::Approval(ApprovalCommand::Approve { approval: approval_id, spki, signature });
     assert_eq!(refusal_reason(fixture.approve_as("alice", forged)), Some(Reason::InvalidSignature));
     assert_eq!(refusal_reason(fixture.approve("alice", Revision(1))), Some(Reason::NotFound));
 
     // An approval no longer counts once the approver has stopped being an admin.
     fixture.approve("alice", approval_id).expect("approves");
     fixture
-        .approve_as("alice", Command::RevokeOperator { name: operator_name("alice") })
+        .approve_as("alice", Command::Operator(OperatorCommand::Revoke { name: operator_name("alice") }))
         .expect("admins may revoke themselves");
     assert_eq!(
         refusal_reason(fixture.send(DESTROY, b"default", destroy_namespace("default"))),
@@ -325,7 +333,7 @@ fn approval_requires_signature_of_current_admin() {
     let mallory = P256Signer::generate();
     fixture.enroll("mallory", &mallory).expect("enroll operator without a role");
     let (principal, scope) = (Principal::Operator(operator_name("mallory")), Scope::Cluster);
-    let grant = fixture.cluster.execute(Command::GrantRole(Binding { principal, role: Role::Admin, scope }));
+    let grant = fixture.cluster.execute(RoleCommand::Grant(Binding { principal, role: Role::Admin, scope }));
     assert_eq!(refusal_reason(grant), Some(Reason::ApprovalRequired));
     let later = fixture.cluster.state.time().after(Millis::from_days(31));
     while fixture.cluster.state.time() < later {
@@ -343,12 +351,14 @@ fn approval_requires_signature_of_current_admin() {
 fn single_admin_cannot_create_another_admin() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let expires = fixture.cluster.state.time().after(Millis::from_hours(1));
-    let token = |kind| Command::CreateJoinToken {
-        id: TokenId([1; 16]),
-        secret_hash: [1; 32],
-        kind,
-        expires,
-        allowed_namespaces: Vec::new(),
+    let token = |kind| {
+        Command::JoinToken(JoinTokenCommand::Create {
+            id: TokenId([1; 16]),
+            secret_hash: [1; 32],
+            kind,
+            expires,
+            allowed_namespaces: Vec::new(),
+        })
     };
     // A new node receives the root key, and with it an admin could be recovered on that host.
     assert_eq!(refusal_reason(fixture.cluster.execute(token(JoinKind::Node))), Some(Reason::ApprovalRequired));
@@ -364,27 +374,31 @@ fn single_admin_cannot_create_another_admin() {
     fixture.approve("alice", approval_id).expect("approves");
     fixture
         .cluster
-        .execute(Command::RevokeOperator { name: operator_name("carol") })
+        .execute(OperatorCommand::Revoke { name: operator_name("carol") })
         .expect("revocation needs no approval");
     fixture.enroll("carol", &mallory).expect("a revoked name can be enrolled with a new key");
     let refused = fixture
-        .send(Action::GrantRole, b"carol", Command::GrantRole(binding.clone()))
+        .send(Action::GrantRole, b"carol", Command::Role(RoleCommand::Grant(binding.clone())))
         .expect_err("approval was for the previous key");
     assert_eq!(refused.reason, Reason::ApprovalRequired);
     assert!(refused.message.contains("was enrolled or re-enrolled after"), "{refused}");
     fixture.cluster.execute(delete_approval(approval_id)).expect("ended");
     let approval_id = fixture.request_approval(Action::GrantRole, b"carol");
     fixture.approve("bob", approval_id).expect("approve the current enrollment");
-    fixture.send(Action::GrantRole, b"carol", Command::GrantRole(binding)).expect("granted");
+    fixture.send(Action::GrantRole, b"carol", Command::Role(RoleCommand::Grant(binding))).expect("granted");
 }
 
 #[test]
 fn repeated_suspension_needs_approval_during_cooldown() {
     let mut fixture = ApprovalFixture::with_threshold(1);
-    let (alice, suspend) =
-        (Principal::Operator(operator_name("alice")), || Command::SuspendOperator { name: operator_name("alice") });
+    let (alice, suspend) = (Principal::Operator(operator_name("alice")), || {
+        Command::Operator(OperatorCommand::Suspend { name: operator_name("alice") })
+    });
     let start = fixture.cluster.state.time();
-    let renew = Command::RenewOperator { name: operator_name("alice"), expires: start.after(Millis::from_days(300)) };
+    let renew = Command::Operator(OperatorCommand::Renew {
+        name: operator_name("alice"),
+        expires: start.after(Millis::from_days(300)),
+    });
     assert_eq!(refusal_reason(fixture.cluster.execute(renew.clone())), Some(Reason::ApprovalRequired));
     let approval_id = fixture.request_approval(Action::RenewOperator, b"alice");
     fixture.approve("bob", approval_id).expect("approves");
@@ -411,8 +425,10 @@ fn peer_unseal_grant_needs_approval() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let approval_id = fixture.request_approval(Action::SetPeerUnseal, b"on");
     fixture.approve("alice", approval_id).expect("approves");
-    fixture.send(Action::SetPeerUnseal, b"on", Command::SetPeerUnseal { enabled: true }).expect("turn on peer unseal");
-    let refused = fixture.cluster.execute(Command::ApproveUnseal { node: types::NodeId(1) });
+    fixture
+        .send(Action::SetPeerUnseal, b"on", Command::PeerUnseal(PeerUnsealCommand::SetEnabled { enabled: true }))
+        .expect("turn on peer unseal");
+    let refused = fixture.cluster.execute(PeerUnsealCommand::Approve { node: types::NodeId(1) });
     assert_eq!(refusal_reason(refused), Some(Reason::ApprovalRequired));
 }
 
@@ -421,13 +437,13 @@ fn setting_rules_invalidates_node_join_tokens() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let approval_id = fixture.request_approval(Action::SetApprovalRules, b"off");
     fixture.approve("bob", approval_id).expect("approves");
-    let rules = |required| Command::SetApprovalRules { required };
+    let rules = |required| Command::Approval(ApprovalCommand::SetRules { required });
     fixture.send(Action::SetApprovalRules, b"off", rules(None)).expect("should succeed");
     let expires = fixture.cluster.state.time().after(Millis::from_hours(1));
     let (id, secret_hash) = (TokenId([1; 16]), [1; 32]);
     fixture
         .cluster
-        .execute(Command::CreateJoinToken {
+        .execute(JoinTokenCommand::Create {
             id,
             secret_hash,
             kind: JoinKind::Node,
@@ -442,7 +458,7 @@ fn setting_rules_invalidates_node_join_tokens() {
         api_address: "a:2".to_owned(),
         seals: [state::SealKind::File].into(),
     };
-    let redeem = Command::RedeemNodeToken { token: id, secret_hash, info, learner: true };
+    let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash, info, learner: true });
     let redeemed = fixture.cluster.propose(proposal(Principal::JoinToken, redeem)).reply;
     assert_eq!(refusal_reason(redeemed), Some(Reason::TokenRejected));
 }
@@ -451,14 +467,19 @@ fn setting_rules_invalidates_node_join_tokens() {
 fn invalid_or_redundant_changes_skip_approval() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let missing = NamespaceName::parse("gone").expect("valid name");
-    let destroy = Command::DestroyNamespace { name: missing, waiting_period: None, urgent: false, force: false };
+    let destroy = Command::Namespace(NamespaceCommand::Destroy {
+        name: missing,
+        waiting_period: None,
+        urgent: false,
+        force: false,
+    });
     assert_eq!(refusal_reason(fixture.send(DESTROY, b"gone", destroy)), Some(Reason::NotFound));
-    let same_rules = Command::SetApprovalRules { required: Some(uniform_rules(1)) };
+    let same_rules = Command::Approval(ApprovalCommand::SetRules { required: Some(uniform_rules(1)) });
     fixture.send(Action::SetApprovalRules, b"again", same_rules).expect("unchanged rules need no approval");
     let binding =
         Binding { principal: Principal::Operator(operator_name("bob")), role: Role::Admin, scope: Scope::Cluster };
     assert_eq!(
-        refusal_reason(fixture.send(Action::GrantRole, b"bob", Command::GrantRole(binding))),
+        refusal_reason(fixture.send(Action::GrantRole, b"bob", Command::Role(RoleCommand::Grant(binding)))),
         Some(Reason::AlreadyExists)
     );
 }
@@ -524,7 +545,7 @@ fn approval_expires_after_ttl() {
 #[test]
 fn missing_threshold_denies_and_rules_stay_changeable() {
     let mut fixture = ApprovalFixture::with_threshold(1);
-    let set = |required| Command::SetApprovalRules { required };
+    let set = |required| Command::Approval(ApprovalCommand::SetRules { required });
     let change = |fixture: &mut ApprovalFixture, request: &'static [u8], required| {
         let approval_id = fixture.request_approval(Action::SetApprovalRules, request);
         fixture.approve("bob", approval_id).expect("approves");
@@ -544,16 +565,19 @@ fn missing_threshold_denies_and_rules_stay_changeable() {
     );
     change(&mut fixture, b"d", None).expect("change should succeed");
     fixture.send(DESTROY, b"default", destroy_namespace("default")).expect("no approval is needed without rules");
-    let request_command = Command::RequestApproval { action: DESTROY, request: Vec::new() };
+    let request_command = Command::Approval(ApprovalCommand::Request { action: DESTROY, request: Vec::new() });
     assert_eq!(refusal_reason(fixture.cluster.execute(request_command)), Some(Reason::PreconditionFailed));
 }
 
 #[test]
 fn pending_approvals_are_limited() {
     let mut fixture = ApprovalFixture::with_threshold(1);
-    let oversized = Command::RequestApproval { action: DESTROY, request: vec![0; APPROVAL_REQUEST_BYTES_MAX + 1] };
+    let oversized = Command::Approval(ApprovalCommand::Request {
+        action: DESTROY,
+        request: vec![0; APPROVAL_REQUEST_BYTES_MAX + 1],
+    });
     assert_eq!(refusal_reason(fixture.cluster.execute(oversized)), Some(Reason::LimitExceeded));
-    let unguarded = Command::RequestApproval { action: Action::CreateKey, request: Vec::new() };
+    let unguarded = Command::Approval(ApprovalCommand::Request { action: Action::CreateKey, request: Vec::new() });
     assert_eq!(
         refusal_reason(fixture.cluster.execute(unguarded)),
         Some(Reason::InvalidArgument),
@@ -563,7 +587,7 @@ fn pending_approvals_are_limited() {
     for number in 0..APPROVALS_PER_OPERATOR_MAX {
         last = fixture.request_approval(DESTROY, &number.to_be_bytes());
     }
-    let extra = Command::RequestApproval { action: DESTROY, request: b"more".to_vec() };
+    let extra = Command::Approval(ApprovalCommand::Request { action: DESTROY, request: b"more".to_vec() });
     assert_eq!(refusal_reason(fixture.cluster.execute(extra.clone())), Some(Reason::LimitExceeded));
     fixture.cluster.execute(delete_approval(last)).expect("ended");
     fixture.cluster.execute(extra).expect("below the limit again");

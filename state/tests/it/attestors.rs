@@ -3,7 +3,7 @@
 
 use ca::attest::TokenIssuer;
 use ca::{Attestor, Template, TrustSource};
-use state::{AttestorChange, Command, Reply};
+use state::{AttestorCommand, Command, Reply};
 use types::{AttestorName, NamespaceName, NodeId, Principal, Reason, Revision};
 
 use crate::common::{Cluster, proposal};
@@ -23,7 +23,7 @@ fn set_attestor(cluster: &mut Cluster, issuer: &str) {
         allowed_namespaces: [NamespaceName::default_namespace()].into(),
     };
     let attestor = Box::new(attestor);
-    cluster.execute(Command::Attestors(AttestorChange::Set { name: name(), attestor })).expect("set");
+    cluster.execute(AttestorCommand::Set { name: name(), attestor }).expect("set");
 }
 
 fn revision(cluster: &Cluster) -> Revision {
@@ -31,8 +31,8 @@ fn revision(cluster: &Cluster) -> Revision {
 }
 
 fn store_keys(cluster: &mut Cluster, revision: Revision, keys: &str) -> Result<(), Reason> {
-    let change = AttestorChange::UpdateKeys { name: name(), revision, keys: keys.to_owned() };
-    let reply = cluster.propose(proposal(Principal::Node(NodeId(1)), Command::Attestors(change))).reply;
+    let change = AttestorCommand::UpdateKeys { name: name(), revision, keys: keys.to_owned() };
+    let reply = cluster.propose(proposal(Principal::Node(NodeId(1)), Command::Attestor(change))).reply;
     reply.map(|reply| assert_eq!(reply, Reply::Done)).map_err(|refusal| refusal.reason)
 }
 
@@ -49,8 +49,8 @@ fn fetch_error_is_stored_until_cleared() {
     set_attestor(&mut cluster, "https://ci.example");
     let current = revision(&cluster);
     let mut report = |actor, revision, error: Option<&str>| {
-        let change = AttestorChange::SetFetchError { name: name(), revision, error: error.map(str::to_owned) };
-        let accepted = cluster.propose(proposal(actor, Command::Attestors(change))).reply.is_ok();
+        let change = AttestorCommand::SetFetchError { name: name(), revision, error: error.map(str::to_owned) };
+        let accepted = cluster.propose(proposal(actor, Command::Attestor(change))).reply.is_ok();
         (accepted, cluster.state.attestor(&name()).expect("exists").fetch_error.clone())
     };
     let node = || Principal::Node(NodeId(1));

@@ -4,7 +4,10 @@
 
 use crate::common::{Cluster, INIT_TIME, proposal};
 use kms::{RotationCause, VersionState};
-use state::{Command, ErasureStatus, JoinKind, NodeInfo, NodeReport, Outcome, Reply, read_snapshot, write_snapshot};
+use state::{
+    AliasCommand, Command, ErasureStatus, JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand,
+    NodeInfo, NodeReport, Outcome, Reply, RootKeyCommand, read_snapshot, write_snapshot,
+};
 use types::limits::{DESTROYED_KEY_RETENTION, ERASURE_DELAY, VERSIONS_DESTROYED_MAX};
 use types::{
     AliasName, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, RootId, SpkiHash,
@@ -31,7 +34,7 @@ fn id() -> KeyId {
 }
 
 fn create(id: KeyId) -> Command {
-    Command::CreateKey {
+    Command::Key(KeyCommand::Create {
         namespace: ns(),
         name: orders(),
         id,
@@ -42,30 +45,30 @@ fn create(id: KeyId) -> Command {
             ..kms::KeySettings::default()
         },
         material: kms::WrappedMaterial::symmetric(vec![WRAPPED[0]; 81]),
-    }
+    })
 }
 
 fn rotate(expect_last: u32) -> Command {
     let material = kms::WrappedMaterial::symmetric(vec![WRAPPED[1]; 81]);
-    Command::AddKeyVersion {
+    Command::Key(KeyCommand::AddVersion {
         namespace: ns(),
         name: orders(),
         expected_last_version: expect_last,
         cause: RotationCause::Operator,
         material,
-    }
+    })
 }
 
 fn disable(version: Option<u32>) -> Command {
-    Command::SetKeyEnabled { namespace: ns(), name: orders(), version, enabled: false }
+    Command::Key(KeyCommand::SetEnabled { namespace: ns(), name: orders(), version, enabled: false })
 }
 
 fn enable(version: Option<u32>) -> Command {
-    Command::SetKeyEnabled { namespace: ns(), name: orders(), version, enabled: true }
+    Command::Key(KeyCommand::SetEnabled { namespace: ns(), name: orders(), version, enabled: true })
 }
 
 fn destroy(version: Option<u32>, urgent: bool) -> Command {
-    Command::DestroyKey { namespace: ns(), name: orders(), version, urgent, force: false }
+    Command::Key(KeyCommand::Destroy { namespace: ns(), name: orders(), version, urgent, force: false })
 }
 
 /// Returns a cluster with a key that has two versions.
@@ -79,13 +82,13 @@ fn cluster_with_key() -> Cluster {
 
 fn join(cluster: &mut Cluster, number: u8) -> NodeId {
     let (id, expires) = (TokenId([number; 16]), INIT_TIME.after(Millis::from_hours(1)));
-    let token = Command::CreateJoinToken {
+    let token = Command::JoinToken(JoinTokenCommand::Create {
         id,
         secret_hash: [number; 32],
         kind: JoinKind::Node,
         expires,
         allowed_namespaces: Vec::new(),
-    };
+    });
     cluster.execute(token).expect("create join token");
     let spki = SpkiHash([number; 32]);
     let info = NodeInfo {
@@ -94,7 +97,7 @@ fn join(cluster: &mut Cluster, number: u8) -> NodeId {
         api_address: "a:2".to_owned(),
         seals: [state::SealKind::File].into(),
     };
-    let redeem = Command::RedeemNodeToken { token: id, secret_hash: [number; 32], info, learner: false };
+    let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash: [number; 32], info, learner: false });
     match cluster.propose(proposal(Principal::JoinToken, redeem)).reply {
         Ok(Reply::Node(node)) => node,
         other => unreachable!("{other:?}"),
@@ -102,13 +105,13 @@ fn join(cluster: &mut Cluster, number: u8) -> NodeId {
 }
 
 fn report_erasure(cluster: &mut Cluster, node: NodeId, upto: u64) -> Result<Reply, Refusal> {
-    let command = Command::ReportErasure { node, through: Revision(upto) };
+    let command = Command::Node(NodeCommand::ReportErasure { node, through: Revision(upto) });
     cluster.propose(proposal(Principal::Node(node), command)).reply
 }
 
 /// Proposes the due destruction or removal of the whole key, as the leader does.
 fn execute_destruction(cluster: &mut Cluster) -> Outcome {
-    let command = Command::ExecuteDestruction { namespace: ns(), name: orders(), version: None };
+    let command = Command::Key(KeyCommand::ExecuteDestruction { namespace: ns(), name: orders(), version: None });
     cluster.propose(proposal(Principal::Node(NodeId(1)), command))
 }
 
@@ -172,8 +175,11 @@ fn key_must_be_disabled_before_destruction() {
     let snapshot = snapshot_bytes(&cluster);
     assert!(!contains_material(&snapshot, WRAPPED[0]) && !contains_material(&snapshot, WRAPPED[1]));
     assert_eq!(cluster.state.rotations_due(types::Time::NEVER).count(), 0);
-    let update =
-        Command::UpdateKey { namespace: ns(), name: orders(), change: kms::KeyChange::with_rotation_period(None) };
+    let update = Command::Key(KeyCommand::Update {
+        namespace: ns(),
+        name: orders(),
+        change: kms::KeyChange::with_rotation_period(None),
+    });
     for command in [enable(None), enable(Some(2)), rotate(2), destroy(None, true), update] {
         assert_eq!(refusal_reason(cluster.execute(command)), Some(Reason::KeyDestroyed));
     }
@@ -221,7 +227,7 @@ fn tombstone_is_removed_after_erasure_and_retention() {
     let mut cluster = cluster_with_key();
     let current = AliasName::parse("current").expect("valid name");
     cluster
-        .execute(Command::CreateAlias { namespace: ns(), name: current.clone(), key: orders() })
+        .execute(AliasCommand::Create { namespace: ns(), name: current.clone(), key: orders() })
         .expect("create alias");
     cluster.execute(disable(None)).expect("disabled");
     cluster.execute(destroy(None, false)).expect("destroyed");
@@ -259,7 +265,8 @@ fn removed_node_does_not_block_tombstone_removal() {
     cluster.execute(destroy(None, false)).expect("destroyed");
     let destroy_index = cluster.index;
     report_erasure(&mut cluster, NodeId(1), destroy_index).expect("report_erasure should succeed");
-    let remove = Command::RemoveNode { node: two, final_audit_size: None, forced: true, compromised: false };
+    let remove =
+        Command::Node(NodeCommand::Remove { node: two, final_audit_size: None, forced: true, compromised: false });
     cluster.execute(remove).expect("removed");
     cluster.advance_to(INIT_TIME.after(DESTROYED_KEY_RETENTION));
     let outcome = execute_destruction(&mut cluster);
@@ -272,8 +279,12 @@ fn removed_node_does_not_block_tombstone_removal() {
 fn keys_of_destroyed_namespace_are_removed() {
     let mut cluster = cluster_with_key();
     cluster.execute(disable(None)).expect("disabled");
-    let close =
-        Command::DestroyNamespace { name: ns(), waiting_period: Some(Millis::ZERO), urgent: false, force: false };
+    let close = Command::Namespace(NamespaceCommand::Destroy {
+        name: ns(),
+        waiting_period: Some(Millis::ZERO),
+        urgent: false,
+        force: false,
+    });
     cluster.execute(close).expect("destroyed");
     let destroy_index = cluster.index;
     report_erasure(&mut cluster, NodeId(1), destroy_index).expect("report_erasure should succeed");
@@ -290,9 +301,10 @@ fn keys_of_destroyed_namespace_are_removed() {
 #[test]
 fn destruction_and_node_removal_require_fence() {
     assert!(destroy(None, false).requires_fence());
-    assert!(!Command::ReportErasure { node: NodeId(1), through: Revision(1) }.requires_fence());
-    let removal =
-        |compromised| Command::RemoveNode { node: NodeId(2), final_audit_size: None, forced: true, compromised };
+    assert!(!Command::Node(NodeCommand::ReportErasure { node: NodeId(1), through: Revision(1) }).requires_fence());
+    let removal = |compromised| {
+        Command::Node(NodeCommand::Remove { node: NodeId(2), final_audit_size: None, forced: true, compromised })
+    };
     assert!(removal(false).requires_fence() && removal(true).requires_fence());
 }
 
@@ -334,16 +346,19 @@ fn receipt_tracks_erasure_on_every_node() {
         "first report should be kept"
     );
     assert_eq!(refusal_reason(report_erasure(&mut cluster, two, destroy_index + 1)), Some(Reason::NotDue));
-    let for_other_node = Command::ReportErasure { node: NodeId(1), through: Revision(destroy_index) };
+    let for_other_node =
+        Command::Node(NodeCommand::ReportErasure { node: NodeId(1), through: Revision(destroy_index) });
     assert_eq!(
         refusal_reason(cluster.propose(proposal(Principal::Node(two), for_other_node)).reply),
         Some(Reason::PermissionDenied)
     );
 
     // A node that was a member at the destruction and is removed without reporting erasure stays on the receipt.
-    let command = Command::RemoveNode { node: three, final_audit_size: None, forced: true, compromised: false };
+    let command =
+        Command::Node(NodeCommand::Remove { node: three, final_audit_size: None, forced: true, compromised: false });
     cluster.execute(command).expect("removed");
-    let remove = |node| Command::RemoveNode { node, final_audit_size: None, forced: true, compromised: false };
+    let remove =
+        |node| Command::Node(NodeCommand::Remove { node, final_audit_size: None, forced: true, compromised: false });
     cluster.execute(remove(NodeId(1))).expect("removed");
     let nodes = cluster.state.receipt(Revision(destroy_index)).expect("should be present").nodes.clone();
     assert_eq!(nodes, [(NodeId(1), ErasureStatus::Removed), (two, done)]);
@@ -383,8 +398,12 @@ fn compromised_node_removal_is_audited() {
         max_version: 1,
         serves_bundle: false,
     };
-    cluster.propose(proposal(Principal::Node(two), Command::ReportNode(report))).reply.expect("report is accepted");
-    let command = Command::RemoveNode { node: two, final_audit_size: Some(0), forced: false, compromised: true };
+    cluster
+        .propose(proposal(Principal::Node(two), Command::Node(NodeCommand::Report(report))))
+        .reply
+        .expect("report is accepted");
+    let command =
+        Command::Node(NodeCommand::Remove { node: two, final_audit_size: Some(0), forced: false, compromised: true });
     let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));
     let outcome = cluster.propose(state::Proposal { preconditions, ..proposal(crate::common::root(), command) });
     assert_eq!(outcome.reply, Ok(Reply::Done));
@@ -399,12 +418,17 @@ fn receipt_records_root_epoch_at_destruction() {
     cluster.execute(disable(None)).expect("disabled");
     cluster.execute(destroy(Some(1), false)).expect("destroyed");
     let (node, epoch, root) = (NodeId(1), 2, RootId([1; 16]));
-    cluster.execute(Command::RotateRootKey { quorum: None }).expect("begin root key rotation");
+    cluster.execute(RootKeyCommand::Rotate { quorum: None }).expect("begin root key rotation");
     let keks_wrapped = vec![(ns(), vec![0xaa; 81])];
     for command in [
-        Command::StageRootKey { epoch, id: root },
-        Command::ConfirmRootKey { node, epoch, id: root },
-        Command::ActivateRootKey { epoch, id: root, keks_wrapped, cluster_key_wrapped: vec![0xbb; 187] },
+        Command::RootKey(RootKeyCommand::Stage { epoch, id: root }),
+        Command::RootKey(RootKeyCommand::Confirm { node, epoch, id: root }),
+        Command::RootKey(RootKeyCommand::Activate {
+            epoch,
+            id: root,
+            keks_wrapped,
+            cluster_key_wrapped: vec![0xbb; 187],
+        }),
     ] {
         cluster.propose(proposal(Principal::Node(node), command)).reply.expect("rotation step is accepted");
     }

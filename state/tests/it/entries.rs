@@ -7,8 +7,8 @@ use crate::common::{Cluster, INIT_TIME, proposal, root};
 use ca::Parent;
 use proptest::prelude::*;
 use state::{
-    AttestorChange, Command, DeliveryDiff, DeliverySnapshot, EntryBatch, EntryBody, JoinKind, NamespaceSettings,
-    Proposal, Reply,
+    AgentCommand, AttestorCommand, Command, DeliveryDiff, DeliverySnapshot, EntryBatch, EntryBody, EntryCommand,
+    JoinKind, JoinTokenCommand, NamespaceCommand, NamespaceSettings, Proposal, Reply, RoleCommand,
 };
 use types::{
     AgentName, AttestorName, Binding, EntryName, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal,
@@ -28,11 +28,11 @@ fn agent(name: &str) -> AgentName {
 }
 
 fn entry(namespace: &str, path: &str, dns: &[&str]) -> Command {
-    Command::CreateEntry {
+    Command::Entry(EntryCommand::Create {
         namespace: ns(namespace),
         name: EntryName::parse("api").expect("valid name"),
         body: body(path, dns),
-    }
+    })
 }
 
 fn body(path: &str, dns: &[&str]) -> EntryBody {
@@ -64,8 +64,8 @@ fn cluster_with_entries(names: &[&str]) -> Cluster {
     let mut cluster = Cluster::initialized();
     cluster.grant_deliverer("edge", &ns("default"));
     let settings = NamespaceSettings { entries_max: u32::try_from(names.len() + 1).ok(), ..Default::default() };
-    cluster.execute(Command::UpdateNamespace { name: ns("default"), settings }).expect("set quota");
-    cluster.execute(Command::WriteEntries(batch(&[], &[], names))).expect("registered");
+    cluster.execute(NamespaceCommand::Update { name: ns("default"), settings }).expect("set quota");
+    cluster.execute(EntryCommand::WriteBatch(batch(&[], &[], names))).expect("registered");
     cluster
 }
 
@@ -73,7 +73,8 @@ fn cluster_with_entries(names: &[&str]) -> Cluster {
 fn cluster_with_two_namespaces() -> Cluster {
     let mut cluster = Cluster::initialized();
     let (settings, kek_wrapped) = (NamespaceSettings::default(), vec![0x77; 81]);
-    let pay = Command::CreateNamespace { name: ns("pay"), id: KeyId([0x70; 16]), settings, kek_wrapped };
+    let pay =
+        Command::Namespace(NamespaceCommand::Create { name: ns("pay"), id: KeyId([0x70; 16]), settings, kek_wrapped });
     cluster.execute(pay).expect("created");
     cluster
 }
@@ -81,13 +82,13 @@ fn cluster_with_two_namespaces() -> Cluster {
 fn token(number: u8, kind: JoinKind, namespaces: &[&str]) -> Command {
     let namespaces = namespaces.iter().map(|name| ns(name)).collect();
     let expires = INIT_TIME.after(Millis::from_hours(1));
-    Command::CreateJoinToken {
+    Command::JoinToken(JoinTokenCommand::Create {
         id: TokenId([number; 16]),
         secret_hash: [number; 32],
         kind,
         expires,
         allowed_namespaces: namespaces,
-    }
+    })
 }
 
 fn allowed_namespaces(cluster: &Cluster, name: &str) -> Vec<&'static str> {
@@ -109,7 +110,7 @@ fn entry_is_limited_to_namespace_paths_and_suffixes() {
     let with_dns_name = entry("default", "/ns/default/api", &["a.pay.example"]);
     assert_eq!(refusal_reason(cluster.execute(with_dns_name.clone())), Some(Reason::OutsideNamespace));
     let settings = NamespaceSettings { dns_suffixes: vec!["pay.example".to_owned()], ..NamespaceSettings::default() };
-    cluster.execute(Command::UpdateNamespace { name: ns("default"), settings }).expect("granted");
+    cluster.execute(NamespaceCommand::Update { name: ns("default"), settings }).expect("granted");
     assert_eq!(cluster.execute(with_dns_name), Ok(Reply::Done));
     assert_eq!(cluster.state.entries_delivered_by(&agent("edge")).count(), 1);
     assert_eq!(cluster.state.entries_delivered_by(&agent("edge-2")).count(), 0);
@@ -121,14 +122,14 @@ fn entry_batch_is_atomic() {
     let before = cluster.state.content_hash();
     let mut invalid = batch(&["old"], &["web"], &["api"]);
     invalid.creates.push((EntryName::parse("db").expect("valid name"), body("/ns/other/db", &[])));
-    let refused = cluster.execute(Command::WriteEntries(invalid)).expect_err("last entry is outside the namespace");
+    let refused = cluster.execute(EntryCommand::WriteBatch(invalid)).expect_err("last entry is outside the namespace");
     assert_eq!(refused.reason, Reason::OutsideNamespace);
     assert!(refused.message.starts_with("db: "), "{refused}");
-    let duplicate = cluster.execute(Command::WriteEntries(batch(&["web"], &["web"], &[])));
+    let duplicate = cluster.execute(EntryCommand::WriteBatch(batch(&["web"], &["web"], &[])));
     assert_eq!(refusal_reason(duplicate), Some(Reason::InvalidArgument), "an entry may appear only once in a batch");
     assert_eq!(cluster.state.content_hash(), before, "no part of the batch should be applied");
 
-    let command = Command::WriteEntries(batch(&["old"], &["web"], &["api", "db"]));
+    let command = Command::Entry(EntryCommand::WriteBatch(batch(&["old"], &["web"], &["api", "db"])));
     let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
     let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
     assert_eq!(outcome.reply, Ok(Reply::Done));
@@ -152,13 +153,13 @@ fn entry_batch_is_atomic() {
 fn batch_must_fit_in_its_audit_record() {
     let mut cluster = cluster_with_entries(&["web"]);
     let settings = NamespaceSettings { entries_max: Some(1_000), ..Default::default() };
-    cluster.execute(Command::UpdateNamespace { name: ns("default"), settings }).expect("should succeed");
+    cluster.execute(NamespaceCommand::Update { name: ns("default"), settings }).expect("should succeed");
     let names: Vec<String> = (0..340).map(|n| format!("{}{n:03}", "a".repeat(50))).collect();
     let long: Vec<&str> = names.iter().map(String::as_str).collect();
-    let refused = cluster.execute(Command::WriteEntries(batch(&[], &[], &long)));
+    let refused = cluster.execute(EntryCommand::WriteBatch(batch(&[], &[], &long)));
     assert_eq!(refusal_reason(refused), Some(Reason::LimitExceeded));
     let subset = batch(&[], &[], long.get(..200).expect("at least 200 names"));
-    let command = Command::WriteEntries(subset.clone());
+    let command = Command::Entry(EntryCommand::WriteBatch(subset.clone()));
     let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
     let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
     assert_eq!(outcome.reply, Ok(Reply::Done));
@@ -173,20 +174,20 @@ fn batch_must_fit_in_its_audit_record() {
 fn quota_accounts_for_batch_creates_and_deletes() {
     let mut cluster = cluster_with_entries(&["old", "web"]);
     let refused = cluster
-        .execute(Command::WriteEntries(batch(&[], &[], &["api", "db"])))
+        .execute(EntryCommand::WriteBatch(batch(&[], &[], &["api", "db"])))
         .expect_err("quota allows only one more entry");
     assert_eq!(refused.reason, Reason::LimitExceeded);
     assert!(refused.message.starts_with("db: "), "{refused}");
-    assert_eq!(cluster.execute(Command::WriteEntries(batch(&["old"], &[], &["api", "db"]))), Ok(Reply::Done));
+    assert_eq!(cluster.execute(EntryCommand::WriteBatch(batch(&["old"], &[], &["api", "db"]))), Ok(Reply::Done));
 }
 
 #[test]
 fn batch_conflicts_only_on_its_own_entries() {
     let mut cluster = cluster_with_entries(&["old", "web", "other"]);
-    let write = Command::WriteEntries(batch(&["old"], &["web"], &["api"]));
+    let write = Command::Entry(EntryCommand::WriteBatch(batch(&["old"], &["web"], &["api"])));
     let mut race_with = |concurrent: EntryBatch| {
         let preconditions = Some(cluster.state.preconditions(&write, Time::NEVER));
-        cluster.execute(Command::WriteEntries(concurrent)).expect("apply concurrent change");
+        cluster.execute(EntryCommand::WriteBatch(concurrent)).expect("apply concurrent change");
         refusal_reason(cluster.propose(Proposal { preconditions, ..proposal(root(), write.clone()) }).reply)
     };
     let (old, web) = (batch(&[], &["old"], &[]), batch(&[], &["web"], &[]));
@@ -198,7 +199,7 @@ fn batch_conflicts_only_on_its_own_entries() {
 
 #[test]
 fn only_batch_updates_and_deletes_require_fence() {
-    let takes_away = |batch| Command::WriteEntries(batch).requires_fence();
+    let takes_away = |batch| Command::Entry(EntryCommand::WriteBatch(batch)).requires_fence();
     assert!(!takes_away(batch(&[], &[], &["api"])));
     assert!(takes_away(batch(&["api"], &[], &[])) && takes_away(batch(&[], &["api"], &["db"])));
 }
@@ -212,11 +213,13 @@ fn expired_entry_is_pruned_after_one_day() {
         let expires = at.map(|seconds| INIT_TIME.after(Millis::from_secs(seconds)));
         let body = EntryBody { expires, ..body("/ns/pay/api", &[]) };
         match update {
-            true => Command::UpdateEntry { namespace, name, body },
-            false => Command::CreateEntry { namespace, name, body },
+            true => Command::Entry(EntryCommand::Update { namespace, name, body }),
+            false => Command::Entry(EntryCommand::Create { namespace, name, body }),
         }
     };
-    let prune = || Command::PruneEntry { namespace: ns("pay"), name: EntryName::parse("api").expect("valid name") };
+    let prune = || {
+        Command::Entry(EntryCommand::Prune { namespace: ns("pay"), name: EntryName::parse("api").expect("valid name") })
+    };
     let prune_as_node = |cluster: &mut Cluster| cluster.propose(proposal(Principal::Node(NodeId(1)), prune())).reply;
     assert_eq!(
         refusal_reason(cluster.execute(write_expiring(Some(0), false))),
@@ -267,7 +270,7 @@ fn entry_parent_must_be_deliverer_in_namespace() {
 
     let scope = Scope::Namespace(ns("pay"));
     let binding = Binding { principal: Principal::Agent(agent("edge")), role: Role::Deliverer, scope };
-    cluster.execute(Command::RevokeRole(binding)).expect("should succeed");
+    cluster.execute(RoleCommand::Revoke(binding)).expect("should succeed");
     assert_eq!(
         cluster.state.entries_delivered_by(&agent("edge")).count(),
         0,
@@ -290,17 +293,17 @@ fn wildcard_parent_matches_agents_of_namespace() {
         ["edge", "till", "web"].into_iter().filter(has_entry).collect::<Vec<_>>()
     };
     cluster
-        .execute(Command::CreateEntry { namespace: namespace.clone(), name: name.clone(), body })
+        .execute(EntryCommand::Create { namespace: namespace.clone(), name: name.clone(), body })
         .expect("registered");
     assert_eq!(deliverers(&cluster), ["edge", "till"]);
 
     let edge = Principal::Agent(agent("edge"));
     let cluster_binding = Binding { principal: edge.clone(), role: Role::Deliverer, scope: Scope::Cluster };
-    cluster.execute(Command::GrantRole(cluster_binding.clone())).expect("granted");
+    cluster.execute(RoleCommand::Grant(cluster_binding.clone())).expect("granted");
     assert_eq!(deliverers(&cluster), ["edge", "till"], "entry should be delivered once despite two bindings");
-    cluster.execute(Command::RevokeRole(cluster_binding)).expect("should succeed");
+    cluster.execute(RoleCommand::Revoke(cluster_binding)).expect("should succeed");
     let namespace_binding = Binding { principal: edge, role: Role::Deliverer, scope: Scope::Namespace(ns("pay")) };
-    cluster.execute(Command::RevokeRole(namespace_binding)).expect("should succeed");
+    cluster.execute(RoleCommand::Revoke(namespace_binding)).expect("should succeed");
     assert_eq!(deliverers(&cluster), ["till"], "edge no longer has the role");
     let entry = cluster.state.entry(&namespace, &name).expect("row exists");
     assert!(!cluster.state.is_delivered(&namespace, entry), "till has the role but never joined");
@@ -326,9 +329,9 @@ fn join_token_sets_allowed_namespaces() {
 
     let (secret_hash, spki) = ([2; 32], SpkiHash([0xe0; 32]));
     let expires = INIT_TIME.after(Millis::from_hours(2));
-    let redeem = Command::RedeemAgentToken { token: TokenId([2; 16]), secret_hash, spki, expires };
+    let redeem = Command::Agent(AgentCommand::RedeemToken { token: TokenId([2; 16]), secret_hash, spki, expires });
     cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("enrolled");
-    cluster.execute(Command::RevokeAgent { name: agent("edge"), ban: true }).expect("banned");
+    cluster.execute(AgentCommand::Revoke { name: agent("edge"), ban: true }).expect("banned");
     assert_eq!(allowed_namespaces(&cluster, "edge"), [""; 0], "a banned agent delivers nothing");
 }
 
@@ -339,11 +342,12 @@ fn inactive_agent_is_pruned_after_months() {
         cluster.execute(token(number, JoinKind::Agent(agent(name)), &[])).expect("created");
         let (secret_hash, spki) = ([number; 32], SpkiHash([number; 32]));
         let expires = INIT_TIME.after(Millis::from_days(365));
-        let redeem = Command::RedeemAgentToken { token: TokenId([number; 16]), secret_hash, spki, expires };
+        let redeem =
+            Command::Agent(AgentCommand::RedeemToken { token: TokenId([number; 16]), secret_hash, spki, expires });
         cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("enrolled");
     }
-    cluster.execute(Command::RevokeAgent { name: agent("banned"), ban: true }).expect("banned");
-    let prune = |name| proposal(Principal::Node(NodeId(1)), Command::PruneAgent { name: agent(name) });
+    cluster.execute(AgentCommand::Revoke { name: agent("banned"), ban: true }).expect("banned");
+    let prune = |name| proposal(Principal::Node(NodeId(1)), Command::Agent(AgentCommand::Prune { name: agent(name) }));
     let day = |cluster: &mut Cluster, day| {
         // Advance hourly, because a whole day at once would be a clock jump.
         while cluster.state.time() < INIT_TIME.after(Millis::from_days(day)) {
@@ -351,8 +355,11 @@ fn inactive_agent_is_pruned_after_months() {
         }
     };
     day(&mut cluster, 60);
-    let ack =
-        Command::AckBundle { agent: agent("here"), sequence: cluster.state.bundle_sequence(), tainted_replaced: true };
+    let ack = Command::Agent(AgentCommand::AckBundle {
+        agent: agent("here"),
+        sequence: cluster.state.bundle_sequence(),
+        tainted_replaced: true,
+    });
     cluster.propose(proposal(Principal::Agent(agent("here")), ack)).reply.expect("should be present");
     let expiry = cluster.state.agent(&agent("here")).expect("row exists").expires;
     assert_eq!(
@@ -389,8 +396,8 @@ fn admit_agent(cluster: &mut Cluster, key: u8) -> Result<Reply, Refusal> {
     let revision = cluster.state.attestor(&name).expect("row exists").revision;
     let (values, spki) = ([("host".to_owned(), "a".to_owned())].into(), SpkiHash([key; 32]));
     let expires = cluster.state.time().after(Millis::from_days(365));
-    let admit = AttestorChange::Admit { name, revision, agent: agent("host-a"), values, spki, expires };
-    cluster.propose(proposal(Principal::JoinToken, Command::Attestors(admit))).reply
+    let admit = AttestorCommand::Admit { name, revision, agent: agent("host-a"), values, spki, expires };
+    cluster.propose(proposal(Principal::JoinToken, Command::Attestor(admit))).reply
 }
 
 fn create_fleet_attestor(cluster: &mut Cluster) {
@@ -405,7 +412,7 @@ fn create_fleet_attestor(cluster: &mut Cluster) {
         allowed_namespaces: [ns("pay")].into(),
     };
     let name = AttestorName::parse("fleet").expect("valid name");
-    cluster.execute(Command::Attestors(AttestorChange::Set { name, attestor: Box::new(attestor) })).expect("set");
+    cluster.execute(AttestorCommand::Set { name, attestor: Box::new(attestor) }).expect("set");
 }
 
 #[test]
@@ -414,16 +421,16 @@ fn reattestation_does_not_restore_revoked_roles() {
     create_fleet_attestor(&mut cluster);
     admit_agent(&mut cluster, 1).expect("admit agent");
     assert_eq!(allowed_namespaces(&cluster, "host-a"), ["pay"]);
-    let ack = Command::AckBundle {
+    let ack = Command::Agent(AgentCommand::AckBundle {
         agent: agent("host-a"),
         sequence: cluster.state.bundle_sequence(),
         tainted_replaced: true,
-    };
+    });
     cluster.propose(proposal(Principal::Agent(agent("host-a")), ack)).reply.expect("should be present");
     let acknowledged = cluster.state.agent(&agent("host-a")).expect("row exists").acknowledged;
     let scope = Scope::Namespace(ns("pay"));
     let binding = Binding { principal: Principal::Agent(agent("host-a")), role: Role::Deliverer, scope };
-    cluster.execute(Command::RevokeRole(binding)).expect("should succeed");
+    cluster.execute(RoleCommand::Revoke(binding)).expect("should succeed");
 
     admit_agent(&mut cluster, 1).expect("admit the same machine again");
     assert_eq!(allowed_namespaces(&cluster, "host-a"), [""; 0]);
@@ -450,7 +457,7 @@ fn evicted_agent_has_no_access_until_rejoin() {
     let mut cluster = cluster_with_two_namespaces();
     create_fleet_attestor(&mut cluster);
     admit_agent(&mut cluster, 1).expect("admit agent");
-    let evict = || Command::RevokeAgent { name: agent("host-a"), ban: false };
+    let evict = || Command::Agent(AgentCommand::Revoke { name: agent("host-a"), ban: false });
     cluster.execute(evict()).expect("evicted");
     assert_eq!(refusal_reason(cluster.execute(evict())), Some(Reason::PreconditionFailed), "already evicted");
     let is_authenticated =
@@ -464,7 +471,7 @@ fn evicted_agent_has_no_access_until_rejoin() {
     cluster.execute(token(1, JoinKind::Agent(agent("host-a")), &["default"])).expect("created");
     cluster.execute(evict()).expect("evicted");
     assert_eq!(cluster.state.token(&TokenId([1; 16])), None, "eviction should revoke the agent's join token");
-    let ban = Command::RevokeAgent { name: agent("host-a"), ban: true };
+    let ban = Command::Agent(AgentCommand::Revoke { name: agent("host-a"), ban: true });
     cluster.execute(ban).expect("ban an evicted agent");
     assert_eq!(
         refusal_reason(cluster.execute(evict())),
@@ -489,7 +496,7 @@ fn authority_rotation_ignores_banned_agents() {
         cluster.state.awaited_agents(authority, cluster.state.time()).len()
     };
     assert_eq!(awaited_count(&cluster), 1);
-    cluster.execute(Command::RevokeAgent { name: agent("host-a"), ban: true }).expect("banned");
+    cluster.execute(AgentCommand::Revoke { name: agent("host-a"), ban: true }).expect("banned");
     assert_eq!(awaited_count(&cluster), 0, "a banned agent cannot acknowledge, and its SVIDs are untrusted");
 }
 
@@ -499,13 +506,15 @@ fn join_token_reserves_agent_name_against_attestors() {
     create_fleet_attestor(&mut cluster);
     cluster.execute(token(1, JoinKind::Agent(agent("host-a")), &["default"])).expect("created");
     assert_eq!(refusal_reason(admit_agent(&mut cluster, 1)), Some(Reason::AlreadyExists));
-    cluster.execute(Command::RevokeAgent { name: agent("host-a"), ban: true }).expect_err("agent does not exist");
+    cluster.execute(AgentCommand::Revoke { name: agent("host-a"), ban: true }).expect_err("agent does not exist");
 }
 
 #[test]
 fn agents_and_deliverer_role_only_pair_together() {
     let mut cluster = cluster_with_two_namespaces();
-    let bind = |principal, role| Command::GrantRole(Binding { principal, role, scope: Scope::Namespace(ns("pay")) });
+    let bind = |principal, role| {
+        Command::Role(RoleCommand::Grant(Binding { principal, role, scope: Scope::Namespace(ns("pay")) }))
+    };
     let edge = || Principal::Agent(agent("edge"));
     assert_eq!(refusal_reason(cluster.execute(bind(edge(), Role::KeyUser))), Some(Reason::InvalidArgument));
     assert_eq!(
@@ -568,17 +577,17 @@ fn apply_change(cluster: &mut Cluster, (kind, first, second): (u8, u8, u8)) {
     let scope = if second % 4 == 0 { Scope::Cluster } else { Scope::Namespace(namespace.clone()) };
     let binding = Binding { principal: Principal::Agent(agent("edge")), role: Role::Deliverer, scope };
     let command = match kind {
-        0..3 => Command::CreateEntry { namespace, name, body },
-        3..5 => Command::UpdateEntry { namespace, name, body },
-        5 => Command::DeleteEntry { namespace, name },
-        6 => Command::GrantRole(binding),
-        7 => Command::RevokeRole(binding),
+        0..3 => Command::Entry(EntryCommand::Create { namespace, name, body }),
+        3..5 => Command::Entry(EntryCommand::Update { namespace, name, body }),
+        5 => Command::Entry(EntryCommand::Delete { namespace, name }),
+        6 => Command::Role(RoleCommand::Grant(binding)),
+        7 => Command::Role(RoleCommand::Revoke(binding)),
         8 => {
             let selectors = vec![format!("unix:gid:{second}")];
-            Command::UpdateNamespace {
+            Command::Namespace(NamespaceCommand::Update {
                 name: namespace,
                 settings: NamespaceSettings { selectors, ..Default::default() },
-            }
+            })
         }
         _ => return cluster.advance_to(cluster.state.time().after(Millis::from_secs(u64::from(second)))),
     };

@@ -2,7 +2,10 @@
 //! the cluster allows.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use state::{Command, JoinKind, NodeChange, NodeInfo, Proposal, Reply, SealKind};
+use state::{
+    AgentCommand, Command, JoinKind, JoinTokenCommand, NodeChange, NodeCommand, NodeInfo, OperatorCommand, Proposal,
+    Reply, RoleCommand, SealKind,
+};
 use types::{
     AgentName, Binding, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time, TokenId,
 };
@@ -23,19 +26,24 @@ fn eve_admin_binding() -> Binding {
 
 fn enroll_eve(minutes: u64) -> Command {
     let expires = INIT_TIME.after(Millis::from_secs(minutes * 60));
-    Command::EnrollOperator { name: eve(), spki: SpkiHash([0x31; 32]), expires }
+    Command::Operator(OperatorCommand::Enroll { name: eve(), spki: SpkiHash([0x31; 32]), expires })
 }
 
 /// Returns a cluster in which `eve`, an admin for ten minutes, has created a node token and an agent token.
 fn cluster_with_tokens() -> Cluster {
     let mut cluster = Cluster::initialized();
     cluster.execute(enroll_eve(10)).expect("enrolled");
-    cluster.execute(Command::GrantRole(eve_admin_binding())).expect("granted");
+    cluster.execute(RoleCommand::Grant(eve_admin_binding())).expect("granted");
     let agent = JoinKind::Agent(AgentName::parse("edge").expect("valid name"));
     for (id, kind) in [(NODE_TOKEN, JoinKind::Node), (AGENT_TOKEN, agent)] {
         let expires = INIT_TIME.after(Millis::from_hours(24));
-        let command =
-            Command::CreateJoinToken { id, secret_hash: SECRET, kind, expires, allowed_namespaces: Vec::new() };
+        let command = Command::JoinToken(JoinTokenCommand::Create {
+            id,
+            secret_hash: SECRET,
+            kind,
+            expires,
+            allowed_namespaces: Vec::new(),
+        });
         let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
         cluster
             .propose(Proposal { preconditions, ..proposal(Principal::Operator(eve()), command) })
@@ -48,7 +56,8 @@ fn cluster_with_tokens() -> Cluster {
 fn join(cluster: &mut Cluster, seal: SealKind) -> Result<Reply, Reason> {
     let (peer_address, api_address) = ("a:1".to_owned(), "a:2".to_owned());
     let info = NodeInfo { spki: SpkiHash([0x32; 32]), peer_address, api_address, seals: [seal].into() };
-    let command = Command::RedeemNodeToken { token: NODE_TOKEN, secret_hash: SECRET, info, learner: true };
+    let command =
+        Command::Node(NodeCommand::RedeemToken { token: NODE_TOKEN, secret_hash: SECRET, info, learner: true });
     cluster.propose(proposal(Principal::JoinToken, command)).reply.map_err(|refusal| refusal.reason)
 }
 
@@ -56,7 +65,7 @@ fn join(cluster: &mut Cluster, seal: SealKind) -> Result<Reply, Reason> {
 fn redeem_tokens(cluster: &mut Cluster) -> [bool; 2] {
     let listed = cluster.state.usable_tokens(None, 10).items.len();
     let (spki, expires) = (SpkiHash([0x33; 32]), INIT_TIME.after(Millis::from_days(1)));
-    let command = Command::RedeemAgentToken { token: AGENT_TOKEN, secret_hash: SECRET, spki, expires };
+    let command = Command::Agent(AgentCommand::RedeemToken { token: AGENT_TOKEN, secret_hash: SECRET, spki, expires });
     let agent = cluster.propose(proposal(Principal::JoinToken, command)).reply.is_ok();
     let node = join(cluster, SealKind::File).is_ok();
     assert_eq!(listed, usize::from(node) + usize::from(agent));
@@ -78,10 +87,16 @@ fn revoking_token_or_creator_invalidates_token() {
         [true, true],
         "renewing the creator should keep the tokens valid"
     );
-    assert_eq!(redeem_tokens_after(vec![Command::RevokeJoinToken { id: NODE_TOKEN }]), [false, true]);
-    assert_eq!(redeem_tokens_after(vec![Command::RevokeOperator { name: eve() }]), [false, false]);
     assert_eq!(
-        redeem_tokens_after(vec![Command::RevokeRole(eve_admin_binding()), Command::GrantRole(eve_admin_binding())]),
+        redeem_tokens_after(vec![Command::JoinToken(JoinTokenCommand::Revoke { id: NODE_TOKEN })]),
+        [false, true]
+    );
+    assert_eq!(redeem_tokens_after(vec![Command::Operator(OperatorCommand::Revoke { name: eve() })]), [false, false]);
+    assert_eq!(
+        redeem_tokens_after(vec![
+            Command::Role(RoleCommand::Revoke(eve_admin_binding())),
+            Command::Role(RoleCommand::Grant(eve_admin_binding()))
+        ]),
         [false, false]
     );
 }
@@ -99,7 +114,8 @@ fn tokens_expire_with_their_creator() {
 fn allowed_seal_types_follow_node_seals() {
     let mut cluster = cluster_with_tokens();
     assert_eq!(join(&mut cluster, SealKind::Shamir), Err(Reason::PreconditionFailed));
-    let update = Command::UpdateNode { node: NodeId(1), change: NodeChange::Seals([SealKind::Shamir].into()) };
+    let update =
+        Command::Node(NodeCommand::Update { node: NodeId(1), change: NodeChange::Seals([SealKind::Shamir].into()) });
     assert!(cluster.execute(update.clone()).is_err(), "only the node itself records its seals");
     cluster.propose(proposal(Principal::Node(NodeId(1)), update)).reply.expect("recorded");
     assert_eq!(join(&mut cluster, SealKind::File), Err(Reason::PreconditionFailed));

@@ -7,8 +7,9 @@ use audit::{JournalError, JournalEvent, JournalLine, JournalPosition, VerifiedJo
 use kms::{RotationCause, VersionState};
 use state::rows::QuarantineReason;
 use state::{
-    Command, CredentialError, EntryBody, IdempotencyKey, JoinKind, NamespaceSettings, NodeInfo, Proposal, Reply,
-    SealProof, State,
+    AgentCommand, AuthorityCommand, ClusterCommand, Command, CredentialError, EntryBody, EntryCommand, IdempotencyKey,
+    JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NamespaceSettings, NewGeneration, NodeCommand, NodeInfo,
+    OperatorCommand, Proposal, Reply, RoleCommand, SealProof, State,
 };
 use types::limits::{DESTROYED_KEY_RETENTION, ENROLLMENT_TTL_MAX, KEY_VERSION_STEP};
 use types::{
@@ -28,32 +29,32 @@ fn create(cluster: &mut Cluster, name: &str, id: u8) {
     if cluster.state.namespace(&ns()).expect("row exists").settings.min_waiting_period > Millis::ZERO {
         cluster.allow_immediate_destruction();
     }
-    let command = Command::CreateKey {
+    let command = Command::Key(KeyCommand::Create {
         namespace: ns(),
         name: key(name),
         id: KeyId([id; 16]),
         algorithm: kms::Algorithm::Aes256Gcm,
         settings: kms::KeySettings { waiting_period: Some(Millis::ZERO), ..kms::KeySettings::default() },
         material: kms::WrappedMaterial::symmetric(vec![id; 81]),
-    };
+    });
     cluster.execute(command).expect("create key");
 }
 
 fn rotate(cluster: &mut Cluster, name: &str, expect_last: u32) {
     let (name, cause, material) = (key(name), RotationCause::Operator, kms::WrappedMaterial::symmetric(vec![7; 81]));
     cluster
-        .execute(Command::AddKeyVersion { namespace: ns(), name, expected_last_version: expect_last, cause, material })
+        .execute(KeyCommand::AddVersion { namespace: ns(), name, expected_last_version: expect_last, cause, material })
         .expect("add version");
 }
 
 fn destroy(cluster: &mut Cluster, name: &str, version: Option<u32>) {
     let (namespace, name) = (ns(), key(name));
-    let disable = Command::SetKeyEnabled { namespace, name, version, enabled: false };
+    let disable = Command::Key(KeyCommand::SetEnabled { namespace, name, version, enabled: false });
     cluster.execute(disable.clone()).expect("disabled");
-    let Command::SetKeyEnabled { namespace, name, version, .. } = disable else {
+    let Command::Key(KeyCommand::SetEnabled { namespace, name, version, .. }) = disable else {
         unreachable!("command was built as `SetKeyEnabled`")
     };
-    cluster.execute(Command::DestroyKey { namespace, name, version, urgent: false, force: false }).expect("destroyed");
+    cluster.execute(KeyCommand::Destroy { namespace, name, version, urgent: false, force: false }).expect("destroyed");
 }
 
 fn bob() -> OperatorName {
@@ -72,16 +73,16 @@ const BOB: SpkiHash = SpkiHash([0xb0; 32]);
 const EDGE: SpkiHash = SpkiHash([0xe0; 32]);
 
 fn enroll(cluster: &mut Cluster, name: OperatorName, spki: SpkiHash, expires: Time) {
-    cluster.execute(Command::EnrollOperator { name, spki, expires }).expect("enrolled");
+    cluster.execute(OperatorCommand::Enroll { name, spki, expires }).expect("enrolled");
 }
 
 fn enroll_agent(cluster: &mut Cluster, name: AgentName, spki: SpkiHash) {
     let (id, kind) = (TokenId(spki.0[..16].try_into().expect("slice has 16 bytes")), JoinKind::Agent(name));
     let expires = INIT_TIME.after(Millis::from_hours(1));
     cluster
-        .execute(Command::CreateJoinToken { id, secret_hash: [1; 32], kind, expires, allowed_namespaces: Vec::new() })
+        .execute(JoinTokenCommand::Create { id, secret_hash: [1; 32], kind, expires, allowed_namespaces: Vec::new() })
         .expect("create join token");
-    let redeem = Command::RedeemAgentToken { token: id, secret_hash: [1; 32], spki, expires };
+    let redeem = Command::Agent(AgentCommand::RedeemToken { token: id, secret_hash: [1; 32], spki, expires });
     cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("enrolled");
 }
 
@@ -93,7 +94,7 @@ fn set_dns_suffixes(suffixes: &[&str]) -> Command {
     let dns_suffixes = suffixes.iter().map(|suffix| (*suffix).to_owned()).collect();
     let min_waiting_period = Millis::ZERO;
     let new_settings = NamespaceSettings { dns_suffixes, min_waiting_period, ..NamespaceSettings::default() };
-    Command::UpdateNamespace { name: ns(), settings: new_settings }
+    Command::Namespace(NamespaceCommand::Update { name: ns(), settings: new_settings })
 }
 
 fn entry_body(ttl: Millis) -> EntryBody {
@@ -119,16 +120,16 @@ fn populated_cluster() -> Cluster {
     create(&mut cluster, "mails", 4);
     rotate(&mut cluster, "mails", 1);
     enroll(&mut cluster, bob(), BOB, INIT_TIME.after(ENROLLMENT_TTL_MAX));
-    cluster.execute(Command::GrantRole(key_user_binding(Principal::Operator(bob())))).expect("granted");
+    cluster.execute(RoleCommand::Grant(key_user_binding(Principal::Operator(bob())))).expect("granted");
     enroll_agent(&mut cluster, edge(), EDGE);
     cluster.execute(set_dns_suffixes(&["a.example", "b.example"])).expect("updated");
     let body = entry_body(Millis::from_hours(1));
-    cluster.execute(Command::CreateEntry { namespace: ns(), name: web(), body }).expect("registered");
+    cluster.execute(EntryCommand::Create { namespace: ns(), name: web(), body }).expect("registered");
     cluster
 }
 
 fn disable(cluster: &mut Cluster, name: &str, version: Option<u32>) {
-    let command = Command::SetKeyEnabled { namespace: ns(), name: key(name), version, enabled: false };
+    let command = Command::Key(KeyCommand::SetEnabled { namespace: ns(), name: key(name), version, enabled: false });
     cluster.execute(command).expect("disabled");
 }
 
@@ -138,8 +139,8 @@ fn apply_later_revocations(cluster: &mut Cluster) {
     destroy(cluster, "bills", None);
     create(cluster, "later", 3);
     destroy(cluster, "later", None);
-    cluster.execute(Command::RevokeOperator { name: bob() }).expect("revoked");
-    cluster.execute(Command::RevokeAgent { name: edge(), ban: true }).expect("revoked");
+    cluster.execute(OperatorCommand::Revoke { name: bob() }).expect("revoked");
+    cluster.execute(AgentCommand::Revoke { name: edge(), ban: true }).expect("revoked");
 }
 
 /// Builds the journal that a writer would produce from `state`, with a final mark at index `upto`.
@@ -182,14 +183,14 @@ fn open_next_generation(reconciled: state::ReconciledBackup, spki: u8) -> Cluste
     };
     let quarantine = reconciled.quarantine;
     let replayed = reconciled.replayed_count;
-    let open = Command::OpenGeneration {
+    let open = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
         replayed_count: replayed,
         generation,
         backup_hash: Some([1; 32]),
         info,
         compromised: false,
         quarantine,
-    };
+    }));
     let index = reconciled.state.index();
     let mut cluster = Cluster { state: reconciled.state, index };
     cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opened");
@@ -233,11 +234,11 @@ fn journal_covers_keys_with_removed_tombstones() {
     destroy(&mut cluster, "orders", None);
     let (node, upto) = (NodeId(1), Revision(cluster.index));
     cluster
-        .propose(proposal(Principal::Node(node), Command::ReportErasure { node, through: upto }))
+        .propose(proposal(Principal::Node(node), Command::Node(NodeCommand::ReportErasure { node, through: upto })))
         .reply
         .expect("erased");
     cluster.advance_to(INIT_TIME.after(DESTROYED_KEY_RETENTION));
-    let remove = Command::ExecuteDestruction { namespace: ns(), name: key("orders"), version: None };
+    let remove = Command::Key(KeyCommand::ExecuteDestruction { namespace: ns(), name: key("orders"), version: None });
     cluster.propose(proposal(Principal::Node(node), remove)).reply.expect("retention period is over");
     create(&mut cluster, "orders", 5);
     let journal = build_journal(&cluster.state, cluster.index);
@@ -255,19 +256,23 @@ fn replayed_namespace_destruction_clears_scheduled_keys() {
     let mut cluster = populated_cluster();
     let one_day_minimum =
         NamespaceSettings { min_waiting_period: Millis::from_hours(24), ..NamespaceSettings::default() };
-    cluster.execute(Command::UpdateNamespace { name: ns(), settings: one_day_minimum }).expect("updated");
+    cluster.execute(NamespaceCommand::Update { name: ns(), settings: one_day_minimum }).expect("updated");
     destroy(&mut cluster, "bills", None);
     disable(&mut cluster, "mails", Some(1));
     let version = Some(1);
     let destroy_version =
-        Command::DestroyKey { namespace: ns(), name: key("mails"), version, urgent: false, force: false };
+        Command::Key(KeyCommand::Destroy { namespace: ns(), name: key("mails"), version, urgent: false, force: false });
     cluster.execute(destroy_version).expect("scheduled");
     assert_eq!(cluster.state.destructions_due(Time::NEVER).count(), 2);
     let backup = cluster.state.clone();
     ["orders", "mails"].into_iter().for_each(|name| disable(&mut cluster, name, None));
     cluster.execute(set_dns_suffixes(&[])).expect("remove minimum waiting period");
-    let destroy_namespace =
-        Command::DestroyNamespace { name: ns(), waiting_period: Some(Millis::ZERO), urgent: false, force: false };
+    let destroy_namespace = Command::Namespace(NamespaceCommand::Destroy {
+        name: ns(),
+        waiting_period: Some(Millis::ZERO),
+        urgent: false,
+        force: false,
+    });
     cluster.execute(destroy_namespace).expect("destroyed");
     let state = reconcile(&backup, build_journal(&cluster.state, cluster.index)).state;
     assert!(
@@ -283,15 +288,16 @@ fn journal_replays_restrictions_but_not_grants() {
     let mut cluster = populated_cluster();
     let backup = cluster.state.clone();
     let principal = Principal::Operator(bob());
-    cluster.execute(Command::RevokeRole(key_user_binding(principal.clone()))).expect("revoke role");
+    cluster.execute(RoleCommand::Revoke(key_user_binding(principal.clone()))).expect("revoke role");
     disable(&mut cluster, "bills", None);
     disable(&mut cluster, "mails", Some(1));
     cluster.execute(set_dns_suffixes(&["b.example"])).expect("updated");
     let body = entry_body(Millis::from_hours(2));
-    cluster.execute(Command::UpdateEntry { namespace: ns(), name: web(), body }).expect("updated");
+    cluster.execute(EntryCommand::Update { namespace: ns(), name: web(), body }).expect("updated");
     enroll(&mut cluster, bob(), BOB, INIT_TIME.after(Millis::from_hours(1)));
     // The journal replays revocations and never grants, so an admin must enable the key again after a restore.
-    let enabled = Command::SetKeyEnabled { namespace: ns(), name: key("bills"), version: None, enabled: true };
+    let enabled =
+        Command::Key(KeyCommand::SetEnabled { namespace: ns(), name: key("bills"), version: None, enabled: true });
     cluster.execute(enabled).expect("enabled");
 
     let journal = build_journal(&cluster.state, cluster.index);
@@ -320,7 +326,7 @@ fn unchanged_entry_update_is_not_journaled() {
     let mut cluster = populated_cluster();
     let mut records_after_update = |svid_ttl| {
         let body = entry_body(svid_ttl);
-        cluster.execute(Command::UpdateEntry { namespace: ns(), name: web(), body }).expect("updated");
+        cluster.execute(EntryCommand::Update { namespace: ns(), name: web(), body }).expect("updated");
         cluster.state.pending_journal_records((Generation::FIRST, cluster.index - 1)).len()
     };
     assert_eq!(records_after_update(Millis::from_hours(2)), 1);
@@ -334,7 +340,10 @@ fn denied_profile_stays_denied_after_restore() {
     let backup = cluster.state.clone();
     let denied = |profiles: &[Profile]| {
         let denied_profiles = profiles.iter().copied().collect();
-        Command::UpdateNamespace { name: ns(), settings: NamespaceSettings { denied_profiles, ..Default::default() } }
+        Command::Namespace(NamespaceCommand::Update {
+            name: ns(),
+            settings: NamespaceSettings { denied_profiles, ..Default::default() },
+        })
     };
     let allowed_profiles = |state: &State| Profile::ALL.map(|profile| state.check_profile(&ns(), profile).is_ok());
     assert_eq!(allowed_profiles(&cluster.state), [true; 4]);
@@ -359,7 +368,7 @@ fn tainted_authority_stays_untrusted_after_restore() {
     crate::time::publish_authority(&mut cluster, 9, generated).expect("published");
     let authority = cluster.state.authorities().next().expect("should be present").key;
     let backup = cluster.state.clone();
-    cluster.execute(Command::TaintAuthority { authority, force: false }).expect("tainted");
+    cluster.execute(AuthorityCommand::Taint { authority, force: false }).expect("tainted");
     let reconciled = reconcile(&backup, build_journal(&cluster.state, cluster.state.index()));
     assert!(backup.authority(&authority).expect("row exists").is_in_bundle());
     assert!(!reconciled.state.authority(&authority).expect("row exists").is_in_bundle());
@@ -369,7 +378,7 @@ fn tainted_authority_stays_untrusted_after_restore() {
 fn replaced_keys_stay_revoked_after_restore() {
     let mut cluster = populated_cluster();
     let backup = cluster.state.clone();
-    cluster.execute(Command::RevokeOperator { name: bob() }).expect("revoked");
+    cluster.execute(OperatorCommand::Revoke { name: bob() }).expect("revoked");
     enroll(&mut cluster, bob(), SpkiHash([0xb1; 32]), INIT_TIME.after(ENROLLMENT_TTL_MAX));
     enroll_agent(&mut cluster, edge(), SpkiHash([0xe1; 32]));
     let state = reconcile(&backup, build_journal(&cluster.state, cluster.index)).state;
@@ -443,7 +452,7 @@ fn multiple_journals_are_all_replayed() {
     let backup = cluster.state.clone();
     destroy(&mut cluster, "bills", None);
     let old_leader_journal = build_journal(&cluster.state, cluster.index);
-    cluster.execute(Command::RevokeAgent { name: edge(), ban: true }).expect("revoked");
+    cluster.execute(AgentCommand::Revoke { name: edge(), ban: true }).expect("revoked");
     let mut last = build_journal(&cluster.state, cluster.index);
     last.lines.retain(|line| !matches!(line.event, JournalEvent::Destroyed { .. }));
     let state = backup
@@ -478,10 +487,10 @@ fn restore_without_admin_needs_seal_recovery() {
     );
     let eve = Principal::Operator(OperatorName::parse("eve").expect("valid name"));
     let admin = Binding { principal: eve, role: Role::Admin, scope: Scope::Cluster };
-    cluster.execute(Command::GrantRole(admin)).expect("granted");
+    cluster.execute(RoleCommand::Grant(admin)).expect("granted");
     let later_backup = cluster.state.clone();
     let root = OperatorName::parse("root").expect("valid name");
-    cluster.execute(Command::RevokeOperator { name: root }).expect("revoked");
+    cluster.execute(OperatorCommand::Revoke { name: root }).expect("revoked");
     let journal = build_journal(&cluster.state, cluster.index);
     assert!(reconcile(&later_backup, journal.clone()).state.has_admin(INIT_TIME), "eve should be an admin");
     let reconciled = reconcile(&backup, journal);
@@ -490,7 +499,13 @@ fn restore_without_admin_needs_seal_recovery() {
     let seal_proof =
         SealProof { node: NodeId(1_000), slot: 1, kind: state::SealKind::File, description: "file".to_owned() };
     let (name, expires) = (OperatorName::parse("rescue").expect("valid name"), INIT_TIME.after(ENROLLMENT_TTL_MAX));
-    let recover = Command::RecoverOperator { name, spki: SpkiHash([0x34; 32]), expires, seal_proof, root_epoch: 1 };
+    let recover = Command::Operator(OperatorCommand::Recover {
+        name,
+        spki: SpkiHash([0x34; 32]),
+        expires,
+        seal_proof,
+        root_epoch: 1,
+    });
     let requested_at = restored.state.time().after(Millis::from_secs(60));
     let request = Some(IdempotencyKey { id: request_id(requested_at, 1), body_hash: [1; 32] });
     let recovered = restored.propose(Proposal { request, ..proposal(Principal::Seal, recover) });

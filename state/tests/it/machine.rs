@@ -3,7 +3,10 @@
 
 use crate::common::{Cluster, INIT_TIME, init, proposal, request_id, root};
 use kms::{Algorithm, RotationCause};
-use state::{Command, CredentialError, Entry, IdempotencyKey, JoinKind, NodeInfo, NodeReport, Proposal, Reply, State};
+use state::{
+    Command, CredentialError, Entry, IdempotencyKey, JoinKind, JoinTokenCommand, KeyCommand, NodeCommand, NodeInfo,
+    NodeReport, OperatorCommand, Proposal, Reply, RoleCommand, State,
+};
 use types::{
     Binding, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, Role, Scope,
     SpkiHash, Time, TokenId,
@@ -22,24 +25,24 @@ fn key(name: &str) -> KeyName {
 }
 
 fn create_key(name: &str, period: Option<Millis>) -> Command {
-    Command::CreateKey {
+    Command::Key(KeyCommand::Create {
         namespace: default_ns(),
         name: key(name),
         id: KeyId([name.as_bytes()[0]; 16]),
         algorithm: Algorithm::Aes256Gcm,
         settings: kms::KeySettings::with_rotation_period(period),
         material: kms::WrappedMaterial::symmetric(vec![9; 81]),
-    }
+    })
 }
 
 fn rotate(name: &str, expect_last: u32, cause: RotationCause) -> Command {
-    Command::AddKeyVersion {
+    Command::Key(KeyCommand::AddVersion {
         namespace: default_ns(),
         name: key(name),
         expected_last_version: expect_last,
         cause,
         material: kms::WrappedMaterial::symmetric(vec![8; 81]),
-    }
+    })
 }
 
 fn report(cluster: &mut Cluster, node: u64, clock: Time, audit_size: u64) -> Result<Reply, Refusal> {
@@ -52,18 +55,18 @@ fn report(cluster: &mut Cluster, node: u64, clock: Time, audit_size: u64) -> Res
         max_version: 1,
         serves_bundle: false,
     };
-    cluster.propose(proposal(Principal::Node(NodeId(node)), Command::ReportNode(report))).reply
+    cluster.propose(proposal(Principal::Node(NodeId(node)), Command::Node(NodeCommand::Report(report)))).reply
 }
 
 fn join(cluster: &mut Cluster, number: u8) -> Result<Reply, Refusal> {
     let expires = cluster.state.time().after(Millis::from_hours(1));
-    let token = Command::CreateJoinToken {
+    let token = Command::JoinToken(JoinTokenCommand::Create {
         id: TokenId([number; 16]),
         secret_hash: [number; 32],
         kind: JoinKind::Node,
         expires,
         allowed_namespaces: Vec::new(),
-    };
+    });
     cluster.execute(token).expect("create join token");
     redeem(cluster, number, number)
 }
@@ -80,8 +83,12 @@ fn redeem_as(cluster: &mut Cluster, key: u8, number: u8, secret: u8) -> Result<R
         api_address: "a:2".to_owned(),
         seals: [state::SealKind::File].into(),
     };
-    let command =
-        Command::RedeemNodeToken { token: TokenId([number; 16]), secret_hash: [secret; 32], info, learner: false };
+    let command = Command::Node(NodeCommand::RedeemToken {
+        token: TokenId([number; 16]),
+        secret_hash: [secret; 32],
+        info,
+        learner: false,
+    });
     cluster.propose(proposal(Principal::JoinToken, command)).reply
 }
 
@@ -246,7 +253,7 @@ fn truncated_or_forked_audit_log_is_refused() {
         max_version: 1,
         serves_bundle: false,
     };
-    let forked = cluster.propose(proposal(Principal::Node(NodeId(1)), Command::ReportNode(forked)));
+    let forked = cluster.propose(proposal(Principal::Node(NodeId(1)), Command::Node(NodeCommand::Report(forked))));
     assert_eq!(refusal_reason(forked.reply), Some(Reason::PreconditionFailed));
     assert!(forked.record.is_some(), "the attempt should be audited");
     let other = NodeReport {
@@ -258,7 +265,7 @@ fn truncated_or_forked_audit_log_is_refused() {
         max_version: 1,
         serves_bundle: false,
     };
-    let other = proposal(Principal::Node(NodeId(2)), Command::ReportNode(other));
+    let other = proposal(Principal::Node(NodeId(2)), Command::Node(NodeCommand::Report(other)));
     assert_eq!(refusal_reason(cluster.propose(other).reply), Some(Reason::PermissionDenied));
 }
 
@@ -281,23 +288,23 @@ fn join_tokens_are_single_use_and_fail_uniformly() {
     assert_eq!(redeem_as(&mut cluster, 9, 2, 2), Err(unknown.clone()), "spent");
     let hour = Millis::from_hours(1);
     let (id, expires) = (TokenId([3; 16]), INIT_TIME.after(hour));
-    let token = Command::CreateJoinToken {
+    let token = Command::JoinToken(JoinTokenCommand::Create {
         id,
         secret_hash: [3; 32],
         kind: JoinKind::Node,
         expires,
         allowed_namespaces: Vec::new(),
-    };
+    });
     cluster.execute(token).expect("create join token");
     assert_eq!(redeem(&mut cluster, 3, 9), Err(unknown.clone()), "wrong secret");
     assert_eq!(redeem(&mut cluster, 3, 3), Ok(Reply::Node(NodeId(3))), "a failed attempt should not consume the token");
-    let expiring = Command::CreateJoinToken {
+    let expiring = Command::JoinToken(JoinTokenCommand::Create {
         id: TokenId([4; 16]),
         secret_hash: [4; 32],
         kind: JoinKind::Node,
         expires,
         allowed_namespaces: Vec::new(),
-    };
+    });
     cluster.execute(expiring).expect("create join token");
     report(&mut cluster, 1, INIT_TIME.after(hour), 0).expect("report is accepted");
     assert_eq!(redeem(&mut cluster, 4, 4), Err(unknown), "expired");
@@ -309,23 +316,23 @@ fn last_admin_cannot_be_removed() {
     let name = OperatorName::parse("root").expect("valid name");
     let binding = |principal| Binding { principal, role: Role::Admin, scope: Scope::Cluster };
     assert_eq!(
-        refusal_reason(cluster.execute(Command::RevokeOperator { name: name.clone() })),
+        refusal_reason(cluster.execute(OperatorCommand::Revoke { name: name.clone() })),
         Some(Reason::PreconditionFailed)
     );
-    assert_eq!(refusal_reason(cluster.execute(Command::RevokeRole(binding(root())))), Some(Reason::PreconditionFailed));
+    assert_eq!(refusal_reason(cluster.execute(RoleCommand::Revoke(binding(root())))), Some(Reason::PreconditionFailed));
     let second = OperatorName::parse("second").expect("valid name");
     let expires = INIT_TIME.after(Millis::from_days(1));
     cluster
-        .execute(Command::EnrollOperator { name: second.clone(), spki: SpkiHash([9; 32]), expires })
+        .execute(OperatorCommand::Enroll { name: second.clone(), spki: SpkiHash([9; 32]), expires })
         .expect("enrolled");
-    cluster.execute(Command::GrantRole(binding(Principal::Operator(second)))).expect("granted");
-    cluster.execute(Command::RevokeOperator { name: name.clone() }).expect("another admin exists");
+    cluster.execute(RoleCommand::Grant(binding(Principal::Operator(second)))).expect("granted");
+    cluster.execute(OperatorCommand::Revoke { name: name.clone() }).expect("another admin exists");
     assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), INIT_TIME), Err(CredentialError::Revoked));
     // The old key stays revoked when the name is enrolled with a new key, and the roles are not restored.
-    let command = Command::EnrollOperator { name: name.clone(), spki: SpkiHash([5; 32]), expires };
+    let command = Command::Operator(OperatorCommand::Enroll { name: name.clone(), spki: SpkiHash([5; 32]), expires });
     assert_eq!(refusal_reason(cluster.execute(command)), Some(Reason::PreconditionFailed));
     cluster
-        .execute(Command::EnrollOperator { name, spki: SpkiHash([10; 32]), expires })
+        .execute(OperatorCommand::Enroll { name, spki: SpkiHash([10; 32]), expires })
         .expect("enroll with a new key");
     assert_eq!(cluster.state.principal_by_spki(&SpkiHash([5; 32]), INIT_TIME), Err(CredentialError::Revoked));
     assert_eq!(cluster.state.bindings_of(&root()).count(), 0);

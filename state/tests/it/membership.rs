@@ -2,7 +2,9 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use crate::common::{Cluster, INIT_TIME, proposal};
-use state::{Command, CredentialError, JoinKind, NodeInfo, NodeReport, Reply};
+use state::{
+    ClusterCommand, Command, CredentialError, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, NodeReport, Reply,
+};
 use types::limits::VOTERS_MAX;
 use types::{Millis, NodeId, Principal, Reason, Refusal, SpkiHash, TokenId};
 
@@ -16,7 +18,7 @@ fn node_spki(number: u8) -> SpkiHash {
 
 fn create_token(cluster: &mut Cluster, number: u8, kind: JoinKind) -> Result<Reply, Refusal> {
     let expires = INIT_TIME.after(Millis::from_hours(1));
-    cluster.execute(Command::CreateJoinToken {
+    cluster.execute(JoinTokenCommand::Create {
         id: TokenId([number; 16]),
         secret_hash: [number; 32],
         kind,
@@ -32,7 +34,12 @@ fn redeem(cluster: &mut Cluster, number: u8, learner: bool) -> Result<Reply, Ref
         api_address: "a:2".to_owned(),
         seals: [state::SealKind::File].into(),
     };
-    let command = Command::RedeemNodeToken { token: TokenId([number; 16]), secret_hash: [number; 32], info, learner };
+    let command = Command::Node(NodeCommand::RedeemToken {
+        token: TokenId([number; 16]),
+        secret_hash: [number; 32],
+        info,
+        learner,
+    });
     cluster.propose(proposal(Principal::JoinToken, command)).reply
 }
 
@@ -48,11 +55,14 @@ fn report(cluster: &mut Cluster, node: NodeId, audit_size: u64, supports: u32) {
     let (clock, audit_root, api_address) = (INIT_TIME, [0; 32], "a:2".to_owned());
     let report =
         NodeReport { node, clock, audit_size, audit_root, api_address, max_version: supports, serves_bundle: false };
-    cluster.propose(proposal(Principal::Node(node), Command::ReportNode(report))).reply.expect("report is accepted");
+    cluster
+        .propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))))
+        .reply
+        .expect("report is accepted");
 }
 
 fn remove(cluster: &mut Cluster, node: NodeId, audit_closed: Option<u64>, forced: bool) -> Result<Reply, Refusal> {
-    cluster.execute(Command::RemoveNode { node, final_audit_size: audit_closed, forced, compromised: false })
+    cluster.execute(NodeCommand::Remove { node, final_audit_size: audit_closed, forced, compromised: false })
 }
 
 #[test]
@@ -82,7 +92,7 @@ fn removed_node_key_and_id_are_never_reused() {
         max_version: 1,
         serves_bundle: false,
     };
-    let late = cluster.propose(proposal(Principal::Node(two), Command::ReportNode(late)));
+    let late = cluster.propose(proposal(Principal::Node(two), Command::Node(NodeCommand::Report(late))));
     assert_eq!(refusal_reason(late.reply), Some(Reason::NotFound));
 }
 
@@ -97,7 +107,8 @@ fn removal_needs_committed_audit_log_or_force() {
         assert_eq!(refusal.reason, Reason::PreconditionFailed);
         assert!(refusal.message.contains("only its first 7 records are committed"), "{}", refusal.message);
     }
-    let command = Command::RemoveNode { node: two, final_audit_size: None, forced: true, compromised: false };
+    let command =
+        Command::Node(NodeCommand::Remove { node: two, final_audit_size: None, forced: true, compromised: false });
     let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));
     let outcome = cluster.propose(state::Proposal { preconditions, ..proposal(crate::common::root(), command) });
     assert_eq!(outcome.reply, Ok(Reply::Done));
@@ -121,10 +132,10 @@ fn learner_gets_authority_only_after_promotion() {
     let two = join(&mut cluster, 2, true);
     assert_eq!(cluster.state.voters().into_iter().collect::<Vec<_>>(), [NodeId(1)]);
     assert!(!cluster.state.nodes_needing_authority(INIT_TIME).contains(&two));
-    assert_eq!(cluster.execute(Command::PromoteNode { node: two }), Ok(Reply::Done));
+    assert_eq!(cluster.execute(NodeCommand::Promote { node: two }), Ok(Reply::Done));
     assert!(cluster.state.voters().contains(&two) && cluster.state.nodes_needing_authority(INIT_TIME).contains(&two));
-    assert_eq!(refusal_reason(cluster.execute(Command::PromoteNode { node: two })), Some(Reason::PreconditionFailed));
-    assert_eq!(refusal_reason(cluster.execute(Command::PromoteNode { node: NodeId(9) })), Some(Reason::NotFound));
+    assert_eq!(refusal_reason(cluster.execute(NodeCommand::Promote { node: two })), Some(Reason::PreconditionFailed));
+    assert_eq!(refusal_reason(cluster.execute(NodeCommand::Promote { node: NodeId(9) })), Some(Reason::NotFound));
 }
 
 #[test]
@@ -139,7 +150,7 @@ fn voter_count_is_limited() {
     let Ok(Reply::Node(learner)) = redeem(&mut cluster, next, true) else {
         unreachable!("voter limit should not apply to learners")
     };
-    assert_eq!(refusal_reason(cluster.execute(Command::PromoteNode { node: learner })), Some(Reason::LimitExceeded));
+    assert_eq!(refusal_reason(cluster.execute(NodeCommand::Promote { node: learner })), Some(Reason::LimitExceeded));
 }
 
 #[test]
@@ -147,7 +158,8 @@ fn node_can_only_remove_replaced_node() {
     let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2, false);
     let remove_as_node = |node| {
-        let command = Command::RemoveNode { node, final_audit_size: None, forced: true, compromised: false };
+        let command =
+            Command::Node(NodeCommand::Remove { node, final_audit_size: None, forced: true, compromised: false });
         proposal(Principal::Node(NodeId(1)), command)
     };
     assert_eq!(refusal_reason(cluster.propose(remove_as_node(two)).reply), Some(Reason::PermissionDenied));
@@ -169,7 +181,7 @@ fn node_can_only_remove_replaced_node() {
 fn raising_version_needs_support_from_all_nodes() {
     let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2, false);
-    let raise = |version| Command::RaiseVersion { version };
+    let raise = |version| Command::Cluster(ClusterCommand::RaiseVersion { version });
     assert_eq!((cluster.state.version(), cluster.state.max_supported_version()), (1, None));
     report(&mut cluster, NodeId(1), 0, 3);
     let refusal = cluster.execute(raise(2)).expect_err("node-2 has not reported");
@@ -190,8 +202,11 @@ fn removed_node_is_tracked_until_departure_settles() {
     report(&mut cluster, two, 0, 1);
     assert!(remove(&mut cluster, two, None, true).is_ok());
     assert_eq!(cluster.state.removed_nodes().map(|(node, _)| node).collect::<Vec<_>>(), [two]);
-    let settle = || proposal(Principal::Node(NodeId(1)), Command::SettleDeparture { node: two });
-    assert_eq!(refusal_reason(cluster.execute(Command::SettleDeparture { node: two })), Some(Reason::PermissionDenied));
+    let settle = || proposal(Principal::Node(NodeId(1)), Command::Node(NodeCommand::SettleDeparture { node: two }));
+    assert_eq!(
+        refusal_reason(cluster.execute(NodeCommand::SettleDeparture { node: two })),
+        Some(Reason::PermissionDenied)
+    );
     assert_eq!(cluster.propose(settle()).reply, Ok(Reply::Done));
     assert_eq!(cluster.state.removed_nodes().count(), 0);
     assert_eq!(refusal_reason(cluster.propose(settle()).reply), Some(Reason::NotDue));

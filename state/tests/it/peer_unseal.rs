@@ -2,7 +2,10 @@
 //! reported recently or has an unseal grant from an admin.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use state::{Command, JoinKind, KeyTransfer, NodeInfo, NodeReport, Outcome, Proposal, Reply};
+use state::{
+    Command, JoinKind, JoinTokenCommand, KeyTransfer, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome,
+    PeerUnsealCommand, Proposal, Reply, RoleCommand,
+};
 use types::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
 use types::{Binding, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time, TokenId};
 
@@ -17,7 +20,7 @@ fn cluster() -> Cluster {
         let (id, secret_hash) = (TokenId([number; 16]), [number; 32]);
         let expires = INIT_TIME.after(Millis::from_hours(1));
         cluster
-            .execute(Command::CreateJoinToken {
+            .execute(JoinTokenCommand::Create {
                 id,
                 secret_hash,
                 kind: JoinKind::Node,
@@ -31,7 +34,7 @@ fn cluster() -> Cluster {
             api_address: format!("10.0.0.{number}:7443"),
             seals: [state::SealKind::File].into(),
         };
-        let redeem = Command::RedeemNodeToken { token: id, secret_hash, info, learner: number == 4 };
+        let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash, info, learner: number == 4 });
         cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("admitted");
     }
     report(&mut cluster, &[1, 2, 3, 4], INIT_TIME.after(Millis::from_secs(1)));
@@ -41,7 +44,10 @@ fn cluster() -> Cluster {
 fn report(cluster: &mut Cluster, nodes: &[u64], clock: Time) {
     for node in nodes.iter().map(|node| NodeId(*node)) {
         let report = NodeReport { node, ..node_report(clock) };
-        cluster.propose(proposal(Principal::Node(node), Command::ReportNode(report))).reply.expect("should be present");
+        cluster
+            .propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))))
+            .reply
+            .expect("should be present");
     }
 }
 
@@ -72,7 +78,7 @@ fn advance_time(cluster: &mut Cluster, duration: Millis) {
 }
 
 fn set_peer_unseal(cluster: &mut Cluster, on: bool) {
-    cluster.execute(Command::SetPeerUnseal { enabled: on }).expect("switched");
+    cluster.execute(PeerUnsealCommand::SetEnabled { enabled: on }).expect("switched");
 }
 
 /// Proposes a key transfer as a leader whose clock equals cluster time.
@@ -89,7 +95,7 @@ fn transfer_key_at(cluster: &mut Cluster, node: u64, from_known_address: bool, c
         address_verified: from_known_address,
     };
     let expected = cluster.state.check_key_transfer(&transfer, clock).map(|()| Reply::Done);
-    let transfer = proposal(Principal::Node(LEADER), Command::TransferRootKey(transfer));
+    let transfer = proposal(Principal::Node(LEADER), Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(transfer)));
     let outcome = cluster.propose(Proposal { at: clock, ..transfer });
     assert_eq!(outcome.reply, expected, "precheck should match the result of apply");
     outcome
@@ -97,7 +103,7 @@ fn transfer_key_at(cluster: &mut Cluster, node: u64, from_known_address: bool, c
 
 /// Creates an unseal grant for node 2 as the first operator.
 fn grant_unseal(cluster: &mut Cluster) {
-    cluster.execute(Command::ApproveUnseal { node: NodeId(2) }).expect("approved");
+    cluster.execute(PeerUnsealCommand::Approve { node: NodeId(2) }).expect("approved");
 }
 
 fn refusal_reason(outcome: &Outcome) -> Option<Reason> {
@@ -144,7 +150,10 @@ fn only_other_voters_receive_root_key() {
     assert_eq!(refusal_reason(&transfer_key(&mut cluster, 9, true)), Some(Reason::NotFound));
     let from_other_node =
         KeyTransfer { node: NodeId(2), leader: NodeId(3), address: "10.0.0.2".to_owned(), address_verified: true };
-    let forged = cluster.propose(proposal(Principal::Node(LEADER), Command::TransferRootKey(from_other_node)));
+    let forged = cluster.propose(proposal(
+        Principal::Node(LEADER),
+        Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(from_other_node)),
+    ));
     assert_eq!(refusal_reason(&forged), Some(Reason::PermissionDenied), "a node cannot record another node's transfer");
 }
 
@@ -190,8 +199,9 @@ fn pending_clock_jump_blocks_peer_unseal() {
     let later = INIT_TIME.after(Millis::from_hours(48));
     report(&mut cluster, &[1, 2, 3, 4], later);
     assert!(cluster.state.pending_clock_jump().is_some());
-    let refusal =
-        cluster.execute(Command::ApproveUnseal { node: NodeId(2) }).expect_err("no grant during a pending clock jump");
+    let refusal = cluster
+        .execute(PeerUnsealCommand::Approve { node: NodeId(2) })
+        .expect_err("no grant during a pending clock jump");
     assert_eq!(refusal.reason, Reason::PreconditionFailed);
     assert_eq!(refusal_reason(&transfer_key(&mut cluster, 2, true)), Some(Reason::PermissionDenied));
 }
@@ -211,7 +221,7 @@ fn leader_clock_applies_when_cluster_time_stalls() {
     // A node that reports in the meantime counts as online, regardless of cluster time.
     let mut send_report = |node_clock: Time, leader_clock: Time| {
         let report = NodeReport { node: NodeId(2), ..node_report(node_clock) };
-        let request = proposal(Principal::Node(NodeId(2)), Command::ReportNode(report));
+        let request = proposal(Principal::Node(NodeId(2)), Command::Node(NodeCommand::Report(report)));
         cluster.propose(Proposal { at: leader_clock, ..request }).reply.expect("should be present");
     };
     send_report(expiry, expiry);
@@ -268,9 +278,9 @@ fn cluster_with_helper_grant() -> Cluster {
     let mut cluster = cluster();
     set_peer_unseal(&mut cluster, true);
     let expires = INIT_TIME.after(Millis::from_days(30));
-    cluster.execute(Command::EnrollOperator { name: helper(), spki: SpkiHash([55; 32]), expires }).expect("enrolled");
-    cluster.execute(Command::GrantRole(helper_admin_binding())).expect("granted");
-    let grant = Command::ApproveUnseal { node: NodeId(2) };
+    cluster.execute(OperatorCommand::Enroll { name: helper(), spki: SpkiHash([55; 32]), expires }).expect("enrolled");
+    cluster.execute(RoleCommand::Grant(helper_admin_binding())).expect("granted");
+    let grant = Command::PeerUnseal(PeerUnsealCommand::Approve { node: NodeId(2) });
     let preconditions = Some(cluster.state.preconditions(&grant, Time::NEVER));
     let outcome = cluster.propose(Proposal { preconditions, ..proposal(Principal::Operator(helper()), grant) });
     assert_eq!(outcome.reply, Ok(Reply::Done));
@@ -289,9 +299,13 @@ fn grant_is_invalid_once_creator_loses_rights() {
     assert!(String::from_utf8_lossy(&outcome.record.expect("audit record").bytes).contains("operators/helper"));
 
     for remove_rights in [
-        Command::RevokeOperator { name: helper() },
-        Command::RevokeRole(helper_admin_binding()),
-        Command::EnrollOperator { name: helper(), spki: SpkiHash([55; 32]), expires: INIT_TIME.after(Millis(2_000)) },
+        Command::Operator(OperatorCommand::Revoke { name: helper() }),
+        Command::Role(RoleCommand::Revoke(helper_admin_binding())),
+        Command::Operator(OperatorCommand::Enroll {
+            name: helper(),
+            spki: SpkiHash([55; 32]),
+            expires: INIT_TIME.after(Millis(2_000)),
+        }),
     ] {
         let mut cluster = cluster_with_helper_grant();
         cluster.execute(remove_rights.clone()).expect("remove the admin's rights");
@@ -303,13 +317,13 @@ fn grant_is_invalid_once_creator_loses_rights() {
         );
         // Making the operator an admin again, even with the same key, does not restore the grant.
         let expires = INIT_TIME.after(Millis::from_days(30));
-        let spki = if matches!(remove_rights, Command::RevokeOperator { .. }) {
+        let spki = if matches!(remove_rights, Command::Operator(OperatorCommand::Revoke { .. })) {
             SpkiHash([56; 32])
         } else {
             SpkiHash([55; 32])
         };
-        cluster.execute(Command::EnrollOperator { name: helper(), spki, expires }).expect("enrolled");
-        let _ = cluster.execute(Command::GrantRole(helper_admin_binding()));
+        cluster.execute(OperatorCommand::Enroll { name: helper(), spki, expires }).expect("enrolled");
+        let _ = cluster.execute(RoleCommand::Grant(helper_admin_binding()));
         assert_eq!(
             refusal_reason(&transfer_key(&mut cluster, 2, false)),
             Some(Reason::PermissionDenied),
@@ -322,7 +336,7 @@ fn grant_is_invalid_once_creator_loses_rights() {
 fn grant_is_cleared_by_cancel_unseal_or_removal() {
     let mut cluster = cluster();
     set_peer_unseal(&mut cluster, true);
-    let cancel = Command::CancelUnsealGrant { node: NodeId(2) };
+    let cancel = Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node: NodeId(2) });
     let refusal = cluster.execute(cancel.clone()).expect_err("grant does not exist");
     assert_eq!(refusal.reason, Reason::NotFound);
     grant_unseal(&mut cluster);
@@ -347,7 +361,7 @@ fn grant_is_cleared_by_cancel_unseal_or_removal() {
     assert_eq!(transfer_key(&mut cluster, 2, true).reply, Ok(Reply::Done));
     grant_unseal(&mut cluster);
     cluster
-        .execute(Command::RemoveNode { node: NodeId(2), final_audit_size: Some(0), forced: true, compromised: false })
+        .execute(NodeCommand::Remove { node: NodeId(2), final_audit_size: Some(0), forced: true, compromised: false })
         .expect("removed");
     let row = cluster.state.peer_unseal().expect("row exists");
     assert!(row.grants.is_empty() && row.last_transfers.is_empty());

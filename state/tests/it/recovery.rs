@@ -1,7 +1,10 @@
 //! Tests of admin recovery: a seal enrolls a new admin without changing existing operators.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use state::{Command, Effect, IdempotencyKey, NodeReport, Outcome, Proposal, Reply, SealProof, rows};
+use state::{
+    Command, Effect, IdempotencyKey, NodeCommand, NodeReport, OperatorCommand, Outcome, Proposal, Reply, RoleCommand,
+    SealProof, rows,
+};
 use types::{Binding, Millis, NodeId, OperatorName, Principal, Reason, Refusal, Role, Scope, SpkiHash, Time};
 
 use crate::common::{Cluster, INIT_TIME, proposal, request_id, root};
@@ -20,7 +23,7 @@ fn recover(operator: &str, spki: SpkiHash) -> Command {
         description: "shamir, shares 1, 3".to_owned(),
     };
     let expires = INIT_TIME.after(Millis::from_days(30));
-    Command::RecoverOperator { name: name(operator), spki, expires, seal_proof, root_epoch: 1 }
+    Command::Operator(OperatorCommand::Recover { name: name(operator), spki, expires, seal_proof, root_epoch: 1 })
 }
 
 fn propose_as_seal(cluster: &mut Cluster, number: u16, command: Command) -> Outcome {
@@ -70,7 +73,7 @@ fn seal_principal_is_required_and_only_recovers() {
     }
     let without_request_id = cluster.propose(proposal(Principal::Seal, recover("rescue", KEY)));
     assert_eq!(refusal_reason(without_request_id), Some(Reason::PermissionDenied));
-    let revoke = Command::RevokeOperator { name: name("root") };
+    let revoke = Command::Operator(OperatorCommand::Revoke { name: name("root") });
     let preconditions = Some(cluster.state.preconditions(&revoke, Time::NEVER));
     let outcome = cluster.propose(Proposal { preconditions, ..proposal(Principal::Seal, revoke) });
     assert_eq!(refusal_reason(outcome), Some(Reason::PermissionDenied));
@@ -87,7 +90,7 @@ fn recovery_refuses_used_names_and_keys() {
         "key belongs to root"
     );
     propose_as_seal(&mut cluster, 3, recover("rescue", KEY)).reply.expect("enrolls");
-    let revoke = Command::RevokeOperator { name: name("rescue") };
+    let revoke = Command::Operator(OperatorCommand::Revoke { name: name("rescue") });
     cluster.execute(revoke).expect("another admin revokes the recovered admin");
     assert_eq!(cluster.state.recovered_admins(INIT_TIME).count(), 0);
     assert_eq!(refusal_reason(propose_as_seal(&mut cluster, 4, recover("rescue", KEY))), Some(Reason::AlreadyExists));
@@ -104,11 +107,11 @@ fn execute_as(cluster: &mut Cluster, operator: &str, command: Command) -> Result
 }
 
 fn enroll(operator: &str, key: u8) -> Command {
-    Command::EnrollOperator {
+    Command::Operator(OperatorCommand::Enroll {
         name: name(operator),
         spki: SpkiHash([key; 32]),
         expires: INIT_TIME.after(Millis::from_days(9)),
-    }
+    })
 }
 
 fn admin_binding(operator: &str) -> Binding {
@@ -122,14 +125,17 @@ fn recovery_mark_spreads_to_new_admins() {
     // Cover an operator that was enrolled earlier, one that the recovered admin enrolls, and one whose enrollment has
     // expired.
     cluster.execute(enroll("clerk", 80)).expect("enrolls");
-    let short_lived =
-        Command::EnrollOperator { name: name("gone"), spki: SpkiHash([82; 32]), expires: INIT_TIME.after(Millis(1)) };
+    let short_lived = Command::Operator(OperatorCommand::Enroll {
+        name: name("gone"),
+        spki: SpkiHash([82; 32]),
+        expires: INIT_TIME.after(Millis(1)),
+    });
     cluster.execute(short_lived).expect("enrolls");
-    cluster.execute(Command::GrantRole(admin_binding("gone"))).expect("grants");
+    cluster.execute(RoleCommand::Grant(admin_binding("gone"))).expect("grants");
     execute_as(&mut cluster, "rescue", enroll("friend", 81)).expect("enrolls");
     assert_eq!(cluster.state.recovery(&name("friend")), None, "not an admin yet");
     for other in ["clerk", "friend"] {
-        execute_as(&mut cluster, "rescue", Command::GrantRole(admin_binding(other))).expect("grants");
+        execute_as(&mut cluster, "rescue", Command::Role(RoleCommand::Grant(admin_binding(other)))).expect("grants");
     }
     let next = INIT_TIME.after(Millis(1_000));
     let report = NodeReport {
@@ -141,14 +147,20 @@ fn recovery_mark_spreads_to_new_admins() {
         max_version: 1,
         serves_bundle: false,
     };
-    cluster.propose(proposal(Principal::Node(NodeId(1)), Command::ReportNode(report))).reply.expect("reports");
+    cluster
+        .propose(proposal(Principal::Node(NodeId(1)), Command::Node(NodeCommand::Report(report))))
+        .reply
+        .expect("reports");
     execute_as(&mut cluster, "rescue", enroll("gone", 83)).expect("enrolls");
     for marked in ["clerk", "friend", "gone"] {
         let row =
             cluster.state.recovery(&name(marked)).unwrap_or_else(|| panic!("{marked} should be marked as recovered"));
         assert_eq!((row.marked_by.clone(), row.seal_proof.slot), (Some(name("rescue")), 2), "{marked}");
-        let renew =
-            Command::EnrollOperator { name: name("rescue"), spki: KEY, expires: INIT_TIME.after(Millis::from_days(8)) };
+        let renew = Command::Operator(OperatorCommand::Enroll {
+            name: name("rescue"),
+            spki: KEY,
+            expires: INIT_TIME.after(Millis::from_days(8)),
+        });
         execute_as(&mut cluster, marked, renew).expect("should succeed");
         assert!(
             cluster.state.recovery(&name("rescue")).is_some(),
@@ -167,8 +179,12 @@ fn recovery_mark_spreads_to_new_admins() {
 fn recovery_requires_active_root_epoch() {
     let mut cluster = Cluster::initialized();
     for epoch in [0, 2] {
-        let Command::RecoverOperator { name, spki, expires, seal_proof, .. } = recover("rescue", KEY) else { return };
-        let other = Command::RecoverOperator { name, spki, expires, seal_proof, root_epoch: epoch };
+        let Command::Operator(OperatorCommand::Recover { name, spki, expires, seal_proof, .. }) =
+            recover("rescue", KEY)
+        else {
+            return;
+        };
+        let other = Command::Operator(OperatorCommand::Recover { name, spki, expires, seal_proof, root_epoch: epoch });
         let number = u16::try_from(epoch).expect("small");
         assert_eq!(refusal_reason(propose_as_seal(&mut cluster, number, other)), Some(Reason::PreconditionFailed));
     }
@@ -181,7 +197,7 @@ fn recovery_mark_stays_until_another_admin_renews() {
     let mut cluster = Cluster::initialized();
     propose_as_seal(&mut cluster, 1, recover("rescue", KEY)).reply.expect("enrolls");
     let expires = INIT_TIME.after(Millis::from_days(60));
-    let renewal = Command::EnrollOperator { name: name("rescue"), spki: KEY, expires };
+    let renewal = Command::Operator(OperatorCommand::Enroll { name: name("rescue"), spki: KEY, expires });
     assert!(cluster.state.recovery(&name("rescue")).is_some());
     // A recovered admin cannot clear its own mark.
     execute_as(&mut cluster, "rescue", renewal.clone()).expect("should succeed");

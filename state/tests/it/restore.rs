@@ -5,7 +5,10 @@
 use crate::common::{Cluster, INIT_TIME, proposal, request_id};
 use kms::RotationCause;
 use state::rows::QuarantineReason;
-use state::{Command, JoinKind, NodeInfo, Outcome, Proposal, Reply};
+use state::{
+    ClusterCommand, Command, JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NewGeneration, NodeInfo,
+    Outcome, Proposal, Reply, RootKeyCommand,
+};
 use types::limits::{KEY_VERSION_STEP, NODE_ID_STEP};
 use types::{
     Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, Time,
@@ -29,24 +32,24 @@ fn orders() -> KeyName {
 /// Returns a cluster with a join token and a key that has two versions.
 fn populated_cluster() -> Cluster {
     let mut cluster = Cluster::initialized();
-    let create = Command::CreateKey {
+    let create = Command::Key(KeyCommand::Create {
         namespace: default_ns(),
         name: orders(),
         id: KeyId([8; 16]),
         algorithm: kms::Algorithm::Aes256Gcm,
         settings: kms::KeySettings::with_rotation_period(Some(Millis::from_hours(2))),
         material: kms::WrappedMaterial::symmetric(vec![9; 81]),
-    };
+    });
     cluster.execute(create).expect("create key");
     assert_eq!(rotate(&mut cluster, 1), Ok(Reply::Version(2)));
     let (id, expires) = (TokenId([1; 16]), INIT_TIME.after(Millis::from_hours(1)));
-    let token = Command::CreateJoinToken {
+    let token = Command::JoinToken(JoinTokenCommand::Create {
         id,
         secret_hash: [1; 32],
         kind: JoinKind::Node,
         expires,
         allowed_namespaces: Vec::new(),
-    };
+    });
     cluster.execute(token).expect("create join token");
     cluster
 }
@@ -54,11 +57,11 @@ fn populated_cluster() -> Cluster {
 fn rotate(cluster: &mut Cluster, expect_last: u32) -> Result<Reply, Refusal> {
     let (namespace, name, material) = (default_ns(), orders(), kms::WrappedMaterial::symmetric(vec![7; 81]));
     let cause = RotationCause::Operator;
-    cluster.execute(Command::AddKeyVersion { namespace, name, expected_last_version: expect_last, cause, material })
+    cluster.execute(KeyCommand::AddVersion { namespace, name, expected_last_version: expect_last, cause, material })
 }
 
 fn open_generation_command(generation: u64, quarantine: Option<QuarantineReason>) -> Command {
-    Command::OpenGeneration {
+    Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
         generation: Generation::try_from(generation).expect("generation is in range"),
         backup_hash: Some([0xbb; 32]),
         info: NodeInfo {
@@ -70,7 +73,7 @@ fn open_generation_command(generation: u64, quarantine: Option<QuarantineReason>
         compromised: false,
         quarantine,
         replayed_count: 0,
-    }
+    }))
 }
 
 fn propose_restore(cluster: &mut Cluster, command: Command) -> Outcome {
@@ -135,10 +138,11 @@ fn quarantined_namespace_is_unusable_until_released() {
     let last = cluster.state.key(&default_ns(), &orders()).expect("key exists").last_version;
     assert_eq!(refusal_reason(rotate(&mut cluster, last)), Some(Reason::RestoreQuarantine));
 
-    let release = || Command::ReleaseNamespace { name: default_ns() };
+    let release = || Command::Namespace(NamespaceCommand::Release { name: default_ns() });
     let by_node = cluster.propose(proposal(Principal::Node(NodeId(NODE_ID_STEP)), release()));
     assert_eq!(refusal_reason(by_node.reply), Some(Reason::PermissionDenied));
-    let other = Command::ReleaseNamespace { name: NamespaceName::parse("other").expect("valid name") };
+    let other =
+        Command::Namespace(NamespaceCommand::Release { name: NamespaceName::parse("other").expect("valid name") });
     assert_eq!(refusal_reason(cluster.execute(other)), Some(Reason::NotFound));
     assert_eq!(cluster.execute(release()), Ok(Reply::Done));
     assert!(cluster.state.check_not_quarantined(&default_ns()).is_ok());
@@ -187,7 +191,12 @@ fn request_ids_from_before_restore_are_refused() {
     let mut cluster = populated_cluster();
     propose_restore(&mut cluster, open_generation_command(2, None)).reply.expect("opened");
     let execute_at = |cluster: &mut Cluster, at: Time| {
-        let command = Command::SetKeyEnabled { namespace: default_ns(), name: orders(), version: None, enabled: true };
+        let command = Command::Key(KeyCommand::SetEnabled {
+            namespace: default_ns(),
+            name: orders(),
+            version: None,
+            enabled: true,
+        });
         cluster.execute_with_id(request_id(at, 1), 1, command)
     };
     assert_eq!(refusal_reason(execute_at(&mut cluster, RESTORE_TIME)), Some(Reason::RequestIdExpired));
@@ -201,9 +210,9 @@ fn request_ids_from_before_restore_are_refused() {
 #[test]
 fn restore_cancels_root_key_rotation() {
     let mut cluster = populated_cluster();
-    cluster.execute(Command::RotateRootKey { quorum: Some(vec![1]) }).expect("begin root key rotation");
+    cluster.execute(RootKeyCommand::Rotate { quorum: Some(vec![1]) }).expect("begin root key rotation");
     let (epoch, id) = (2, RootId([1; 16]));
-    let stage = proposal(Principal::Node(NodeId(1)), Command::StageRootKey { epoch, id });
+    let stage = proposal(Principal::Node(NodeId(1)), Command::RootKey(RootKeyCommand::Stage { epoch, id }));
     cluster.propose(stage).reply.expect("stage root key");
     propose_restore(&mut cluster, open_generation_command(2, None)).reply.expect("opens");
     assert_eq!((cluster.state.root_epoch(), cluster.state.staged_root()), (1, None));

@@ -3,7 +3,10 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use crate::common::{Cluster, INIT_TIME, proposal};
-use state::{Command, JoinKind, NamespaceSettings, NodeInfo, Reply, read_snapshot, write_snapshot};
+use state::{
+    Command, JoinKind, JoinTokenCommand, NamespaceCommand, NamespaceSettings, NodeCommand, NodeInfo, Reply,
+    RootKeyCommand, read_snapshot, write_snapshot,
+};
 use types::{KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, TokenId};
 
 const NODE_1: NodeId = NodeId(1);
@@ -19,15 +22,15 @@ fn propose_as_node(cluster: &mut Cluster, node: NodeId, command: Command) -> Res
 }
 
 fn begin(cluster: &mut Cluster) -> Result<Reply, Refusal> {
-    cluster.execute(Command::RotateRootKey { quorum: None })
+    cluster.execute(RootKeyCommand::Rotate { quorum: None })
 }
 
 fn stage(cluster: &mut Cluster, epoch: u32, id: RootId) -> Result<Reply, Refusal> {
-    propose_as_node(cluster, NODE_1, Command::StageRootKey { epoch, id })
+    propose_as_node(cluster, NODE_1, Command::RootKey(RootKeyCommand::Stage { epoch, id }))
 }
 
 fn confirm(cluster: &mut Cluster, node: NodeId, epoch: u32, id: RootId) -> Result<Reply, Refusal> {
-    propose_as_node(cluster, node, Command::ConfirmRootKey { node, epoch, id })
+    propose_as_node(cluster, node, Command::RootKey(RootKeyCommand::Confirm { node, epoch, id }))
 }
 
 fn activate(cluster: &mut Cluster, epoch: u32, id: RootId, namespaces: &[&str]) -> Result<Reply, Refusal> {
@@ -35,7 +38,7 @@ fn activate(cluster: &mut Cluster, epoch: u32, id: RootId, namespaces: &[&str]) 
     propose_as_node(
         cluster,
         NODE_1,
-        Command::ActivateRootKey { epoch, id, keks_wrapped, cluster_key_wrapped: vec![0xbb; 187] },
+        Command::RootKey(RootKeyCommand::Activate { epoch, id, keks_wrapped, cluster_key_wrapped: vec![0xbb; 187] }),
     )
 }
 
@@ -46,7 +49,7 @@ fn namespace(name: &str) -> NamespaceName {
 fn join(cluster: &mut Cluster, number: u8) -> NodeId {
     let (id, secret_hash, expires) = (TokenId([number; 16]), [number; 32], INIT_TIME.after(Millis::from_hours(1)));
     cluster
-        .execute(Command::CreateJoinToken {
+        .execute(JoinTokenCommand::Create {
             id,
             secret_hash,
             kind: JoinKind::Node,
@@ -60,7 +63,7 @@ fn join(cluster: &mut Cluster, number: u8) -> NodeId {
         api_address: "a:2".to_owned(),
         seals: [state::SealKind::File].into(),
     };
-    let redeem = Command::RedeemNodeToken { token: id, secret_hash, info, learner: false };
+    let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash, info, learner: false });
     match cluster.propose(proposal(Principal::JoinToken, redeem)).reply {
         Ok(Reply::Node(node)) => node,
         other => unreachable!("{other:?}"),
@@ -120,7 +123,7 @@ fn rotation_waits_for_current_nodes_only() {
     assert_eq!(unconfirmed_nodes(&cluster), [three]);
     assert_eq!(refusal_reason(activate(&mut cluster, 2, FIRST_ROOT, &["default"])), Some(Reason::PreconditionFailed));
     cluster
-        .execute(Command::RemoveNode { node: three, final_audit_size: None, forced: true, compromised: false })
+        .execute(NodeCommand::Remove { node: three, final_audit_size: None, forced: true, compromised: false })
         .expect("remove node");
     activate(&mut cluster, 2, FIRST_ROOT, &["default"]).expect("all remaining nodes have confirmed");
 }
@@ -152,7 +155,7 @@ fn key_confirmed_only_by_removed_node_is_replaceable() {
     confirm(&mut cluster, two, 2, FIRST_ROOT).expect("confirm root key");
     assert_eq!(refusal_reason(stage(&mut cluster, 2, OTHER_ROOT)), Some(Reason::PreconditionFailed));
     cluster
-        .execute(Command::RemoveNode { node: two, final_audit_size: None, forced: true, compromised: false })
+        .execute(NodeCommand::Remove { node: two, final_audit_size: None, forced: true, compromised: false })
         .expect("remove node");
     stage(&mut cluster, 2, OTHER_ROOT).expect("no remaining node has the previous key");
     assert_eq!(unconfirmed_nodes(&cluster), [NODE_1]);
@@ -167,7 +170,7 @@ fn activation_must_rewrap_every_namespace() {
     let settings = NamespaceSettings::default();
     let (name, id) = (namespace("late"), KeyId([0x33; 16]));
     cluster
-        .execute(Command::CreateNamespace { name, id, settings, kek_wrapped: vec![1; 81] })
+        .execute(NamespaceCommand::Create { name, id, settings, kek_wrapped: vec![1; 81] })
         .expect("create namespace");
     for namespaces in [&["default"][..], &[], &["default", "else"], &["late", "default"], &["default", "late", "x"]] {
         let refusal = activate(&mut cluster, 2, FIRST_ROOT, namespaces);
@@ -181,12 +184,12 @@ fn activation_must_rewrap_every_namespace() {
 #[test]
 fn rotation_is_exclusive_and_can_be_canceled() {
     let mut cluster = Cluster::initialized();
-    assert_eq!(refusal_reason(cluster.execute(Command::CancelRootKeyRotation)), Some(Reason::PreconditionFailed));
+    assert_eq!(refusal_reason(cluster.execute(RootKeyCommand::CancelRotation)), Some(Reason::PreconditionFailed));
     begin(&mut cluster).expect("begin root key rotation");
     let refusal = begin(&mut cluster).expect_err("rotation is already in progress");
     assert!(refusal.message.contains("root key 2 is already in progress (waiting for node-1)"), "{}", refusal.message);
     stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
-    cluster.execute(Command::CancelRootKeyRotation).expect("cancel rotation");
+    cluster.execute(RootKeyCommand::CancelRotation).expect("cancel rotation");
     assert_eq!(refusal_reason(confirm(&mut cluster, NODE_1, 2, FIRST_ROOT)), Some(Reason::PreconditionFailed));
     begin(&mut cluster).expect("begin a new rotation");
     assert_eq!(cluster.state.staged_root().and_then(|staged| staged.id), None, "canceled key must not be staged again");
@@ -199,12 +202,21 @@ fn rotation_steps_require_correct_principal() {
     let two = join(&mut cluster, 2);
     begin(&mut cluster).expect("begin root key rotation");
     stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
-    let forged = propose_as_node(&mut cluster, two, Command::ConfirmRootKey { node: NODE_1, epoch: 2, id: FIRST_ROOT });
+    let forged = propose_as_node(
+        &mut cluster,
+        two,
+        Command::RootKey(RootKeyCommand::Confirm { node: NODE_1, epoch: 2, id: FIRST_ROOT }),
+    );
     assert_eq!(refusal_reason(forged), Some(Reason::PermissionDenied));
     for command in [
-        Command::StageRootKey { epoch: 2, id: OTHER_ROOT },
-        Command::ConfirmRootKey { node: NODE_1, epoch: 2, id: FIRST_ROOT },
-        Command::ActivateRootKey { epoch: 2, id: FIRST_ROOT, keks_wrapped: Vec::new(), cluster_key_wrapped: vec![1] },
+        Command::RootKey(RootKeyCommand::Stage { epoch: 2, id: OTHER_ROOT }),
+        Command::RootKey(RootKeyCommand::Confirm { node: NODE_1, epoch: 2, id: FIRST_ROOT }),
+        Command::RootKey(RootKeyCommand::Activate {
+            epoch: 2,
+            id: FIRST_ROOT,
+            keks_wrapped: Vec::new(),
+            cluster_key_wrapped: vec![1],
+        }),
     ] {
         assert_eq!(
             refusal_reason(cluster.execute(command)),
@@ -213,7 +225,11 @@ fn rotation_steps_require_correct_principal() {
         );
     }
     assert_eq!(
-        refusal_reason(propose_as_node(&mut cluster, NODE_1, Command::RotateRootKey { quorum: None })),
+        refusal_reason(propose_as_node(
+            &mut cluster,
+            NODE_1,
+            Command::RootKey(RootKeyCommand::Rotate { quorum: None })
+        )),
         Some(Reason::PermissionDenied)
     );
 }

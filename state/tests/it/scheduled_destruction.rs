@@ -5,7 +5,10 @@
 use crate::common::{Cluster, INIT_TIME, proposal};
 use kms::{KeyChange, KeySettings, VersionState, WrappedMaterial};
 use state::rows::{NamespaceLifecycle, QuarantineReason};
-use state::{Command, DestructionDue, Effect, JoinKind, NamespaceSettings, NodeInfo, Reply, State};
+use state::{
+    ClusterCommand, Command, DestructionDue, Effect, EntryCommand, JoinKind, JoinTokenCommand, KeyCommand,
+    NamespaceCommand, NamespaceSettings, NewGeneration, NodeCommand, NodeInfo, Reply, RootKeyCommand, State,
+};
 use types::limits::{MIN_WAITING_PERIOD_DEFAULT, WAITING_PERIOD_DEFAULT};
 use types::{
     EntryName, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash,
@@ -28,46 +31,46 @@ fn orders() -> KeyName {
 }
 
 fn create(namespace: &str, name: &str, id: KeyId, settings: KeySettings) -> Command {
-    Command::CreateKey {
+    Command::Key(KeyCommand::Create {
         namespace: ns(namespace),
         name: KeyName::parse(name).expect("valid name"),
         id,
         algorithm: kms::Algorithm::Aes256Gcm,
         settings,
         material: WrappedMaterial::symmetric(vec![0x91; 81]),
-    }
+    })
 }
 
 fn rotate(expect_last: u32) -> Command {
     let (cause, material) = (kms::RotationCause::Operator, WrappedMaterial::symmetric(vec![0x92; 81]));
-    Command::AddKeyVersion {
+    Command::Key(KeyCommand::AddVersion {
         namespace: ns("default"),
         name: orders(),
         expected_last_version: expect_last,
         cause,
         material,
-    }
+    })
 }
 
 fn set_enabled(version: Option<u32>, enabled: bool) -> Command {
-    Command::SetKeyEnabled { namespace: ns("default"), name: orders(), version, enabled }
+    Command::Key(KeyCommand::SetEnabled { namespace: ns("default"), name: orders(), version, enabled })
 }
 
 fn destroy(version: Option<u32>) -> Command {
-    Command::DestroyKey { namespace: ns("default"), name: orders(), version, urgent: true, force: false }
+    Command::Key(KeyCommand::Destroy { namespace: ns("default"), name: orders(), version, urgent: true, force: false })
 }
 
 fn restore(version: Option<u32>) -> Command {
-    Command::RestoreKey { namespace: ns("default"), name: orders(), version }
+    Command::Key(KeyCommand::Restore { namespace: ns("default"), name: orders(), version })
 }
 
 fn execute_destruction(cluster: &mut Cluster, version: Option<u32>) -> Result<Reply, Refusal> {
-    let command = Command::ExecuteDestruction { namespace: ns("default"), name: orders(), version };
+    let command = Command::Key(KeyCommand::ExecuteDestruction { namespace: ns("default"), name: orders(), version });
     cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply
 }
 
 fn execute_namespace_destruction(cluster: &mut Cluster, name: &str) -> Result<Reply, Refusal> {
-    let command = Command::ExecuteNamespaceDestruction { name: ns(name) };
+    let command = Command::Namespace(NamespaceCommand::ExecuteDestruction { name: ns(name) });
     cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply
 }
 
@@ -96,13 +99,13 @@ fn due_count(state: &State) -> usize {
 /// Adds a second node, because clock jumps are not detected in a single-node cluster.
 fn add_second_node(cluster: &mut Cluster) {
     let (id, expires) = (TokenId([2; 16]), INIT_TIME.after(Millis::from_hours(1)));
-    let token = Command::CreateJoinToken {
+    let token = Command::JoinToken(JoinTokenCommand::Create {
         id,
         secret_hash: [2; 32],
         kind: JoinKind::Node,
         expires,
         allowed_namespaces: Vec::new(),
-    };
+    });
     cluster.execute(token).expect("create join token");
     let info = NodeInfo {
         spki: SpkiHash([2; 32]),
@@ -110,7 +113,7 @@ fn add_second_node(cluster: &mut Cluster) {
         api_address: "a:2".to_owned(),
         seals: [state::SealKind::File].into(),
     };
-    let redeem = Command::RedeemNodeToken { token: id, secret_hash: [2; 32], info, learner: false };
+    let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash: [2; 32], info, learner: false });
     cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("admitted");
 }
 
@@ -185,7 +188,8 @@ fn scheduled_key_is_restored_as_disabled() {
 fn only_nodes_execute_only_scheduled_destructions() {
     let mut cluster = cluster_with_key();
     cluster.execute(destroy(Some(1))).expect("scheduled");
-    let command = Command::ExecuteDestruction { namespace: ns("default"), name: orders(), version: Some(1) };
+    let command =
+        Command::Key(KeyCommand::ExecuteDestruction { namespace: ns("default"), name: orders(), version: Some(1) });
     assert_eq!(refusal_reason(cluster.execute(command)), Some(Reason::PermissionDenied));
     assert_eq!(
         refusal_reason(execute_destruction(&mut cluster, Some(2))),
@@ -201,7 +205,7 @@ fn deletion_protection_pauses_scheduled_destruction() {
     cluster.execute(destroy(Some(1))).expect("scheduled");
     let protect = |on| {
         let change = KeyChange { deletion_protection: Some(on), ..KeyChange::default() };
-        Command::UpdateKey { namespace: ns("default"), name: orders(), change }
+        Command::Key(KeyCommand::Update { namespace: ns("default"), name: orders(), change })
     };
     cluster.execute(protect(true)).expect("protected");
     cluster.advance_to(INIT_TIME.after(Millis::from_days(8)));
@@ -221,7 +225,7 @@ fn unconfirmed_clock_jump_blocks_destruction() {
     add_second_node(&mut cluster);
     cluster.advance_to(INIT_TIME.after(Millis::from_secs(1)));
     cluster.execute(destroy(Some(1))).expect("scheduled");
-    let confirm = |to| Command::ConfirmTime { to };
+    let confirm = |to| Command::Cluster(ClusterCommand::ConfirmTime { to });
     assert_eq!(refusal_reason(cluster.execute(confirm(Time(0)))), Some(Reason::PreconditionFailed));
     let jumped_to = INIT_TIME.after(Millis::from_days(30));
     cluster.advance_to(jumped_to);
@@ -259,7 +263,7 @@ fn pending_clock_jump_needs_one_confirmation() {
     cluster.advance_to(INIT_TIME.after(Millis::from_secs(1)));
     let jumped_to = INIT_TIME.after(Millis::from_days(30));
     cluster.advance_to(jumped_to);
-    cluster.execute(Command::ConfirmTime { to: jumped_to }).expect("confirmed");
+    cluster.execute(ClusterCommand::ConfirmTime { to: jumped_to }).expect("confirmed");
     cluster.advance_to(jumped_to.after(Millis::from_secs(60)));
     assert!(cluster.state.pending_clock_jump().is_some() && cluster.state.unconfirmed_clock_jump().is_none());
 }
@@ -275,7 +279,7 @@ fn partial_time_reset_leaves_jump_unconfirmed() {
     cluster.advance_to(jumped_to);
     let second = cluster.state.nodes().map(|(node, _)| node).last().expect("should be present");
     cluster.report(second, Time(jumped_to.0 - 1_000));
-    cluster.execute(Command::ResetTime).expect("reset by one second");
+    cluster.execute(ClusterCommand::ResetTime).expect("reset by one second");
     assert_eq!(cluster.state.time(), Time(jumped_to.0 - 1_000));
     assert!(cluster.state.pending_clock_jump().is_some() && cluster.state.unconfirmed_clock_jump().is_some());
     assert_eq!(
@@ -284,7 +288,7 @@ fn partial_time_reset_leaves_jump_unconfirmed() {
     );
     // Undoing the whole jump leaves nothing to confirm.
     cluster.report(second, INIT_TIME.after(Millis::from_secs(2)));
-    cluster.execute(Command::ResetTime).expect("should succeed");
+    cluster.execute(ClusterCommand::ResetTime).expect("should succeed");
     assert!(cluster.state.pending_clock_jump().is_none() && cluster.state.unconfirmed_clock_jump().is_none());
 }
 
@@ -320,11 +324,16 @@ fn scheduling_enabled_version_is_journaled() {
 fn closed_namespace_refuses_key_restore_and_update() {
     let mut cluster = cluster_with_key();
     cluster.execute(destroy(Some(1))).expect("scheduled");
-    let close = Command::DestroyNamespace { name: ns("default"), waiting_period: None, urgent: false, force: false };
+    let close = Command::Namespace(NamespaceCommand::Destroy {
+        name: ns("default"),
+        waiting_period: None,
+        urgent: false,
+        force: false,
+    });
     cluster.execute(close).expect("closed");
     let change = KeyChange { deletion_protection: Some(true), ..KeyChange::default() };
     for refused in [
-        Command::UpdateKey { namespace: ns("default"), name: orders(), change },
+        Command::Key(KeyCommand::Update { namespace: ns("default"), name: orders(), change }),
         restore(Some(1)),
         set_enabled(Some(1), true),
         rotate(2),
@@ -341,14 +350,18 @@ fn closed_namespace_refuses_key_restore_and_update() {
 #[test]
 fn quarantined_namespace_is_not_destroyed() {
     let mut cluster = cluster_with_key();
-    let close =
-        Command::DestroyNamespace { name: ns("default"), waiting_period: Some(DAY), urgent: false, force: false };
+    let close = Command::Namespace(NamespaceCommand::Destroy {
+        name: ns("default"),
+        waiting_period: Some(DAY),
+        urgent: false,
+        force: false,
+    });
     cluster.execute(close).expect("closed");
     open_generation(&mut cluster, INIT_TIME, Some(QuarantineReason::NoJournal));
     cluster.advance_to(INIT_TIME.after(Millis::from_days(60)));
     assert_eq!(due_count(&cluster.state), 0);
     assert_eq!(refusal_reason(execute_namespace_destruction(&mut cluster, "default")), Some(Reason::RestoreQuarantine));
-    cluster.execute(Command::ReleaseNamespace { name: ns("default") }).expect("released");
+    cluster.execute(NamespaceCommand::Release { name: ns("default") }).expect("released");
     assert_eq!(due_count(&cluster.state), 1);
 }
 
@@ -356,12 +369,8 @@ fn quarantined_namespace_is_not_destroyed() {
 #[test]
 fn scheduled_destruction_can_be_made_urgent() {
     let mut cluster = cluster_with_key();
-    let schedule = |version, urgent| Command::DestroyKey {
-        namespace: ns("default"),
-        name: orders(),
-        version,
-        urgent,
-        force: false,
+    let schedule = |version, urgent| {
+        Command::Key(KeyCommand::Destroy { namespace: ns("default"), name: orders(), version, urgent, force: false })
     };
     cluster.execute(schedule(Some(1), false)).expect("scheduled");
     let first = version(&cluster, 1).scheduled_destruction().expect("destruction is scheduled");
@@ -371,8 +380,14 @@ fn scheduled_destruction_can_be_made_urgent() {
     cluster.execute(schedule(Some(1), false)).expect("already scheduled");
     assert_eq!(version(&cluster, 1).scheduled_destruction(), Some(urgent), "urgent flag should never be cleared");
 
-    let close =
-        |urgent| Command::DestroyNamespace { name: ns("default"), waiting_period: Some(DAY), urgent, force: false };
+    let close = |urgent| {
+        Command::Namespace(NamespaceCommand::Destroy {
+            name: ns("default"),
+            waiting_period: Some(DAY),
+            urgent,
+            force: false,
+        })
+    };
     cluster.execute(close(false)).expect("closed");
     let lifecycle = |cluster: &Cluster| cluster.state.namespace(&ns("default")).expect("row exists").lifecycle;
     let NamespaceLifecycle::DestroyScheduled(first) = lifecycle(&cluster) else {
@@ -407,7 +422,7 @@ fn protection_applies_after_all_versions_are_destroyed() {
     execute_destruction(&mut cluster, Some(1)).expect("destroyed");
     execute_destruction(&mut cluster, Some(2)).expect("destroyed");
     let change = KeyChange { deletion_protection: Some(true), ..KeyChange::default() };
-    cluster.execute(Command::UpdateKey { namespace: ns("default"), name: orders(), change }).expect("protected");
+    cluster.execute(KeyCommand::Update { namespace: ns("default"), name: orders(), change }).expect("protected");
     assert_eq!(refusal_reason(cluster.execute(destroy(None))), Some(Reason::PreconditionFailed));
 }
 
@@ -417,7 +432,7 @@ fn raising_min_version_is_fenced_and_journaled() {
     cluster.execute(set_enabled(Some(1), true)).expect("enabled");
     let set_min_version = |version| {
         let change = KeyChange { min_version: Some(version), ..KeyChange::default() };
-        Command::UpdateKey { namespace: ns("default"), name: orders(), change }
+        Command::Key(KeyCommand::Update { namespace: ns("default"), name: orders(), change })
     };
     assert!(set_min_version(2).requires_fence());
     cluster.execute(set_min_version(2)).expect("raised");
@@ -432,7 +447,7 @@ fn raising_min_version_is_fenced_and_journaled() {
 }
 
 fn open_generation(cluster: &mut Cluster, at: Time, quarantine: Option<QuarantineReason>) {
-    let open = Command::OpenGeneration {
+    let open = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
         generation: Generation::FIRST.next().expect("next generation"),
         backup_hash: Some([1; 32]),
         info: NodeInfo {
@@ -444,7 +459,7 @@ fn open_generation(cluster: &mut Cluster, at: Time, quarantine: Option<Quarantin
         compromised: false,
         quarantine,
         replayed_count: 0,
-    };
+    }));
     let request = state::Proposal { at, ..proposal(Principal::LocalAdmin, open) };
     cluster.propose(request).reply.expect("opened");
 }
@@ -457,7 +472,12 @@ fn restore_from_backup_restarts_waiting_periods() {
     cluster.execute(destroy(Some(1))).expect("scheduled");
     cluster.execute(set_enabled(None, false)).expect("disabled");
     cluster.execute(destroy(None)).expect("scheduled");
-    let close = Command::DestroyNamespace { name: ns("pay"), waiting_period: Some(DAY), urgent: false, force: false };
+    let close = Command::Namespace(NamespaceCommand::Destroy {
+        name: ns("pay"),
+        waiting_period: Some(DAY),
+        urgent: false,
+        force: false,
+    });
     cluster.execute(close).expect("closed");
     let later = INIT_TIME.after(Millis::from_days(100));
     open_generation(&mut cluster, later, None);
@@ -484,28 +504,34 @@ fn quarantine_pauses_key_destruction() {
         (due_count(&cluster.state), refusal_reason(execute_destruction(&mut cluster, Some(1)))),
         (0, Some(Reason::RestoreQuarantine))
     );
-    cluster.execute(Command::ReleaseNamespace { name: ns("default") }).expect("released");
+    cluster.execute(NamespaceCommand::Release { name: ns("default") }).expect("released");
     assert_eq!(due_count(&cluster.state), 1);
 }
 
 fn namespace(name: &str, settings: NamespaceSettings) -> Command {
-    Command::CreateNamespace { name: ns(name), id: KeyId([0x70; 16]), settings, kek_wrapped: vec![0x77; 81] }
+    Command::Namespace(NamespaceCommand::Create {
+        name: ns(name),
+        id: KeyId([0x70; 16]),
+        settings,
+        kek_wrapped: vec![0x77; 81],
+    })
 }
 
 #[test]
 fn namespace_closes_immediately_and_can_be_restored() {
     let mut cluster = Cluster::initialized();
     // The ID must differ from that of the default namespace.
-    let made = Command::CreateNamespace {
+    let made = Command::Namespace(NamespaceCommand::Create {
         name: ns("pay"),
         id: KeyId([0x70; 16]),
         settings: NamespaceSettings::default(),
         kek_wrapped: vec![0x77; 81],
-    };
+    });
     cluster.execute(made).expect("created");
     cluster.execute(create("pay", "cards", ID, KeySettings::default())).expect("create key");
-    let close =
-        |waiting_period| Command::DestroyNamespace { name: ns("pay"), waiting_period, urgent: false, force: false };
+    let close = |waiting_period| {
+        Command::Namespace(NamespaceCommand::Destroy { name: ns("pay"), waiting_period, urgent: false, force: false })
+    };
     assert_eq!(
         refusal_reason(cluster.execute(close(Some(Millis(MIN_WAITING_PERIOD_DEFAULT.0 - 1))))),
         Some(Reason::InvalidArgument)
@@ -519,10 +545,10 @@ fn namespace_closes_immediately_and_can_be_restored() {
         Some(Reason::NamespaceClosed)
     );
     assert_eq!(refusal_reason(execute_namespace_destruction(&mut cluster, "pay")), Some(Reason::NotDue));
-    cluster.execute(Command::RestoreNamespace { name: ns("pay") }).expect("restore during the waiting period");
+    cluster.execute(NamespaceCommand::Restore { name: ns("pay") }).expect("restore during the waiting period");
     assert_eq!(cluster.state.check_usable(&ns("pay")), Ok(()));
     assert_eq!(
-        refusal_reason(cluster.execute(Command::RestoreNamespace { name: ns("pay") })),
+        refusal_reason(cluster.execute(NamespaceCommand::Restore { name: ns("pay") })),
         Some(Reason::PreconditionFailed)
     );
 
@@ -530,7 +556,7 @@ fn namespace_closes_immediately_and_can_be_restored() {
     cluster.advance_to(INIT_TIME.after(WAITING_PERIOD_DEFAULT));
     let pay = ns("pay");
     assert_eq!(cluster.state.destructions_due(Time::NEVER).next(), Some(DestructionDue::Namespace(&pay)));
-    let command = Command::ExecuteNamespaceDestruction { name: ns("pay") };
+    let command = Command::Namespace(NamespaceCommand::ExecuteDestruction { name: ns("pay") });
     let outcome = cluster.propose(proposal(Principal::Node(NodeId(1)), command));
     assert_eq!(outcome.reply, Ok(Reply::Done));
     assert!(
@@ -542,9 +568,9 @@ fn namespace_closes_immediately_and_can_be_restored() {
     assert!(cluster.state.receipt_of_namespace(&ns("pay")).is_some());
     for refused in [
         namespace("pay", NamespaceSettings::default()),
-        Command::RestoreNamespace { name: ns("pay") },
+        Command::Namespace(NamespaceCommand::Restore { name: ns("pay") }),
         close(None),
-        Command::UpdateNamespace { name: ns("pay"), settings: NamespaceSettings::default() },
+        Command::Namespace(NamespaceCommand::Update { name: ns("pay"), settings: NamespaceSettings::default() }),
         create("pay", "more", KeyId([9; 16]), KeySettings::default()),
     ] {
         let before = cluster.state.content_hash();
@@ -561,28 +587,37 @@ fn namespace_closes_immediately_and_can_be_restored() {
 fn root_rotation_skips_destroyed_namespace() {
     let mut cluster = Cluster::initialized();
     let settings = NamespaceSettings { min_waiting_period: Millis::ZERO, ..NamespaceSettings::default() };
-    let made =
-        Command::CreateNamespace { name: ns("pay"), id: KeyId([0x70; 16]), settings, kek_wrapped: vec![0x77; 81] };
+    let made = Command::Namespace(NamespaceCommand::Create {
+        name: ns("pay"),
+        id: KeyId([0x70; 16]),
+        settings,
+        kek_wrapped: vec![0x77; 81],
+    });
     cluster.execute(made).expect("created");
     cluster.execute(create("pay", "cards", ID, KeySettings::default())).expect("create key");
-    let destroy_now =
-        Command::DestroyNamespace { name: ns("pay"), waiting_period: Some(Millis::ZERO), urgent: true, force: false };
+    let destroy_now = Command::Namespace(NamespaceCommand::Destroy {
+        name: ns("pay"),
+        waiting_period: Some(Millis::ZERO),
+        urgent: true,
+        force: false,
+    });
     assert_eq!(
         refusal_reason(cluster.execute(destroy_now.clone())),
         Some(Reason::PreconditionFailed),
         "a key in the namespace is enabled"
     );
     let cards = KeyName::parse("cards").expect("valid name");
-    let disable = Command::SetKeyEnabled { namespace: ns("pay"), name: cards, version: None, enabled: false };
+    let disable =
+        Command::Key(KeyCommand::SetEnabled { namespace: ns("pay"), name: cards, version: None, enabled: false });
     cluster.execute(disable).expect("disabled");
     cluster.execute(destroy_now).expect("destroy immediately");
     let (node, epoch, id) = (NodeId(1), 2, RootId([1; 16]));
-    cluster.execute(Command::RotateRootKey { quorum: None }).expect("begin root key rotation");
+    cluster.execute(RootKeyCommand::Rotate { quorum: None }).expect("begin root key rotation");
     let keks_wrapped = vec![(ns("default"), vec![0xaa; 81])];
     for command in [
-        Command::StageRootKey { epoch, id },
-        Command::ConfirmRootKey { node, epoch, id },
-        Command::ActivateRootKey { epoch, id, keks_wrapped, cluster_key_wrapped: vec![0xbb; 187] },
+        Command::RootKey(RootKeyCommand::Stage { epoch, id }),
+        Command::RootKey(RootKeyCommand::Confirm { node, epoch, id }),
+        Command::RootKey(RootKeyCommand::Activate { epoch, id, keks_wrapped, cluster_key_wrapped: vec![0xbb; 187] }),
     ] {
         cluster.propose(proposal(Principal::Node(node), command)).reply.expect("rotation step is accepted");
     }
@@ -594,10 +629,15 @@ fn protected_key_blocks_namespace_destruction() {
     let mut cluster = Cluster::initialized();
     let protected = KeySettings { deletion_protection: true, ..KeySettings::default() };
     cluster.execute(create("default", "orders", ID, protected)).expect("create key");
-    let close = Command::DestroyNamespace { name: ns("default"), waiting_period: None, urgent: false, force: false };
+    let close = Command::Namespace(NamespaceCommand::Destroy {
+        name: ns("default"),
+        waiting_period: None,
+        urgent: false,
+        force: false,
+    });
     assert_eq!(refusal_reason(cluster.execute(close.clone())), Some(Reason::PreconditionFailed));
     let change = KeyChange { deletion_protection: Some(false), ..KeyChange::default() };
-    cluster.execute(Command::UpdateKey { namespace: ns("default"), name: orders(), change }).expect("changed");
+    cluster.execute(KeyCommand::Update { namespace: ns("default"), name: orders(), change }).expect("changed");
     cluster.execute(close).expect("closed");
 }
 
@@ -606,7 +646,7 @@ fn namespace_quotas_limit_keys_and_entries() {
     let mut cluster = Cluster::initialized();
     let quota = |keys_max| {
         let settings = NamespaceSettings { keys_max, entries_max: Some(0), ..NamespaceSettings::default() };
-        Command::UpdateNamespace { name: ns("default"), settings }
+        Command::Namespace(NamespaceCommand::Update { name: ns("default"), settings })
     };
     cluster.execute(quota(Some(1))).expect("set");
     cluster.execute(create("default", "orders", ID, KeySettings::default())).expect("create first key");
@@ -628,11 +668,11 @@ fn namespace_quotas_limit_keys_and_entries() {
         federates_with: std::collections::BTreeSet::new(),
     };
     let name = EntryName::parse("web").expect("valid name");
-    let entry = Command::CreateEntry { namespace: ns("default"), name, body };
+    let entry = Command::Entry(EntryCommand::Create { namespace: ns("default"), name, body });
     cluster.grant_deliverer("edge", &ns("default"));
     assert_eq!(refusal_reason(cluster.execute(entry.clone())), Some(Reason::LimitExceeded));
     cluster
-        .execute(Command::UpdateNamespace { name: ns("default"), settings: NamespaceSettings::default() })
+        .execute(NamespaceCommand::Update { name: ns("default"), settings: NamespaceSettings::default() })
         .expect("should succeed");
     cluster.execute(second).expect("created");
     cluster.execute(entry).expect("created");

@@ -3,29 +3,32 @@
 
 use crate::common::{Cluster, INIT_TIME, proposal, request_id};
 use expect_test::expect;
-use state::{Command, EntryBody, JoinKind, NodeReport, SnapshotError, State, read_snapshot, write_snapshot};
+use state::{
+    AgentCommand, Command, EntryBody, EntryCommand, JoinKind, JoinTokenCommand, KeyCommand, NodeCommand, NodeReport,
+    SnapshotError, State, read_snapshot, write_snapshot,
+};
 use types::{AgentName, EntryName, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, SpkiHash, TokenId};
 
 fn sample_state() -> State {
     let mut cluster = Cluster::initialized();
-    let command = Command::CreateKey {
+    let command = Command::Key(KeyCommand::Create {
         namespace: NamespaceName::default_namespace(),
         name: KeyName::parse("orders").expect("valid name"),
         id: KeyId([8; 16]),
         algorithm: kms::Algorithm::Aes256Gcm,
         settings: kms::KeySettings::with_rotation_period(Some(Millis::from_hours(2))),
         material: kms::WrappedMaterial::symmetric(vec![9; 81]),
-    };
+    });
     cluster.execute_with_id(request_id(INIT_TIME, 1), 1, command).expect("create key");
     let name = KeyName::parse("orders").expect("valid name");
     let namespace = NamespaceName::default_namespace();
-    cluster.execute(Command::SetKeyEnabled { namespace, name, version: None, enabled: false }).expect("disabled");
+    cluster.execute(KeyCommand::SetEnabled { namespace, name, version: None, enabled: false }).expect("disabled");
     let agent = AgentName::parse("edge").expect("valid name");
     let expires = INIT_TIME.after(Millis::from_hours(1));
     for (number, kind) in [(1, JoinKind::Agent(agent.clone())), (2, JoinKind::Node)] {
         let id = TokenId([number; 16]);
         cluster
-            .execute(Command::CreateJoinToken {
+            .execute(JoinTokenCommand::Create {
                 id,
                 secret_hash: [number; 32],
                 kind,
@@ -35,7 +38,8 @@ fn sample_state() -> State {
             .expect("create join token");
     }
     let spki = SpkiHash([0x0a; 32]);
-    let redeem = Command::RedeemAgentToken { token: TokenId([1; 16]), secret_hash: [1; 32], spki, expires };
+    let redeem =
+        Command::Agent(AgentCommand::RedeemToken { token: TokenId([1; 16]), secret_hash: [1; 32], spki, expires });
     cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("enrolled");
     let body = EntryBody {
         path: "/ns/default/api".to_owned(),
@@ -49,8 +53,8 @@ fn sample_state() -> State {
         federates_with: std::collections::BTreeSet::new(),
     };
     let (namespace, name) = (NamespaceName::default_namespace(), EntryName::parse("api").expect("valid name"));
-    cluster.execute(Command::CreateEntry { namespace, name, body }).expect("create entry");
-    cluster.execute(Command::RevokeAgent { name: agent, ban: true }).expect("revoked");
+    cluster.execute(EntryCommand::Create { namespace, name, body }).expect("create entry");
+    cluster.execute(AgentCommand::Revoke { name: agent, ban: true }).expect("revoked");
     let (node, api_address) = (NodeId(1), "127.0.0.1:7443".to_owned());
     let report = NodeReport {
         node,
@@ -61,7 +65,10 @@ fn sample_state() -> State {
         max_version: 1,
         serves_bundle: false,
     };
-    cluster.propose(proposal(Principal::Node(node), Command::ReportNode(report))).reply.expect("reported");
+    cluster
+        .propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))))
+        .reply
+        .expect("reported");
     cluster.state
 }
 

@@ -7,7 +7,10 @@ use std::collections::BTreeSet;
 use ca::Parent;
 use kms::{Algorithm, KeySettings, RotationCause, WrappedMaterial};
 use proptest::prelude::*;
-use state::{Command, Effect, EntryBody, NamespaceSettings, Proposal, Reply, State};
+use state::{
+    AliasCommand, Command, Effect, EntryBody, EntryCommand, KeyCommand, NamespaceCommand, NamespaceSettings, Proposal,
+    Reply, RoleCommand, State,
+};
 use types::{
     AgentName, AliasName, Binding, EntryName, KeyId, KeyName, Labels, Millis, NamespaceName, Preconditions, Principal,
     Refusal, Role, Scope, Time, limits,
@@ -33,7 +36,7 @@ fn cluster_with_tenants() -> Cluster {
     for (number, name) in (1..).zip(TENANTS) {
         let (id, kek_wrapped) = (KeyId([number; 16]), vec![number; 64]);
         cluster
-            .execute(Command::CreateNamespace { name: ns(name), id, settings: lenient_settings(), kek_wrapped })
+            .execute(NamespaceCommand::Create { name: ns(name), id, settings: lenient_settings(), kek_wrapped })
             .expect("created");
         cluster.grant_deliverer("edge", &ns(name));
     }
@@ -77,30 +80,35 @@ fn build_command(state: &State, namespace: NamespaceName, key: &str, (verb, numb
             let rotating = KeySettings::with_rotation_period(Some(Millis::from_hours(2)));
             let settings = KeySettings { waiting_period: Some(Millis::ZERO), ..rotating };
             let (id, algorithm) = (KeyId([number; 16]), Algorithm::Aes256Gcm);
-            Command::CreateKey { namespace, name, id, algorithm, settings, material }
+            Command::Key(KeyCommand::Create { namespace, name, id, algorithm, settings, material })
         }
-        1 => Command::AddKeyVersion {
+        1 => Command::Key(KeyCommand::AddVersion {
             namespace,
             name,
             expected_last_version: expect_last,
             cause: RotationCause::Operator,
             material,
-        },
-        2..5 => Command::SetKeyEnabled { namespace, name, version, enabled: verb == 2 },
-        5..8 => Command::DestroyKey { namespace, name, version, urgent: false, force: false },
-        8 => Command::RestoreKey { namespace, name, version },
-        9 => Command::CreateAlias { namespace, name: alias, key: name },
-        10 => Command::UpdateAlias { namespace, name: alias, key: name },
-        11 => Command::DeleteAlias { namespace, name: alias },
-        12 => Command::CreateEntry { namespace, name: entry, body },
-        13 => Command::UpdateEntry { namespace, name: entry, body },
-        14 => Command::DeleteEntry { namespace, name: entry },
-        15 => Command::GrantRole(binding),
-        16 => Command::RevokeRole(binding),
-        17 => Command::UpdateNamespace { name: namespace, settings: strict_settings() },
-        18 => Command::UpdateNamespace { name: namespace, settings: lenient_settings() },
-        19 => Command::DestroyNamespace { name: namespace, waiting_period: None, urgent: false, force: false },
-        _ => Command::RestoreNamespace { name: namespace },
+        }),
+        2..5 => Command::Key(KeyCommand::SetEnabled { namespace, name, version, enabled: verb == 2 }),
+        5..8 => Command::Key(KeyCommand::Destroy { namespace, name, version, urgent: false, force: false }),
+        8 => Command::Key(KeyCommand::Restore { namespace, name, version }),
+        9 => Command::Alias(AliasCommand::Create { namespace, name: alias, key: name }),
+        10 => Command::Alias(AliasCommand::Update { namespace, name: alias, key: name }),
+        11 => Command::Alias(AliasCommand::Delete { namespace, name: alias }),
+        12 => Command::Entry(EntryCommand::Create { namespace, name: entry, body }),
+        13 => Command::Entry(EntryCommand::Update { namespace, name: entry, body }),
+        14 => Command::Entry(EntryCommand::Delete { namespace, name: entry }),
+        15 => Command::Role(RoleCommand::Grant(binding)),
+        16 => Command::Role(RoleCommand::Revoke(binding)),
+        17 => Command::Namespace(NamespaceCommand::Update { name: namespace, settings: strict_settings() }),
+        18 => Command::Namespace(NamespaceCommand::Update { name: namespace, settings: lenient_settings() }),
+        19 => Command::Namespace(NamespaceCommand::Destroy {
+            name: namespace,
+            waiting_period: None,
+            urgent: false,
+            force: false,
+        }),
+        _ => Command::Namespace(NamespaceCommand::Restore { name: namespace }),
     }
 }
 

@@ -3,7 +3,10 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use crate::common::{Cluster, INIT_TIME, proposal, request_id};
-use state::{Command, JoinKind, NodeInfo, NodeReport, Reply};
+use state::{
+    AuthorityCommand, ClusterCommand, Command, JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand,
+    NodeInfo, NodeReport, Reply,
+};
 use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Revision, SpkiHash, Time, TokenId};
 
 const HOUR: Millis = Millis::from_hours(1);
@@ -16,7 +19,13 @@ fn three_node_cluster() -> Cluster {
         let (id, hash) = (TokenId([node; 16]), [node; 32]);
         let expires = INIT_TIME.after(HOUR);
         let kind = JoinKind::Node;
-        let token = Command::CreateJoinToken { id, secret_hash: hash, kind, expires, allowed_namespaces: Vec::new() };
+        let token = Command::JoinToken(JoinTokenCommand::Create {
+            id,
+            secret_hash: hash,
+            kind,
+            expires,
+            allowed_namespaces: Vec::new(),
+        });
         cluster.execute(token).expect("create join token");
         let info = NodeInfo {
             spki: SpkiHash([0x40 + node; 32]),
@@ -24,7 +33,7 @@ fn three_node_cluster() -> Cluster {
             api_address: format!("127.0.0.{node}:7443"),
             seals: [state::SealKind::File].into(),
         };
-        let redeem = Command::RedeemNodeToken { token: id, secret_hash: hash, info, learner: false };
+        let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash: hash, info, learner: false });
         let admitted = cluster.propose(proposal(Principal::JoinToken, redeem)).reply;
         assert_eq!(admitted, Ok(Reply::Node(NodeId(u64::from(node)))));
     }
@@ -42,7 +51,8 @@ fn report_clock(cluster: &mut Cluster, node: u64, clock: Time) {
         serves_bundle: false,
         api_address: format!("127.0.0.{node}:7443"),
     };
-    let reply = cluster.propose(proposal(Principal::Node(NodeId(node)), Command::ReportNode(report))).reply;
+    let reply =
+        cluster.propose(proposal(Principal::Node(NodeId(node)), Command::Node(NodeCommand::Report(report)))).reply;
     reply.expect("report is accepted");
 }
 
@@ -58,14 +68,14 @@ fn create_key(cluster: &mut Cluster) {
     let (namespace, name) = name();
     let algorithm = kms::Algorithm::Aes256Gcm;
     let (rotation_period, material) = (Some(Millis(2 * HOUR.0)), kms::WrappedMaterial::symmetric(vec![1; 64]));
-    let command = Command::CreateKey {
+    let command = Command::Key(KeyCommand::Create {
         namespace,
         name,
         id: KeyId([9; 16]),
         algorithm,
         settings: kms::KeySettings::with_rotation_period(rotation_period),
         material,
-    };
+    });
     cluster.execute(command).expect("create key");
 }
 
@@ -73,13 +83,13 @@ fn rotate(cluster: &mut Cluster) -> Result<Reply, Reason> {
     let (namespace, name) = name();
     let expect_last = cluster.state.key(&namespace, &name).expect("key exists").last_version;
     let cause = kms::RotationCause::Schedule;
-    let command = Command::AddKeyVersion {
+    let command = Command::Key(KeyCommand::AddVersion {
         namespace,
         name,
         expected_last_version: expect_last,
         cause,
         material: kms::WrappedMaterial::symmetric(vec![2; 64]),
-    };
+    });
     cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply.map_err(|refusal| refusal.reason)
 }
 
@@ -150,7 +160,7 @@ fn second_jump_does_not_count_as_agreement() {
 fn time_reset_rewinds_and_invalidates_preconditions() {
     let mut cluster = three_node_cluster();
     assert_eq!(
-        refusal_reason(cluster.execute(Command::ResetTime)),
+        refusal_reason(cluster.execute(ClusterCommand::ResetTime)),
         Some(Reason::PreconditionFailed),
         "cluster time is not ahead"
     );
@@ -160,7 +170,10 @@ fn time_reset_rewinds_and_invalidates_preconditions() {
     report_all_clocks(&mut cluster, correct_time);
     let before = cluster.state.global_revision();
     // The request ID has the correct time, which is two days old in cluster time.
-    assert_eq!(cluster.execute_with_id(request_id(correct_time, 1), 1, Command::ResetTime), Ok(Reply::Done));
+    assert_eq!(
+        cluster.execute_with_id(request_id(correct_time, 1), 1, Command::Cluster(ClusterCommand::ResetTime)),
+        Ok(Reply::Done)
+    );
     assert_eq!((cluster.state.time(), cluster.state.pending_clock_jump()), (correct_time, None));
     assert!(cluster.state.global_revision() > before);
     report_all_clocks(&mut cluster, correct_time.after(MINUTE));
@@ -172,7 +185,7 @@ fn time_reset_rewinds_and_invalidates_preconditions() {
 fn pruned_requests_stay_refused_after_time_reset() {
     let mut cluster = three_node_cluster();
     let id = request_id(INIT_TIME, 1);
-    let command = Command::UpdateNamespace { name: name().0, settings: default_settings() };
+    let command = Command::Namespace(NamespaceCommand::Update { name: name().0, settings: default_settings() });
     cluster.execute_with_id(id, 1, command.clone()).expect("execute request");
     let far_ahead = INIT_TIME.after(Millis::from_days(2));
     report_all_clocks(&mut cluster, far_ahead);
@@ -190,7 +203,7 @@ fn pruned_requests_stay_refused_after_time_reset() {
     cluster.execute_with_id(request_id(far_ahead, 3), 3, command.clone()).expect("execute request");
     assert!(cluster.state.idempotency_record(&crate::common::root(), id).is_none());
     report_all_clocks(&mut cluster, INIT_TIME.after(MINUTE));
-    cluster.execute(Command::ResetTime).expect("reset time");
+    cluster.execute(ClusterCommand::ResetTime).expect("reset time");
     assert_eq!(refusal_reason(cluster.execute_with_id(id, 1, command.clone())), Some(Reason::RequestIdExpired));
     let fresh = request_id(INIT_TIME.after(MINUTE), 4);
     cluster.execute_with_id(fresh, 4, command).expect("new requests are executed");
@@ -208,21 +221,23 @@ fn longer_previous_lease_applies_until_settled() {
     assert_eq!(lease(&cluster), (default_lease, default_lease));
     for length in [Millis(4_999), Millis(day.0 + 1)] {
         assert_eq!(
-            refusal_reason(cluster.execute(Command::SetLease { duration: length })),
+            refusal_reason(cluster.execute(ClusterCommand::SetLease { duration: length })),
             Some(Reason::InvalidArgument)
         );
     }
-    cluster.execute(Command::SetLease { duration: day }).expect("set lease");
+    cluster.execute(ClusterCommand::SetLease { duration: day }).expect("set lease");
     assert_eq!(lease(&cluster), (day, day));
-    let early = Command::SettleLease { revision: cluster.state.settings().revision };
+    let early = Command::Cluster(ClusterCommand::SettleLease { revision: cluster.state.settings().revision });
     let early = cluster.propose(proposal(Principal::Node(NodeId(1)), early)).reply;
     assert_eq!(refusal_reason(early), Some(Reason::NotDue), "no longer lease is outstanding");
-    cluster.execute(Command::SetLease { duration: HOUR }).expect("set lease");
+    cluster.execute(ClusterCommand::SetLease { duration: HOUR }).expect("set lease");
     let before = cluster.state.settings().revision;
-    cluster.execute(Command::SetLease { duration: default_lease }).expect("set lease");
+    cluster.execute(ClusterCommand::SetLease { duration: default_lease }).expect("set lease");
     assert_eq!(lease(&cluster), (default_lease, day), "longest lease that may still be outstanding");
     let settle = |cluster: &mut Cluster, revision: Revision| {
-        cluster.propose(proposal(Principal::Node(NodeId(1)), Command::SettleLease { revision })).reply
+        cluster
+            .propose(proposal(Principal::Node(NodeId(1)), Command::Cluster(ClusterCommand::SettleLease { revision })))
+            .reply
     };
     assert_eq!(
         refusal_reason(settle(&mut cluster, before)),
@@ -232,7 +247,7 @@ fn longer_previous_lease_applies_until_settled() {
     let now = cluster.state.settings().revision;
     settle(&mut cluster, now).expect("settle lease");
     assert_eq!(lease(&cluster), (default_lease, default_lease));
-    let by_operator = cluster.execute(Command::SettleLease { revision: now });
+    let by_operator = cluster.execute(ClusterCommand::SettleLease { revision: now });
     assert_eq!(refusal_reason(by_operator), Some(Reason::PermissionDenied));
 }
 
@@ -268,13 +283,13 @@ pub(crate) fn publish_authority(cluster: &mut Cluster, serial: u8, generated: Ti
     let serial = ca::Serial::from_random([serial; 32]);
     let certificate =
         ca::generate_authority(NodeId(1), &domain, &signer, serial, generated).expect("generate certificate");
-    let command = Command::PublishAuthority {
+    let command = Command::Authority(AuthorityCommand::Publish {
         node: NodeId(1),
         certificate: certificate.into_der(),
         jwt_key: crypto::sign::P256Signer::generate().public_point(),
         generated,
         not_after: generated.after(types::limits::AUTHORITY_LIFETIME),
-    };
+    });
     let request = proposal(Principal::Node(NodeId(1)), command);
     cluster.propose(request).reply.map_err(|refusal| refusal.reason)
 }

@@ -4,7 +4,10 @@
 use std::collections::BTreeSet;
 
 use ca::{Endpoint, EndpointProfile, Parent, RevocationTarget, Serial};
-use state::{Command, EntryBody, FederationChange, JoinKind, Reply, RevocationAction, RevocationChange, TrustChange};
+use state::{
+    AgentCommand, Command, EntryBody, EntryCommand, FederationCommand, JoinKind, JoinTokenCommand, Reply,
+    RevocationAction, RevocationCommand,
+};
 use types::{
     AgentName, EntryName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, SpiffeId, SpkiHash,
     TokenId, TrustDomain, limits,
@@ -18,12 +21,12 @@ fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
 
 fn revocation_command(subject: &str, step: RevocationAction) -> Command {
     let subject = RevocationTarget::parse(subject).expect("parse should succeed");
-    Command::Trust(TrustChange::Revocation(RevocationChange {
+    Command::Revocation(RevocationCommand {
         namespace: NamespaceName::default_namespace(),
         target: subject,
         action: step,
         reason: String::new(),
-    }))
+    })
 }
 
 /// Returns the serial number of an SVID signed now for the agent whose key is derived from `agent`.
@@ -110,24 +113,24 @@ fn banning_agent_revokes_its_svids() {
     let edge = AgentName::parse("edge").expect("valid name");
     let expires = INIT_TIME.after(Millis::from_hours(1));
     let kind = JoinKind::Agent(edge.clone());
-    let token = Command::CreateJoinToken {
+    let token = Command::JoinToken(JoinTokenCommand::Create {
         id: TokenId([1; 16]),
         secret_hash: [1; 32],
         kind,
         expires,
         allowed_namespaces: Vec::new(),
-    };
+    });
     cluster.execute(token).expect("create join token");
-    let redeem = Command::RedeemAgentToken {
+    let redeem = Command::Agent(AgentCommand::RedeemToken {
         token: TokenId([1; 16]),
         secret_hash: [1; 32],
         spki: SpkiHash([9; 32]),
         expires: INIT_TIME.after(Millis::from_days(9)),
-    };
+    });
     cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("enrolled");
     let (banned_svid, other_svid) = (svid_serial(&cluster, 9), svid_serial(&cluster, 8));
     assert!(cluster.state.check_svid(&api(), Some(&banned_svid)).is_ok());
-    cluster.execute(Command::RevokeAgent { name: edge, ban: true }).expect("banned");
+    cluster.execute(AgentCommand::Revoke { name: edge, ban: true }).expect("banned");
     assert!(cluster.state.check_svid(&api(), Some(&banned_svid)).is_err());
     assert!(cluster.state.check_svid(&api(), Some(&other_svid)).is_ok());
 }
@@ -139,20 +142,13 @@ fn foreign_domain() -> TrustDomain {
 fn set_federation(endpoint: Option<EndpointProfile>, document: Option<&str>) -> Command {
     let endpoint = endpoint.map(|profile| Endpoint { url: "https://other.example/bundle".to_owned(), profile });
     let document = document.map(ToOwned::to_owned);
-    Command::Trust(TrustChange::Federation(FederationChange::Set {
-        trust_domain: foreign_domain(),
-        endpoint,
-        document,
-    }))
+    Command::Federation(FederationCommand::Set { trust_domain: foreign_domain(), endpoint, document })
 }
 
 fn store_bundle(cluster: &mut Cluster, revision: Revision, sequence: u64) -> Result<Reply, Refusal> {
     let document = format!(r#"{{"keys": [], "spiffe_sequence": {sequence}}}"#);
-    let command = Command::Trust(TrustChange::Federation(FederationChange::UpdateBundle {
-        trust_domain: foreign_domain(),
-        revision,
-        document,
-    }));
+    let command =
+        Command::Federation(FederationCommand::UpdateBundle { trust_domain: foreign_domain(), revision, document });
     cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply
 }
 
@@ -201,27 +197,29 @@ fn p49_p56_federation_validates_endpoint_and_bundle_sequence() {
 fn entries_federate_only_with_configured_domains() {
     let mut cluster = Cluster::initialized();
     let namespace = NamespaceName::default_namespace();
-    let entry = |federates_with: BTreeSet<TrustDomain>| Command::CreateEntry {
-        namespace: namespace.clone(),
-        name: EntryName::parse("api").expect("valid name"),
-        body: EntryBody {
-            path: "/ns/default/api".to_owned(),
-            parent: Parent::AnyAgent,
-            selectors: vec!["unix:uid:1".to_owned()],
-            svid_ttl: limits::SVID_TTL_DEFAULT,
-            dns_names: Vec::new(),
-            hint: String::new(),
-            expires: None,
-            labels: types::Labels::default(),
-            federates_with,
-        },
+    let entry = |federates_with: BTreeSet<TrustDomain>| {
+        Command::Entry(EntryCommand::Create {
+            namespace: namespace.clone(),
+            name: EntryName::parse("api").expect("valid name"),
+            body: EntryBody {
+                path: "/ns/default/api".to_owned(),
+                parent: Parent::AnyAgent,
+                selectors: vec!["unix:uid:1".to_owned()],
+                svid_ttl: limits::SVID_TTL_DEFAULT,
+                dns_names: Vec::new(),
+                hint: String::new(),
+                expires: None,
+                labels: types::Labels::default(),
+                federates_with,
+            },
+        })
     };
     assert_eq!(refusal_reason(cluster.execute(entry([foreign_domain()].into()))), Some(Reason::PreconditionFailed));
     cluster.execute(set_federation(Some(EndpointProfile::Web), None)).expect("federates");
     let own_domain = TrustDomain::parse("example.org").expect("valid name");
     assert_eq!(refusal_reason(cluster.execute(entry([own_domain].into()))), Some(Reason::PreconditionFailed));
     assert_eq!(cluster.execute(entry([foreign_domain()].into())), Ok(Reply::Done));
-    let delete = Command::Trust(TrustChange::Federation(FederationChange::Delete { trust_domain: foreign_domain() }));
+    let delete = Command::Federation(FederationCommand::Delete { trust_domain: foreign_domain() });
     assert_eq!(cluster.execute(delete.clone()), Ok(Reply::Done));
     assert_eq!(refusal_reason(cluster.execute(delete)), Some(Reason::NotFound));
 }

@@ -7,7 +7,10 @@ use kms::{
 };
 use kms::{VersionUsage, WrappedMaterial};
 use state::rows::QuarantineReason;
-use state::{Command, NamespaceSettings, NodeInfo, Outcome, Proposal, Reply, State, read_snapshot, write_snapshot};
+use state::{
+    ClusterCommand, Command, KeyCommand, NamespaceCommand, NamespaceSettings, NewGeneration, NodeInfo, Outcome,
+    Proposal, Reply, State, UsageCommand, read_snapshot, write_snapshot,
+};
 use types::{Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, SpkiHash, Time};
 
 const ID: KeyId = KeyId([8; 16]);
@@ -37,14 +40,14 @@ fn cluster_with_key(usage: UsagePolicy) -> Cluster {
     let settings = KeySettings { usage, ..KeySettings::default() };
     let (algorithm, material) = (kms::Algorithm::Aes256Gcm, material());
     cluster
-        .execute(Command::CreateKey { namespace: ns(), name: orders(), id: ID, algorithm, settings, material })
+        .execute(KeyCommand::Create { namespace: ns(), name: orders(), id: ID, algorithm, settings, material })
         .expect("create key");
     cluster
 }
 
 fn lease_command(node: u64, version: u32, uses: u64) -> Command {
     let min = Usage { uses, bytes: 0 };
-    Command::LeaseUsage { node: NodeId(node), namespace: ns(), name: orders(), version, min_block: min }
+    Command::Usage(UsageCommand::Lease { node: NodeId(node), namespace: ns(), name: orders(), version, min_block: min })
 }
 
 fn lease(cluster: &mut Cluster, version: u32, uses: u64) -> Result<u64, Refusal> {
@@ -54,13 +57,13 @@ fn lease(cluster: &mut Cluster, version: u32, uses: u64) -> Result<u64, Refusal>
 }
 
 fn rotate(cluster: &mut Cluster, expect_last: u32, cause: RotationCause) -> Result<Reply, Refusal> {
-    let command = Command::AddKeyVersion {
+    let command = Command::Key(KeyCommand::AddVersion {
         namespace: ns(),
         name: orders(),
         expected_last_version: expect_last,
         cause,
         material: material(),
-    };
+    });
     cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply
 }
 
@@ -86,13 +89,13 @@ fn leases_never_exceed_usage_limit() {
     // The key has no rotation policy, so no rotation is due.
     assert_eq!(cluster.state.rotations_due(Time::NEVER).count(), 0);
     rotate(&mut cluster, 1, RotationCause::Count).expect_err("rotation is not due");
-    let command = Command::AddKeyVersion {
+    let command = Command::Key(KeyCommand::AddVersion {
         namespace: ns(),
         name: orders(),
         expected_last_version: 1,
         cause: RotationCause::Operator,
         material: material(),
-    };
+    });
     cluster.execute(command).expect("rotates");
     assert_eq!(lease(&mut cluster, 2, 1), Ok(1_250), "new version should start at zero");
     assert_eq!(
@@ -115,13 +118,13 @@ fn count_threshold_triggers_one_rotation() {
     assert_eq!(due, [(orders(), RotationCause::Count)]);
     // The version stays usable until the rotation happens.
     assert_eq!(lease(&mut cluster, 1, 1), Ok(125));
-    let by_operator = Command::AddKeyVersion {
+    let by_operator = Command::Key(KeyCommand::AddVersion {
         namespace: ns(),
         name: orders(),
         expected_last_version: 1,
         cause: RotationCause::Count,
         material: material(),
-    };
+    });
     assert_eq!(refusal_reason(cluster.execute(by_operator)), Some(Reason::PermissionDenied));
     assert_eq!(rotate(&mut cluster, 1, RotationCause::Count), Ok(Reply::Version(2)));
     assert_eq!(
@@ -143,7 +146,7 @@ fn count_threshold_triggers_one_rotation() {
 fn key_due_by_time_and_count_rotates_once() {
     let mut cluster = cluster_with_key(UsagePolicy { rotate_after: uses(1_000), ..UsagePolicy::default() });
     let change = KeyChange::with_rotation_period(Some(Millis::from_hours(1)));
-    cluster.execute(Command::UpdateKey { namespace: ns(), name: orders(), change }).expect("changes");
+    cluster.execute(KeyCommand::Update { namespace: ns(), name: orders(), change }).expect("changes");
     lease(&mut cluster, 1, 1_000).expect("lease block");
     assert_eq!(
         cluster.state.rotations_due(Time::NEVER).map(|due| due.cause).collect::<Vec<_>>(),
@@ -184,13 +187,14 @@ fn invalid_lease_requests_are_refused() {
         "request exceeds the limit"
     );
     assert_eq!(cluster.state.content_hash(), before, "refusals should not consume usage");
-    let disable = Command::SetKeyEnabled { namespace: ns(), name: orders(), version: None, enabled: false };
+    let disable =
+        Command::Key(KeyCommand::SetEnabled { namespace: ns(), name: orders(), version: None, enabled: false });
     cluster.execute(disable).expect("disables");
     assert_eq!(refusal_reason(lease(&mut cluster, 1, 1)), Some(Reason::KeyDisabled));
-    let enable = Command::SetKeyEnabled { namespace: ns(), name: orders(), version: None, enabled: true };
+    let enable = Command::Key(KeyCommand::SetEnabled { namespace: ns(), name: orders(), version: None, enabled: true });
     cluster.execute(enable).expect("enables");
     cluster
-        .execute(Command::DestroyNamespace { name: ns(), waiting_period: None, urgent: false, force: false })
+        .execute(NamespaceCommand::Destroy { name: ns(), waiting_period: None, urgent: false, force: false })
         .expect("closes");
     assert_eq!(refusal_reason(lease(&mut cluster, 1, 1)), Some(Reason::NamespaceClosed));
 }
@@ -202,7 +206,7 @@ fn lowered_limit_counts_earlier_leases() {
     let set = |cluster: &mut Cluster, uses| {
         let usage_limit = LimitsChange { uses: Some(uses), bytes: None };
         let change = KeyChange { usage: UsageChange { usage_limit, ..UsageChange::default() }, ..KeyChange::default() };
-        let command = Command::UpdateKey { namespace: ns(), name: orders(), change };
+        let command = Command::Key(KeyCommand::Update { namespace: ns(), name: orders(), change });
         assert!(command.requires_fence(), "without a fence, stale nodes would keep using the old limit");
         cluster.execute(command)
     };
@@ -266,7 +270,7 @@ fn usage_level_is_audited_only_on_change() {
     ] {
         let usage_limit = LimitsChange { uses: Some(Some(max)), bytes: None };
         let change = KeyChange { usage: UsageChange { usage_limit, ..UsageChange::default() }, ..KeyChange::default() };
-        let command = Command::UpdateKey { namespace: ns(), name: orders(), change };
+        let command = Command::Key(KeyCommand::Update { namespace: ns(), name: orders(), change });
         let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
         let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
         assert_eq!(audited_level(outcome).as_deref(), level, "100 of {max}");
@@ -302,7 +306,7 @@ fn usage_and_due_rotations_survive_snapshot() {
 #[test]
 fn restore_treats_usage_limit_as_exhausted() {
     let mut cluster = cluster_with_key(UsagePolicy { usage_limit: uses(10_000), ..UsagePolicy::default() });
-    let open = Command::OpenGeneration {
+    let open = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
         generation: Generation::FIRST.next().expect("next generation"),
         backup_hash: Some([3; 32]),
         info: NodeInfo {
@@ -314,7 +318,7 @@ fn restore_treats_usage_limit_as_exhausted() {
         compromised: false,
         quarantine: Some(QuarantineReason::NoJournal),
         replayed_count: 0,
-    };
+    }));
     cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opens");
     let (node, last) = (cluster.state.nodes().next().expect("should be present").0, 65_535);
     let request_lease = |cluster: &mut Cluster, version| {
@@ -322,16 +326,16 @@ fn restore_treats_usage_limit_as_exhausted() {
         cluster.propose(proposal(Principal::Node(node), command)).reply
     };
     assert_eq!(cluster.state.rotations_due(INIT_TIME).count(), 0, "no rotation is due during quarantine");
-    cluster.execute(Command::ReleaseNamespace { name: ns() }).expect("releases");
+    cluster.execute(NamespaceCommand::Release { name: ns() }).expect("releases");
     assert_eq!(refusal_reason(request_lease(&mut cluster, 1)), Some(Reason::UsageExhausted));
     assert_eq!(cluster.state.rotations_due(INIT_TIME).map(|due| due.cause).collect::<Vec<_>>(), [RotationCause::Count]);
-    let next = Command::AddKeyVersion {
+    let next = Command::Key(KeyCommand::AddVersion {
         namespace: ns(),
         name: orders(),
         expected_last_version: last,
         cause: RotationCause::Count,
         material: material(),
-    };
+    });
     let reply = cluster.propose(proposal(Principal::Node(node), next)).reply;
     assert_eq!(reply, Ok(Reply::Version(last + 1)));
     assert!(request_lease(&mut cluster, last + 1).is_ok());
@@ -363,7 +367,7 @@ fn forecast_reports_earliest_cause_and_blocker() {
     assert_eq!(forecast(&cluster), Some((Some(estimated_due), RotationCause::Count, true)));
     let schedule = |cluster: &mut Cluster, hours| {
         let change = KeyChange::with_rotation_period(Some(Millis::from_hours(hours)));
-        cluster.execute(Command::UpdateKey { namespace: ns(), name: orders(), change }).expect("changes");
+        cluster.execute(KeyCommand::Update { namespace: ns(), name: orders(), change }).expect("changes");
     };
     schedule(&mut cluster, 2);
     assert_eq!(
@@ -375,11 +379,12 @@ fn forecast_reports_earliest_cause_and_blocker() {
     lease(&mut cluster, 1, 750).expect("lease block");
     assert_eq!(forecast(&cluster), Some((Some(hour), RotationCause::Count, false)), "rotation should be due");
     assert_eq!(blocker(&cluster), None);
-    let disable = Command::SetKeyEnabled { namespace: ns(), name: orders(), version: None, enabled: false };
+    let disable =
+        Command::Key(KeyCommand::SetEnabled { namespace: ns(), name: orders(), version: None, enabled: false });
     cluster.execute(disable).expect("disables");
     assert!(blocker(&cluster).is_some_and(|text| text.contains("disabled")));
     cluster
-        .execute(Command::DestroyNamespace { name: ns(), waiting_period: None, urgent: false, force: false })
+        .execute(NamespaceCommand::Destroy { name: ns(), waiting_period: None, urgent: false, force: false })
         .expect("closes");
     assert!(blocker(&cluster).is_some());
     // A key without a rotation policy has no forecast.
@@ -394,7 +399,7 @@ fn due_rotations_are_ordered_by_due_time() {
     let settings = NamespaceSettings::default();
     let kek_wrapped = vec![6; 64];
     cluster
-        .execute(Command::CreateNamespace { name: pay.clone(), id: KeyId([20; 16]), settings, kek_wrapped })
+        .execute(NamespaceCommand::Create { name: pay.clone(), id: KeyId([20; 16]), settings, kek_wrapped })
         .expect("create namespace");
     for (id, namespace, name, hours) in
         [(1, ns(), "a", 4), (2, pay.clone(), "b", 1), (3, ns(), "c", 2), (4, pay, "d", 3), (5, ns(), "e", 9)]
@@ -402,7 +407,7 @@ fn due_rotations_are_ordered_by_due_time() {
         let settings = KeySettings::with_rotation_period(Some(Millis::from_hours(hours)));
         let (name, algorithm) = (KeyName::parse(name).expect("valid name"), kms::Algorithm::Aes256Gcm);
         let (id, material) = (KeyId([id; 16]), material());
-        cluster.execute(Command::CreateKey { namespace, name, id, algorithm, settings, material }).expect("create key");
+        cluster.execute(KeyCommand::Create { namespace, name, id, algorithm, settings, material }).expect("create key");
     }
     let due = |hours| {
         let now = INIT_TIME.after(Millis::from_hours(hours));

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use raft::simulation::rng;
-use state::{Command, Reply};
+use state::{Command, NodeCommand, Reply};
 use types::{KeyName, NodeId, OperatorName, Principal, RequestId, TokenId};
 
 use crate::clocks::Clock;
@@ -252,8 +252,12 @@ impl Client {
         if !matches!(token_response, Some(SimResponse::Applied(Ok(_)))) {
             return Err(format!("failed to create join token: {token_response:?}"));
         }
-        let command =
-            Command::RedeemNodeToken { token, secret_hash: [7; 32], info: info(sim_node.node), learner: false };
+        let command = Command::Node(NodeCommand::RedeemToken {
+            token,
+            secret_hash: [7; 32],
+            info: info(sim_node.node),
+            learner: false,
+        });
         let message = SimRequest::Propose { actor: Principal::JoinToken, command: Box::new(command) };
         let redeemed = self.send_with_retries(&message).await;
         if !matches!(redeemed, Some(SimResponse::Applied(Ok(Reply::Node(node)))) if node == sim_node.node) {

@@ -8,7 +8,10 @@ use std::time::Duration;
 use kms::{Algorithm, RotationCause, WrappedMaterial};
 use raft::simulation::rng;
 use raft::{ChangeError, ProposeError, RaftHandle};
-use state::{Command, IdempotencyKey, JoinKind, NodeInfo, Proposal, State};
+use state::{
+    ClusterCommand, Command, IdempotencyKey, JoinKind, JoinTokenCommand, KeyCommand, NewCluster, NodeInfo,
+    OperatorCommand, Proposal, State,
+};
 use types::{
     ClusterId, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, RequestId,
     SpkiHash, Time, TrustDomain, limits,
@@ -66,7 +69,7 @@ impl RequestHandler {
             return SimResponse::Unknown;
         }
         let at = self.clock.now();
-        let command = Command::Init {
+        let command = Command::Cluster(ClusterCommand::Init(NewCluster {
             cluster: ClusterId([0xc1; 16]),
             trust_domain: parse_name("sim.test", TrustDomain::parse),
             cluster_spki: vec![1; 91],
@@ -78,7 +81,7 @@ impl RequestHandler {
             operator_expires: at.after(limits::ENROLLMENT_TTL_MAX),
             namespace_kek_wrapped: sim::wrapped_under(1, [3; 44]),
             namespace_id: KeyId([4; 16]),
-        };
+        }));
         self.propose(Proposal { actor: Principal::LocalAdmin, at, request: None, preconditions: None, command }).await.0
     }
 
@@ -212,38 +215,38 @@ fn command(state: &State, id: RequestId, change: &Change, now: Time) -> Command 
         Change::CreateKey { key } => {
             let mut key_id = [0; 16];
             key_id[..8].copy_from_slice(&digest(key.to_string().as_bytes()).to_be_bytes());
-            Command::CreateKey {
+            Command::Key(KeyCommand::Create {
                 namespace,
                 name: key.clone(),
                 id: KeyId(key_id),
                 algorithm: Algorithm::Aes256Gcm,
                 settings: kms::KeySettings::with_rotation_period(None),
                 material,
-            }
+            })
         }
         Change::Rotate { key } => {
             let expect_last = state.key(&namespace, key).map_or(0, |key_row| key_row.last_version);
-            Command::AddKeyVersion {
+            Command::Key(KeyCommand::AddVersion {
                 namespace,
                 name: key.clone(),
                 expect_last,
                 cause: RotationCause::Operator,
                 material,
-            }
+            })
         }
-        Change::Enroll { operator } => Command::EnrollOperator {
+        Change::Enroll { operator } => Command::Operator(OperatorCommand::Enroll {
             name: operator.clone(),
             spki: spki(&operator.to_string()),
             expires: state.time().max(now).after(Millis::from_hours(24)),
-        },
-        Change::Revoke { operator } => Command::RevokeOperator { name: operator.clone() },
-        Change::CreateJoinToken { token } => Command::CreateJoinToken {
+        }),
+        Change::Revoke { operator } => Command::Operator(OperatorCommand::Revoke { name: operator.clone() }),
+        Change::CreateJoinToken { token } => Command::JoinToken(JoinTokenCommand::Create {
             id: *token,
             secret_hash: [7; 32],
             kind: JoinKind::Node,
             expires: state.time().after(Millis::from_hours(1)),
             allowed_namespaces: Vec::new(),
-        },
+        }),
     }
 }
 

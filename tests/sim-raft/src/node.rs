@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft::simulation::{checksum_cipher, purge_to_newest_snapshot, rng};
 use raft::{Config, Member, PeerPortConfig, RaftHandle, Status};
-use state::{Command, NodeReport};
+use state::{Command, NodeCommand, NodeReport};
 use tokio::sync::watch;
 use turmoil::fs::shim::std::fs;
 use turmoil::net::TcpListener;
@@ -151,7 +151,7 @@ impl SimNode {
                 max_version: state::VERSION_NEWEST,
                 serves_bundle: false,
             };
-            let command = Box::new(Command::ReportNode(report));
+            let command = Box::new(Command::Node(NodeCommand::Report(report)));
             let message = SimRequest::Propose { actor: Principal::Node(self.node), command };
             let _ = wire::call(leader, &message, Duration::from_secs(1)).await;
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kms::{ActivityKind, VersionActivity, VersionState};
-use state::{Command, State};
+use state::{Command, KeyCommand, NamespaceCommand, State, UsageCommand};
 use types::limits::IDLE_PERIOD;
 use types::{KeyId, NodeId, Time};
 
@@ -32,7 +32,7 @@ impl ActivityModel {
     /// Checks an accepted command and updates the model.
     pub(crate) fn apply(&mut self, command: &Command, before: &State, after: &State) -> Result<(), String> {
         match command {
-            Command::CountUses { node, start: from, end: upto, uses, .. } => {
+            Command::Usage(UsageCommand::Count { node, start: from, end: upto, uses, .. }) => {
                 let counted = self.counted_records.entry(*node).or_default();
                 ensure!(counted == from, "{node} was counted up to {counted}, but the next count starts at {from}");
                 let committed = before.report(*node).map_or(0, |report| report.audit_size);
@@ -48,7 +48,7 @@ impl ActivityModel {
                 }
                 self.check(after)
             }
-            Command::DestroyKey { namespace, name, version, force: false, .. } => {
+            Command::Key(KeyCommand::Destroy { namespace, name, version, force: false, .. }) => {
                 let key = before.key(namespace, name).ok_or("destroyed a nonexistent key")?;
                 let scheduled = version.map_or(key.scheduled_destruction, |number| {
                     before.key_version(&key.id, number).and_then(kms::KeyVersion::scheduled_destruction)
@@ -58,12 +58,12 @@ impl ActivityModel {
                 }
                 check_idle(before, &key.id, |number| version.is_none_or(|target| target == number))
             }
-            Command::UpdateKey { namespace, name, change } if !change.force => {
+            Command::Key(KeyCommand::Update { namespace, name, change }) if !change.force => {
                 let key = before.key(namespace, name).ok_or("updated a nonexistent key")?;
                 let min_version = change.min_version.unwrap_or(0);
                 check_idle(before, &key.id, |number| (key.min_version..min_version).contains(&number))
             }
-            Command::DestroyNamespace { name, force: false, .. } => {
+            Command::Namespace(NamespaceCommand::Destroy { name, force: false, .. }) => {
                 let closed = before.check_not_closed(name).is_err();
                 let mut namespace_keys = before.all_keys().filter(|((namespace, _), _)| !closed && namespace == name);
                 namespace_keys.try_for_each(|(_, key)| check_idle(before, &key.id, |_| true))
@@ -109,5 +109,5 @@ pub(crate) fn count_uses_command(rng: &mut Rng, view: &State) -> Option<Command>
         let version = u32::try_from(1 + rng.below(u64::from(last))).unwrap_or(1);
         Some((key, version, VersionActivity::new(used, 1 + rng.below(9), through)))
     });
-    Some(Command::CountUses { node, start: from, end: upto, through, uses: uses.collect() })
+    Some(Command::Usage(UsageCommand::Count { node, start: from, end: upto, through, uses: uses.collect() }))
 }

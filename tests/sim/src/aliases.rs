@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use state::{Command, State};
+use state::{AliasCommand, Command, State};
 use types::{AliasName, KeyName, NamespaceName};
 
 type CheckResult = Result<(), String>;
@@ -17,18 +17,18 @@ impl AliasModel {
     /// Checks an accepted command and updates the model. Alias names are scoped to their namespace.
     pub(crate) fn apply(&mut self, command: &Command, after: &State) -> CheckResult {
         match command {
-            Command::CreateAlias { namespace, name, key } => {
+            Command::Alias(AliasCommand::Create { namespace, name, key }) => {
                 let old = self.targets.insert((namespace.clone(), name.clone()), key.clone());
                 ensure!(old.is_none(), "alias {namespace}/{name} overwrote an existing alias");
                 check_target(namespace, key, after)
             }
-            Command::UpdateAlias { namespace, name, key } => {
+            Command::Alias(AliasCommand::Update { namespace, name, key }) => {
                 let target =
                     self.targets.get_mut(&(namespace.clone(), name.clone())).ok_or("updated a nonexistent alias")?;
                 *target = key.clone();
                 check_target(namespace, key, after)
             }
-            Command::DeleteAlias { namespace, name } => {
+            Command::Alias(AliasCommand::Delete { namespace, name }) => {
                 let target = self.targets.remove(&(namespace.clone(), name.clone()));
                 ensure!(target.is_some(), "deleted nonexistent alias {namespace}/{name}");
                 Ok(())

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kms::RotationCause;
-use state::{Command, Outcome, Reply, State};
+use state::{Command, KeyCommand, NamespaceCommand, Outcome, Reply, State};
 use types::{KeyId, KeyName, Millis, NamespaceName, Time};
 
 /// Result of a check. The error describes the violation.
@@ -60,15 +60,18 @@ impl KeysModel {
     /// scheduled destruction never runs early and can be canceled until it runs (invariant 9).
     pub(crate) fn apply(&mut self, command: &Command, context: CheckContext<'_>) -> CheckResult {
         match command {
-            Command::CreateNamespace { name, settings, .. } | Command::UpdateNamespace { name, settings } => {
+            Command::Namespace(NamespaceCommand::Create { name, settings, .. })
+            | Command::Namespace(NamespaceCommand::Update { name, settings }) => {
                 self.min_waiting_periods.insert(name.clone(), settings.min_waiting_period);
                 ensure!(!matches!(self.closed.get(name), Some(None)), "a destroyed namespace was modified");
             }
-            Command::DestroyNamespace { .. }
-            | Command::RestoreNamespace { .. }
-            | Command::ExecuteNamespaceDestruction { .. } => return self.apply_namespace_destruction(command, context),
-            Command::CreateKey { .. } => return self.apply_create(command, context),
-            Command::UpdateKey { namespace, name, change } => {
+            Command::Namespace(NamespaceCommand::Destroy { .. })
+            | Command::Namespace(NamespaceCommand::Restore { .. })
+            | Command::Namespace(NamespaceCommand::ExecuteDestruction { .. }) => {
+                return self.apply_namespace_destruction(command, context);
+            }
+            Command::Key(KeyCommand::Create { .. }) => return self.apply_create(command, context),
+            Command::Key(KeyCommand::Update { namespace, name, change }) => {
                 let model = self.key_mut(namespace, name)?;
                 model.period = change.rotation_period.unwrap_or(model.period);
                 model.jitter = change.rotation_jitter.unwrap_or(model.jitter);
@@ -77,7 +80,13 @@ impl KeysModel {
                 }
                 model.waiting_period = change.waiting_period.unwrap_or(model.waiting_period);
             }
-            Command::AddKeyVersion { namespace, name, cause, material, expected_last_version: expect_last } => {
+            Command::Key(KeyCommand::AddVersion {
+                namespace,
+                name,
+                cause,
+                material,
+                expected_last_version: expect_last,
+            }) => {
                 self.check_not_closed(namespace)?;
                 let model = self.key_mut(namespace, name)?;
                 if *cause == RotationCause::Schedule {
@@ -87,7 +96,12 @@ impl KeysModel {
                 (model.primary, model.primary_since) = (model.last_version, context.now);
                 check_primary(model, context, (namespace, name))?;
             }
-            Command::AddPreActiveVersion { namespace, name, material, expected_last_version: expect_last } => {
+            Command::Key(KeyCommand::AddPreActiveVersion {
+                namespace,
+                name,
+                material,
+                expected_last_version: expect_last,
+            }) => {
                 self.check_not_closed(namespace)?;
                 let model = self.key_mut(namespace, name)?;
                 model.add_version(*expect_last, material, context, (namespace, name))?;
@@ -95,7 +109,7 @@ impl KeysModel {
                 let row = context.after.key_version(&model.id, model.last_version).ok_or("new version is missing")?;
                 ensure!(row.check_usable().is_err(), "pre-active version is usable");
             }
-            Command::ActivateVersion { namespace, name, version } => {
+            Command::Key(KeyCommand::ActivateVersion { namespace, name, version }) => {
                 self.check_not_closed(namespace)?;
                 let model = self.key_mut(namespace, name)?;
                 ensure!(model.pre_active.remove(version), "activated a version that was not pre-active");
@@ -103,7 +117,7 @@ impl KeysModel {
                 (model.primary, model.primary_since) = (*version, context.now);
                 check_primary(model, context, (namespace, name))?;
             }
-            Command::SetKeyEnabled { namespace, name, version, enabled } => {
+            Command::Key(KeyCommand::SetEnabled { namespace, name, version, enabled }) => {
                 let model = self.key_mut(namespace, name)?;
                 ensure!(
                     !enabled || !model.scheduled.contains_key(version),
@@ -114,7 +128,9 @@ impl KeysModel {
                 let usable = context.after.key_version(&model.id, number).is_some_and(|row| row.check_usable().is_ok());
                 ensure!(!usable || !model.pre_active.contains(&number), "version is usable but was never activated");
             }
-            Command::DestroyKey { .. } | Command::RestoreKey { .. } | Command::ExecuteDestruction { .. } => {
+            Command::Key(KeyCommand::Destroy { .. })
+            | Command::Key(KeyCommand::Restore { .. })
+            | Command::Key(KeyCommand::ExecuteDestruction { .. }) => {
                 return self.apply_destruction(command, context);
             }
             _ => {}
@@ -123,7 +139,9 @@ impl KeysModel {
     }
 
     fn apply_create(&mut self, command: &Command, context: CheckContext<'_>) -> CheckResult {
-        let Command::CreateKey { namespace, name, id, settings, material, .. } = command else { return Ok(()) };
+        let Command::Key(KeyCommand::Create { namespace, name, id, settings, material, .. }) = command else {
+            return Ok(());
+        };
         self.check_not_closed(namespace)?;
         ensure!(!self.keys.values().any(|key| key.id == *id), "key ID was reused");
         let row = context.after.key_version(id, 1).ok_or("new key has no version")?;
@@ -155,7 +173,7 @@ impl KeysModel {
     fn apply_destruction(&mut self, command: &Command, context: CheckContext<'_>) -> CheckResult {
         let min_waiting_periods = self.min_waiting_periods.clone();
         match command {
-            Command::DestroyKey { namespace, name, version, .. } => {
+            Command::Key(KeyCommand::Destroy { namespace, name, version, .. }) => {
                 let min_waiting_period =
                     min_waiting_periods.get(namespace).copied().unwrap_or(types::limits::MIN_WAITING_PERIOD_DEFAULT);
                 let model = self.key_mut(namespace, name)?;
@@ -169,7 +187,7 @@ impl KeysModel {
                     model.scheduled.insert(*version, due);
                 }
             }
-            Command::RestoreKey { namespace, name, version } => {
+            Command::Key(KeyCommand::Restore { namespace, name, version }) => {
                 let model = self.key_mut(namespace, name)?;
                 ensure!(
                     model.scheduled.remove(version).is_some(),
@@ -179,7 +197,7 @@ impl KeysModel {
                     version.is_none_or(|number| model.wrapped.get(&number).is_some_and(|row| !row.is_empty()));
                 ensure!(has_material, "restored a destroyed version");
             }
-            Command::ExecuteDestruction { namespace, name, version } => {
+            Command::Key(KeyCommand::ExecuteDestruction { namespace, name, version }) => {
                 check_no_clock_jump(context)?;
                 let model = self.key_mut(namespace, name)?;
                 let due = model.scheduled.remove(version);
@@ -199,7 +217,7 @@ impl KeysModel {
 
     fn apply_namespace_destruction(&mut self, command: &Command, context: CheckContext<'_>) -> CheckResult {
         match command {
-            Command::DestroyNamespace { name, .. } => {
+            Command::Namespace(NamespaceCommand::Destroy { name, .. }) => {
                 let row = context.after.namespace(name).ok_or("namespace is missing")?;
                 let due = match row.lifecycle {
                     state::rows::NamespaceLifecycle::DestroyScheduled(scheduled) => Some(scheduled.due),
@@ -216,14 +234,14 @@ impl KeysModel {
                 );
                 self.closed.insert(name.clone(), due);
             }
-            Command::RestoreNamespace { name } => {
+            Command::Namespace(NamespaceCommand::Restore { name }) => {
                 let previous = self.closed.remove(name);
                 ensure!(
                     matches!(previous, Some(Some(_))),
                     "restored a namespace that was not scheduled for destruction: {previous:?}"
                 );
             }
-            Command::ExecuteNamespaceDestruction { name } => {
+            Command::Namespace(NamespaceCommand::ExecuteDestruction { name }) => {
                 check_no_clock_jump(context)?;
                 let due = self.closed.insert(name.clone(), None).flatten();
                 ensure!(

@@ -5,7 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ca::Parent;
 use kms::RotationCause;
-use state::{AttestorChange, Command, Effect, Entry, JoinKind, NodeInfo, Outcome, Reply, State};
+use state::{
+    AgentCommand, AliasCommand, AttestorCommand, AuthorityCommand, ClusterCommand, Command, Entry, EntryCommand,
+    JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NewCluster, NodeCommand, NodeInfo, OperatorCommand,
+    Outcome, Reply, RoleCommand, RootKeyCommand, State, UsageCommand,
+};
 use types::limits::{EXPIRED_ENTRY_RETENTION, REQUEST_ID_PAST_MAX};
 use types::{
     AgentName, Binding, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, RequestId, Role,
@@ -86,7 +90,7 @@ impl Model {
         if outcome.reply.is_ok() && !entry.proposal.command.requires_fence() {
             check_no_access_removed(before, after, &entry.proposal.command)?;
         }
-        self.check_principals(after, matches!(entry.proposal.command, Command::ReportNode(_)))
+        self.check_principals(after, matches!(entry.proposal.command, Command::Node(NodeCommand::Report(_))))
     }
 
     /// Checks the entire state: nothing that was created is lost or modified.
@@ -112,16 +116,21 @@ impl Model {
         let is_repeat =
             outcome.record.as_ref().is_some_and(|leaf| String::from_utf8_lossy(&leaf.bytes).contains("repeats"));
         stats.repeated += u64::from(is_repeat);
-        let by_schedule =
-            matches!(entry.proposal.command, Command::AddKeyVersion { cause: RotationCause::Schedule, .. });
-        let is_root_rotation = matches!(entry.proposal.command, Command::ActivateRootKey { .. });
+        let by_schedule = matches!(
+            entry.proposal.command,
+            Command::Key(KeyCommand::AddVersion { cause: RotationCause::Schedule, .. })
+        );
+        let is_root_rotation = matches!(entry.proposal.command, Command::RootKey(RootKeyCommand::Activate { .. }));
         stats.root_rotations += u64::from(is_root_rotation && outcome.reply.is_ok());
         stats.scheduled_rotations += u64::from(by_schedule && outcome.reply.is_ok());
         let counter = match entry.proposal.command {
-            Command::ActivateVersion { .. } => &mut stats.activated,
-            Command::AddKeyVersion { cause: RotationCause::Count, .. } => &mut stats.count_rotations,
-            Command::ExecuteDestruction { .. } | Command::ExecuteNamespaceDestruction { .. } => &mut stats.destroyed,
-            Command::RestoreKey { .. } | Command::RestoreNamespace { .. } => &mut stats.restored,
+            Command::Key(KeyCommand::ActivateVersion { .. }) => &mut stats.activated,
+            Command::Key(KeyCommand::AddVersion { cause: RotationCause::Count, .. }) => &mut stats.count_rotations,
+            Command::Key(KeyCommand::ExecuteDestruction { .. })
+            | Command::Namespace(NamespaceCommand::ExecuteDestruction { .. }) => &mut stats.destroyed,
+            Command::Key(KeyCommand::Restore { .. }) | Command::Namespace(NamespaceCommand::Restore { .. }) => {
+                &mut stats.restored
+            }
             _ => return,
         };
         *counter += u64::from(outcome.reply.is_ok());
@@ -162,7 +171,7 @@ impl Model {
     }
 
     fn check_monotonicity(&mut self, before: &State, entry: &Entry, outcome: &Outcome, after: &State) -> CheckResult {
-        let reset = entry.proposal.command == Command::ResetTime && outcome.reply.is_ok();
+        let reset = entry.proposal.command == Command::Cluster(ClusterCommand::ResetTime) && outcome.reply.is_ok();
         ensure!(after.time() >= before.time() || reset, "cluster time went backward");
         let single_node = after.nodes().count() == 1;
         if single_node && !reset {
@@ -177,7 +186,6 @@ impl Model {
         let roots = |state: &State| state.bundle().map(|bundle| bundle.roots);
         if roots(before) != roots(after) {
             ensure!(after.bundle_sequence() > before.bundle_sequence(), "roots changed without a new bundle sequence");
-            ensure!(outcome.effects.contains(&Effect::BundleChanged), "roots changed without a `BundleChanged` effect");
         }
         Ok(())
     }
@@ -199,7 +207,10 @@ impl Model {
             ensure!(frontier == *after.audit_frontier(), "audit frontier does not match its leaves");
         } else {
             let unaudited = match &outcome.reply {
-                Ok(_) => matches!(entry.proposal.command, Command::ReportNode(_) | Command::CountUses { .. }),
+                Ok(_) => matches!(
+                    entry.proposal.command,
+                    Command::Node(NodeCommand::Report(_)) | Command::Usage(UsageCommand::Count { .. })
+                ),
                 Err(refusal) => matches!(refusal.reason, Reason::Conflict | Reason::NotInitialized),
             };
             ensure!(unaudited, "response has no audit record");
@@ -218,7 +229,7 @@ impl Model {
                 matches!(entry.proposal.actor, Principal::Node(_) | Principal::JoinToken | Principal::LocalAdmin);
             // A seal may only recover an operator.
             let by_seal = entry.proposal.actor == Principal::Seal
-                && matches!(entry.proposal.command, Command::RecoverOperator { .. });
+                && matches!(entry.proposal.command, Command::Operator(OperatorCommand::Recover { .. }));
             return if is_exempt || by_seal {
                 Ok(())
             } else {
@@ -255,7 +266,7 @@ impl Model {
         )?;
         self.usage.apply(&entry.proposal.command, outcome, before, after)?;
         match &entry.proposal.command {
-            Command::Init { node, operator, operator_spki, .. } => {
+            Command::Cluster(ClusterCommand::Init(NewCluster { node, operator, operator_spki, .. })) => {
                 ensure!(!self.initialized, "cluster was initialized twice");
                 (self.initialized, self.global_revision, self.last_node) = (true, index, node.0);
                 self.root_keys.initialize();
@@ -264,34 +275,40 @@ impl Model {
                 self.principal_keys.insert(principal.clone(), *operator_spki);
                 self.bindings.insert(Binding { principal, role: Role::Admin, scope: Scope::Cluster });
             }
-            Command::CreateNamespace { name, .. }
-            | Command::UpdateNamespace { name, .. }
-            | Command::DestroyNamespace { name, .. }
-            | Command::RestoreNamespace { name }
-            | Command::ExecuteNamespaceDestruction { name } => {
+            Command::Namespace(NamespaceCommand::Create { name, .. })
+            | Command::Namespace(NamespaceCommand::Update { name, .. })
+            | Command::Namespace(NamespaceCommand::Destroy { name, .. })
+            | Command::Namespace(NamespaceCommand::Restore { name })
+            | Command::Namespace(NamespaceCommand::ExecuteDestruction { name }) => {
                 // Read the revision from the state, because a repeated destroy request does not change it.
                 self.namespace_revisions.insert(name.clone(), after.namespace(name).map_or(0, |row| row.revision.0));
             }
-            Command::GrantRole(binding) => {
+            Command::Role(RoleCommand::Grant(binding)) => {
                 ensure!(self.bindings.insert(binding.clone()), "a role was granted twice");
                 self.bump_scope_revision(binding, index);
             }
-            Command::RevokeRole(binding) => {
+            Command::Role(RoleCommand::Revoke(binding)) => {
                 ensure!(self.bindings.remove(binding), "revoked a role that was not granted");
                 self.bump_scope_revision(binding, index);
             }
-            command @ (Command::EnrollOperator { .. }
-            | Command::RevokeOperator { .. }
-            | Command::RevokeAgent { .. }
-            | Command::PruneAgent { .. }) => self.apply_principal_change(command, index),
-            Command::RecoverOperator { name, spki, .. } => self.apply_recovery(name, *spki, index, after)?,
-            Command::RedeemNodeToken { info, .. } if before.nodes().any(|(_, node)| node.info == *info) => {
+            command @ (Command::Operator(OperatorCommand::Enroll { .. })
+            | Command::Operator(OperatorCommand::Revoke { .. })
+            | Command::Agent(AgentCommand::Revoke { .. })
+            | Command::Agent(AgentCommand::Prune { .. })) => self.apply_principal_change(command, index),
+            Command::Operator(OperatorCommand::Recover { name, spki, .. }) => {
+                self.apply_recovery(name, *spki, index, after)?
+            }
+            Command::Node(NodeCommand::RedeemToken { info, .. })
+                if before.nodes().any(|(_, node)| node.info == *info) =>
+            {
                 check_join_retry(before, info, outcome, after)?;
             }
-            Command::Attestors(change) => self.apply_attestor_change(change, before, index)?,
-            Command::CreateJoinToken { .. } | Command::RedeemNodeToken { .. } | Command::RedeemAgentToken { .. } => {
-                if let Command::RedeemNodeToken { token, .. } | Command::RedeemAgentToken { token, .. } =
-                    &entry.proposal.command
+            Command::Attestor(change) => self.apply_attestor_change(change, before, index)?,
+            Command::JoinToken(JoinTokenCommand::Create { .. })
+            | Command::Node(NodeCommand::RedeemToken { .. })
+            | Command::Agent(AgentCommand::RedeemToken { .. }) => {
+                if let Command::Node(NodeCommand::RedeemToken { token, .. })
+                | Command::Agent(AgentCommand::RedeemToken { token, .. }) = &entry.proposal.command
                 {
                     let creator = before.token(token).map(|row| &row.created_by);
                     let by_admin =
@@ -300,25 +317,32 @@ impl Model {
                 }
                 self.apply_join_token(&entry.proposal.command, outcome, index, now)?;
             }
-            Command::RevokeJoinToken { id } => {
+            Command::JoinToken(JoinTokenCommand::Revoke { id }) => {
                 ensure!(self.tokens.remove(id).is_some(), "revoked a nonexistent join token");
             }
-            command @ (Command::CreateEntry { .. } | Command::UpdateEntry { .. } | Command::PruneEntry { .. }) => {
+            command @ (Command::Entry(EntryCommand::Create { .. })
+            | Command::Entry(EntryCommand::Update { .. })
+            | Command::Entry(EntryCommand::Prune { .. })) => {
                 check_registration(command, before, after)?;
             }
-            Command::RemoveNode { .. } | Command::PromoteNode { .. } | Command::RaiseVersion { .. } => {
+            Command::Node(NodeCommand::Remove { .. })
+            | Command::Node(NodeCommand::Promote { .. })
+            | Command::Cluster(ClusterCommand::RaiseVersion { .. }) => {
                 self.apply_membership_change(&entry.proposal.command, before, index, after)?;
             }
-            command @ (Command::RotateRootKey { .. }
-            | Command::CancelRootKeyRotation
-            | Command::StageRootKey { .. }
-            | Command::ConfirmRootKey { .. }
-            | Command::ActivateRootKey { .. }) => self.apply_root_key_change(command, before, index)?,
-            command @ (Command::ResetTime | Command::ConfirmTime { .. }) => {
+            command @ (Command::RootKey(RootKeyCommand::Rotate { .. })
+            | Command::RootKey(RootKeyCommand::CancelRotation)
+            | Command::RootKey(RootKeyCommand::Stage { .. })
+            | Command::RootKey(RootKeyCommand::Confirm { .. })
+            | Command::RootKey(RootKeyCommand::Activate { .. })) => {
+                self.apply_root_key_change(command, before, index)?
+            }
+            command @ (Command::Cluster(ClusterCommand::ResetTime)
+            | Command::Cluster(ClusterCommand::ConfirmTime { .. })) => {
                 self.global_revision = index;
                 self.apply_time_change(command, before, after)?;
             }
-            command @ (Command::TaintAuthority { .. } | Command::ReportNode(_)) => {
+            command @ (Command::Authority(AuthorityCommand::Taint { .. }) | Command::Node(NodeCommand::Report(_))) => {
                 check_taint_or_report(command, before, after)?
             }
             _ => {}
@@ -328,7 +352,7 @@ impl Model {
 
     /// Checks `ConfirmTime` and `ResetTime`. Both invalidate pending preconditions, which may depend on a wrong time.
     fn apply_time_change(&mut self, command: &Command, before: &State, after: &State) -> CheckResult {
-        if let Command::ConfirmTime { to } = command {
+        if let Command::Cluster(ClusterCommand::ConfirmTime { to }) = command {
             let matches_jump = before.unconfirmed_clock_jump().is_some_and(|jump| jump.to == *to);
             ensure!(
                 std::mem::take(&mut self.jump_unconfirmed) && matches_jump,
@@ -349,7 +373,7 @@ impl Model {
     }
 
     fn apply_root_key_change(&mut self, command: &Command, before: &State, index: u64) -> CheckResult {
-        if matches!(command, Command::ActivateRootKey { .. }) {
+        if matches!(command, Command::RootKey(RootKeyCommand::Activate { .. })) {
             self.global_revision = index;
         }
         self.root_keys.apply(command, before)
@@ -360,7 +384,7 @@ impl Model {
     fn apply_membership_change(&mut self, command: &Command, before: &State, index: u64, after: &State) -> CheckResult {
         self.global_revision = index;
         match command {
-            Command::RemoveNode { node, final_audit_size: audit_closed, forced, compromised } => {
+            Command::Node(NodeCommand::Remove { node, final_audit_size: audit_closed, forced, compromised }) => {
                 let row = before.node(*node).ok_or("removed a nonexistent node")?;
                 self.revoked_keys.insert(row.info.spki);
                 ensure!(
@@ -390,10 +414,10 @@ impl Model {
                     "node was removed without force before the end of its audit log was committed"
                 );
             }
-            Command::PromoteNode { node } => {
+            Command::Node(NodeCommand::Promote { node }) => {
                 ensure!(after.voters().contains(node), "promoted node is not a voter");
             }
-            Command::RaiseVersion { version } => {
+            Command::Cluster(ClusterCommand::RaiseVersion { version }) => {
                 ensure!(*version > before.version(), "cluster version did not increase");
                 let all_support =
                     before.nodes().all(|(id, _)| before.report(id).is_some_and(|said| said.max_version >= *version));
@@ -434,14 +458,16 @@ impl Model {
     fn apply_principal_change(&mut self, command: &Command, index: u64) {
         self.global_revision = index;
         let principal = match command {
-            Command::EnrollOperator { name, spki, .. } => {
+            Command::Operator(OperatorCommand::Enroll { name, spki, .. }) => {
                 let principal = Principal::Operator(name.clone());
                 let old = self.principal_keys.insert(principal, *spki);
                 self.revoked_keys.extend(old.filter(|old| old != spki));
                 return;
             }
-            Command::RevokeOperator { name } => Principal::Operator(name.clone()),
-            Command::RevokeAgent { name, .. } | Command::PruneAgent { name } => Principal::Agent(name.clone()),
+            Command::Operator(OperatorCommand::Revoke { name }) => Principal::Operator(name.clone()),
+            Command::Agent(AgentCommand::Revoke { name, .. }) | Command::Agent(AgentCommand::Prune { name }) => {
+                Principal::Agent(name.clone())
+            }
             _ => return,
         };
         self.revoked_keys.extend(self.principal_keys.get(&principal));
@@ -469,8 +495,8 @@ impl Model {
         }
     }
 
-    fn apply_attestor_change(&mut self, change: &AttestorChange, before: &State, index: u64) -> CheckResult {
-        let AttestorChange::Admit { name, agent, .. } = change else { return Ok(()) };
+    fn apply_attestor_change(&mut self, change: &AttestorCommand, before: &State, index: u64) -> CheckResult {
+        let AttestorCommand::Admit { name, agent, .. } = change else { return Ok(()) };
         let attestor = before.attestor(name).ok_or("agent was admitted by a nonexistent attestor")?;
         if before.agent(agent).is_some() {
             return Ok(());
@@ -482,7 +508,13 @@ impl Model {
 
     fn apply_join_token(&mut self, command: &Command, outcome: &Outcome, index: u64, now: Time) -> CheckResult {
         let (token, secret) = match command {
-            Command::CreateJoinToken { id, secret_hash, kind, expires, allowed_namespaces: delivers } => {
+            Command::JoinToken(JoinTokenCommand::Create {
+                id,
+                secret_hash,
+                kind,
+                expires,
+                allowed_namespaces: delivers,
+            }) => {
                 ensure!(*expires > now, "join token was already expired when it was created");
                 self.tokens.insert(*id, (*secret_hash, kind.clone(), *expires));
                 if let JoinKind::Agent(name) = kind {
@@ -490,8 +522,8 @@ impl Model {
                 }
                 return Ok(());
             }
-            Command::RedeemNodeToken { token, secret_hash, .. }
-            | Command::RedeemAgentToken { token, secret_hash, .. } => (token, secret_hash),
+            Command::Node(NodeCommand::RedeemToken { token, secret_hash, .. })
+            | Command::Agent(AgentCommand::RedeemToken { token, secret_hash, .. }) => (token, secret_hash),
             _ => return Ok(()),
         };
         self.global_revision = index;
@@ -502,14 +534,18 @@ impl Model {
         ensure!(now < expires, "an expired join token was accepted");
         match (command, kind, &outcome.reply) {
             (
-                Command::RedeemNodeToken { .. },
+                Command::Node(NodeCommand::RedeemToken { .. }),
                 JoinKind::Node | JoinKind::Replacement(_),
                 Ok(Reply::Node(NodeId(number))),
             ) => {
                 ensure!(*number > self.last_node, "node ID {number} was reused");
                 self.last_node = *number;
             }
-            (Command::RedeemAgentToken { spki, .. }, JoinKind::Agent(name), Ok(Reply::Agent(enrolled))) => {
+            (
+                Command::Agent(AgentCommand::RedeemToken { spki, .. }),
+                JoinKind::Agent(name),
+                Ok(Reply::Agent(enrolled)),
+            ) => {
                 ensure!(name == *enrolled, "enrolled agent differs from the one named in the join token");
                 let old = self.principal_keys.insert(Principal::Agent(name), *spki);
                 self.revoked_keys.extend(old.filter(|old| old != spki));
@@ -547,7 +583,7 @@ fn check_join_retry(before: &State, info: &NodeInfo, outcome: &Outcome, after: &
 
 /// Checks that a command without a fence removes no access.
 fn check_no_access_removed(before: &State, after: &State, command: &Command) -> CheckResult {
-    if matches!(command, Command::ReportNode(_)) {
+    if matches!(command, Command::Node(NodeCommand::Report(_))) {
         return Ok(());
     }
     check_svids_still_trusted(before, after)?;
@@ -592,12 +628,12 @@ fn check_no_access_removed(before: &State, after: &State, command: &Command) -> 
 /// Checks that a taint takes effect immediately and that a node's reported audit log never shrinks.
 fn check_taint_or_report(command: &Command, before: &State, after: &State) -> CheckResult {
     match command {
-        Command::TaintAuthority { authority, .. } => {
+        Command::Authority(AuthorityCommand::Taint { authority, .. }) => {
             let is_active = |stored: &ca::Authority| stored.state == ca::AuthorityState::Active;
             ensure!(!after.authority(authority).is_some_and(is_active), "tainted authority is still active");
             ensure!(after.bundle_sequence() > before.bundle_sequence(), "taint did not increase the bundle sequence");
         }
-        Command::ReportNode(report) => {
+        Command::Node(NodeCommand::Report(report)) => {
             let shrunk = before.report(report.node).is_some_and(|stored| stored.audit_size > report.audit_size);
             ensure!(!shrunk, "audit log of a node shrank");
         }
@@ -610,12 +646,13 @@ fn check_taint_or_report(command: &Command, before: &State, after: &State) -> Ch
 /// after it expires.
 fn check_registration(command: &Command, before: &State, after: &State) -> CheckResult {
     match command {
-        Command::PruneEntry { namespace, name } => {
+        Command::Entry(EntryCommand::Prune { namespace, name }) => {
             let expires = before.entry(namespace, name).and_then(|entry| entry.spec().expires);
             let retention_over = expires.is_some_and(|expires| expires.after(EXPIRED_ENTRY_RETENTION) <= before.time());
             ensure!(retention_over, "entry was pruned too early");
         }
-        Command::CreateEntry { namespace, name, .. } | Command::UpdateEntry { namespace, name, .. } => {
+        Command::Entry(EntryCommand::Create { namespace, name, .. })
+        | Command::Entry(EntryCommand::Update { namespace, name, .. }) => {
             let entry = after.entry(namespace, name).ok_or("written entry is missing")?;
             ensure!(
                 entry.spec().path().starts_with(&format!("/ns/{namespace}/")),
@@ -634,26 +671,26 @@ fn check_registration(command: &Command, before: &State, after: &State) -> Check
 
 fn command_namespace(command: &Command) -> Option<&NamespaceName> {
     match command {
-        Command::UpdateNamespace { name, .. }
-        | Command::DestroyNamespace { name, .. }
-        | Command::RestoreNamespace { name } => Some(name),
-        Command::CreateKey { namespace, .. }
-        | Command::DestroyKey { namespace, .. }
-        | Command::RestoreKey { namespace, .. }
-        | Command::AddPreActiveVersion { namespace, .. }
-        | Command::ActivateVersion { namespace, .. }
-        | Command::UpdateKey { namespace, .. }
-        | Command::AddKeyVersion { namespace, .. }
-        | Command::SetKeyEnabled { namespace, .. }
-        | Command::CreateEntry { namespace, .. }
-        | Command::UpdateEntry { namespace, .. }
-        | Command::DeleteEntry { namespace, .. }
-        | Command::CreateAlias { namespace, .. }
-        | Command::UpdateAlias { namespace, .. }
-        | Command::DeleteAlias { namespace, .. } => Some(namespace),
-        Command::WriteEntries(batch) => Some(&batch.namespace),
-        Command::GrantRole(Binding { scope: Scope::Namespace(name), .. })
-        | Command::RevokeRole(Binding { scope: Scope::Namespace(name), .. }) => Some(name),
+        Command::Namespace(NamespaceCommand::Update { name, .. })
+        | Command::Namespace(NamespaceCommand::Destroy { name, .. })
+        | Command::Namespace(NamespaceCommand::Restore { name }) => Some(name),
+        Command::Key(KeyCommand::Create { namespace, .. })
+        | Command::Key(KeyCommand::Destroy { namespace, .. })
+        | Command::Key(KeyCommand::Restore { namespace, .. })
+        | Command::Key(KeyCommand::AddPreActiveVersion { namespace, .. })
+        | Command::Key(KeyCommand::ActivateVersion { namespace, .. })
+        | Command::Key(KeyCommand::Update { namespace, .. })
+        | Command::Key(KeyCommand::AddVersion { namespace, .. })
+        | Command::Key(KeyCommand::SetEnabled { namespace, .. })
+        | Command::Entry(EntryCommand::Create { namespace, .. })
+        | Command::Entry(EntryCommand::Update { namespace, .. })
+        | Command::Entry(EntryCommand::Delete { namespace, .. })
+        | Command::Alias(AliasCommand::Create { namespace, .. })
+        | Command::Alias(AliasCommand::Update { namespace, .. })
+        | Command::Alias(AliasCommand::Delete { namespace, .. }) => Some(namespace),
+        Command::Entry(EntryCommand::WriteBatch(batch)) => Some(&batch.namespace),
+        Command::Role(RoleCommand::Grant(Binding { scope: Scope::Namespace(name), .. }))
+        | Command::Role(RoleCommand::Revoke(Binding { scope: Scope::Namespace(name), .. })) => Some(name),
         _ => None,
     }
 }

@@ -2,7 +2,7 @@
 //! trusted, and no command invalidates an SVID without a fence.
 
 use ca::{RevocationTarget, Serial};
-use state::{RevocationAction, RevocationChange, State};
+use state::{RevocationAction, RevocationCommand, State};
 use types::{Revision, SpiffeId, SpkiHash};
 
 use crate::certificates::TRUST_DOMAIN;
@@ -15,7 +15,7 @@ fn svid_serial(state: &State) -> Serial {
 }
 
 /// Checks that an accepted quarantine, release or revocation takes effect immediately.
-pub(crate) fn check_revocation(change: &RevocationChange, before: &State, after: &State) -> CheckResult {
+pub(crate) fn check_revocation(change: &RevocationCommand, before: &State, after: &State) -> CheckResult {
     let RevocationTarget::Workloads(ids) = &change.target else { return Ok(()) };
     let id = SpiffeId::parse(&ids.as_str().replace(['{', '}'], "")).map_err(|error| error.to_string())?;
     let [old_trusted, new_trusted] =

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use state::{Command, State};
+use state::{Command, RootKeyCommand, State};
 use types::{NodeId, RootId};
 
 /// Expected active root key epoch and rotation in progress.
@@ -39,19 +39,25 @@ impl RootKeyModel {
     pub(crate) fn apply(&mut self, command: &Command, before: &State) -> Result<(), String> {
         let next = self.active_epoch.saturating_add(1);
         match (command, &mut self.staged) {
-            (Command::RotateRootKey { .. }, staged @ None) => *staged = Some(StagedRootKey::default()),
-            (Command::CancelRootKeyRotation, staged @ Some(_)) => *staged = None,
-            (Command::StageRootKey { epoch, id }, Some(staged)) if *epoch == next => {
+            (Command::RootKey(RootKeyCommand::Rotate { .. }), staged @ None) => {
+                *staged = Some(StagedRootKey::default())
+            }
+            (Command::RootKey(RootKeyCommand::CancelRotation), staged @ Some(_)) => *staged = None,
+            (Command::RootKey(RootKeyCommand::Stage { epoch, id }), Some(staged)) if *epoch == next => {
                 let confirmed_node = before.nodes().find(|(node, _)| staged.confirmed.contains(node));
                 if let Some((node, _)) = confirmed_node {
                     return Err(format!("staged root key was replaced after {node} confirmed it"));
                 }
                 *staged = StagedRootKey { id: Some(*id), confirmed: BTreeSet::new() };
             }
-            (Command::ConfirmRootKey { node, epoch, id }, Some(staged)) if *epoch == next && staged.id == Some(*id) => {
+            (Command::RootKey(RootKeyCommand::Confirm { node, epoch, id }), Some(staged))
+                if *epoch == next && staged.id == Some(*id) =>
+            {
                 staged.confirmed.insert(*node);
             }
-            (Command::ActivateRootKey { epoch, id, .. }, Some(staged)) if *epoch == next && staged.id == Some(*id) => {
+            (Command::RootKey(RootKeyCommand::Activate { epoch, id, .. }), Some(staged))
+                if *epoch == next && staged.id == Some(*id) =>
+            {
                 let unconfirmed_node = before.nodes().find(|(node, _)| !staged.confirmed.contains(node));
                 if let Some((node, _)) = unconfirmed_node {
                     return Err(format!("root key {epoch} was activated before {node} confirmed it"));

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use state::{Command, KeyTransfer, Proposal, State, TrustChange};
+use state::{Command, KeyTransfer, NodeCommand, OperatorCommand, PeerUnsealCommand, Proposal, RoleCommand, State};
 use types::{Binding, Millis, NodeId, OperatorName, Principal, Role, Time};
 
 use crate::revocations;
@@ -42,46 +42,56 @@ impl UnsealModel {
     pub(crate) fn apply(&mut self, before: &State, proposal: &Proposal, after: &State) -> CheckResult {
         let (actor, now) = (&proposal.actor, before.time());
         match &proposal.command {
-            Command::SetPeerUnseal { enabled: false } => self.grants.clear(),
-            Command::ApproveUnseal { node } => {
+            Command::PeerUnseal(PeerUnsealCommand::SetEnabled { enabled: false }) => self.grants.clear(),
+            Command::PeerUnseal(PeerUnsealCommand::Approve { node }) => {
                 ensure!(before.pending_clock_jump().is_none(), "unseal was granted during a pending clock jump");
                 let grant = UnsealGrant { at: now, clock: now.max(proposal.at), granted_by: actor.clone() };
                 self.grants.insert(*node, grant);
             }
-            Command::CancelUnsealGrant { node } => {
+            Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node }) => {
                 ensure!(self.grants.remove(node).is_some(), "canceled a nonexistent unseal grant");
             }
-            Command::TransferRootKey(transfer) => self.check_key_transfer(before, transfer, proposal.at)?,
-            Command::RemoveNode { node, .. } => {
+            Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(transfer)) => {
+                self.check_key_transfer(before, transfer, proposal.at)?
+            }
+            Command::Node(NodeCommand::Remove { node, .. }) => {
                 self.grants.remove(node);
                 self.last_transfers.remove(node);
                 self.last_reports.remove(node);
             }
-            Command::ReportNode(report) => {
+            Command::Node(NodeCommand::Report(report)) => {
                 self.grants.remove(&report.node);
                 let at = after.time();
                 let clock = at.max(report.clock.min(now.max(proposal.at)));
                 self.last_reports.insert(report.node, LastReport { at, clock });
             }
-            Command::RevokeRole(Binding { principal, role: Role::Admin, .. }) => self.remove_grants_by(principal),
-            Command::RevokeOperator { name } => {
+            Command::Role(RoleCommand::Revoke(Binding { principal, role: Role::Admin, .. })) => {
+                self.remove_grants_by(principal)
+            }
+            Command::Operator(OperatorCommand::Revoke { name }) => {
                 self.remove_grants_by(&Principal::Operator(name.clone()));
                 self.recovered_admins.remove(name);
             }
-            Command::EnrollOperator { name, spki, .. } => self.apply_enrollment(before, actor, name, *spki),
-            Command::GrantRole(Binding { principal: Principal::Operator(name), role: Role::Admin, .. }) => {
+            Command::Operator(OperatorCommand::Enroll { name, spki, .. }) => {
+                self.apply_enrollment(before, actor, name, *spki)
+            }
+            Command::Role(RoleCommand::Grant(Binding {
+                principal: Principal::Operator(name),
+                role: Role::Admin,
+                ..
+            })) => {
                 if self.is_recovered_admin(actor) {
                     self.recovered_admins.insert(name.clone());
                 }
             }
-            Command::RecoverOperator { name, root_epoch, .. } => {
+            Command::Operator(OperatorCommand::Recover { name, root_epoch, .. }) => {
                 ensure!(
                     *root_epoch == before.root_epoch(),
                     "admin was recovered with the seal of a different root key"
                 );
                 self.recovered_admins.insert(name.clone());
             }
-            Command::Trust(TrustChange::Revocation(change)) => revocations::check_revocation(change, before, after)?,
+            Command::Revocation(change) => revocations::check_revocation(change, before, after)?,
             _ => return Ok(()),
         }
         self.compare(after)

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kms::{LimitsChange, RotationCause, Usage, UsageChange, UsageLimits, UsagePolicy};
-use state::{Command, Outcome, Reply, State};
+use state::{Command, KeyCommand, Outcome, Reply, State, UsageCommand};
 use types::limits::ROTATE_AFTER_USES_MIN;
 use types::{KeyId, NodeId};
 
@@ -26,7 +26,7 @@ impl UsageModel {
         after: &State,
     ) -> Result<(), String> {
         match command {
-            Command::LeaseUsage { namespace, name, version, min_block: min, .. } => {
+            Command::Usage(UsageCommand::Lease { namespace, name, version, min_block: min, .. }) => {
                 let key = before.key(namespace, name).ok_or("leased a block for a nonexistent key")?;
                 let Ok(Reply::Usage { block, limits_revision: limits }) = outcome.reply else {
                     return Err("lease reply has no block".to_owned());
@@ -56,7 +56,7 @@ impl UsageModel {
                 let stored = after.usage(&key.id, *version).map(|row| row.granted);
                 ensure!(stored == Some(*leased), "leased {leased:?}, but the state has {stored:?}");
             }
-            Command::AddKeyVersion { namespace, name, cause: RotationCause::Count, .. } => {
+            Command::Key(KeyCommand::AddVersion { namespace, name, cause: RotationCause::Count, .. }) => {
                 let key = before.key(namespace, name).ok_or("rotated a nonexistent key")?;
                 let leased = self.leased.get(&(key.id, key.primary)).copied().unwrap_or_default();
                 let UsageLimits { uses, bytes } = key.usage.rotate_after;
@@ -109,5 +109,5 @@ pub(crate) fn lease_command(rng: &mut Rng, view: &State) -> Option<Command> {
     let (namespace, name) = (namespace.clone(), name.clone());
     let nodes: Vec<NodeId> = view.nodes().map(|(node, _)| node).collect();
     let node = if rng.chance(95) { *rng.pick(&nodes) } else { NodeId(1 + rng.below(4)) };
-    Some(Command::LeaseUsage { node, namespace, name, version, min_block: min })
+    Some(Command::Usage(UsageCommand::Lease { node, namespace, name, version, min_block: min }))
 }

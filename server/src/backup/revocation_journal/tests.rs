@@ -1,6 +1,8 @@
 //! Tests the revocation journal with crashes, tampering and multiple writers.
 
-use state::{Command, Entry, NodeInfo, Proposal};
+use state::{
+    ClusterCommand, Command, Entry, NewCluster, NewGeneration, NodeInfo, OperatorCommand, Proposal, RoleCommand,
+};
 use types::{ClusterId, KeyId, NodeId, OperatorName, Principal, TrustDomain, limits};
 
 use super::*;
@@ -17,7 +19,7 @@ struct Cluster {
 impl Cluster {
     fn initialized() -> Self {
         let signer = P256Signer::generate();
-        let init = Command::Init {
+        let init = Command::Cluster(ClusterCommand::Init(NewCluster {
             cluster: ClusterId([1; 16]),
             trust_domain: TrustDomain::parse("example.org").expect("valid name"),
             cluster_spki: signer.spki_der(),
@@ -34,7 +36,7 @@ impl Cluster {
             operator_expires: INIT_TIME.after(limits::ENROLLMENT_TTL_MAX),
             namespace_kek_wrapped: vec![6; 64],
             namespace_id: KeyId([7; 16]),
-        };
+        }));
         let mut cluster = Self { state: State::new(), signer, operators: 0 };
         cluster.apply(Principal::LocalAdmin, init);
         cluster
@@ -56,10 +58,14 @@ impl Cluster {
         self.operators += 1;
         let name = OperatorName::parse(&format!("op-{}", self.operators)).expect("valid name");
         let (spki, expires) = (SpkiHash([0x80 | self.operators; 32]), INIT_TIME.after(limits::ENROLLMENT_TTL_MAX));
-        self.apply_as_admin(Command::EnrollOperator { name: name.clone(), spki, expires });
+        self.apply_as_admin(Command::Operator(OperatorCommand::Enroll { name: name.clone(), spki, expires }));
         let (principal, role) = (Principal::Operator(name.clone()), types::Role::Auditor);
-        self.apply_as_admin(Command::GrantRole(types::Binding { principal, role, scope: types::Scope::Cluster }));
-        self.apply_as_admin(Command::RevokeOperator { name });
+        self.apply_as_admin(Command::Role(RoleCommand::Grant(types::Binding {
+            principal,
+            role,
+            scope: types::Scope::Cluster,
+        })));
+        self.apply_as_admin(Command::Operator(OperatorCommand::Revoke { name }));
     }
 
     fn append_to(&self, file: &mut JournalFile, mark: MarkPolicy) -> Result<JournalPosition, JournalWriteError> {
@@ -223,7 +229,7 @@ fn superseded_generation_cannot_append() {
     let reconciled =
         restored.state.reconcile_with_journals(&[(journal, None)]).expect("journal belongs to this cluster");
     restored.state = reconciled.state;
-    let open = Command::OpenGeneration {
+    let open = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
         generation: restored.state.next_generation(reconciled.latest_generation).expect("in range"),
         backup_hash: Some([1; 32]),
         info: NodeInfo {
@@ -235,7 +241,7 @@ fn superseded_generation_cannot_append() {
         compromised: false,
         quarantine: None,
         replayed_count: 0,
-    };
+    }));
     restored.apply(Principal::LocalAdmin, open);
     restored.append_to(&mut JournalFile::new(path.clone()), MarkPolicy::WithFacts).expect("append succeeds");
     assert!(matches!(

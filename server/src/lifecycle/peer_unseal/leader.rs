@@ -10,7 +10,7 @@ use std::time::Duration;
 use chancery_client::Address;
 use proto::member::v1::{EncryptedRootKey, UnsealPeerRequest, UnsealPeerResponse};
 use raft::PeerInfo;
-use state::{Command, KeyTransfer};
+use state::{Command, KeyTransfer, PeerUnsealCommand};
 use types::{Action, NodeId, Reason, Refusal, RootId, limits};
 
 use crate::common::clock;
@@ -72,7 +72,7 @@ async fn try_release(
     let address = peer.address.ip().to_string();
     let release = KeyTransfer { node: to, leader: unsealed.node, address, address_verified: at_home };
     state.check_key_transfer(&release, clock::now())?;
-    let proposal = node_proposal(unsealed.node, Command::TransferRootKey(release));
+    let proposal = node_proposal(unsealed.node, Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(release)));
     unsealed.propose(&proposal).await.map_err(Refusal::from)?.reply?;
     // Another connection with the same identity key may have opened in the meantime.
     check_single_connection(peer)?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ca::{AuthorityState, NodeSigningRequest, RequestedKey, Serial};
 use proto::member::v1::SignNodeSvidRequest;
-use state::{ApiTlsChange, Command, State};
+use state::{ApiTlsCommand, Command, State};
 use types::limits::API_CERTIFICATE_TTL;
 use types::{Refusal, SpkiHash};
 
@@ -66,7 +66,7 @@ impl CertificateRenewer {
                 &self.unsealed.state(),
                 self.unsealed.clock_monitor.corrected_now(),
             )?;
-            self.unsealed.propose_own(Command::ApiTls(ApiTlsChange::Initialize(root))).await?;
+            self.unsealed.propose_own(Command::ApiTls(ApiTlsCommand::Initialize(root))).await?;
         }
         let state = self.unsealed.state();
         // The names come from the state, which learns a changed address from this node's next report.

@@ -6,7 +6,7 @@ use audit::Detail;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::approval_service_server::ApprovalService;
 use state::rows::PendingChange;
-use state::{Command, Reply, State};
+use state::{ApprovalCommand, Command, Reply, State};
 use tonic::{Request, Response, Status};
 use types::approvals::ApprovalKind;
 use types::{Action, Reason, Refusal, Revision};
@@ -131,7 +131,7 @@ impl Mutation for wire::CreateApprovalRequest {
             let text = format!("`{}` is not a known method: use a name such as KeyService.DestroyKey", self.action);
             Refusal::new(Reason::InvalidArgument, text)
         })?;
-        Ok(Command::RequestApproval { action, request: self.request.clone() })
+        Ok(Command::Approval(ApprovalCommand::Request { action, request: self.request.clone() }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, reply: &Reply) -> Result<wire::Approval, Refusal> {
@@ -153,7 +153,7 @@ impl Mutation for wire::ApproveRequest {
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (spki, signature) = (self.spki.clone(), self.signature.clone());
-        Ok(Command::Approve { approval: number(&self.name)?, spki, signature })
+        Ok(Command::Approval(ApprovalCommand::Approve { approval: number(&self.name)?, spki, signature }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Approval, Refusal> {
@@ -171,7 +171,7 @@ impl Mutation for wire::DeleteApprovalRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::DeleteApproval { approval: number(&self.name)?, action: Self::ACTION })
+        Ok(Command::Approval(ApprovalCommand::Delete { approval: number(&self.name)?, action: Self::ACTION }))
     }
 
     fn response(
@@ -207,7 +207,10 @@ impl Mutation for wire::SetApprovalRulesRequest {
             let text = "`required` has no effect without `enabled`: set `enabled` or omit `required`";
             return Err(Refusal::new(Reason::InvalidArgument, text));
         }
-        context.require_etag(&rules.etag, Command::SetApprovalRules { required: rules.enabled.then_some(required) })
+        context.require_etag(
+            &rules.etag,
+            Command::Approval(ApprovalCommand::SetRules { required: rules.enabled.then_some(required) }),
+        )
     }
 
     fn response(
@@ -250,7 +253,7 @@ impl Query for wire::ListApprovalsRequest {
         let listing = list_page(filter, size, after, |after, size| {
             let page = state.approvals(after.copied().map(Revision), size, now);
             let next = page.next.map(|id| id.0);
-            state::queries::page::Page { items: page.items, next }.map(|(id, row)| to_wire(state, id, row))
+            state::Page { items: page.items, next }.map(|(id, row)| to_wire(state, id, row))
         })?;
         let detail = Detail::new().count("items", listing.items.len() as u64);
         Ok((

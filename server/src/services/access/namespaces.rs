@@ -5,7 +5,7 @@ use std::sync::Arc;
 use audit::Detail;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::namespace_service_server::NamespaceService;
-use state::{Command, Reply, State};
+use state::{Command, NamespaceCommand, Reply, State};
 use tonic::{Request, Response, Status};
 use types::{Action, KeyId, NamespaceName, Refusal};
 
@@ -111,7 +111,12 @@ impl Mutation for wire::CreateNamespaceRequest {
         let settings =
             cluster::parse_namespace_settings(self.namespace.as_ref().unwrap_or(&wire::Namespace::default()))?;
         let kek_wrapped = context.keyring.generate_namespace_key(context.state.root_epoch(), &name)?;
-        Ok(Command::CreateNamespace { name, id: KeyId(crypto::entropy::array()), settings, kek_wrapped })
+        Ok(Command::Namespace(NamespaceCommand::Create {
+            name,
+            id: KeyId(crypto::entropy::array()),
+            settings,
+            kek_wrapped,
+        }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
@@ -142,7 +147,10 @@ impl Mutation for wire::UpdateNamespaceRequest {
         let (name, namespace) = parse_update(self)?;
         let row = context.state.namespace(&name).ok_or_else(|| Refusal::not_found("namespace", &name))?;
         check_etag(context.state, &namespace.etag, row.revision)?;
-        Ok(Command::UpdateNamespace { name, settings: cluster::apply_settings_update(self, &row.settings)? })
+        Ok(Command::Namespace(NamespaceCommand::Update {
+            name,
+            settings: cluster::apply_settings_update(self, &row.settings)?,
+        }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
@@ -161,7 +169,7 @@ impl Mutation for wire::ReleaseNamespaceRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let name = check_namespace_etag(context.state, &self.name, &self.etag)?;
-        Ok(Command::ReleaseNamespace { name })
+        Ok(Command::Namespace(NamespaceCommand::Release { name }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
@@ -189,7 +197,12 @@ impl Mutation for wire::DestroyNamespaceRequest {
         let name = check_namespace_etag(context.state, &self.name, &self.etag)?;
         let waiting_period =
             self.waiting_period.as_ref().map(|period| parse_duration("waiting_period", period)).transpose()?;
-        Ok(Command::DestroyNamespace { name, waiting_period, urgent: self.erase_now, force: self.force })
+        Ok(Command::Namespace(NamespaceCommand::Destroy {
+            name,
+            waiting_period,
+            urgent: self.erase_now,
+            force: self.force,
+        }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {
@@ -208,7 +221,7 @@ impl Mutation for wire::RestoreNamespaceRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let name = check_namespace_etag(context.state, &self.name, &self.etag)?;
-        Ok(Command::RestoreNamespace { name })
+        Ok(Command::Namespace(NamespaceCommand::Restore { name }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Namespace, Refusal> {

@@ -3,7 +3,7 @@
 use audit::Detail;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::operator_service_server::OperatorService;
-use state::{Command, Reply, State};
+use state::{Command, OperatorCommand, Reply, RoleCommand, State};
 use tonic::{Request, Response, Status};
 use types::{Action, Binding, OperatorName, Reason, Refusal, Scope};
 
@@ -116,11 +116,11 @@ impl Mutation for wire::EnrollOperatorRequest {
             return Err(Refusal::new(Reason::InvalidArgument, text));
         }
         let ttl = cluster::parse_enrollment_ttl(self.ttl.as_ref())?;
-        Ok(Command::EnrollOperator {
+        Ok(Command::Operator(OperatorCommand::Enroll {
             name: parse_operator_name(&self.operator_id)?,
             spki: ca::spki_hash(&self.spki),
             expires: context.state.time().max(clock::now()).after(ttl),
-        })
+        }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
@@ -138,7 +138,10 @@ impl Mutation for wire::RevokeOperatorRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(&self.etag, Command::RevokeOperator { name: resource_name::operator(&self.name)? })
+        context.require_etag(
+            &self.etag,
+            Command::Operator(OperatorCommand::Revoke { name: resource_name::operator(&self.name)? }),
+        )
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
@@ -156,7 +159,10 @@ impl Mutation for wire::SuspendOperatorRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(&self.etag, Command::SuspendOperator { name: resource_name::operator(&self.name)? })
+        context.require_etag(
+            &self.etag,
+            Command::Operator(OperatorCommand::Suspend { name: resource_name::operator(&self.name)? }),
+        )
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
@@ -174,7 +180,10 @@ impl Mutation for wire::ResumeOperatorRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(&self.etag, Command::ResumeOperator { name: resource_name::operator(&self.name)? })
+        context.require_etag(
+            &self.etag,
+            Command::Operator(OperatorCommand::Resume { name: resource_name::operator(&self.name)? }),
+        )
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
@@ -193,7 +202,10 @@ impl Mutation for wire::RenewOperatorRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let expires = context.state.time().max(clock::now()).after(cluster::parse_enrollment_ttl(self.ttl.as_ref())?);
-        context.require_etag(&self.etag, Command::RenewOperator { name: resource_name::operator(&self.name)?, expires })
+        context.require_etag(
+            &self.etag,
+            Command::Operator(OperatorCommand::Renew { name: resource_name::operator(&self.name)?, expires }),
+        )
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
@@ -211,7 +223,7 @@ impl Mutation for wire::GrantRoleRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        cluster::parse_binding(self.binding.as_ref()).map(Command::GrantRole)
+        cluster::parse_binding(self.binding.as_ref()).map(Command::Role(RoleCommand::Grant))
     }
 
     fn response(&self, _context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Binding, Refusal> {
@@ -229,7 +241,7 @@ impl Mutation for wire::RevokeRoleRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        cluster::parse_binding(self.binding.as_ref()).map(Command::RevokeRole)
+        cluster::parse_binding(self.binding.as_ref()).map(Command::Role(RoleCommand::Revoke))
     }
 
     fn response(

@@ -3,7 +3,7 @@
 use audit::Detail;
 use proto::cluster::v1 as wire;
 use state::rows::Token;
-use state::{Command, JoinKind, Reply, SealKind, State};
+use state::{Command, JoinKind, JoinTokenCommand, Reply, SealKind, State};
 use types::{Action, Reason, Refusal, TokenId};
 
 use crate::node::unsealed::StateView;
@@ -55,7 +55,7 @@ impl Mutation for wire::RevokeJoinTokenRequest {
             let text = "`name` must be tokens/ID: `chancery cluster token list` shows the ids";
             Refusal::new(Reason::InvalidArgument, text)
         })?;
-        Ok(Command::RevokeJoinToken { id })
+        Ok(Command::JoinToken(JoinTokenCommand::Revoke { id }))
     }
 
     fn response(

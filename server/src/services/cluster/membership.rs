@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use proto::cluster::v1 as wire;
-use state::{Command, Reply};
+use state::{ClusterCommand, Command, NodeCommand, Reply};
 use types::{Action, NodeId, Reason, Refusal};
 
 use crate::node::Node;
@@ -70,12 +70,12 @@ impl Mutation for wire::RemoveNodeRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let audit_closed = context.prepared.audit_closed;
-        Ok(Command::RemoveNode {
+        Ok(Command::Node(NodeCommand::Remove {
             node: NodeId(self.node),
             final_audit_size: audit_closed,
             forced: self.force,
             compromised: self.compromised,
-        })
+        }))
     }
 
     fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::RemoveNodeResponse, Refusal> {
@@ -113,7 +113,7 @@ impl Mutation for wire::PromoteNodeRequest {
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::PromoteNode { node: NodeId(self.node) })
+        Ok(Command::Node(NodeCommand::Promote { node: NodeId(self.node) }))
     }
 
     fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::PromoteNodeResponse, Refusal> {
@@ -138,7 +138,7 @@ impl Mutation for wire::UpgradeRequest {
             })
         };
         let version = if self.version == 0 { newest_supported()? } else { self.version };
-        Ok(Command::RaiseVersion { version })
+        Ok(Command::Cluster(ClusterCommand::RaiseVersion { version }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::UpgradeResponse, Refusal> {

@@ -14,9 +14,9 @@ use futures::future::join_all;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::cluster_service_server::ClusterService;
 use proto::member::v1 as member;
-use state::command::{JoinKind, NodeInfo};
 use state::rows::Node as Row;
-use state::{Command, Reply, State};
+use state::{Command, JoinTokenCommand, NodeCommand, Reply, State};
+use state::{JoinKind, NodeInfo};
 use tonic::{Request, Response, Status};
 use types::{Action, AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
 
@@ -164,7 +164,7 @@ impl Mutation for wire::CreateJoinTokenRequest {
         let secret = context.keyring.token_secret(context.state.root_epoch(), id)?;
         let ttl = self.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
         let ttl = ttl.unwrap_or(limits::JOIN_TOKEN_TTL_DEFAULT);
-        Ok(Command::CreateJoinToken {
+        Ok(Command::JoinToken(JoinTokenCommand::Create {
             id,
             secret_hash: crypto::hash::sha256(secret.expose()),
             kind: join_kind(self)?,
@@ -174,7 +174,7 @@ impl Mutation for wire::CreateJoinTokenRequest {
                 .iter()
                 .map(|name| resource_name::namespace(name))
                 .collect::<Result<_, _>>()?,
-        })
+        }))
     }
 
     fn response(
@@ -276,7 +276,7 @@ impl Mutation for wire::RedeemNodeTokenRequest {
             let parsed = Address::parse(text).map(|parse_address| parse_address.to_string());
             parsed.map_err(|error| Refusal::new(Reason::InvalidArgument, format!("`{field}`: {error}")))
         };
-        Ok(Command::RedeemNodeToken {
+        Ok(Command::Node(NodeCommand::RedeemToken {
             token: token.id,
             secret_hash: crypto::hash::sha256(token.secret.expose()),
             info: NodeInfo {
@@ -286,7 +286,7 @@ impl Mutation for wire::RedeemNodeTokenRequest {
                 seals: [choose_seal(context.state, &self.seal_types)?].into(),
             },
             learner: self.learner,
-        })
+        }))
     }
 
     fn response(

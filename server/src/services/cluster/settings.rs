@@ -1,7 +1,7 @@
 //! Handlers for the cluster-wide lease and time settings. The RPCs belong to `ClusterService` in `cluster.rs`.
 
 use proto::cluster::v1 as wire;
-use state::{Command, Reply, State};
+use state::{ClusterCommand, Command, Reply, State};
 use types::{Action, Reason, Refusal};
 
 use crate::pipeline::authn::Caller;
@@ -26,7 +26,7 @@ impl Mutation for wire::SetLeaseRequest {
                 "`lease` is missing: specify how long a node may serve without contact with the leader",
             )
         })?;
-        Ok(Command::SetLease { duration: time::parse_duration("lease", lease)? })
+        Ok(Command::Cluster(ClusterCommand::SetLease { duration: time::parse_duration("lease", lease)? }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::SetLeaseResponse, Refusal> {
@@ -48,7 +48,7 @@ impl Mutation for wire::ResetTimeRequest {
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::ResetTime)
+        Ok(Command::Cluster(ClusterCommand::ResetTime))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ResetTimeResponse, Refusal> {
@@ -70,7 +70,7 @@ impl Mutation for wire::ConfirmTimeRequest {
             let text = "`to` is missing: specify the end time of the clock jump that you are confirming";
             Refusal::new(Reason::InvalidArgument, text)
         })?;
-        Ok(Command::ConfirmTime { to })
+        Ok(Command::Cluster(ClusterCommand::ConfirmTime { to }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ConfirmTimeResponse, Refusal> {

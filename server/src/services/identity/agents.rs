@@ -7,7 +7,7 @@ use audit::Detail;
 use chancery_client::token::JoinToken;
 use proto::ca::v1 as wire;
 use proto::ca::v1::agent_service_server::AgentService;
-use state::{Command, Reply, State};
+use state::{AgentCommand, Command, Reply, State};
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -151,12 +151,12 @@ impl Mutation for wire::RedeemTokenRequest {
             .caller
             .spki
             .ok_or_else(|| Refusal::new(Reason::CredentialRejected, "the caller presented no client certificate"))?;
-        Ok(Command::RedeemAgentToken {
+        Ok(Command::Agent(AgentCommand::RedeemToken {
             token: token.id,
             secret_hash: crypto::hash::sha256(token.secret.expose()),
             spki,
             expires: context.state.time().max(clock::now()).after(limits::ENROLLMENT_TTL_MAX),
-        })
+        }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, reply: &Reply) -> Result<wire::Agent, Refusal> {
@@ -177,7 +177,10 @@ impl Mutation for wire::RevokeAgentRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(&self.etag, Command::RevokeAgent { name: resource_name::agent(&self.name)?, ban: true })
+        context.require_etag(
+            &self.etag,
+            Command::Agent(AgentCommand::Revoke { name: resource_name::agent(&self.name)?, ban: true }),
+        )
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Agent, Refusal> {
@@ -195,7 +198,10 @@ impl Mutation for wire::DeleteAgentRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(&self.etag, Command::RevokeAgent { name: resource_name::agent(&self.name)?, ban: false })
+        context.require_etag(
+            &self.etag,
+            Command::Agent(AgentCommand::Revoke { name: resource_name::agent(&self.name)?, ban: false }),
+        )
     }
 
     fn response(
@@ -218,7 +224,11 @@ impl Mutation for wire::AckBundleRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let agent = calling_agent(context.caller)?;
-        Ok(Command::AckBundle { agent, sequence: self.sequence, tainted_replaced: !self.replacement_pending })
+        Ok(Command::Agent(AgentCommand::AckBundle {
+            agent,
+            sequence: self.sequence,
+            tainted_replaced: !self.replacement_pending,
+        }))
     }
 
     fn response(

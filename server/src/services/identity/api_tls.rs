@@ -3,7 +3,7 @@
 use audit::Detail;
 use proto::ca::v1 as wire;
 use state::rows::ApiRoot;
-use state::{ApiTlsChange, Command, Reply, State};
+use state::{ApiTlsCommand, Command, Reply, State};
 use types::limits::API_NAMES_MAX;
 use types::{Action, Reason, Refusal, SpkiHash};
 
@@ -43,7 +43,7 @@ impl Mutation for wire::PrepareApiRootRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let root = api_root::generate(context.keyring, context.state, clock::now())?;
-        Ok(Command::ApiTls(ApiTlsChange::Prepare(root)))
+        Ok(Command::ApiTls(ApiTlsCommand::Prepare(root)))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
@@ -65,7 +65,7 @@ impl Mutation for wire::ActivateApiRootRequest {
             let message = "`id` must be the 64 hexadecimal digits that `chancery ca root describe` shows";
             Refusal::new(Reason::InvalidArgument, message)
         })?;
-        Ok(Command::ApiTls(ApiTlsChange::Activate(id)))
+        Ok(Command::ApiTls(ApiTlsCommand::Activate(id)))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
@@ -87,7 +87,7 @@ impl Mutation for wire::SetApiNamesRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::ApiTls(ApiTlsChange::SetNames(self.names.clone())))
+        Ok(Command::ApiTls(ApiTlsCommand::SetNames(self.names.clone())))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {

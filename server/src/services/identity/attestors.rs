@@ -5,7 +5,7 @@ use ::ca::{AgentCandidate, AttestedAgent, Attestor, Evidence, Template, TrustSou
 use audit::Detail;
 use proto::ca::v1 as wire;
 use proto::ca::v1::attestor;
-use state::{AttestorChange, Command, Reply, State, rows};
+use state::{AttestorCommand, Command, Reply, State, rows};
 use types::{Action, AttestorName, Reason, Refusal, Time, limits};
 
 use super::agents::agent_response;
@@ -109,7 +109,7 @@ impl Mutation for wire::SetAttestorRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let requested = self.attestor.clone().unwrap_or_default();
         let (name, attestor) = (resource_name::attestor(&requested.name)?, Box::new(from_wire(&requested)?));
-        context.require_etag(&requested.etag, Command::Attestors(AttestorChange::Set { name, attestor }))
+        context.require_etag(&requested.etag, Command::Attestor(AttestorCommand::Set { name, attestor }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Attestor, Refusal> {
@@ -131,7 +131,7 @@ impl Mutation for wire::DeleteAttestorRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         context.require_etag(
             &self.etag,
-            Command::Attestors(AttestorChange::Delete { name: resource_name::attestor(&self.name)? }),
+            Command::Attestor(AttestorCommand::Delete { name: resource_name::attestor(&self.name)? }),
         )
     }
 
@@ -236,7 +236,7 @@ impl Mutation for wire::AttestRequest {
         let now = context.state.time().max(clock::now());
         let VerifiedApplicant { name, row, applicant, attested } =
             verify_evidence(context.state, self, context.caller, now)?;
-        Ok(Command::Attestors(AttestorChange::Admit {
+        Ok(Command::Attestor(AttestorCommand::Admit {
             name,
             revision: row.revision,
             agent: attested.agent,

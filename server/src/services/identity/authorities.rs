@@ -5,7 +5,7 @@ use audit::Detail;
 use proto::ca::v1 as wire;
 use proto::ca::v1::authority_service_server::AuthorityService;
 use proto::ca::v1::bundle_service_server::BundleService;
-use state::{Command, Reply, State};
+use state::{AuthorityCommand, Command, Reply, State};
 use tonic::{Request, Response, Status};
 use types::{Action, Reason, Refusal};
 
@@ -150,7 +150,7 @@ impl Mutation for wire::RotateAuthoritiesRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::RotateAuthorities)
+        Ok(Command::Authority(AuthorityCommand::Rotate))
     }
 
     fn response(
@@ -178,7 +178,10 @@ impl Mutation for wire::TaintAuthorityRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::TaintAuthority { authority: resource_name::authority(&self.name)?, force: self.force })
+        Ok(Command::Authority(AuthorityCommand::Taint {
+            authority: resource_name::authority(&self.name)?,
+            force: self.force,
+        }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Authority, Refusal> {

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use audit::Detail;
 use proto::ca::v1 as wire;
 use proto::ca::v1::entry_service_server::EntryService;
-use state::{Command, Reply, State};
+use state::{Command, EntryCommand, Reply, State};
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -102,11 +102,11 @@ impl Mutation for wire::CreateEntryRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::CreateEntry {
+        Ok(Command::Entry(EntryCommand::Create {
             namespace: resource_name::namespace(&self.parent)?,
             name: EntryName::parse(&self.entry_id).map_err(resource_name::invalid_name)?,
             body: ca::parse_entry_body(require_entry(self.entry.as_ref())?)?,
-        })
+        }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Entry, Refusal> {
@@ -129,7 +129,7 @@ impl Mutation for wire::UpdateEntryRequest {
         let current = find_entry(context.state, &namespace, &name)?;
         check_etag(context.state, &entry.etag, current.revision())?;
         let body = ca::apply_entry_update(self, ca::entry(context.state, &namespace, &name, current))?;
-        Ok(Command::UpdateEntry { namespace, name, body })
+        Ok(Command::Entry(EntryCommand::Update { namespace, name, body }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Entry, Refusal> {
@@ -151,7 +151,7 @@ impl Mutation for wire::DeleteEntryRequest {
         if let Some(entry) = context.state.entry(&namespace, &name) {
             check_etag(context.state, &self.etag, entry.revision())?;
         }
-        Ok(Command::DeleteEntry { namespace, name })
+        Ok(Command::Entry(EntryCommand::Delete { namespace, name }))
     }
 
     fn response(

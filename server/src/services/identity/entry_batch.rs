@@ -3,7 +3,7 @@
 
 use prost::Message as _;
 use proto::ca::v1 as wire;
-use state::{Command, EntryBatch, Reply};
+use state::{Command, EntryBatch, EntryCommand, Reply};
 use types::{Action, Reason, Refusal, limits};
 
 use crate::common::resource_name;
@@ -41,7 +41,7 @@ impl Mutation for wire::BatchWriteEntriesRequest {
         self.deletes.iter().try_for_each(|change| builder.add(change))?;
         self.updates.iter().try_for_each(|change| builder.add(change))?;
         self.creates.iter().try_for_each(|change| builder.add(change))?;
-        Ok(Command::WriteEntries(builder.batch))
+        Ok(Command::Entry(EntryCommand::WriteBatch(builder.batch)))
     }
 
     fn response(
@@ -104,9 +104,9 @@ impl BatchBuilder<'_> {
             return refuse(Reason::LimitExceeded, text);
         }
         match command {
-            Command::DeleteEntry { .. } => self.batch.deletes.push(name),
-            Command::UpdateEntry { body, .. } => self.batch.updates.push((name, body)),
-            Command::CreateEntry { body, .. } => self.batch.creates.push((name, body)),
+            Command::Entry(EntryCommand::Delete { .. }) => self.batch.deletes.push(name),
+            Command::Entry(EntryCommand::Update { body, .. }) => self.batch.updates.push((name, body)),
+            Command::Entry(EntryCommand::Create { body, .. }) => self.batch.creates.push((name, body)),
             _ => return Err(not_entry_change()),
         }
         Ok(())

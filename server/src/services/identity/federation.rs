@@ -5,7 +5,7 @@ use ::ca::{Endpoint, EndpointProfile};
 use audit::Detail;
 use proto::ca::v1 as wire;
 use proto::ca::v1::federation_service_server::FederationService;
-use state::{Command, FederationChange, Reply, State, TrustChange, rows};
+use state::{Command, FederationCommand, Reply, State, rows};
 use tonic::{Request, Response, Status};
 use types::{Action, Reason, Refusal, SpiffeId, TrustDomain};
 
@@ -110,12 +110,12 @@ impl Mutation for wire::SetRelationshipRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let relationship = self.relationship.clone().unwrap_or_default();
-        let change = FederationChange::Set {
+        let change = FederationCommand::Set {
             trust_domain: parse_trust_domain(&relationship.trust_domain)?,
             endpoint: endpoint(&relationship)?,
             document: Some(relationship.bundle).filter(|bundle| !bundle.is_empty()),
         };
-        context.require_etag(&relationship.etag, Command::Trust(TrustChange::Federation(change)))
+        context.require_etag(&relationship.etag, Command::Federation(change))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Relationship, Refusal> {
@@ -136,10 +136,7 @@ impl Mutation for wire::DeleteRelationshipRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let trust_domain = parse_trust_domain(&self.trust_domain)?;
-        context.require_etag(
-            &self.etag,
-            Command::Trust(TrustChange::Federation(FederationChange::Delete { trust_domain })),
-        )
+        context.require_etag(&self.etag, Command::Federation(FederationCommand::Delete { trust_domain }))
     }
 
     fn response(

@@ -4,7 +4,7 @@ use ::ca::{RevocationTarget, Serial};
 use audit::Detail;
 use proto::ca::v1 as wire;
 use proto::ca::v1::identity_service_server::IdentityService;
-use state::{Command, Reply, RevocationAction, RevocationChange, TrustChange};
+use state::{Command, Reply, RevocationAction, RevocationCommand};
 use tonic::{Request, Response, Status};
 use types::{Action, Reason, Refusal};
 
@@ -83,12 +83,12 @@ macro_rules! impl_revocation_mutation {
             }
 
             fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-                Ok(Command::Trust(TrustChange::Revocation(RevocationChange {
+                Ok(Command::Revocation(RevocationCommand {
                     namespace: resource_name::namespace(&self.parent)?,
                     target: $target(self)?,
                     action: RevocationAction::$revocation_action,
                     reason: self.reason.clone(),
-                })))
+                }))
             }
 
             fn response(

@@ -3,7 +3,7 @@
 use audit::Detail;
 use proto::kms::v1 as wire;
 use state::rows::Alias;
-use state::{Command, Reply, State};
+use state::{AliasCommand, Command, Reply, State};
 use types::{Action, AliasName, KeyName, NamespaceName, Reason, Refusal};
 
 use crate::common::etag::check_etag;
@@ -57,7 +57,11 @@ impl Mutation for wire::CreateAliasRequest {
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let namespace = resource_name::namespace(&self.parent)?;
         let name = AliasName::parse(&self.alias_id).map_err(resource_name::invalid_name)?;
-        Ok(Command::CreateAlias { key: parse_key_in_namespace(&namespace, &self.key)?, name, namespace })
+        Ok(Command::Alias(AliasCommand::Create {
+            key: parse_key_in_namespace(&namespace, &self.key)?,
+            name,
+            namespace,
+        }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Alias, Refusal> {
@@ -77,7 +81,11 @@ impl Mutation for wire::UpdateAliasRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = resource_name::alias(&self.name)?;
         check_etag(context.state, &self.etag, find_alias(context.state, &namespace, &name)?.revision)?;
-        Ok(Command::UpdateAlias { key: parse_key_in_namespace(&namespace, &self.key)?, name, namespace })
+        Ok(Command::Alias(AliasCommand::Update {
+            key: parse_key_in_namespace(&namespace, &self.key)?,
+            name,
+            namespace,
+        }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Alias, Refusal> {
@@ -97,7 +105,7 @@ impl Mutation for wire::DeleteAliasRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = resource_name::alias(&self.name)?;
         check_etag(context.state, &self.etag, find_alias(context.state, &namespace, &name)?.revision)?;
-        Ok(Command::DeleteAlias { namespace, name })
+        Ok(Command::Alias(AliasCommand::Delete { namespace, name }))
     }
 
     fn response(

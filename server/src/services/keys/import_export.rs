@@ -7,7 +7,7 @@ use ::kms::{Algorithm, NewMaterial, Recipient};
 use audit::{Detail, DetailValue};
 use proto::cluster::v1::Approval;
 use proto::kms::v1 as wire;
-use state::{Command, Reply, State};
+use state::{ApprovalCommand, Command, Reply, State};
 use types::approvals::{ApprovalKind, change_bytes};
 use types::{Action, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, Revision};
 
@@ -256,7 +256,7 @@ impl Mutation for wire::ExportKeyVersionRequest {
         let approval = approval.ok_or_else(|| {
             Refusal::new(Reason::Conflict, "approval rules were turned off during the export: try again")
         })?;
-        Ok(Command::DeleteApproval { approval, action: Action::ExportKeyVersion })
+        Ok(Command::Approval(ApprovalCommand::Delete { approval, action: Action::ExportKeyVersion }))
     }
 
     fn response(&self, _context: &MutationContext<'_>, reply: &Reply) -> Result<Approval, Refusal> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proto::kms::v1 as wire;
-use state::{Command, Reply};
+use state::{Command, KeyCommand, Reply};
 use types::{Action, Reason, Refusal};
 
 use super::{check_key_etag, key_response, key_response_with_receipts, target};
@@ -35,7 +35,7 @@ impl Mutation for wire::DestroyKeyRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
         let version = (self.version != 0).then_some(self.version);
-        Ok(Command::DestroyKey { namespace, name, version, urgent: self.erase_now, force: self.force })
+        Ok(Command::Key(KeyCommand::Destroy { namespace, name, version, urgent: self.erase_now, force: self.force }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
@@ -55,7 +55,7 @@ impl Mutation for wire::RestoreKeyRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
-        Ok(Command::RestoreKey { namespace, name, version: (self.version != 0).then_some(self.version) })
+        Ok(Command::Key(KeyCommand::Restore { namespace, name, version: (self.version != 0).then_some(self.version) }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
@@ -77,7 +77,7 @@ impl Mutation for wire::ActivateKeyVersionRequest {
         if self.version == 0 {
             return Err(Refusal::new(Reason::InvalidArgument, "`version` is missing: specify the version to activate"));
         }
-        Ok(Command::ActivateVersion { namespace, name, version: self.version })
+        Ok(Command::Key(KeyCommand::ActivateVersion { namespace, name, version: self.version }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {

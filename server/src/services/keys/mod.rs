@@ -12,7 +12,7 @@ use ::kms::{Algorithm, WrappedMaterial};
 use audit::Detail;
 use proto::kms::v1 as wire;
 use proto::kms::v1::key_service_server::KeyService;
-use state::{Command, Reply, State};
+use state::{Command, KeyCommand, Reply, State};
 use tonic::{Request, Response, Status};
 use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
 
@@ -222,7 +222,7 @@ impl Mutation for wire::CreateKeyRequest {
         // A destroyed namespace has no key encryption key left to wrap the material with.
         context.state.check_not_closed(&namespace)?;
         let binding = MaterialWrapContext { namespace: &namespace, key_id: id, version: 1, algorithm };
-        Ok(Command::CreateKey {
+        Ok(Command::Key(KeyCommand::Create {
             id,
             algorithm,
             settings: kms::parse_key_settings(self)?,
@@ -234,7 +234,7 @@ impl Mutation for wire::CreateKeyRequest {
             },
             name: KeyName::parse(&self.key_id).map_err(resource_name::invalid_name)?,
             namespace,
-        })
+        }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
@@ -260,7 +260,7 @@ impl Mutation for wire::UpdateKeyRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
-        Ok(Command::UpdateKey { namespace, name, change: kms::change(self)? })
+        Ok(Command::Key(KeyCommand::Update { namespace, name, change: kms::change(self)? }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
@@ -311,9 +311,14 @@ impl Mutation for wire::RotateKeyRequest {
 /// Converts an `AddKeyVersion` command into one that adds a pre-active version.
 pub(crate) fn into_pre_active(command: Command) -> Command {
     match command {
-        Command::AddKeyVersion { namespace, name, expected_last_version: expect_last, material, .. } => {
-            Command::AddPreActiveVersion { namespace, name, expected_last_version: expect_last, material }
-        }
+        Command::Key(KeyCommand::AddVersion {
+            namespace, name, expected_last_version: expect_last, material, ..
+        }) => Command::Key(KeyCommand::AddPreActiveVersion {
+            namespace,
+            name,
+            expected_last_version: expect_last,
+            material,
+        }),
         command => command,
     }
 }
@@ -386,7 +391,7 @@ macro_rules! set_enabled {
             fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
                 let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
                 let version = (self.version != 0).then_some(self.version);
-                Ok(Command::SetKeyEnabled { namespace, name, version, enabled: $enabled })
+                Ok(Command::Key(KeyCommand::SetEnabled { namespace, name, version, enabled: $enabled }))
             }
 
             fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {

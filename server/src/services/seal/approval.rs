@@ -5,7 +5,7 @@
 
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::add_seal_request::Seal;
-use state::{Command, Reply, State};
+use state::{ApprovalCommand, Command, Reply, State};
 use types::approvals::{ApprovalKind, change_bytes};
 use types::{Action, Reason, Refusal, Revision};
 
@@ -126,7 +126,7 @@ fn consume_approval_command<M: Mutation>(context: &MutationContext<'_>, request:
     let approval = find_approval(context.state, context.caller, request)?;
     let approval =
         approval.ok_or_else(|| Refusal::new(Reason::Conflict, "approval rules were turned off: try again"))?;
-    Ok(Command::DeleteApproval { approval, action: M::ACTION })
+    Ok(Command::Approval(ApprovalCommand::Delete { approval, action: M::ACTION }))
 }
 
 fn find_approval<M: Mutation>(state: &State, caller: &Caller, request: M) -> Result<Option<Revision>, Refusal> {

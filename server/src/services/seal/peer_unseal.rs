@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use proto::cluster::v1 as wire;
-use state::{Command, Reply};
+use state::{Command, PeerUnsealCommand, Reply};
 use types::{Action, NodeId, Reason, Refusal};
 
 use crate::node::Node;
@@ -26,7 +26,7 @@ impl Mutation for wire::SetPeerUnsealRequest {
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::SetPeerUnseal { enabled: self.enabled })
+        Ok(Command::PeerUnseal(PeerUnsealCommand::SetEnabled { enabled: self.enabled }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::SetPeerUnsealResponse, Refusal> {
@@ -55,7 +55,7 @@ impl Mutation for wire::ApproveUnsealRequest {
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::ApproveUnseal { node: NodeId(self.node) })
+        Ok(Command::PeerUnseal(PeerUnsealCommand::Approve { node: NodeId(self.node) }))
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ApproveUnsealResponse, Refusal> {
@@ -75,7 +75,7 @@ impl Mutation for wire::CancelUnsealGrantRequest {
     }
 
     fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::CancelUnsealGrant { node: NodeId(self.node) })
+        Ok(Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node: NodeId(self.node) }))
     }
 
     fn response(

@@ -3,7 +3,7 @@
 
 use audit::Detail;
 use proto::cluster::v1 as wire;
-use state::{Command, Reply, State};
+use state::{Command, Reply, RootKeyCommand, State};
 use types::{Action, Reason, Refusal};
 
 use crate::keystore::seal::ShamirParams;
@@ -30,7 +30,7 @@ impl Mutation for wire::RotateRootKeyRequest {
         let quorum = self.shamir.as_ref().map(ShamirParams::from_wire).transpose()?;
         let quorum = quorum.map(|quorum| serde_json::to_vec(&quorum)).transpose();
         let quorum = quorum.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))?;
-        Ok(Command::RotateRootKey { quorum })
+        Ok(Command::RootKey(RootKeyCommand::Rotate { quorum }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::RootKey, Refusal> {
@@ -48,7 +48,7 @@ impl Mutation for wire::CancelRootKeyRotationRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        Ok(Command::CancelRootKeyRotation)
+        Ok(Command::RootKey(RootKeyCommand::CancelRotation))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::RootKey, Refusal> {

@@ -5,7 +5,7 @@ use audit::Detail;
 use crypto::SecretBytes;
 use proto::cluster::v1 as wire;
 use proto::cluster::v1::add_seal_request::Seal;
-use state::{Command, NodeChange};
+use state::{Command, NodeChange, NodeCommand};
 use types::{Action, Reason, Refusal, RequestId};
 
 use super::approval;
@@ -104,7 +104,7 @@ async fn record_seal_kinds(context: &query::QueryContext<'_>) -> Result<(), Refu
     // Held so that two concurrent changes cannot be recorded in the wrong order.
     let _guard = context.node.phase_lock.lock().await;
     let kinds = context.unsealed.seals.read(SealRecord::seal_kinds).await;
-    let command = Command::UpdateNode { node: context.unsealed.node, change: NodeChange::Seals(kinds) };
+    let command = Command::Node(NodeCommand::Update { node: context.unsealed.node, change: NodeChange::Seals(kinds) });
     context.unsealed.propose_own(command).await.map(drop).map_err(|refusal| {
         let text = format!(
             "the seals of {} were changed, but the cluster could not record their types ({}): repeat the command",

@@ -1,7 +1,10 @@
 //! Shared fixtures for the state machine tests.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use state::{Command, Entry, IdempotencyKey, NamespaceSettings, NodeInfo, NodeReport, Outcome, Proposal, Reply, State};
+use state::{
+    ClusterCommand, Command, Entry, IdempotencyKey, NamespaceCommand, NamespaceSettings, NewCluster, NodeCommand,
+    NodeInfo, NodeReport, Outcome, Proposal, Reply, RoleCommand, State,
+};
 use types::{
     AgentName, Binding, ClusterId, KeyId, Millis, NamespaceName, NodeId, OperatorName, Principal, Refusal, RequestId,
     Role, Scope, SpkiHash, Time, TrustDomain,
@@ -30,7 +33,8 @@ impl Cluster {
     }
 
     /// Applies `command` as the first operator, with current preconditions.
-    pub(crate) fn execute(&mut self, command: Command) -> Result<Reply, Refusal> {
+    pub(crate) fn execute(&mut self, command: impl Into<Command>) -> Result<Reply, Refusal> {
+        let command = command.into();
         let preconditions = Some(self.state.preconditions(&command, Time::NEVER));
         self.propose(Proposal { preconditions, ..proposal(root(), command) }).reply
     }
@@ -41,14 +45,14 @@ impl Cluster {
         let name = NamespaceName::default_namespace();
         let settings = self.state.namespace(&name).expect("default namespace exists").settings.clone();
         let settings = NamespaceSettings { min_waiting_period: Millis::ZERO, ..settings };
-        self.execute(Command::UpdateNamespace { name, settings }).expect("changed");
+        self.execute(NamespaceCommand::Update { name, settings }).expect("changed");
     }
 
     /// Grants `agent` the deliverer role, so that it can be the parent of entries in `namespace`.
     pub(crate) fn grant_deliverer(&mut self, agent: &str, namespace: &NamespaceName) {
         let principal = Principal::Agent(AgentName::parse(agent).expect("valid name"));
         let scope = Scope::Namespace(namespace.clone());
-        self.execute(Command::GrantRole(Binding { principal, role: Role::Deliverer, scope })).expect("granted");
+        self.execute(RoleCommand::Grant(Binding { principal, role: Role::Deliverer, scope })).expect("granted");
     }
 
     /// Makes every node report `clock`, which advances cluster time to it.
@@ -62,7 +66,7 @@ impl Cluster {
         let (audit_size, audit_root, api_address) = (0, [0; 32], "127.0.0.1:7443".to_owned());
         let report =
             NodeReport { node, clock, audit_size, audit_root, api_address, max_version: 1, serves_bundle: false };
-        let outcome = self.propose(proposal(Principal::Node(node), Command::ReportNode(report)));
+        let outcome = self.propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))));
         outcome.reply.expect("report is accepted");
     }
 
@@ -91,7 +95,7 @@ pub(crate) fn request_id(at: Time, number: u16) -> RequestId {
 }
 
 pub(crate) fn init() -> Command {
-    Command::Init {
+    Command::Cluster(ClusterCommand::Init(NewCluster {
         cluster: ClusterId([1; 16]),
         trust_domain: TrustDomain::parse("example.org").expect("valid name"),
         cluster_spki: vec![2; 91],
@@ -108,5 +112,5 @@ pub(crate) fn init() -> Command {
         operator_expires: INIT_TIME.after(types::limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: vec![6; 64],
         namespace_id: KeyId([7; 16]),
-    }
+    }))
 }

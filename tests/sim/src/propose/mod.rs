@@ -3,8 +3,10 @@
 
 use kms::{Algorithm, KeyChange, KeySettings, Origin, RotationCause, VersionState, WrappedMaterial};
 use state::{
-    AttestorChange, AuthorityStep, Command, DestructionDue, FederationChange, IdempotencyKey, KeyTransfer,
-    NamespaceSettings, NodeInfo, NodeReport, Proposal, SealProof, State, TrustChange,
+    AgentCommand, AliasCommand, AttestorCommand, AuthorityCommand, AuthorityStep, ClusterCommand, Command,
+    DestructionDue, EntryCommand, FederationCommand, IdempotencyKey, JoinTokenCommand, KeyCommand, KeyTransfer,
+    NamespaceCommand, NamespaceSettings, NewCluster, NodeCommand, NodeInfo, NodeReport, OperatorCommand,
+    PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, UsageCommand,
 };
 use types::{
     AgentName, AliasName, AttestorName, Binding, ClusterId, EntryName, KeyId, KeyName, Millis, NamespaceName, NodeId,
@@ -51,7 +53,7 @@ pub(crate) fn init(world: &mut World) -> Proposal {
         at,
         request: None,
         preconditions: None,
-        command: Command::Init {
+        command: Command::Cluster(ClusterCommand::Init(NewCluster {
             cluster: ClusterId(rng.bytes()),
             trust_domain: trust_domain(rng),
             cluster_spki: vec![1; 91],
@@ -68,7 +70,7 @@ pub(crate) fn init(world: &mut World) -> Proposal {
             operator_expires: at.after(types::limits::ENROLLMENT_TTL_MAX),
             namespace_kek_wrapped: wrapped_under(1, rng.bytes()),
             namespace_id: KeyId(rng.bytes()),
-        },
+        })),
     }
 }
 
@@ -115,7 +117,7 @@ fn repeat_proposal(world: &mut World, view: &State) -> Option<Proposal> {
         1 => {
             if retry.preconditions.is_some() {
                 // A request that is authorized again also wraps its key again.
-                if let Command::CreateNamespace { kek_wrapped, .. } = &mut retry.command {
+                if let Command::Namespace(NamespaceCommand::Create { kek_wrapped, .. }) = &mut retry.command {
                     *kek_wrapped = wrapped_under(view.root_epoch(), world.rng.bytes());
                 }
                 retry.preconditions =
@@ -147,41 +149,39 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
         return rng.pick(&[Principal::LocalAdmin, Principal::JoinToken, Principal::Node(NodeId(2))]).clone();
     }
     match command {
-        Command::Init { .. } => Principal::LocalAdmin,
-        Command::RedeemNodeToken { .. }
-        | Command::RedeemAgentToken { .. }
-        | Command::Attestors(AttestorChange::Admit { .. }) => Principal::JoinToken,
-        Command::ReportNode(report) => Principal::Node(report.node),
-        Command::PublishAuthority { node, .. }
-        | Command::ReportErasure { node, .. }
-        | Command::LeaseUsage { node, .. }
-        | Command::CountUses { node, .. }
-        | Command::ConfirmRootKey { node, .. } => Principal::Node(*node),
-        Command::AdvanceAuthority { .. }
-        | Command::SettleLease { .. }
-        | Command::SettleDeparture { .. }
-        | Command::StageRootKey { .. }
-        | Command::ActivateRootKey { .. }
-        | Command::PruneEntry { .. }
-        | Command::PruneAgent { .. }
-        | Command::Trust(TrustChange::Federation(
-            FederationChange::UpdateBundle { .. } | FederationChange::SetFetchError { .. },
-        ))
-        | Command::Attestors(AttestorChange::UpdateKeys { .. } | AttestorChange::SetFetchError { .. })
-        | Command::ExecuteDestruction { .. }
-        | Command::ExecuteNamespaceDestruction { .. }
-        | Command::AddKeyVersion { cause: RotationCause::Schedule | RotationCause::Count, .. } => {
+        Command::Cluster(ClusterCommand::Init(_)) => Principal::LocalAdmin,
+        Command::Node(NodeCommand::RedeemToken { .. })
+        | Command::Agent(AgentCommand::RedeemToken { .. })
+        | Command::Attestor(AttestorCommand::Admit { .. }) => Principal::JoinToken,
+        Command::Node(NodeCommand::Report(report)) => Principal::Node(report.node),
+        Command::Authority(AuthorityCommand::Publish { node, .. })
+        | Command::Node(NodeCommand::ReportErasure { node, .. })
+        | Command::Usage(UsageCommand::Lease { node, .. })
+        | Command::Usage(UsageCommand::Count { node, .. })
+        | Command::RootKey(RootKeyCommand::Confirm { node, .. }) => Principal::Node(*node),
+        Command::Authority(AuthorityCommand::Advance { .. })
+        | Command::Cluster(ClusterCommand::SettleLease { .. })
+        | Command::Node(NodeCommand::SettleDeparture { .. })
+        | Command::RootKey(RootKeyCommand::Stage { .. })
+        | Command::RootKey(RootKeyCommand::Activate { .. })
+        | Command::Entry(EntryCommand::Prune { .. })
+        | Command::Agent(AgentCommand::Prune { .. })
+        | Command::Federation(FederationCommand::UpdateBundle { .. } | FederationCommand::SetFetchError { .. })
+        | Command::Attestor(AttestorCommand::UpdateKeys { .. } | AttestorCommand::SetFetchError { .. })
+        | Command::Key(KeyCommand::ExecuteDestruction { .. })
+        | Command::Namespace(NamespaceCommand::ExecuteDestruction { .. })
+        | Command::Key(KeyCommand::AddVersion { cause: RotationCause::Schedule | RotationCause::Count, .. }) => {
             Principal::Node(NodeId(1))
         }
-        Command::AckBundle { agent, .. } => Principal::Agent(agent.clone()),
-        Command::RecoverOperator { .. } => Principal::Seal,
+        Command::Agent(AgentCommand::AckBundle { agent, .. }) => Principal::Agent(agent.clone()),
+        Command::Operator(OperatorCommand::Recover { .. }) => Principal::Seal,
         // A join token can only be redeemed if an admin created it.
-        Command::CreateJoinToken { .. } if rng.chance(85) => {
+        Command::JoinToken(JoinTokenCommand::Create { .. }) if rng.chance(85) => {
             let bindings = view.bindings(None, usize::MAX).items;
             let admin = bindings.into_iter().find(|(binding, _)| binding.role == Role::Admin);
             admin.map_or_else(|| Principal::Operator(operator(rng)), |(binding, _)| binding.principal.clone())
         }
-        Command::TransferRootKey(release) => Principal::Node(release.leader),
+        Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(release)) => Principal::Node(release.leader),
         _ => Principal::Operator(operator(rng)),
     }
 }
@@ -215,23 +215,30 @@ fn command(world: &mut World, view: &State) -> Command {
 fn root_key_command(world: &mut World, view: &State) -> Command {
     let rng = &mut world.rng;
     let Some(staged) = view.staged_root() else {
-        return Command::RotateRootKey { quorum: rng.chance(20).then(|| rng.bytes::<8>().to_vec()) };
+        return Command::RootKey(RootKeyCommand::Rotate { quorum: rng.chance(20).then(|| rng.bytes::<8>().to_vec()) });
     };
     let epoch = if rng.chance(95) { staged.epoch } else { staged.epoch.saturating_add(1) };
     let Some(id) = staged.id.filter(|_| rng.chance(90)) else {
-        return Command::StageRootKey { epoch, id: RootId(rng.bytes()) };
+        return Command::RootKey(RootKeyCommand::Stage { epoch, id: RootId(rng.bytes()) });
     };
     let id = if rng.chance(95) { id } else { RootId(rng.bytes()) };
     let pending_nodes: Vec<NodeId> = view.nodes_missing_staged_root().collect();
     match rng.below(20) {
-        0 => Command::CancelRootKeyRotation,
-        1 => Command::RotateRootKey { quorum: None },
-        2..=16 if !pending_nodes.is_empty() => Command::ConfirmRootKey { node: *rng.pick(&pending_nodes), epoch, id },
+        0 => Command::RootKey(RootKeyCommand::CancelRotation),
+        1 => Command::RootKey(RootKeyCommand::Rotate { quorum: None }),
+        2..=16 if !pending_nodes.is_empty() => {
+            Command::RootKey(RootKeyCommand::Confirm { node: *rng.pick(&pending_nodes), epoch, id })
+        }
         _ => {
             let rewrapped =
                 view.undestroyed_namespaces().map(|(name, _)| (name.clone(), wrapped_under(epoch, rng.bytes())));
             let keks_wrapped = rewrapped.collect();
-            Command::ActivateRootKey { epoch, id, keks_wrapped, cluster_key_wrapped: wrapped_under(epoch, rng.bytes()) }
+            Command::RootKey(RootKeyCommand::Activate {
+                epoch,
+                id,
+                keks_wrapped,
+                cluster_key_wrapped: wrapped_under(epoch, rng.bytes()),
+            })
         }
     }
 }
@@ -239,13 +246,13 @@ fn root_key_command(world: &mut World, view: &State) -> Command {
 fn settings_command(world: &mut World, view: &State) -> Command {
     let rng = &mut world.rng;
     match rng.below(6) {
-        0..=1 => Command::SetLease { duration: Millis(4_000 + rng.below(90_000_000)) },
+        0..=1 => Command::Cluster(ClusterCommand::SetLease { duration: Millis(4_000 + rng.below(90_000_000)) }),
         5 => {
             let jump_target = view.unconfirmed_clock_jump().map_or(Time::EPOCH, |jump_target| jump_target.to);
-            Command::ConfirmTime { to: jump_target }
+            Command::Cluster(ClusterCommand::ConfirmTime { to: jump_target })
         }
-        2 => Command::SettleLease { revision: view.settings().revision },
-        _ => Command::ResetTime,
+        2 => Command::Cluster(ClusterCommand::SettleLease { revision: view.settings().revision }),
+        _ => Command::Cluster(ClusterCommand::ResetTime),
     }
 }
 
@@ -269,7 +276,7 @@ fn report(world: &mut World, view: &State) -> Command {
     let rng = &mut world.rng;
     let port = 7_443 + rng.below(2);
     let (api_address, supports) = (format!("127.0.0.1:{port}"), 1 + u32::from(rng.chance(97)));
-    Command::ReportNode(NodeReport {
+    Command::Node(NodeCommand::Report(NodeReport {
         node,
         clock,
         audit_size,
@@ -277,7 +284,7 @@ fn report(world: &mut World, view: &State) -> Command {
         api_address,
         max_version: supports,
         serves_bundle: false,
-    })
+    }))
 }
 
 fn key_command(world: &mut World, view: &State) -> Command {
@@ -297,7 +304,13 @@ fn key_command(world: &mut World, view: &State) -> Command {
         if view.key(&namespace, &name).is_some_and(|key| key.algorithm.key_type().is_some()) {
             material.public = public;
         }
-        return Command::AddKeyVersion { namespace, name, expected_last_version: expect_last, cause, material };
+        return Command::Key(KeyCommand::AddVersion {
+            namespace,
+            name,
+            expected_last_version: expect_last,
+            cause,
+            material,
+        });
     }
     if rng.chance(12)
         && let Some(lease) = usage::lease_command(rng, view)
@@ -334,13 +347,13 @@ fn key_command(world: &mut World, view: &State) -> Command {
             // Occasionally reuse a key ID, which only a bug would cause in production.
             let id = if rng.chance(3) { KeyId([7; 16]) } else { KeyId(rng.bytes()) };
             let settings = settings(rng, view, &namespace, rotation_period);
-            Command::CreateKey { namespace, name, id, algorithm, settings, material }
+            Command::Key(KeyCommand::Create { namespace, name, id, algorithm, settings, material })
         }
-        3 => Command::UpdateKey { namespace, name, change: change(rng, rotation_period) },
+        3 => Command::Key(KeyCommand::Update { namespace, name, change: change(rng, rotation_period) }),
         4 => destruction_command(rng, namespace, name),
         5 => {
             let version = rng.chance(40).then(|| 1 + u32::try_from(rng.below(4)).unwrap_or(0));
-            Command::SetKeyEnabled { namespace, name, version, enabled: rng.chance(70) }
+            Command::Key(KeyCommand::SetEnabled { namespace, name, version, enabled: rng.chance(70) })
         }
         _ => version_command(rng, namespace, name, last, material),
     }
@@ -364,9 +377,9 @@ fn settings(rng: &mut Rng, view: &State, namespace: &NamespaceName, rotation_per
 fn alias_command(rng: &mut Rng) -> Command {
     let (namespace, name, key) = (namespace(rng), alias(rng), key(rng));
     match rng.below(10) {
-        0..=4 => Command::CreateAlias { namespace, name, key },
-        5..=7 => Command::UpdateAlias { namespace, name, key },
-        _ => Command::DeleteAlias { namespace, name },
+        0..=4 => Command::Alias(AliasCommand::Create { namespace, name, key }),
+        5..=7 => Command::Alias(AliasCommand::Update { namespace, name, key }),
+        _ => Command::Alias(AliasCommand::Delete { namespace, name }),
     }
 }
 
@@ -383,11 +396,16 @@ fn version_command(
     if rng.chance(25) {
         let version = 1 + u32::try_from(rng.below(u64::from(last))).unwrap_or(0);
         return match rng.below(2) {
-            0 => Command::ActivateVersion { namespace, name, version },
-            _ => Command::AddPreActiveVersion { namespace, name, expected_last_version: expect_last, material },
+            0 => Command::Key(KeyCommand::ActivateVersion { namespace, name, version }),
+            _ => Command::Key(KeyCommand::AddPreActiveVersion {
+                namespace,
+                name,
+                expected_last_version: expect_last,
+                material,
+            }),
         };
     }
-    Command::AddKeyVersion { namespace, name, expected_last_version: expect_last, cause, material }
+    Command::Key(KeyCommand::AddVersion { namespace, name, expected_last_version: expect_last, cause, material })
 }
 
 fn change(rng: &mut Rng, rotation_period: Option<Millis>) -> KeyChange {
@@ -415,10 +433,19 @@ fn jitter(rng: &mut Rng, period: Option<Millis>) -> Millis {
 fn destruction_command(rng: &mut Rng, namespace: NamespaceName, name: KeyName) -> Command {
     let version = rng.chance(80).then(|| 1 + u32::try_from(rng.below(4)).unwrap_or(0));
     match rng.below(10) {
-        0..=1 => Command::ReportErasure { node: NodeId(1 + rng.below(3)), through: Revision(rng.below(40)) },
-        2 => Command::RestoreKey { namespace, name, version },
-        3 => Command::ExecuteDestruction { namespace, name, version },
-        _ => Command::DestroyKey { namespace, name, version, urgent: rng.chance(50), force: rng.chance(80) },
+        0..=1 => Command::Node(NodeCommand::ReportErasure {
+            node: NodeId(1 + rng.below(3)),
+            through: Revision(rng.below(40)),
+        }),
+        2 => Command::Key(KeyCommand::Restore { namespace, name, version }),
+        3 => Command::Key(KeyCommand::ExecuteDestruction { namespace, name, version }),
+        _ => Command::Key(KeyCommand::Destroy {
+            namespace,
+            name,
+            version,
+            urgent: rng.chance(50),
+            force: rng.chance(80),
+        }),
     }
 }
 
@@ -426,7 +453,7 @@ fn destruction_command(rng: &mut Rng, namespace: NamespaceName, name: KeyName) -
 /// get that far.
 fn next_lifecycle_command(rng: &mut Rng, view: &State) -> Option<Command> {
     if let Some(jump) = view.unconfirmed_clock_jump().filter(|_| rng.chance(30)) {
-        return Some(Command::ConfirmTime { to: jump.to });
+        return Some(Command::Cluster(ClusterCommand::ConfirmTime { to: jump.to }));
     }
     let key_count = view.all_keys().count();
     let ((namespace, name), key) = view.all_keys().nth(rng.index(key_count))?;
@@ -435,22 +462,22 @@ fn next_lifecycle_command(rng: &mut Rng, view: &State) -> Option<Command> {
     let row = view.namespace(&namespace)?;
     if row.settings.min_waiting_period > Millis(10_000) {
         let settings = NamespaceSettings { min_waiting_period: short_period(rng), ..row.settings.clone() };
-        return Some(Command::UpdateNamespace { name: namespace, settings });
+        return Some(Command::Namespace(NamespaceCommand::Update { name: namespace, settings }));
     }
     if key.waiting_period > Millis(20_000) {
         let change = KeyChange { waiting_period: Some(Millis(10_000).max(short_period(rng))), ..KeyChange::default() };
-        return Some(Command::UpdateKey { namespace, name, change });
+        return Some(Command::Key(KeyCommand::Update { namespace, name, change }));
     }
     let last = view.key_version(&key.id, key.last_version)?;
     if rng.chance(25) && last.state != VersionState::PreActive {
         let public = vec![7; 44].into_iter().filter(|_| key.algorithm.key_type().is_some()).collect();
         let material = WrappedMaterial { public, ..WrappedMaterial::symmetric(rng.bytes::<48>().to_vec()) };
-        return Some(Command::AddPreActiveVersion {
+        return Some(Command::Key(KeyCommand::AddPreActiveVersion {
             namespace,
             name,
             expected_last_version: key.last_version,
             material,
-        });
+        }));
     }
     let version = 1 + u32::try_from(rng.below(u64::from(key.last_version))).unwrap_or(0);
     let version_row = view.key_version(&key.id, version)?;
@@ -463,25 +490,33 @@ fn next_lifecycle_command(rng: &mut Rng, view: &State) -> Option<Command> {
     if scheduled.is_some() {
         let restore = rng.chance(50);
         return Some(match restore {
-            true => Command::RestoreKey { namespace, name, version: target },
-            false => Command::ExecuteDestruction { namespace, name, version: target },
+            true => Command::Key(KeyCommand::Restore { namespace, name, version: target }),
+            false => Command::Key(KeyCommand::ExecuteDestruction { namespace, name, version: target }),
         });
     }
     if version_row.state == VersionState::PreActive && rng.chance(80) {
-        return Some(Command::ActivateVersion { namespace, name, version });
+        return Some(Command::Key(KeyCommand::ActivateVersion { namespace, name, version }));
     }
     if key.enabled && (whole_key || version_row.state == VersionState::Enabled) {
-        return Some(Command::SetKeyEnabled { namespace, name, version: target, enabled: false });
+        return Some(Command::Key(KeyCommand::SetEnabled { namespace, name, version: target, enabled: false }));
     }
-    Some(Command::DestroyKey { namespace, name, version: target, urgent: rng.chance(50), force: rng.chance(80) })
+    Some(Command::Key(KeyCommand::Destroy {
+        namespace,
+        name,
+        version: target,
+        urgent: rng.chance(50),
+        force: rng.chance(80),
+    }))
 }
 
 fn execute_destruction_command(due: DestructionDue<'_>) -> Command {
     match due {
         DestructionDue::Key { namespace, name, version } => {
-            Command::ExecuteDestruction { namespace: namespace.clone(), name: name.clone(), version }
+            Command::Key(KeyCommand::ExecuteDestruction { namespace: namespace.clone(), name: name.clone(), version })
         }
-        DestructionDue::Namespace(name) => Command::ExecuteNamespaceDestruction { name: name.clone() },
+        DestructionDue::Namespace(name) => {
+            Command::Namespace(NamespaceCommand::ExecuteDestruction { name: name.clone() })
+        }
     }
 }
 
@@ -491,30 +526,30 @@ fn membership_command(world: &mut World, view: &State) -> Command {
     let node = if nodes.is_empty() || rng.chance(10) { NodeId(99) } else { *rng.pick(&nodes) };
     let committed = view.report(node).map_or(0, |report| report.audit_size);
     match rng.below(15) {
-        10 => Command::SetPeerUnseal { enabled: rng.chance(80) },
-        11 => Command::ApproveUnseal { node },
-        14 => Command::CancelUnsealGrant { node },
+        10 => Command::PeerUnseal(PeerUnsealCommand::SetEnabled { enabled: rng.chance(80) }),
+        11 => Command::PeerUnseal(PeerUnsealCommand::Approve { node }),
+        14 => Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node }),
         12..=13 => {
             let (address, from_known_address) = ("10.0.0.1:9".to_owned(), rng.chance(60));
-            Command::TransferRootKey(KeyTransfer {
+            Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(KeyTransfer {
                 node,
                 leader: NodeId(1),
                 address,
                 address_verified: from_known_address,
-            })
+            }))
         }
         0..=4 => {
             let audit_closed = rng.chance(60).then(|| committed + u64::from(rng.chance(20)));
-            Command::RemoveNode {
+            Command::Node(NodeCommand::Remove {
                 node,
                 final_audit_size: audit_closed,
                 forced: rng.chance(40),
                 compromised: rng.chance(50),
-            }
+            })
         }
-        5..=6 => Command::PromoteNode { node },
-        7 => Command::SettleDeparture { node: NodeId(1 + rng.below(5)) },
-        _ => Command::RaiseVersion { version: u32::try_from(1 + rng.below(3)).unwrap_or(1) },
+        5..=6 => Command::Node(NodeCommand::Promote { node }),
+        7 => Command::Node(NodeCommand::SettleDeparture { node: NodeId(1 + rng.below(5)) }),
+        _ => Command::Cluster(ClusterCommand::RaiseVersion { version: u32::try_from(1 + rng.below(3)).unwrap_or(1) }),
     }
 }
 
@@ -534,17 +569,17 @@ fn principal_command(world: &mut World, view: &State) -> Command {
     };
     let expires = view.time().after(Millis(1 + rng.below(86_400_000)));
     match rng.below(7) {
-        0 => Command::EnrollOperator { name: operator(rng), spki, expires },
+        0 => Command::Operator(OperatorCommand::Enroll { name: operator(rng), spki, expires }),
         6 => {
             let by = "shamir, shares 1, 2".to_owned();
             let seal_proof =
                 SealProof { node: NodeId(1 + rng.below(3)), slot: 1, kind: state::SealKind::File, description: by };
             let root_epoch = view.root_epoch() + u32::from(rng.chance(10));
-            Command::RecoverOperator { name: operator(rng), spki, expires, seal_proof, root_epoch }
+            Command::Operator(OperatorCommand::Recover { name: operator(rng), spki, expires, seal_proof, root_epoch })
         }
-        1 => Command::RevokeOperator { name: operator(rng) },
-        2..=3 => Command::GrantRole(binding),
-        _ => Command::RevokeRole(binding),
+        1 => Command::Operator(OperatorCommand::Revoke { name: operator(rng) }),
+        2..=3 => Command::Role(RoleCommand::Grant(binding)),
+        _ => Command::Role(RoleCommand::Revoke(binding)),
     }
 }
 
@@ -555,15 +590,21 @@ fn authority_command(world: &mut World, view: &State) -> Command {
     let authorities: Vec<SpkiHash> = view.authorities().map(|authority| authority.key).collect();
     let step = *rng.pick(&[AuthorityStep::Activate, AuthorityStep::Drain, AuthorityStep::Retire]);
     match due {
-        Some((authority, ca::Step::Activate)) => Command::AdvanceAuthority { authority, step: AuthorityStep::Activate },
-        Some((authority, ca::Step::Drain)) => Command::AdvanceAuthority { authority, step: AuthorityStep::Drain },
-        Some((authority, ca::Step::Retire)) => Command::AdvanceAuthority { authority, step: AuthorityStep::Retire },
-        _ if rng.chance(5) => Command::RotateAuthorities,
+        Some((authority, ca::Step::Activate)) => {
+            Command::Authority(AuthorityCommand::Advance { authority, step: AuthorityStep::Activate })
+        }
+        Some((authority, ca::Step::Drain)) => {
+            Command::Authority(AuthorityCommand::Advance { authority, step: AuthorityStep::Drain })
+        }
+        Some((authority, ca::Step::Retire)) => {
+            Command::Authority(AuthorityCommand::Advance { authority, step: AuthorityStep::Retire })
+        }
+        _ if rng.chance(5) => Command::Authority(AuthorityCommand::Rotate),
         _ if !authorities.is_empty() && rng.chance(5) => {
-            Command::TaintAuthority { authority: *rng.pick(&authorities), force: rng.chance(20) }
+            Command::Authority(AuthorityCommand::Taint { authority: *rng.pick(&authorities), force: rng.chance(20) })
         }
         _ if !authorities.is_empty() && rng.chance(30) => {
-            Command::AdvanceAuthority { authority: *rng.pick(&authorities), step }
+            Command::Authority(AuthorityCommand::Advance { authority: *rng.pick(&authorities), step })
         }
         _ => {
             let number = rng.index(AUTHORITIES.len());
@@ -571,7 +612,7 @@ fn authority_command(world: &mut World, view: &State) -> Command {
             let node = view.nodes_needing_authority(now).first().copied().unwrap_or(NodeId(1 + rng.below(3)));
             let jwt_key = jwt_public_key(number);
             let (generated, not_after) = (generated_at(number), expires_at(number));
-            Command::PublishAuthority { node, certificate, jwt_key, generated, not_after }
+            Command::Authority(AuthorityCommand::Publish { node, certificate, jwt_key, generated, not_after })
         }
     }
 }
@@ -592,19 +633,26 @@ fn namespace_command(rng: &mut Rng, view: &State) -> Command {
             // Restore more often than destroy, because other commands cannot do anything in a destroyed namespace.
             0 => {
                 let waiting_period = rng.chance(90).then(|| Millis(rng.below(4) * 5_000));
-                Command::DestroyNamespace { name, waiting_period, urgent: rng.chance(50), force: rng.chance(70) }
+                Command::Namespace(NamespaceCommand::Destroy {
+                    name,
+                    waiting_period,
+                    urgent: rng.chance(50),
+                    force: rng.chance(70),
+                })
             }
-            1 => Command::ExecuteNamespaceDestruction { name },
+            1 => Command::Namespace(NamespaceCommand::ExecuteDestruction { name }),
             _ => {
                 let closed = view.namespaces().find(|(name, _)| view.check_not_closed(name).is_err());
-                Command::RestoreNamespace { name: closed.map_or(name, |(closed, _)| closed.clone()) }
+                Command::Namespace(NamespaceCommand::Restore {
+                    name: closed.map_or(name, |(closed, _)| closed.clone()),
+                })
             }
         };
     }
     if rng.chance(60) {
         let (id, kek_wrapped) = (KeyId(rng.bytes()), wrapped_under(view.root_epoch(), rng.bytes()));
-        Command::CreateNamespace { name, id, settings, kek_wrapped }
+        Command::Namespace(NamespaceCommand::Create { name, id, settings, kek_wrapped })
     } else {
-        Command::UpdateNamespace { name, settings }
+        Command::Namespace(NamespaceCommand::Update { name, settings })
     }
 }

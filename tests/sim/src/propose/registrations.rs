@@ -2,8 +2,8 @@
 
 use ca::{Parent, RevocationTarget};
 use state::{
-    AttestorChange, Command, EntryBatch, EntryBody, FederationChange, JoinKind, NodeInfo, RevocationAction,
-    RevocationChange, State, TrustChange,
+    AgentCommand, AttestorCommand, Command, EntryBatch, EntryBody, EntryCommand, FederationCommand, JoinKind,
+    JoinTokenCommand, NodeCommand, NodeInfo, RevocationAction, RevocationCommand, State,
 };
 use types::{Labels, Millis, NodeId, Revision, SpkiHash, Time, TokenId, TrustDomain};
 
@@ -19,22 +19,22 @@ fn trust_command(rng: &mut Rng, view: &State) -> Command {
         let trust_domain = TrustDomain::parse(trust_domain).unwrap_or_else(|error| unreachable!("{error}"));
         let document = format!(r#"{{"keys": [], "spiffe_sequence": {}}}"#, rng.below(20));
         let revision = view.federation(&trust_domain).map_or(Revision(1), |row| row.revision);
-        return Command::Trust(TrustChange::Federation(match rng.below(4) {
-            0 => FederationChange::Delete { trust_domain },
-            1 => FederationChange::Set { trust_domain, endpoint: None, document: Some(document) },
+        return Command::Federation(match rng.below(4) {
+            0 => FederationCommand::Delete { trust_domain },
+            1 => FederationCommand::Set { trust_domain, endpoint: None, document: Some(document) },
             2 if rng.chance(30) => {
                 let error = rng.chance(50).then(|| "no connection".to_owned());
-                FederationChange::SetFetchError { trust_domain, revision, error }
+                FederationCommand::SetFetchError { trust_domain, revision, error }
             }
-            _ => FederationChange::UpdateBundle { trust_domain, revision, document },
-        }));
+            _ => FederationCommand::UpdateBundle { trust_domain, revision, document },
+        });
     }
     let subject = format!("spiffe://{TRUST_DOMAIN}/ns/{namespace}/{}", rng.pick(&["api", "{service}", "db"]));
     let subject = RevocationTarget::parse(&subject).unwrap_or_else(|refusal| unreachable!("{refusal}"));
     let step =
         *rng.pick(&[RevocationAction::Quarantine, RevocationAction::ReleaseQuarantine, RevocationAction::Revoke]);
-    let change = RevocationChange { namespace, target: subject, action: step, reason: String::new() };
-    Command::Trust(TrustChange::Revocation(change))
+    let change = RevocationCommand { namespace, target: subject, action: step, reason: String::new() };
+    Command::Revocation(change)
 }
 
 pub(super) fn entry_command(rng: &mut Rng, view: &State) -> Command {
@@ -43,12 +43,12 @@ pub(super) fn entry_command(rng: &mut Rng, view: &State) -> Command {
     }
     let due = view.entries_due(view.time()).next();
     if let Some((namespace, name)) = due.filter(|_| rng.chance(50)) {
-        return Command::PruneEntry { namespace: namespace.clone(), name: name.clone() };
+        return Command::Entry(EntryCommand::Prune { namespace: namespace.clone(), name: name.clone() });
     }
     let (namespace, name) = (namespace(rng), entry(rng));
     match rng.below(100) {
-        0..=17 => return Command::DeleteEntry { namespace, name },
-        18..=19 => return Command::PruneEntry { namespace, name },
+        0..=17 => return Command::Entry(EntryCommand::Delete { namespace, name }),
+        18..=19 => return Command::Entry(EntryCommand::Prune { namespace, name }),
         _ => {}
     }
     let invalid_path = rng.pick(&["/ns/other/x", "/chancery/node", "/ns/default", "//", ""]).to_string();
@@ -76,23 +76,27 @@ pub(super) fn entry_command(rng: &mut Rng, view: &State) -> Command {
         let deletes = view.entries(&namespace, None, 1).items.into_iter().map(|(name, _)| name.clone()).collect();
         let writes = vec![(name, body)];
         let (updates, creates) = if is_new { (Vec::new(), writes) } else { (writes, Vec::new()) };
-        return Command::WriteEntries(EntryBatch { namespace, deletes, updates, creates });
+        return Command::Entry(EntryCommand::WriteBatch(EntryBatch { namespace, deletes, updates, creates }));
     }
-    if is_new { Command::CreateEntry { namespace, name, body } } else { Command::UpdateEntry { namespace, name, body } }
+    if is_new {
+        Command::Entry(EntryCommand::Create { namespace, name, body })
+    } else {
+        Command::Entry(EntryCommand::Update { namespace, name, body })
+    }
 }
 
 /// Generates an attestor command. Few names are used so that admissions race with changes to their attestor.
 fn attestor_command(rng: &mut Rng, view: &State, spki: SpkiHash, expires: Time) -> Command {
     let name = attestor(rng);
     let change = match (rng.below(10), view.attestor(&name)) {
-        (0, _) => AttestorChange::Delete { name },
+        (0, _) => AttestorCommand::Delete { name },
         (1, Some(row)) if rng.chance(30) => {
             let error = rng.chance(50).then(|| "no connection".to_owned());
-            AttestorChange::SetFetchError { name, revision: row.revision, error }
+            AttestorCommand::SetFetchError { name, revision: row.revision, error }
         }
         (1, Some(row)) => {
             let keys = if rng.chance(50) { r#"{"keys":[]}"# } else { "none" }.to_owned();
-            AttestorChange::UpdateKeys { name, revision: row.revision, keys }
+            AttestorCommand::UpdateKeys { name, revision: row.revision, keys }
         }
         (2, _) => {
             let issuer = ca::attest::TokenIssuer {
@@ -107,7 +111,7 @@ fn attestor_command(rng: &mut Rng, view: &State, spki: SpkiHash, expires: Time) 
                 agent: ca::Template::parse("{host}").unwrap_or_else(|refusal| unreachable!("{refusal}")),
                 allowed_namespaces: [namespace(rng)].into(),
             };
-            AttestorChange::Set { name, attestor: Box::new(attestor) }
+            AttestorCommand::Set { name, attestor: Box::new(attestor) }
         }
         (1..=3, _) | (_, None) => {
             let roots = AUTHORITIES.first().map(|root| root.to_vec()).into_iter().collect();
@@ -117,15 +121,15 @@ fn attestor_command(rng: &mut Rng, view: &State, spki: SpkiHash, expires: Time) 
                 agent: ca::Template::parse("{host}").unwrap_or_else(|refusal| unreachable!("{refusal}")),
                 allowed_namespaces: [namespace(rng)].into(),
             };
-            AttestorChange::Set { name, attestor: Box::new(attestor) }
+            AttestorCommand::Set { name, attestor: Box::new(attestor) }
         }
         (_, Some(row)) => {
             let revision = if rng.chance(10) { Revision(1) } else { row.revision };
             let values = [("host".to_owned(), "a".to_owned())].into();
-            AttestorChange::Admit { name, revision, agent: agent(rng), values, spki, expires }
+            AttestorCommand::Admit { name, revision, agent: agent(rng), values, spki, expires }
         }
     };
-    Command::Attestors(change)
+    Command::Attestor(change)
 }
 
 pub(super) fn join_command(world: &mut World, view: &State) -> Command {
@@ -137,7 +141,7 @@ pub(super) fn join_command(world: &mut World, view: &State) -> Command {
     let expires = view.time().after(Millis(1 + rng.below(100_000_000)));
     match rng.below(12) {
         10..=11 => attestor_command(rng, view, spki, expires),
-        0 if rng.chance(25) => Command::RevokeJoinToken { id },
+        0 if rng.chance(25) => Command::JoinToken(JoinTokenCommand::Revoke { id }),
         0..=3 => {
             let kind = match rng.below(20) {
                 0..=5 => JoinKind::Node,
@@ -146,7 +150,13 @@ pub(super) fn join_command(world: &mut World, view: &State) -> Command {
             };
             let is_agent_token = matches!(kind, JoinKind::Agent(_));
             let delivers = if is_agent_token && rng.chance(50) { vec![namespace(rng)] } else { Vec::new() };
-            Command::CreateJoinToken { id, secret_hash: [number; 32], kind, expires, allowed_namespaces: delivers }
+            Command::JoinToken(JoinTokenCommand::Create {
+                id,
+                secret_hash: [number; 32],
+                kind,
+                expires,
+                allowed_namespaces: delivers,
+            })
         }
         4..=5 => {
             let info = NodeInfo {
@@ -155,18 +165,18 @@ pub(super) fn join_command(world: &mut World, view: &State) -> Command {
                 api_address: "a:2".to_owned(),
                 seals: [state::SealKind::File].into(),
             };
-            Command::RedeemNodeToken { token: id, secret_hash, info, learner: rng.chance(40) }
+            Command::Node(NodeCommand::RedeemToken { token: id, secret_hash, info, learner: rng.chance(40) })
         }
-        6..=7 => Command::RedeemAgentToken { token: id, secret_hash, spki, expires },
+        6..=7 => Command::Agent(AgentCommand::RedeemToken { token: id, secret_hash, spki, expires }),
         8 => match view.agents_due(view.time()).next() {
-            Some((name, _)) => Command::PruneAgent { name: name.clone() },
-            None if rng.chance(20) => Command::PruneAgent { name: agent(rng) },
-            None if rng.chance(30) => Command::RevokeAgent { name: agent(rng), ban: false },
-            None => Command::RevokeAgent { name: agent(rng), ban: true },
+            Some((name, _)) => Command::Agent(AgentCommand::Prune { name: name.clone() }),
+            None if rng.chance(20) => Command::Agent(AgentCommand::Prune { name: agent(rng) }),
+            None if rng.chance(30) => Command::Agent(AgentCommand::Revoke { name: agent(rng), ban: false }),
+            None => Command::Agent(AgentCommand::Revoke { name: agent(rng), ban: true }),
         },
         _ => {
             let sequence = view.bundle_sequence().saturating_sub(rng.below(2)).saturating_add(rng.below(2));
-            Command::AckBundle { agent: agent(rng), sequence, tainted_replaced: rng.chance(50) }
+            Command::Agent(AgentCommand::AckBundle { agent: agent(rng), sequence, tainted_replaced: rng.chance(50) })
         }
     }
 }

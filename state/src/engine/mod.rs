@@ -1,0 +1,6 @@
+//! Applies log entries. This module holds the steps that all commands share; `subjects` holds the rest.
+
+mod apply;
+mod approval_check;
+mod idempotency;
+mod preconditions;

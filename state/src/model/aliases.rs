@@ -1,0 +1,45 @@
+//! Key aliases.
+
+use serde::{Deserialize, Serialize};
+use types::{AliasName, KeyName, NamespaceName, Revision, Time};
+
+/// A change to a key alias.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum AliasCommand {
+    /// Creates an alias for a key.
+    Create {
+        /// Namespace of the alias and the key.
+        namespace: NamespaceName,
+        /// Alias name.
+        name: AliasName,
+        /// The key that the alias points to.
+        key: KeyName,
+    },
+    /// Atomically points an alias at another key.
+    Update {
+        /// Namespace of the alias and the key.
+        namespace: NamespaceName,
+        /// Alias name.
+        name: AliasName,
+        /// The new target key.
+        key: KeyName,
+    },
+    /// Deletes an alias.
+    Delete {
+        /// Namespace of the alias.
+        namespace: NamespaceName,
+        /// Alias name.
+        name: AliasName,
+    },
+}
+
+/// An alternative name for a key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Alias {
+    /// The target key, in the same namespace.
+    pub key: KeyName,
+    /// Cluster time at which the alias was created.
+    pub created: Time,
+    /// The entry that last changed this row.
+    pub revision: Revision,
+}

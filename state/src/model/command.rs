@@ -1,0 +1,119 @@
+//! The log entry, the command that it carries, and the reply.
+//!
+//! Commands contain no secrets. Key material is generated and wrapped before it is proposed (invariant 1), and join
+//! tokens are hashed.
+
+use serde::{Deserialize, Serialize};
+use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
+
+use super::{
+    AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuthorityCommand, ClusterCommand,
+    EntryCommand, FederationCommand, IdempotencyKey, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand,
+    OperatorCommand, PeerUnsealCommand, RevocationCommand, RoleCommand, RootKeyCommand, UsageCommand,
+};
+
+/// An entry of the replicated log, as passed to `apply`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Entry {
+    /// Log index, which becomes the revision of everything the entry changes.
+    pub index: u64,
+    /// The proposed change.
+    pub proposal: Proposal,
+}
+
+/// The payload that the leader appends to the log. It holds everything `apply` needs, generated and authorized in
+/// advance.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Proposal {
+    /// The principal that requested the change.
+    pub actor: Principal,
+    /// The leader's clock. Deadlines use cluster time; those that must also pass while cluster time is stalled use this
+    /// too.
+    pub at: Time,
+    /// The caller's request ID and a hash of the request. `None` for commands that nodes propose on their own.
+    pub request: Option<IdempotencyKey>,
+    /// The revisions that the authorization decision read. `None` for commands that nodes propose on their own.
+    pub preconditions: Option<Preconditions>,
+    /// The change to apply.
+    pub command: Command,
+}
+
+macro_rules! commands {
+    ($($(#[$doc:meta])* $variant:ident($subject:ty),)*) => {
+        /// A change to the replicated state. Each subject's command converts to it with `into`.
+        #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+        pub enum Command {
+            $($(#[$doc])* $variant($subject),)*
+        }
+
+        $(impl From<$subject> for Command {
+            fn from(command: $subject) -> Self {
+                Self::$variant(command)
+            }
+        })*
+    };
+}
+
+commands! {
+    /// Keys and key versions.
+    Key(KeyCommand),
+    /// Key aliases.
+    Alias(AliasCommand),
+    /// Usage quota and activity counters of key versions.
+    Usage(UsageCommand),
+    /// Registration entries.
+    Entry(EntryCommand),
+    /// Workload agents.
+    Agent(AgentCommand),
+    /// Attestors, which admit agents without a join token.
+    Attestor(AttestorCommand),
+    /// The voters' signing authorities.
+    Authority(AuthorityCommand),
+    /// Quarantined and revoked SVIDs.
+    Revocation(RevocationCommand),
+    /// Federated trust domains.
+    Federation(FederationCommand),
+    /// The API roots and the extra names in the nodes' serving certificates.
+    ApiTls(ApiTlsCommand),
+    /// Namespaces, with their settings and restore quarantine.
+    Namespace(NamespaceCommand),
+    /// Operators and their credentials.
+    Operator(OperatorCommand),
+    /// Role bindings.
+    Role(RoleCommand),
+    /// Multi-admin approvals.
+    Approval(ApprovalCommand),
+    /// The cluster as a whole: its identity, generation, version, lease duration and time.
+    Cluster(ClusterCommand),
+    /// Nodes and their reports.
+    Node(NodeCommand),
+    /// Join tokens for nodes and agents.
+    JoinToken(JoinTokenCommand),
+    /// Root key rotation.
+    RootKey(RootKeyCommand),
+    /// Peer unseal, in which nodes unseal each other.
+    PeerUnseal(PeerUnsealCommand),
+}
+
+/// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to
+/// retries.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Reply {
+    /// The command succeeded and has no result of its own.
+    Done,
+    /// The key version that was created or activated.
+    Version(u32),
+    /// The node that was admitted.
+    Node(NodeId),
+    /// The agent that was enrolled.
+    Agent(AgentName),
+    /// A block of usage quota was leased.
+    Usage {
+        /// Size of the block. A dimension without a limit has the maximum value.
+        block: kms::Usage,
+        /// Revision of the key's usage limits under which the block was leased.
+        limits_revision: Revision,
+    },
+    /// An approval request, identified by the index of the entry that created it.
+    Approval(Revision),
+}

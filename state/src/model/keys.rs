@@ -1,0 +1,138 @@
+//! Keys and key versions.
+
+use serde::{Deserialize, Serialize};
+use types::{KeyId, KeyName, NamespaceName, NodeId, Time};
+
+/// A change to a key or key version.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum KeyCommand {
+    /// Creates a key with version 1.
+    Create {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// ID that identifies the key in ciphertexts.
+        id: KeyId,
+        /// The key's algorithm.
+        algorithm: kms::Algorithm,
+        /// Settings that can be changed later.
+        settings: kms::KeySettings,
+        /// Material of version 1, with the secret wrapped under the namespace's key.
+        material: kms::WrappedMaterial,
+    },
+    /// Updates a key's settings.
+    Update {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// The settings to change.
+        change: kms::KeyChange,
+    },
+    /// Adds a version and makes it primary, so that a rotation is a single entry (invariant 4).
+    AddVersion {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// The last version that the proposer saw; the new version is the next one. This prevents duplicate rotations.
+        expected_last_version: u32,
+        /// What triggered the rotation.
+        cause: kms::RotationCause,
+        /// Material of the new version, with the secret wrapped under the namespace's key.
+        material: kms::WrappedMaterial,
+    },
+    /// Adds a version that is not used until it is activated.
+    AddPreActiveVersion {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// As in [`Self::AddVersion`].
+        expected_last_version: u32,
+        /// Material of the new version, with the secret wrapped under the namespace's key.
+        material: kms::WrappedMaterial,
+    },
+    /// Makes a pre-active version the primary one.
+    ActivateVersion {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// The version to activate.
+        version: u32,
+    },
+    /// Enables or disables a key, or one version of it.
+    SetEnabled {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// The version, or `None` for the whole key.
+        version: Option<u32>,
+        /// Whether the key or version may be used.
+        enabled: bool,
+    },
+    /// Destroys one key version, or a key with all its versions. If the key has a waiting period, the destruction is
+    /// scheduled and the key or version is unusable until then. Otherwise this entry destroys it.
+    Destroy {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// The version, or `None` for the whole key.
+        version: Option<u32>,
+        /// If true, nodes erase the material immediately instead of within a day.
+        urgent: bool,
+        /// Destroy it even if it is still in use.
+        force: bool,
+    },
+    /// Cancels the scheduled destruction of a key or key version.
+    Restore {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// The version, or `None` for the whole key.
+        version: Option<u32>,
+    },
+    /// Executes a destruction whose waiting period has elapsed, removing the wrapped material from the state. For a key
+    /// that was destroyed long ago, removes its tombstone instead.
+    ExecuteDestruction {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// The version, or `None` for the whole key.
+        version: Option<u32>,
+    },
+}
+
+/// Records what one entry destroyed and which nodes held it, for the erasure receipt. It is removed with the key's
+/// tombstone.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Destruction {
+    /// ID of the key or namespace.
+    pub key: KeyId,
+    /// The destroyed key versions. Empty for a namespace.
+    pub versions: Vec<u32>,
+    /// Cluster time of the destruction.
+    pub at: Time,
+    /// Whether nodes must erase the material immediately instead of within [`types::limits::ERASURE_DEADLINE`].
+    pub urgent: bool,
+    /// The nodes that had the wrapped material on disk.
+    pub nodes: Vec<NodeId>,
+    /// Epoch of the root key that was active at the time. No old copy of the material is protected by a newer one.
+    pub root_epoch: u32,
+}
+
+/// A node's report that it has erased its disk up to an entry.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ErasureReport {
+    /// Cluster time of the report.
+    pub at: Time,
+}
+
+/// Table key of a key version. It uses the key's ID instead of its name, so listing keys never scans versions.
+pub(crate) type VersionKey = (KeyId, u32);

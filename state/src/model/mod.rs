@@ -1,0 +1,55 @@
+//! The data types of the state machine: each subject's commands and rows. This module imports no other.
+//!
+//! Commands are stored in the log and rows in snapshots (`docs/spec/state.md`). Postcard stores no names, so variants
+//! may only be appended, and adding a field to a row requires a new table number. The rows for keys, key versions,
+//! registration entries and authorities are defined in `kms` and `ca`.
+
+mod agents;
+mod aliases;
+mod api_tls;
+mod approvals;
+mod attestors;
+mod authorities;
+mod cluster;
+mod command;
+mod entries;
+mod federation;
+mod idempotency;
+mod join_tokens;
+mod journal;
+mod keys;
+mod namespaces;
+mod nodes;
+mod operators;
+mod outcome;
+mod peer_unseal;
+mod revocations;
+mod roles;
+mod root_keys;
+mod seal_kind;
+mod usage;
+
+pub use agents::*;
+pub use aliases::*;
+pub use api_tls::*;
+pub use approvals::*;
+pub use attestors::*;
+pub use authorities::*;
+pub use cluster::*;
+pub use command::*;
+pub use entries::*;
+pub use federation::*;
+pub use idempotency::*;
+pub use join_tokens::*;
+pub use journal::*;
+pub use keys::*;
+pub use namespaces::*;
+pub use nodes::*;
+pub use operators::*;
+pub use outcome::*;
+pub use peer_unseal::*;
+pub use revocations::*;
+pub use roles::*;
+pub use root_keys::*;
+pub use seal_kind::*;
+pub use usage::*;

@@ -1,0 +1,193 @@
+//! Namespaces, with their settings and restore quarantine.
+
+use std::collections::BTreeSet;
+
+use kms::{MinPeriods, ScheduledDestruction};
+use serde::{Deserialize, Serialize};
+use types::{KeyId, Millis, NamespaceName, Profile, Revision, Time};
+
+/// A change to a namespace.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum NamespaceCommand {
+    /// Creates a namespace.
+    Create {
+        /// Namespace name.
+        name: NamespaceName,
+        /// Random, never reused ID that identifies the namespace in ciphertexts.
+        id: KeyId,
+        /// Initial settings.
+        settings: NamespaceSettings,
+        /// The namespace's key-encryption key, wrapped under the root key.
+        kek_wrapped: Vec<u8>,
+    },
+    /// Replaces a namespace's settings.
+    Update {
+        /// Namespace name.
+        name: NamespaceName,
+        /// The complete new settings.
+        settings: NamespaceSettings,
+    },
+    /// Releases a namespace from restore quarantine.
+    Release {
+        /// Namespace name.
+        name: NamespaceName,
+    },
+    /// Closes a namespace and destroys its key-encryption key after a waiting period, which destroys every key in it.
+    Destroy {
+        /// Namespace name.
+        name: NamespaceName,
+        /// Delay until the destruction. Defaults to 30 days, or the namespace's minimum if that is longer.
+        waiting_period: Option<Millis>,
+        /// If true, nodes erase the key immediately instead of within a day.
+        urgent: bool,
+        /// Destroy the namespace even if one of its keys is, or may be, still in use.
+        force: bool,
+    },
+    /// Cancels the scheduled destruction of a namespace.
+    Restore {
+        /// Namespace name.
+        name: NamespaceName,
+    },
+    /// Executes a namespace destruction whose waiting period has elapsed, removing its wrapped key from the state.
+    ExecuteDestruction {
+        /// Namespace name.
+        name: NamespaceName,
+    },
+}
+
+/// The restore quarantine of a namespace, which blocks its use until an admin releases it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Quarantine {
+    /// Reason for the quarantine.
+    pub reason: QuarantineReason,
+    /// Cluster time at which the quarantine started.
+    pub since: Time,
+    /// The entry that started the quarantine.
+    pub revision: Revision,
+}
+
+/// The reason that restored namespaces are quarantined. The variant order is stored, so only append.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum QuarantineReason {
+    /// No revocation journal was supplied, so destructions and revocations after the backup are unknown.
+    NoJournal,
+    /// The journal ends before the backup does.
+    JournalBehind,
+    /// The journal is corrupt.
+    JournalCorrupt,
+    /// The journal has a gap marker after the end of the backup.
+    JournalGap,
+}
+
+impl QuarantineReason {
+    /// Returns a description for the admin who decides whether to release the namespace.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::NoJournal => {
+                "it was restored without a revocation journal, so destructions and revocations after the backup are unknown"
+            }
+            Self::JournalBehind => "it was restored with a revocation journal that is older than the backup",
+            Self::JournalCorrupt => "it was restored with a corrupt revocation journal",
+            Self::JournalGap => "it was restored with a revocation journal that has a gap after the backup",
+        }
+    }
+}
+
+/// The mutable settings of a namespace.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NamespaceSettings {
+    /// Minimum rotation period of the namespace's keys.
+    pub min_rotation_period: Millis,
+    /// DNS suffixes that the namespace's entries may use.
+    pub dns_suffixes: Vec<String>,
+    /// Minimum delay between requesting and executing the destruction of a key.
+    pub min_waiting_period: Millis,
+    /// Maximum number of keys, excluding destroyed ones. Defaults to [`types::limits::KEYS_QUOTA_DEFAULT`].
+    pub keys_max: Option<u32>,
+    /// Maximum number of entries. Defaults to [`types::limits::ENTRIES_QUOTA_DEFAULT`].
+    pub entries_max: Option<u32>,
+    /// Selectors that workloads must match in addition to those of their entry.
+    pub selectors: Vec<String>,
+    /// Profiles that may not be issued in the namespace.
+    pub denied_profiles: BTreeSet<Profile>,
+}
+
+impl Default for NamespaceSettings {
+    fn default() -> Self {
+        Self {
+            min_rotation_period: types::limits::MIN_ROTATION_PERIOD_DEFAULT,
+            dns_suffixes: Vec::new(),
+            min_waiting_period: types::limits::MIN_WAITING_PERIOD_DEFAULT,
+            keys_max: None,
+            entries_max: None,
+            selectors: Vec::new(),
+            denied_profiles: BTreeSet::new(),
+        }
+    }
+}
+
+impl NamespaceSettings {
+    /// Returns the minimum rotation and waiting periods for the namespace's keys.
+    #[must_use]
+    pub const fn min_periods(&self) -> MinPeriods {
+        MinPeriods { rotation: self.min_rotation_period, waiting_period: self.min_waiting_period }
+    }
+}
+
+/// A namespace, which holds one tenant's keys and registration entries.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Namespace {
+    /// ID that identifies the namespace in ciphertexts.
+    pub id: KeyId,
+    /// Mutable settings.
+    pub settings: NamespaceSettings,
+    /// The key-encryption key, wrapped under the root key. Empty once the namespace is destroyed.
+    pub kek_wrapped: Vec<u8>,
+    /// When the namespace was created.
+    pub created: Time,
+    /// Whether the namespace is active, scheduled for destruction, or destroyed.
+    pub lifecycle: NamespaceLifecycle,
+    /// Last change to the namespace's settings or role bindings.
+    pub revision: Revision,
+}
+
+impl Namespace {
+    /// Creates an active namespace.
+    pub(crate) fn new(
+        id: KeyId,
+        settings: NamespaceSettings,
+        kek_wrapped: Vec<u8>,
+        created: Time,
+        revision: Revision,
+    ) -> Self {
+        Self { id, settings, kek_wrapped, created, lifecycle: NamespaceLifecycle::Active, revision }
+    }
+}
+
+/// The lifecycle state of a namespace. The variant order is stored, so only append.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum NamespaceLifecycle {
+    /// The namespace is in service.
+    #[default]
+    Active,
+    /// The namespace is unusable, and will be destroyed when the waiting period ends.
+    DestroyScheduled(ScheduledDestruction),
+    /// The key-encryption key is destroyed, and with it every key in the namespace. The name cannot be reused.
+    Destroyed {
+        /// Cluster time of the destruction.
+        at: Time,
+        /// The entry that destroyed the namespace.
+        revision: Revision,
+    },
+}
+
+impl NamespaceLifecycle {
+    /// Returns the time and the entry of the namespace's destruction, if it was destroyed.
+    pub(crate) const fn destruction(self) -> Option<(Time, Revision)> {
+        match self {
+            Self::Destroyed { at, revision: destroyed_by } => Some((at, destroyed_by)),
+            Self::Active | Self::DestroyScheduled(_) => None,
+        }
+    }
+}

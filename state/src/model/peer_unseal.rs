@@ -1,0 +1,66 @@
+//! Peer unseal, in which nodes unseal each other.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use types::{NodeId, Principal, Revision, Time};
+
+/// A change to peer unseal, or a key transfer under it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum PeerUnsealCommand {
+    /// Enables or disables peer unseal, in which nodes unseal each other (docs/spec/seal.md).
+    SetEnabled {
+        /// Whether peer unseal is enabled. It is disabled by default.
+        enabled: bool,
+    },
+    /// Grants a voter permission to receive the root key from a peer once.
+    Approve {
+        /// The voter.
+        node: NodeId,
+    },
+    /// Cancels a voter's unseal grant. A node that is sealed manually cancels its own.
+    CancelGrant {
+        /// The voter.
+        node: NodeId,
+    },
+    /// Records that the leader is about to send the root key to a voter. The entry commits before the key is sent.
+    TransferRootKey(KeyTransfer),
+}
+
+/// A transfer of the root key to a restarted node, as observed by the leader that sends it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct KeyTransfer {
+    /// The receiving node.
+    pub node: NodeId,
+    /// The leader that sends the key.
+    pub leader: NodeId,
+    /// Address that the request came from.
+    pub address: String,
+    /// Whether that is the node's registered address, and a sealed node with this ID responds there.
+    pub address_verified: bool,
+}
+
+/// The peer unseal setting, with its grants and recent key transfers.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct PeerUnseal {
+    /// Whether peer unseal is enabled. It is disabled by default.
+    pub enabled: bool,
+    /// Unused unseal grants, by voter.
+    pub grants: BTreeMap<NodeId, UnsealGrant>,
+    /// When each voter last received the root key: the leader's clock, or cluster time if that was later.
+    pub last_transfers: BTreeMap<NodeId, Time>,
+    /// The entry that last changed this row.
+    pub revision: Revision,
+}
+
+/// An admin's permission for one voter to receive the root key once. It expires after an hour by either cluster time or
+/// the leader's clock.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UnsealGrant {
+    /// Cluster time at which the grant expires.
+    pub expires: Time,
+    /// The leader's clock at the time of the grant, or cluster time if that was later.
+    pub granted_at: Time,
+    /// The granting admin. The grant is canceled if this admin loses access.
+    pub granted_by: Principal,
+}

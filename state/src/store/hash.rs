@@ -1,0 +1,110 @@
+//! The hash of the whole state, by which nodes detect that they have diverged.
+
+use super::State;
+use super::row_sum::RowSum;
+use super::table::TableId;
+use crate::model::Progress;
+
+impl State {
+    /// Returns the hash of the whole state. It is maintained incrementally, and is equal on all nodes at the same
+    /// index.
+    #[must_use]
+    pub fn hash(&self) -> [u8; 32] {
+        self.total_sum(self.sums()).to_bytes()
+    }
+
+    /// Returns the hash of the state without the log index, the idempotency table and the audit frontier. A refused
+    /// entry leaves this hash unchanged.
+    #[must_use]
+    pub fn content_hash(&self) -> [u8; 32] {
+        let mut sum = RowSum::default();
+        for other in
+            self.sums().into_iter().filter(|(id, _)| !matches!(id, TableId::IdempotencyRecords | TableId::Horizons))
+        {
+            sum.merge(&other.1);
+        }
+        let Progress {
+            index: _,
+            time,
+            global_revision,
+            bundle_revision,
+            trust_revision,
+            last_node,
+            audit: _,
+            previous_svid_ttl,
+            pending_jump,
+            unconfirmed_jump,
+            max_pruned_request_id: _,
+        } = &self.progress;
+        sum.add(
+            TableId::Progress as u8,
+            &(),
+            &(
+                time,
+                global_revision,
+                bundle_revision,
+                trust_revision,
+                last_node,
+                previous_svid_ttl,
+                pending_jump,
+                unconfirmed_jump,
+            ),
+        );
+        sum.to_bytes()
+    }
+
+    /// Returns the incrementally maintained sum of each table.
+    pub(super) fn sums(&self) -> [(TableId, RowSum); 38] {
+        [
+            (self.cluster.id(), *self.cluster.sum()),
+            (self.namespaces.id(), *self.namespaces.sum()),
+            (self.operators.id(), *self.operators.sum()),
+            (self.bindings.id(), *self.bindings.sum()),
+            (self.agents.id(), *self.agents.sum()),
+            (self.nodes.id(), *self.nodes.sum()),
+            (self.reports.id(), *self.reports.sum()),
+            (self.tokens.id(), *self.tokens.sum()),
+            (self.revoked_spkis.id(), *self.revoked_spkis.sum()),
+            (self.keys.id(), *self.keys.sum()),
+            (self.versions.id(), *self.versions.sum()),
+            (self.entries.id(), *self.entries.sum()),
+            (self.authorities.id(), *self.authorities.sum()),
+            (self.idempotency_records.id(), *self.idempotency_records.sum()),
+            (self.horizons.id(), *self.horizons.sum()),
+            (self.version.id(), *self.version.sum()),
+            (self.settings.id(), *self.settings.sum()),
+            (self.quarantines.id(), *self.quarantines.sum()),
+            (self.destructions.id(), *self.destructions.sum()),
+            (self.erasures.id(), *self.erasures.sum()),
+            (self.removed_nodes.id(), *self.removed_nodes.sum()),
+            (self.root_keys.id(), *self.root_keys.sum()),
+            (self.journal_rows.id(), *self.journal_rows.sum()),
+            (self.generation_history.id(), *self.generation_history.sum()),
+            (self.recoveries.id(), *self.recoveries.sum()),
+            (self.peer_unseal.id(), *self.peer_unseal.sum()),
+            (self.aliases.id(), *self.aliases.sum()),
+            (self.usages.id(), *self.usages.sum()),
+            (self.activities.id(), *self.activities.sum()),
+            (self.activity_cursors.id(), *self.activity_cursors.sum()),
+            (self.activity_coverage.id(), *self.activity_coverage.sum()),
+            (self.approvals.id(), *self.approvals.sum()),
+            (self.approval_rules.id(), *self.approval_rules.sum()),
+            (self.attestors.id(), *self.attestors.sum()),
+            (self.revocations.id(), *self.revocations.sum()),
+            (self.federations.id(), *self.federations.sum()),
+            (self.last_uses.id(), *self.last_uses.sum()),
+            (self.api_tls.id(), *self.api_tls.sum()),
+        ]
+    }
+
+    /// Adds up the table sums and the progress row. That row changes with every entry, so it is hashed on demand
+    /// instead of on every write.
+    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 38]) -> RowSum {
+        let mut total = RowSum::default();
+        for (_, sum) in sums {
+            total.merge(&sum);
+        }
+        total.add(TableId::Progress as u8, &(), &self.progress);
+        total
+    }
+}

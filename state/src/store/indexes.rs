@@ -1,0 +1,249 @@
+//! Secondary indexes derived from the tables. They are never stored or hashed. The snapshot reader rebuilds them by
+//! writing rows through the same functions as `apply`.
+
+use ca::Parent;
+use imbl::{OrdMap, OrdSet};
+use kms::{ScheduledDestruction, UsageLevel, VersionUsage};
+use types::{
+    AgentName, Binding, EntryName, KeyId, KeyName, Millis, NamespaceName, Principal, RequestId, Revision, Role, Scope,
+    SpkiHash, Time, TokenId,
+};
+
+use super::request_shares::RequestShares;
+use crate::model::NamespaceLifecycle;
+
+/// All secondary indexes.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct Indexes {
+    /// The owner of each public key: operators, agents and nodes, regardless of their status.
+    pub(crate) spkis: OrdMap<SpkiHash, Principal>,
+    /// The namespace and name for each key ID.
+    pub(crate) key_ids: OrdMap<KeyId, (NamespaceName, KeyName)>,
+    /// Enabled keys with a rotation schedule, ordered by due time. They are grouped by namespace so that closed
+    /// namespaces can be skipped.
+    pub(crate) rotations: OrdMap<NamespaceName, OrdSet<(Time, KeyName)>>,
+    /// Keys that are due for a usage-based rotation, by namespace.
+    pub(crate) usage_rotations: OrdMap<NamespaceName, OrdSet<KeyName>>,
+    /// Keys whose primary version is near its usage limit, with the level.
+    pub(crate) usage_levels: OrdMap<KeyId, UsageLevel>,
+    /// Keys scheduled for destruction, ordered by due time.
+    pub(crate) key_destructions: OrdSet<(Time, KeyId)>,
+    /// Destroyed keys, oldest first.
+    pub(crate) destroyed_keys: OrdSet<(Time, KeyId)>,
+    /// Key versions scheduled for destruction, ordered by due time.
+    pub(crate) version_destructions: OrdSet<(Time, KeyId, u32)>,
+    /// Key versions scheduled for destruction, ordered by key.
+    pub(crate) version_destructions_by_key: OrdSet<(KeyId, u32)>,
+    /// Versions after the first that are not destroyed. Most keys have only one version, and so take no space here.
+    pub(crate) later_versions: OrdSet<(KeyId, u32)>,
+    /// The entries that destroyed material of each key.
+    pub(crate) receipts: OrdSet<(KeyId, Revision)>,
+    /// Namespaces scheduled for destruction, ordered by due time.
+    pub(crate) namespace_destructions: OrdSet<(Time, NamespaceName)>,
+    /// Key counts of each namespace that has keys.
+    pub(crate) key_counts: OrdMap<NamespaceName, KeyCount>,
+    /// Number of entries in each namespace.
+    pub(crate) entry_counts: OrdMap<NamespaceName, u64>,
+    /// Number of aliases in each namespace.
+    pub(crate) alias_counts: OrdMap<NamespaceName, u64>,
+    /// Join tokens, ordered by expiry.
+    pub(crate) token_expiries: OrdSet<(Time, TokenId)>,
+    /// Entries ordered by parent: those of named agents first, then those that every agent of the namespace delivers.
+    pub(crate) entries_by_parent: OrdSet<(Parent, NamespaceName, EntryName)>,
+    /// Agents with the `deliverer` role, by scope.
+    pub(crate) deliverers: OrdSet<(Scope, AgentName)>,
+    /// Entries that expire, ordered by expiry.
+    pub(crate) entry_expiries: OrdSet<(Time, NamespaceName, EntryName)>,
+    /// Number of entries with each SVID TTL.
+    pub(crate) svid_ttls: OrdMap<Millis, u64>,
+    /// Idempotency records by principal.
+    pub(crate) request_shares: RequestShares,
+    /// Request ID horizons, lowest first.
+    pub(crate) horizons: OrdSet<(RequestId, Principal)>,
+}
+
+/// Counts of a namespace's keys that are not destroyed.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct KeyCount {
+    pub(crate) all: u64,
+    /// Keys with deletion protection.
+    pub(crate) protected: u64,
+    /// Enabled keys.
+    pub(crate) enabled: u64,
+}
+
+impl Indexes {
+    /// Updates the indexes when a key's row is written.
+    pub(crate) fn update_key(&mut self, row_key: (&NamespaceName, &KeyName), old: Option<&kms::Key>, new: &kms::Key) {
+        let (namespace, name) = row_key;
+        self.key_ids.insert(new.id, (namespace.clone(), name.clone()));
+        let (was_due, is_due) = (old.and_then(kms::Key::next_rotation_time), new.next_rotation_time());
+        if was_due != is_due {
+            edit_set(&mut self.rotations, namespace, |set| {
+                was_due.map(|due| set.remove(&(due, name.clone())));
+                is_due.map(|due| set.insert((due, name.clone())));
+            });
+        }
+        if let Some((scheduled, id)) =
+            old.and_then(|old| old.scheduled_destruction.map(|scheduled| (scheduled, old.id)))
+        {
+            self.key_destructions.remove(&(scheduled.due, id));
+        }
+        if let Some(scheduled) = new.scheduled_destruction {
+            self.key_destructions.insert((scheduled.due, new.id));
+        }
+        if let Some((at, id)) = old.and_then(|old| old.destroyed.map(|at| (at, old.id))) {
+            self.destroyed_keys.remove(&(at, id));
+        }
+        if let Some(at) = new.destroyed {
+            self.destroyed_keys.insert((at, new.id));
+        }
+        let mut count = self.key_count(namespace);
+        let counts = |key: &kms::Key| KeyCount {
+            all: u64::from(key.destroyed.is_none()),
+            protected: u64::from(key.is_protected()),
+            enabled: u64::from(key.enabled),
+        };
+        let (old_count, new_count) = (old.map(counts).unwrap_or_default(), counts(new));
+        count.all = count.all.saturating_add(new_count.all).saturating_sub(old_count.all);
+        count.protected = count.protected.saturating_add(new_count.protected).saturating_sub(old_count.protected);
+        count.enabled = count.enabled.saturating_add(new_count.enabled).saturating_sub(old_count.enabled);
+        // Store no zero counts, so that a rebuilt index is identical.
+        if count == KeyCount::default() {
+            self.key_counts.remove(namespace);
+        } else {
+            self.key_counts.insert(namespace.clone(), count);
+        }
+    }
+
+    /// Updates the indexes when the leased usage of a key's primary version, or the key's limits, change.
+    pub(crate) fn set_usage(
+        &mut self,
+        (namespace, name): (&NamespaceName, &KeyName),
+        key: &kms::Key,
+        usage: Option<&VersionUsage>,
+    ) {
+        let was_due = self.usage_rotations.get(namespace).is_some_and(|set| set.contains(name));
+        let is_due = key.is_usage_rotation_due(usage);
+        if was_due != is_due {
+            edit_set(&mut self.usage_rotations, namespace, |set| {
+                if is_due {
+                    set.insert(name.clone())
+                } else {
+                    set.remove(name)
+                };
+            });
+        }
+        match key.usage_level(usage) {
+            UsageLevel::Low => self.usage_levels.remove(&key.id),
+            level => self.usage_levels.insert(key.id, level),
+        };
+    }
+
+    /// Returns a namespace's key counts.
+    pub(crate) fn key_count(&self, namespace: &NamespaceName) -> KeyCount {
+        self.key_counts.get(namespace).copied().unwrap_or_default()
+    }
+
+    /// Updates the indexes when a version's row is written or removed.
+    pub(crate) fn update_version(
+        &mut self,
+        (key, number): (KeyId, u32),
+        old: Option<ScheduledDestruction>,
+        new: Option<ScheduledDestruction>,
+        is_undestroyed: bool,
+    ) {
+        if !is_undestroyed {
+            self.later_versions.remove(&(key, number));
+        } else if number > 1 {
+            self.later_versions.insert((key, number));
+        }
+        if let Some(old) = old {
+            self.version_destructions.remove(&(old.due, key, number));
+            self.version_destructions_by_key.remove(&(key, number));
+        }
+        if let Some(new) = new {
+            self.version_destructions.insert((new.due, key, number));
+            self.version_destructions_by_key.insert((key, number));
+        }
+    }
+
+    /// Updates the indexes when a namespace's row is written.
+    pub(crate) fn update_namespace(
+        &mut self,
+        name: &NamespaceName,
+        old: Option<NamespaceLifecycle>,
+        new: NamespaceLifecycle,
+    ) {
+        if let Some(NamespaceLifecycle::DestroyScheduled(scheduled)) = old {
+            self.namespace_destructions.remove(&(scheduled.due, name.clone()));
+        }
+        if let NamespaceLifecycle::DestroyScheduled(scheduled) = new {
+            self.namespace_destructions.insert((scheduled.due, name.clone()));
+        }
+    }
+
+    pub(crate) fn update_spki(&mut self, old: Option<SpkiHash>, new: SpkiHash, holder: Principal) {
+        if let Some(old) = old.filter(|old| *old != new) {
+            self.spkis.remove(&old);
+        }
+        self.spkis.insert(new, holder);
+    }
+
+    /// Updates the indexes when a role is granted or revoked.
+    pub(crate) fn set_binding(&mut self, binding: &Binding, is_granted: bool) {
+        let Binding { principal: Principal::Agent(agent), role: Role::Deliverer, scope } = binding else { return };
+        let row_key = (scope.clone(), agent.clone());
+        if is_granted {
+            self.deliverers.insert(row_key);
+        } else {
+            self.deliverers.remove(&row_key);
+        }
+    }
+
+    pub(crate) fn add_entry(&mut self, namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry) {
+        self.entries_by_parent.insert((entry.parent().clone(), namespace.clone(), name.clone()));
+        if let Some(expires) = entry.spec().expires {
+            self.entry_expiries.insert((expires, namespace.clone(), name.clone()));
+        }
+        increment(&mut self.entry_counts, namespace);
+        increment(&mut self.svid_ttls, &entry.spec().svid_ttl);
+    }
+
+    pub(crate) fn remove_entry(&mut self, namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry) {
+        self.entries_by_parent.remove(&(entry.parent().clone(), namespace.clone(), name.clone()));
+        if let Some(expires) = entry.spec().expires {
+            self.entry_expiries.remove(&(expires, namespace.clone(), name.clone()));
+        }
+        decrement(&mut self.entry_counts, namespace);
+        decrement(&mut self.svid_ttls, &entry.spec().svid_ttl);
+    }
+}
+
+/// Edits one namespace's set in place, and removes the set if it ends up empty. Editing a clone would share tree nodes
+/// with the original, and copy them on every change.
+fn edit_set<T: Ord + Clone>(
+    sets: &mut OrdMap<NamespaceName, OrdSet<T>>,
+    namespace: &NamespaceName,
+    change: impl FnOnce(&mut OrdSet<T>),
+) {
+    let set = sets.entry(namespace.clone()).or_default();
+    change(set);
+    if set.is_empty() {
+        sets.remove(namespace);
+    }
+}
+
+/// Increments the count for `key`.
+pub(super) fn increment<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
+    let count = counts.get(key).copied().unwrap_or_default();
+    counts.insert(key.clone(), count.saturating_add(1));
+}
+
+/// Decrements the count for `key`, and removes it at zero.
+pub(super) fn decrement<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
+    match counts.get(key).copied() {
+        Some(count @ 2..) => drop(counts.insert(key.clone(), count - 1)),
+        _ => drop(counts.remove(key)),
+    }
+}

@@ -1,0 +1,73 @@
+//! Finds the owner of a public key, and checks whether its credential is valid.
+
+use types::{Principal, SpkiHash, Time};
+
+use crate::store::State;
+
+/// The reason that a public key does not authenticate. Callers only learn that the credential was rejected; the audit
+/// record has the reason.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum CredentialError {
+    /// The key was never enrolled.
+    #[error("the key is not enrolled")]
+    Unknown,
+    /// The key was revoked or replaced.
+    #[error("the key was revoked or replaced")]
+    Revoked,
+    /// The enrollment has expired.
+    #[error("the key's enrollment has expired")]
+    Expired,
+}
+
+impl State {
+    /// Whether a public key was revoked or replaced, or its owner removed. Such a key can never authenticate again.
+    #[must_use]
+    pub fn is_spki_revoked(&self, spki: &SpkiHash) -> bool {
+        self.revoked_spki_table().contains(spki)
+    }
+
+    /// Returns the operator, agent or node that owns a public key. `now` should be the later of cluster time and the
+    /// node's own clock.
+    ///
+    /// # Errors
+    /// Returns an error if the key is unknown, revoked or expired.
+    pub fn principal_by_spki(&self, spki: &SpkiHash, now: Time) -> Result<Principal, CredentialError> {
+        let Some(principal) = self.indexes().spkis.get(spki) else {
+            let is_revoked = self.revoked_spki_table().contains(spki);
+            return Err(if is_revoked { CredentialError::Revoked } else { CredentialError::Unknown });
+        };
+        self.check_credential(principal, now).map(|()| principal.clone())
+    }
+
+    /// Checks that an operator's, agent's or node's credential is still valid at `now`. Long-lived connections repeat
+    /// this check.
+    ///
+    /// # Errors
+    /// Returns an error if the principal is unknown, revoked or expired.
+    pub fn check_credential(&self, principal: &Principal, now: Time) -> Result<(), CredentialError> {
+        let (revoked, expires) = match principal {
+            Principal::Operator(name) => {
+                let row = self.operator(name).ok_or(CredentialError::Unknown)?;
+                (row.revoked, row.expires)
+            }
+            Principal::Agent(name) => {
+                let row = self.agent(name).ok_or(CredentialError::Unknown)?;
+                (row.revoked, row.expires)
+            }
+            Principal::Node(id) => {
+                self.node(*id).ok_or(CredentialError::Unknown)?;
+                (None, Time::NEVER)
+            }
+            Principal::Workload(_)
+            | Principal::LocalAdmin
+            | Principal::JoinToken
+            | Principal::Seal
+            | Principal::Unauthenticated => return Err(CredentialError::Unknown),
+        };
+        match revoked {
+            Some(_) => Err(CredentialError::Revoked),
+            None if now >= expires => Err(CredentialError::Expired),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The context that a handler runs in: the state, the actor, and the details for the audit record.
+
+use audit::Detail;
+use types::{NamespaceName, Principal, Reason, Refusal, Revision, Time};
+
+use crate::model::{Effect, Reply, RevokedItem};
+use crate::store::State;
+
+/// The result of a handler. Handlers do all checks before they write, so a refusal leaves the state unchanged.
+pub(crate) type HandlerResult = Result<Reply, Refusal>;
+
+/// The context for applying one log entry.
+pub(crate) struct ApplyContext<'a> {
+    pub(crate) state: &'a mut State,
+    pub(crate) actor: &'a Principal,
+    /// Cluster time, against which deadlines are checked.
+    pub(crate) now: Time,
+    /// The leader's clock, or cluster time if that is later. Unlike cluster time, it advances while half of the nodes
+    /// are offline.
+    pub(crate) leader_time: Time,
+    /// The entry's log index, which becomes the revision of everything it changes.
+    pub(crate) revision: Revision,
+    pub(crate) effects: Vec<Effect>,
+    /// Details for the audit record. Must never contain secrets or wrapped material.
+    pub(crate) detail: Detail,
+}
+
+impl ApplyContext<'_> {
+    pub(crate) fn push_effect(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    pub(crate) fn audit_count(&mut self, name: &'static str, count: u64) {
+        self.detail = std::mem::take(&mut self.detail).count(name, count);
+    }
+
+    pub(crate) fn audit_text(&mut self, name: &'static str, text: &str) {
+        self.detail = std::mem::take(&mut self.detail).text(name, text);
+    }
+
+    /// Records a change for the revocation journal, so that a restore does not undo it.
+    pub(crate) fn add_to_journal(&mut self, event: RevokedItem) {
+        self.state.add_journal_row(self.revision, self.now, event);
+    }
+
+    /// Invalidates all pending authorization decisions, after a change to a principal, a cluster-wide role or a node.
+    pub(crate) fn bump_global_revision(&mut self) {
+        self.state.progress_mut().global_revision = self.revision;
+    }
+
+    /// Invalidates pending authorization decisions about a namespace, after a change to its settings or role bindings.
+    pub(crate) fn bump_namespace_revision(&mut self, name: &NamespaceName) {
+        let Some(mut row) = self.state.namespace_table().get(name).cloned() else { return };
+        row.revision = self.revision;
+        self.state.put_namespace(name.clone(), row);
+    }
+
+    /// Records that the nodes or roots in the trust document changed.
+    pub(crate) fn bump_trust_revision(&mut self) {
+        self.state.progress_mut().trust_revision = self.revision;
+    }
+
+    /// Records that the roots in the bundle changed.
+    pub(crate) fn bump_bundle_revision(&mut self) {
+        self.state.progress_mut().bundle_revision = self.revision;
+        self.bump_trust_revision();
+    }
+}
+
+/// Returns a refusal as an `Err`.
+pub(crate) fn refuse<T>(reason: Reason, message: impl Into<String>) -> Result<T, Refusal> {
+    Err(Refusal::new(reason, message))
+}
+
+/// Formats a hash as lowercase hex, for audit records.
+pub(crate) fn hex(bytes: &[u8; 32]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

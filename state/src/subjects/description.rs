@@ -1,0 +1,194 @@
+//! The classification of a command: its audit fields, preconditions, actor, approval and impact.
+
+use types::approvals::ApprovalKind;
+use types::{Action, AgentName, NamespaceName, NodeId, OperatorName, Principal, Revision, Time, TokenId};
+
+use crate::model::Proposal;
+use crate::store::State;
+
+/// Everything that the engine must know about a command without executing it.
+///
+/// Each subject has one `describe` function that builds this in an exhaustive match. No field has a default, so a new
+/// command does not compile until it is classified.
+pub(crate) struct Description<'a> {
+    /// The action in the audit record: the RPC that proposes the command.
+    pub(crate) action: Action,
+    pub(crate) target: Target<'a>,
+    pub(crate) actor: Actor<'a>,
+    pub(crate) approval: Approval<'a>,
+    pub(crate) impact: Impact,
+}
+
+impl<'a> Description<'a> {
+    pub(crate) fn new(
+        action: Action,
+        target: Target<'a>,
+        actor: Actor<'a>,
+        approval: Approval<'a>,
+        impact: Impact,
+    ) -> Self {
+        Self { action, target, actor, approval, impact }
+    }
+}
+
+/// The resource that a command affects, and the revisions that its preconditions cover besides the global one.
+pub(crate) struct Target<'a> {
+    /// The resource name in the audit record.
+    pub(crate) name: String,
+    namespace: Option<&'a NamespaceName>,
+    revision: RevisionLookup<'a>,
+}
+
+type RevisionLookup<'a> = Box<dyn Fn(&State) -> Option<Revision> + 'a>;
+
+impl<'a> Target<'a> {
+    /// Returns a target that adds no preconditions.
+    pub(crate) fn named(name: String) -> Self {
+        Self { name, namespace: None, revision: Box::new(|_| None) }
+    }
+
+    pub(crate) fn cluster() -> Self {
+        Self::named("cluster".to_owned())
+    }
+
+    pub(crate) fn node(node: NodeId) -> Self {
+        Self::named(format!("nodes/{}", node.0))
+    }
+
+    pub(crate) fn namespace(name: &NamespaceName) -> Self {
+        Self::named(format!("namespaces/{name}"))
+    }
+
+    pub(crate) fn join_token(id: &TokenId) -> Self {
+        Self::named(format!("tokens/{id}"))
+    }
+
+    /// Adds the precondition that the namespace's settings and roles have not changed since authorization.
+    pub(crate) fn in_namespace(self, namespace: &'a NamespaceName) -> Self {
+        Self { namespace: Some(namespace), ..self }
+    }
+
+    /// Adds the precondition that this revision has not changed since authorization. Etags are compared with it too.
+    pub(crate) fn with_revision(self, lookup: impl Fn(&State) -> Option<Revision> + 'a) -> Self {
+        Self { revision: Box::new(lookup), ..self }
+    }
+
+    pub(crate) fn namespace_revision(&self, state: &State) -> Revision {
+        self.namespace.map_or(Revision::NONE, |name| state.namespace_revision(name))
+    }
+
+    pub(crate) fn resource_revision(&self, state: &State) -> Revision {
+        (self.revision)(state).unwrap_or(Revision::NONE)
+    }
+}
+
+/// The principals that may propose a command, independently of policy. This is defense in depth behind the `policy`
+/// crate.
+#[derive(Clone, Copy)]
+pub(crate) enum Actor<'a> {
+    /// An operator or workload, with the preconditions of an authorization decision.
+    Caller,
+    /// A [`Caller`](Self::Caller), or this node.
+    CallerOrNode(NodeId),
+    /// A [`Caller`](Self::Caller), or any node.
+    CallerOrAnyNode,
+    /// Any node. The leader proposes such a command when it is due, and the handler verifies that.
+    AnyNode,
+    /// Only this node.
+    Node(NodeId),
+    /// Only this agent.
+    Agent(&'a AgentName),
+    /// A node or agent that is not enrolled yet.
+    Joiner,
+    /// A user of a node's local socket.
+    LocalAdmin,
+    /// The holder of a node's seal. A request ID is required, because every retry presents the seal again and must not
+    /// make a second change.
+    SealHolder,
+}
+
+impl Actor<'_> {
+    pub(crate) fn permits(self, proposal: &Proposal) -> bool {
+        let Proposal { actor, preconditions, request, .. } = proposal;
+        let is_caller = matches!(actor, Principal::Operator(_) | Principal::Workload(_)) && preconditions.is_some();
+        let is_node = matches!(actor, Principal::Node(_));
+        match self {
+            Self::Caller => is_caller,
+            Self::CallerOrNode(node) => is_caller || *actor == Principal::Node(node),
+            Self::CallerOrAnyNode => is_caller || is_node,
+            Self::AnyNode => is_node,
+            Self::Node(node) => *actor == Principal::Node(node),
+            Self::Agent(name) => matches!(actor, Principal::Agent(agent) if agent == name),
+            Self::Joiner => *actor == Principal::JoinToken,
+            Self::LocalAdmin => *actor == Principal::LocalAdmin,
+            Self::SealHolder => *actor == Principal::Seal && request.is_some(),
+        }
+    }
+}
+
+/// The approval by other admins that a command needs while approvals are enabled (`docs/spec/approvals.md`).
+pub(crate) enum Approval<'a> {
+    /// `tests/authz/approvals.txt` gives the reason for each operation that needs none.
+    Never,
+    Always(ApprovalKind),
+    /// Depends on the state or the actor. See [`Approval::when`].
+    Conditional(ApprovalKind, ApprovalCondition<'a>),
+}
+
+type ApprovalCondition<'a> = Box<dyn Fn(&ApprovalContext<'_>) -> bool + 'a>;
+
+impl<'a> Approval<'a> {
+    /// Requires approval if `condition` holds when the command is applied.
+    pub(crate) fn when(kind: ApprovalKind, condition: impl Fn(&ApprovalContext<'_>) -> bool + 'a) -> Self {
+        Self::Conditional(kind, Box::new(condition))
+    }
+
+    pub(crate) fn required_kind(&self, ctx: &ApprovalContext<'_>) -> Option<ApprovalKind> {
+        match self {
+            Self::Never => None,
+            Self::Always(kind) => Some(*kind),
+            Self::Conditional(kind, condition) => condition(ctx).then_some(*kind),
+        }
+    }
+}
+
+/// The inputs of an approval condition.
+pub(crate) struct ApprovalContext<'a> {
+    pub(crate) state: &'a State,
+    pub(crate) actor: &'a Principal,
+    pub(crate) leader_time: Time,
+}
+
+impl ApprovalContext<'_> {
+    pub(crate) fn is_actor(&self, name: &OperatorName) -> bool {
+        matches!(self.actor, Principal::Operator(actor) if actor == name)
+    }
+
+    pub(crate) fn is_actor_suspended(&self) -> bool {
+        self.state.suspension_end(self.actor, self.leader_time).is_some()
+    }
+
+    pub(crate) fn has_valid_credential(&self, name: &OperatorName) -> bool {
+        self.state.check_credential(&Principal::Operator(name.clone()), self.leader_time).is_ok()
+    }
+
+    pub(crate) fn is_approver(&self, name: &OperatorName) -> bool {
+        self.state.is_admin(name) && self.has_valid_credential(name)
+    }
+}
+
+/// The consequences of a command that the leader must allow for.
+#[derive(Clone, Copy)]
+pub(crate) struct Impact {
+    /// See [`Command::requires_fence`](crate::model::Command::requires_fence).
+    pub(crate) revokes_access: bool,
+    /// See [`Command::grows_state`](crate::model::Command::grows_state).
+    pub(crate) grows_state: bool,
+}
+
+impl Impact {
+    pub(crate) const NONE: Self = Self { revokes_access: false, grows_state: false };
+    pub(crate) const REVOKES: Self = Self { revokes_access: true, grows_state: false };
+    pub(crate) const GROWS: Self = Self { revokes_access: false, grows_state: true };
+    pub(crate) const REVOKES_AND_GROWS: Self = Self { revokes_access: true, grows_state: true };
+}

@@ -1,0 +1,94 @@
+//! Creates and rotates the API root, and sets the extra API names.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use ca::DnsName;
+use types::approvals::ApprovalKind;
+use types::limits::API_NAMES_MAX;
+use types::{Action, Reason, Refusal, SpkiHash};
+
+use crate::model::{ApiRoot, ApiTls, ApiTlsCommand, Reply};
+use crate::store::State;
+use crate::subjects::checks;
+use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
+use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
+
+pub(crate) fn describe(command: &ApiTlsCommand) -> Description<'_> {
+    // Serving certificates grant no access, so none of these revokes any.
+    let (action, actor, approval, impact) = match command {
+        ApiTlsCommand::Initialize(_) => (Action::PrepareApiRoot, Actor::AnyNode, Approval::Never, Impact::NONE),
+        ApiTlsCommand::Prepare(_) => (Action::PrepareApiRoot, Actor::Caller, Approval::Never, Impact::NONE),
+        ApiTlsCommand::Activate(_) => {
+            (Action::ActivateApiRoot, Actor::Caller, Approval::Always(ApprovalKind::Rekey), Impact::NONE)
+        }
+        ApiTlsCommand::SetNames(_) => (Action::SetApiNames, Actor::Caller, Approval::Never, Impact::NONE),
+    };
+    Description::new(action, Target::cluster(), actor, approval, impact)
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ApiTlsCommand) -> HandlerResult {
+    let row = match (command, ctx.state.api_tls().cloned()) {
+        (ApiTlsCommand::Initialize(root), None) => {
+            ApiTls { active: accept_root(ctx, root)?, prepared: None, names: BTreeSet::new() }
+        }
+        (ApiTlsCommand::Initialize(_), Some(_)) => {
+            return refuse(Reason::NotDue, "the cluster already has an API root");
+        }
+        (ApiTlsCommand::Prepare(_) | ApiTlsCommand::Activate(_) | ApiTlsCommand::SetNames(_), None) => {
+            return refuse(Reason::NoAuthority, "the cluster has no API root yet: try again in a moment");
+        }
+        (ApiTlsCommand::Prepare(root), Some(row)) => ApiTls { prepared: Some(accept_root(ctx, root)?), ..row },
+        (ApiTlsCommand::Activate(id), Some(row)) => activate(ctx, row, *id)?,
+        (ApiTlsCommand::SetNames(names), Some(row)) => ApiTls { names: accept_names(ctx, names)?, ..row },
+    };
+    ctx.state.put_api_tls(row);
+    Ok(Reply::Done)
+}
+
+impl State {
+    /// Returns the API roots and extra API names, or `None` until the first leader has generated a root.
+    #[must_use]
+    pub fn api_tls(&self) -> Option<&ApiTls> {
+        self.api_tls_row().get(&())
+    }
+}
+
+fn accept_root(ctx: &mut ApplyContext<'_>, root: &ApiRoot) -> Result<ApiRoot, Refusal> {
+    checks::wrapped(&root.key_wrapped)?;
+    ctx.audit_text("api_root", &root.id.to_hex());
+    Ok(root.clone())
+}
+
+fn activate(ctx: &mut ApplyContext<'_>, row: ApiTls, id: SpkiHash) -> Result<ApiTls, Refusal> {
+    let Some(prepared) = row.prepared.filter(|root| root.id == id) else {
+        let message = format!("`{}` is not the prepared API root: see `chancery ca root describe`", id.to_hex());
+        return refuse(Reason::PreconditionFailed, message);
+    };
+    ctx.audit_text("api_root", &id.to_hex());
+    ctx.audit_text("previous_api_root", &row.active.id.to_hex());
+    Ok(ApiTls { active: prepared, prepared: None, names: row.names })
+}
+
+/// Validates the names and returns them in canonical form.
+fn accept_names(ctx: &mut ApplyContext<'_>, names: &[String]) -> Result<BTreeSet<String>, Refusal> {
+    if names.len() > API_NAMES_MAX {
+        return refuse(Reason::LimitExceeded, format!("the API can have at most {API_NAMES_MAX} extra names"));
+    }
+    let canonical = |name: &String| match name.parse::<IpAddr>() {
+        Ok(address) => Ok(address.to_string()),
+        Err(_) => DnsName::parse(name).map(String::from),
+    };
+    let names = names.iter().map(canonical).collect::<Result<BTreeSet<_>, _>>()?;
+    for ((namespace, entry), row) in ctx.state.entry_table().iter() {
+        if let Some(name) = row.spec().dns_names.iter().find(|name| names.contains(name.as_str())) {
+            let message = format!(
+                "entry `namespaces/{namespace}/entries/{entry}` has the DNS name `{name}` and would get no more SVIDs: \
+                 remove the name from the entry first"
+            );
+            return refuse(Reason::PreconditionFailed, message);
+        }
+    }
+    ctx.audit_text("names", &Vec::from_iter(names.iter().map(String::as_str)).join(" "));
+    Ok(names)
+}

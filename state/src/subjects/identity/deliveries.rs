@@ -1,0 +1,186 @@
+//! Queries on the registration entries that an agent delivers, and on how they changed since a snapshot.
+
+use std::ops::Bound;
+
+use ca::{Parent, RevocationTarget};
+use types::{AgentName, Binding, EntryName, NamespaceName, Principal, Role, Scope, Time, TrustDomain};
+
+use crate::model::{Federation, Namespace, SvidRevocation};
+use crate::store::State;
+use crate::store::table::Table;
+
+/// A snapshot of the state that determines an agent's entries. It is cheap to keep, because unchanged rows are shared
+/// with the current state.
+#[derive(Clone)]
+pub struct DeliverySnapshot {
+    agent: AgentName,
+    time: Time,
+    scopes: Vec<Scope>,
+    entries: Table<(NamespaceName, EntryName), ca::Entry>,
+    namespaces: Table<NamespaceName, Namespace>,
+    pub(super) revocations: Table<(NamespaceName, RevocationTarget), SvidRevocation>,
+    pub(super) federations: Table<TrustDomain, Federation>,
+}
+
+/// How an agent's entries have changed since a snapshot.
+pub enum DeliveryDiff<'a> {
+    /// These entries changed. `None` means that the agent no longer delivers the entry.
+    Entries(Vec<(&'a NamespaceName, &'a EntryName, Option<&'a ca::Entry>)>),
+    /// Any entry may have changed, for example because the agent's namespaces or a namespace's selectors changed.
+    Full,
+}
+
+impl State {
+    /// Whether an agent may deliver a namespace's identities, and so be the parent of its entries.
+    #[must_use]
+    pub fn may_deliver(&self, agent: &AgentName, namespace: &NamespaceName) -> bool {
+        let (principal, role) = (Principal::Agent(agent.clone()), Role::Deliverer);
+        let [cluster_binding, namespace_binding] = [Scope::Cluster, Scope::Namespace(namespace.clone())]
+            .map(|scope| Binding { principal: principal.clone(), role, scope });
+        self.binding_table().contains(&cluster_binding) || self.binding_table().contains(&namespace_binding)
+    }
+
+    /// Whether an agent is a parent of the entry, either by name or as one of the namespace's deliverers.
+    #[must_use]
+    pub fn is_parent(&self, agent: &AgentName, namespace: &NamespaceName, entry: &ca::Entry) -> bool {
+        match entry.parent() {
+            Parent::Agent(parent) => parent == agent,
+            Parent::AnyAgent => self.may_deliver(agent, namespace),
+        }
+    }
+
+    /// Whether any enrolled agent currently delivers the entry.
+    #[must_use]
+    pub fn is_delivered(&self, namespace: &NamespaceName, entry: &ca::Entry) -> bool {
+        let now = self.time();
+        let is_enrolled =
+            |agent: &AgentName| self.agent(agent).is_some_and(|row| row.revoked.is_none() && now < row.expires);
+        match entry.parent() {
+            Parent::Agent(agent) => is_enrolled(agent) && self.may_deliver(agent, namespace),
+            Parent::AnyAgent => {
+                let mut scopes = [Scope::Cluster, Scope::Namespace(namespace.clone())].into_iter();
+                scopes.any(|scope| self.deliverers(&scope).any(is_enrolled))
+            }
+        }
+    }
+
+    fn deliverers(&self, scope: &Scope) -> impl Iterator<Item = &AgentName> {
+        let first = AgentName::parse("a").map_or(Bound::Unbounded, |name| Bound::Included((scope.clone(), name)));
+        let deliverers = self.indexes().deliverers.range((first, Bound::Unbounded));
+        deliverers.take_while(move |(row_scope, _)| row_scope == scope).map(|(_, agent)| agent)
+    }
+
+    /// Returns the unexpired entries that an agent delivers: those in its allowed namespaces whose parent is this agent
+    /// or every agent.
+    pub fn entries_delivered_by(
+        &self,
+        agent: &AgentName,
+    ) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
+        let now = self.time();
+        let namespace_filter = self.delivery_scopes(agent).into_iter().map(|scope| match scope {
+            Scope::Cluster => None,
+            Scope::Namespace(namespace) => Some(namespace),
+        });
+        let parents = [Parent::Agent(agent.clone()), Parent::AnyAgent];
+        let lookups = namespace_filter
+            .flat_map(move |namespace_filter| parents.clone().map(|parent| (parent, namespace_filter.clone())));
+        let all = lookups.flat_map(|(parent, namespace_filter)| self.entries_with_parent(parent, namespace_filter));
+        all.filter(move |(_, _, entry)| !entry.has_expired(now))
+    }
+
+    /// Returns the entries with the given parent, in one namespace or in all.
+    fn entries_with_parent(
+        &self,
+        parent: Parent,
+        namespace_filter: Option<NamespaceName>,
+    ) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
+        let lowest =
+            namespace_filter.clone().or_else(|| NamespaceName::parse("a").ok()).zip(EntryName::parse("a").ok());
+        let first = lowest.map_or(Bound::Unbounded, |(ns, name)| Bound::Included((parent.clone(), ns, name)));
+        let rows = self.indexes().entries_by_parent.range((first, Bound::Unbounded));
+        let matching = rows.take_while(move |(row_parent, ns, _)| {
+            *row_parent == parent && namespace_filter.as_ref().is_none_or(|only| only == ns)
+        });
+        matching.filter_map(|(_, ns, name)| self.entry(ns, name).map(|entry| (ns, name, entry)))
+    }
+
+    /// Takes a snapshot of an agent's entries, for [`Self::delivery_diff`].
+    #[must_use]
+    pub fn delivery_snapshot(&self, agent: &AgentName) -> DeliverySnapshot {
+        DeliverySnapshot {
+            agent: agent.clone(),
+            time: self.time(),
+            scopes: self.delivery_scopes(agent),
+            entries: self.entry_table().clone(),
+            namespaces: self.namespace_table().clone(),
+            revocations: self.revocation_table().clone(),
+            federations: self.federation_table().clone(),
+        }
+    }
+
+    /// Returns how an agent's entries have changed since `snapshot`. The cost depends on the number of changes, not on
+    /// the number of entries.
+    #[must_use]
+    pub fn delivery_diff<'a>(&'a self, snapshot: &'a DeliverySnapshot) -> DeliveryDiff<'a> {
+        let now = self.time();
+        let selectors = |row: Option<&'a Namespace>| row.map_or(&[][..], |row| &row.settings.selectors);
+        let mut namespaces = self.namespace_table().changes_since(&snapshot.namespaces);
+        if now < snapshot.time
+            || self.delivery_scopes(&snapshot.agent) != snapshot.scopes
+            || namespaces.any(|(_, old, new)| selectors(old) != selectors(new))
+        {
+            return DeliveryDiff::Full;
+        }
+        let delivers = |namespace: &NamespaceName, entry: &ca::Entry, at: Time| {
+            let is_parent =
+                self.is_parent(&snapshot.agent, namespace, entry) && self.may_deliver(&snapshot.agent, namespace);
+            is_parent && !entry.has_expired(at)
+        };
+        let changed =
+            self.entry_table().changes_since(&snapshot.entries).filter_map(|((namespace, name), old, new)| {
+                let old = old.is_some_and(|entry| delivers(namespace, entry, snapshot.time));
+                let new = new.filter(|entry| delivers(namespace, entry, now));
+                (old || new.is_some()).then_some((namespace, name, new))
+            });
+        // Entries that both expired and changed are already in `changed`.
+        let is_unchanged = |namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry| {
+            snapshot.entries.get(&(namespace.clone(), name.clone())) == Some(entry)
+                && delivers(namespace, entry, snapshot.time)
+        };
+        let expired = self
+            .entries_expired_since(snapshot.time)
+            .filter(|(namespace, name, entry)| is_unchanged(namespace, name, entry));
+        DeliveryDiff::Entries(changed.chain(expired.map(|(namespace, name, _)| (namespace, name, None))).collect())
+    }
+
+    /// Returns the entries of a namespace that differ from `older`, with their current value, or `None` if they were
+    /// deleted.
+    pub fn entry_changes_since<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        older: &'a Self,
+    ) -> impl Iterator<Item = (&'a EntryName, Option<&'a ca::Entry>)> {
+        let changes = self.entry_table().changes_since(older.entry_table());
+        changes
+            .filter(move |((row_namespace, _), _, _)| row_namespace == namespace)
+            .map(|((_, name), _, new)| (name, new))
+    }
+
+    /// Returns the entries that expired after `since`.
+    fn entries_expired_since(&self, since: Time) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
+        let (now, after) = (self.time(), Time(since.0.saturating_add(1)));
+        let lowest = NamespaceName::parse("a").ok().zip(EntryName::parse("a").ok());
+        let first = lowest.map_or(Bound::Unbounded, |(namespace, name)| Bound::Included((after, namespace, name)));
+        let expired =
+            self.indexes().entry_expiries.range((first, Bound::Unbounded)).take_while(move |(at, _, _)| *at <= now);
+        expired.filter_map(|(_, namespace, name)| self.entry(namespace, name).map(|entry| (namespace, name, entry)))
+    }
+
+    /// Returns the scopes in which an agent may deliver identities. A cluster-wide grant yields only `Scope::Cluster`.
+    pub(crate) fn delivery_scopes(&self, agent: &AgentName) -> Vec<Scope> {
+        let principal = Principal::Agent(agent.clone());
+        let bindings = self.bindings_of(&principal).filter(|binding| binding.role == Role::Deliverer);
+        let scopes: Vec<Scope> = bindings.map(|binding| binding.scope.clone()).collect();
+        if scopes.contains(&Scope::Cluster) { vec![Scope::Cluster] } else { scopes }
+    }
+}

@@ -1,0 +1,12 @@
+//! Workload identity: registration entries, agents, authorities and trust.
+
+pub(crate) mod agents;
+pub(crate) mod api_tls;
+pub(crate) mod attestors;
+pub(crate) mod authorities;
+pub(crate) mod authority_rotation;
+pub(crate) mod deliveries;
+pub(crate) mod entries;
+pub(crate) mod federation;
+pub(crate) mod reserved_names;
+pub(crate) mod revocations;

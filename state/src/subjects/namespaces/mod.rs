@@ -1,0 +1,313 @@
+//! Creates and updates namespaces. Each namespace has its own key-encryption key and settings.
+
+pub(crate) mod destruction;
+
+use std::ops::Bound;
+
+use kms::MinPeriods;
+use types::approvals::ApprovalKind;
+use types::limits::{NAMESPACES_MAX, ROTATION_PERIOD_MAX, ROTATION_PERIOD_MIN, SELECTORS_MAX, WAITING_PERIOD_MAX};
+use types::{Action, KeyId, NamespaceName, Profile, Reason, Refusal, Revision, Time};
+
+use super::checks;
+use super::context::{ApplyContext, HandlerResult, refuse};
+use super::description::{Actor, Approval, Description, Impact, Target};
+use super::page::{Page, page};
+use crate::model::{
+    Namespace, NamespaceCommand, NamespaceLifecycle, NamespaceSettings, Quarantine, Reply, RevokedItem,
+};
+use crate::store::State;
+
+/// Maximum number of DNS suffixes per namespace.
+const SUFFIXES_MAX: usize = types::limits::DNS_NAMES_MAX;
+
+pub(crate) fn describe(command: &NamespaceCommand) -> Description<'_> {
+    match command {
+        NamespaceCommand::Create { name, .. } => {
+            Description::new(Action::CreateNamespace, target(name), Actor::Caller, Approval::Never, Impact::GROWS)
+        }
+        // An update may remove a DNS suffix or deny a profile.
+        NamespaceCommand::Update { name, settings } => {
+            let approval = Approval::when(ApprovalKind::Loosen, move |ctx| lowers_minimum(ctx.state, name, settings));
+            let target = target(name).in_namespace(name);
+            Description::new(Action::UpdateNamespace, target, Actor::Caller, approval, Impact::REVOKES_AND_GROWS)
+        }
+        NamespaceCommand::Release { name } => {
+            let (target, approval) = (target(name).in_namespace(name), Approval::Always(ApprovalKind::Release));
+            Description::new(Action::ReleaseNamespace, target, Actor::Caller, approval, Impact::NONE)
+        }
+        NamespaceCommand::Destroy { name, .. } => {
+            let (target, approval) = (target(name).in_namespace(name), Approval::Always(ApprovalKind::Destroy));
+            Description::new(Action::DestroyNamespace, target, Actor::Caller, approval, Impact::REVOKES)
+        }
+        NamespaceCommand::Restore { name } => {
+            let target = target(name).in_namespace(name);
+            Description::new(Action::RestoreNamespace, target, Actor::Caller, Approval::Never, Impact::NONE)
+        }
+        // Access was revoked when the destruction was scheduled.
+        NamespaceCommand::ExecuteDestruction { name } => {
+            let target = Target::namespace(name);
+            Description::new(Action::DestroyNamespace, target, Actor::AnyNode, Approval::Never, Impact::NONE)
+        }
+    }
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &NamespaceCommand) -> HandlerResult {
+    match command {
+        NamespaceCommand::Create { name, id, settings, kek_wrapped } => create(ctx, name, *id, settings, kek_wrapped),
+        NamespaceCommand::Update { name, settings } => update(ctx, name, settings),
+        NamespaceCommand::Release { name } => release(ctx, name),
+        NamespaceCommand::Destroy { name, waiting_period, urgent, force } => {
+            destruction::destroy(ctx, name, *waiting_period, *urgent, *force)
+        }
+        NamespaceCommand::Restore { name } => destruction::restore(ctx, name),
+        NamespaceCommand::ExecuteDestruction { name } => destruction::execute_due(ctx, name),
+    }
+}
+
+impl State {
+    /// Returns the revision of a namespace's settings and roles, or `NONE` if the namespace does not exist.
+    #[must_use]
+    pub fn namespace_revision(&self, name: &NamespaceName) -> Revision {
+        self.namespace(name).map_or(Revision::NONE, |row| row.revision)
+    }
+
+    /// Returns a namespace by name.
+    #[must_use]
+    pub fn namespace(&self, name: &NamespaceName) -> Option<&Namespace> {
+        self.namespace_table().get(name)
+    }
+
+    /// Returns all namespaces, ordered by name.
+    pub fn namespaces(&self) -> impl Iterator<Item = (&NamespaceName, &Namespace)> {
+        self.namespace_table().iter()
+    }
+
+    /// Returns a page of namespaces after `after`, ordered by name.
+    #[must_use]
+    pub fn namespaces_after(
+        &self,
+        after: Option<&NamespaceName>,
+        size: usize,
+    ) -> Page<(&NamespaceName, &Namespace), NamespaceName> {
+        let first = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.clone()));
+        page(self.namespace_table().range((first, Bound::Unbounded)), size, |(name, _)| (*name).clone())
+    }
+
+    /// Returns the number of keys (excluding destroyed ones) and the number of registration entries in a namespace.
+    #[must_use]
+    pub fn key_and_entry_counts(&self, name: &NamespaceName) -> (u64, u64) {
+        let indexes = self.indexes();
+        (indexes.key_count(name).all, indexes.entry_counts.get(name).copied().unwrap_or(0))
+    }
+
+    /// Returns the namespaces that are not destroyed, and so still have a key-encryption key.
+    pub fn undestroyed_namespaces(&self) -> impl Iterator<Item = (&NamespaceName, &Namespace)> {
+        self.namespaces().filter(|(_, row)| !matches!(row.lifecycle, NamespaceLifecycle::Destroyed { .. }))
+    }
+
+    /// Returns the namespace's restore quarantine, if it has not been released yet.
+    #[must_use]
+    pub fn quarantine(&self, name: &NamespaceName) -> Option<&Quarantine> {
+        self.quarantine_table().get(name)
+    }
+
+    /// Returns the namespaces in restore quarantine.
+    pub fn quarantines(&self) -> impl Iterator<Item = (&NamespaceName, &Quarantine)> {
+        self.quarantine_table().iter()
+    }
+
+    /// Checks that a namespace's keys and entries may be used. Called before every key use and every issuance.
+    ///
+    /// # Errors
+    /// Returns the errors of [`State::check_not_closed`] and [`State::check_not_quarantined`].
+    pub fn check_usable(&self, name: &NamespaceName) -> Result<(), Refusal> {
+        self.check_not_closed(name)?;
+        self.check_not_quarantined(name)
+    }
+
+    /// Checks that a namespace is not closed.
+    ///
+    /// # Errors
+    /// Returns `NamespaceClosed` if it is destroyed or scheduled for destruction.
+    pub fn check_not_closed(&self, name: &NamespaceName) -> Result<(), Refusal> {
+        match self.namespace(name).map(|row| row.lifecycle) {
+            Some(NamespaceLifecycle::DestroyScheduled(scheduled)) => {
+                let message = format!(
+                    "namespace `{name}` is scheduled for destruction at {}: an admin can cancel that with `chancery namespace \
+                     restore {name}`",
+                    scheduled.due
+                );
+                Err(Refusal::new(Reason::NamespaceClosed, message))
+            }
+            Some(NamespaceLifecycle::Destroyed { at, .. }) => Err(destroyed_error(name, at)),
+            Some(NamespaceLifecycle::Active) | None => Ok(()),
+        }
+    }
+
+    /// Checks that a namespace is not destroyed.
+    ///
+    /// # Errors
+    /// Returns `NamespaceClosed` if it is.
+    pub fn check_not_destroyed(&self, name: &NamespaceName) -> Result<(), Refusal> {
+        match self.namespace(name).map(|row| row.lifecycle) {
+            Some(NamespaceLifecycle::Destroyed { at, .. }) => Err(destroyed_error(name, at)),
+            Some(NamespaceLifecycle::Active | NamespaceLifecycle::DestroyScheduled(_)) | None => Ok(()),
+        }
+    }
+
+    /// Checks that a namespace is not in restore quarantine.
+    ///
+    /// # Errors
+    /// Returns `RestoreQuarantine`, with the start time, the reason and how to release it.
+    pub fn check_not_quarantined(&self, name: &NamespaceName) -> Result<(), Refusal> {
+        let Some(Quarantine { reason, since, .. }) = self.quarantine(name) else { return Ok(()) };
+        let message = format!(
+            "namespace `{name}` has been in restore quarantine since {since}: {}; an admin can release it with \
+             `chancery namespace release {name}`",
+            reason.as_str()
+        );
+        Err(Refusal::new(Reason::RestoreQuarantine, message))
+    }
+
+    /// Checks that a namespace allows issuing under `profile`. Called before every issuance.
+    ///
+    /// # Errors
+    /// Returns `PermissionDenied` if the namespace denies the profile.
+    pub fn check_profile(&self, name: &NamespaceName, profile: Profile) -> Result<(), Refusal> {
+        if !self.namespace(name).is_some_and(|row| row.settings.denied_profiles.contains(&profile)) {
+            return Ok(());
+        }
+        let message = format!(
+            "namespace `{name}` denies the profile `{profile}`: an admin can allow it with \
+             `chancery namespace update {name} --allow-profile {profile}`"
+        );
+        Err(Refusal::new(Reason::PermissionDenied, message))
+    }
+}
+
+pub(crate) fn create(
+    ctx: &mut ApplyContext<'_>,
+    name: &NamespaceName,
+    id: KeyId,
+    settings: &NamespaceSettings,
+    kek_wrapped: &[u8],
+) -> HandlerResult {
+    if ctx.state.namespace_table().contains(name) {
+        return refuse(Reason::AlreadyExists, format!("namespace `{name}` already exists: choose another name"));
+    }
+    checks::capacity("namespaces", ctx.state.namespace_table().len(), NAMESPACES_MAX)?;
+    check_settings(settings)?;
+    checks::wrapped(kek_wrapped)?;
+    // Ciphertexts are bound to the ID. It is 16 random bytes, so a collision indicates a bug.
+    if ctx.state.namespaces().any(|(_, other)| other.id == id) {
+        return refuse(Reason::AlreadyExists, "the namespace ID is already in use: generate another");
+    }
+    let row = Namespace::new(id, settings.clone(), kek_wrapped.to_vec(), ctx.now, ctx.revision);
+    ctx.state.put_namespace(name.clone(), row);
+    audit_settings(ctx, settings);
+    Ok(Reply::Done)
+}
+
+pub(crate) fn update(ctx: &mut ApplyContext<'_>, name: &NamespaceName, settings: &NamespaceSettings) -> HandlerResult {
+    let Some(row) = ctx.state.namespace_table().get(name) else {
+        return Err(Refusal::not_found("namespace", name));
+    };
+    ctx.state.check_not_destroyed(name)?;
+    check_settings(settings)?;
+    let removed_suffixes = row.settings.dns_suffixes.iter().filter(|suffix| !settings.dns_suffixes.contains(suffix));
+    let removed_suffixes: Vec<String> = removed_suffixes.cloned().collect();
+    let added_selectors = settings.selectors.iter().filter(|selector| !row.settings.selectors.contains(selector));
+    let added_selectors: Vec<String> = added_selectors.cloned().collect();
+    let denied: Vec<Profile> = settings.denied_profiles.difference(&row.settings.denied_profiles).copied().collect();
+    let row = Namespace { settings: settings.clone(), revision: ctx.revision, ..row.clone() };
+    ctx.state.put_namespace(name.clone(), row);
+    removed_suffixes
+        .into_iter()
+        .for_each(|suffix| ctx.add_to_journal(RevokedItem::SuffixRemoved(name.clone(), suffix)));
+    added_selectors
+        .into_iter()
+        .for_each(|selector| ctx.add_to_journal(RevokedItem::SelectorRequired(name.clone(), selector)));
+    denied.into_iter().for_each(|profile| ctx.add_to_journal(RevokedItem::ProfileDenied(name.clone(), profile)));
+    audit_settings(ctx, settings);
+    Ok(Reply::Done)
+}
+
+/// Checks that the settings are within their limits.
+pub(crate) fn check_settings(settings: &NamespaceSettings) -> Result<(), Refusal> {
+    // Quotas need no check: a quota below the current count deletes nothing.
+    let NamespaceSettings { min_rotation_period, dns_suffixes, min_waiting_period, selectors, .. } = settings;
+    if !(ROTATION_PERIOD_MIN..=ROTATION_PERIOD_MAX).contains(min_rotation_period) {
+        return refuse(
+            Reason::InvalidArgument,
+            format!(
+                "the minimum rotation period must be between {ROTATION_PERIOD_MIN} and {ROTATION_PERIOD_MAX}, got `{min_rotation_period}`"
+            ),
+        );
+    }
+    if *min_waiting_period > WAITING_PERIOD_MAX {
+        let message =
+            format!("the minimum waiting period can be at most {WAITING_PERIOD_MAX}, got `{min_waiting_period}`");
+        return refuse(Reason::InvalidArgument, message);
+    }
+    if dns_suffixes.len() > SUFFIXES_MAX {
+        return refuse(Reason::LimitExceeded, format!("a namespace can have at most {SUFFIXES_MAX} DNS suffixes"));
+    }
+    if selectors.len() > SELECTORS_MAX {
+        return refuse(Reason::LimitExceeded, format!("a namespace can have at most {SELECTORS_MAX} selectors"));
+    }
+    dns_suffixes.iter().try_for_each(|suffix| ca::DnsName::parse_canonical(suffix).map(drop))?;
+    selectors.iter().try_for_each(|selector| ca::Selector::parse(selector).map(drop))
+}
+
+fn audit_settings(ctx: &mut ApplyContext<'_>, settings: &NamespaceSettings) {
+    ctx.audit_count("min_rotation_period_ms", settings.min_rotation_period.0);
+    ctx.audit_count("min_waiting_period_ms", settings.min_waiting_period.0);
+    for (name, max) in [("keys_max", settings.keys_max), ("entries_max", settings.entries_max)] {
+        if let Some(max) = max {
+            ctx.audit_count(name, u64::from(max));
+        }
+    }
+    if !settings.dns_suffixes.is_empty() {
+        ctx.audit_text("dns_suffixes", &settings.dns_suffixes.join(" "));
+    }
+    if !settings.selectors.is_empty() {
+        ctx.audit_text("selectors", &settings.selectors.join(" "));
+    }
+    if !settings.denied_profiles.is_empty() {
+        let denied: Vec<_> = settings.denied_profiles.iter().copied().map(Profile::as_str).collect();
+        ctx.audit_text("denied_profiles", &denied.join(" "));
+    }
+}
+
+/// Releases a namespace from restore quarantine.
+pub(crate) fn release(ctx: &mut ApplyContext<'_>, name: &NamespaceName) -> HandlerResult {
+    if !ctx.state.namespace_table().contains(name) {
+        return Err(Refusal::not_found("namespace", name));
+    }
+    let Some(Quarantine { reason, since, .. }) = ctx.state.quarantine(name).cloned() else {
+        return refuse(Reason::PreconditionFailed, format!("namespace `{name}` is not in restore quarantine"));
+    };
+    ctx.state.remove_quarantine(name);
+    ctx.bump_namespace_revision(name);
+    ctx.audit_text("quarantined_since", &since.to_rfc3339());
+    ctx.audit_text("quarantine_reason", reason.as_str());
+    Ok(Reply::Done)
+}
+
+fn destroyed_error(name: &NamespaceName, at: Time) -> Refusal {
+    let message = format!("namespace `{name}` and everything in it was destroyed at {at}");
+    Refusal::new(Reason::NamespaceClosed, message)
+}
+
+fn target(name: &NamespaceName) -> Target<'_> {
+    Target::namespace(name).with_revision(move |state| state.namespace(name).map(|row| row.revision))
+}
+
+/// Whether the new settings lower the namespace's minimum rotation period or minimum waiting period.
+fn lowers_minimum(state: &State, name: &NamespaceName, settings: &NamespaceSettings) -> bool {
+    state.namespace(name).is_some_and(|row| {
+        let MinPeriods { rotation, waiting_period } = row.settings.min_periods();
+        settings.min_rotation_period < rotation || settings.min_waiting_period < waiting_period
+    })
+}

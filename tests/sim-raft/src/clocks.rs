@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use sim::certificates::BEGINNING;
+use sim::certificates::START_TIME;
 use types::{Millis, Time};
 
 /// A node's wall clock and boot clock. Clones share the same settings.
@@ -38,6 +38,6 @@ impl Clock {
     pub(crate) fn now(&self) -> Time {
         let elapsed = turmoil::sim_elapsed().unwrap_or_default();
         let elapsed = Millis(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
-        Time(BEGINNING.after(elapsed).0.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed)))
+        Time(START_TIME.after(elapsed).0.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed)))
     }
 }

@@ -225,11 +225,11 @@ fn command(state: &State, id: RequestId, change: &Change, now: Time) -> Command 
             })
         }
         Change::Rotate { key } => {
-            let expect_last = state.key(&namespace, key).map_or(0, |key_row| key_row.last_version);
+            let expected_last_version = state.key(&namespace, key).map_or(0, |key_row| key_row.last_version);
             Command::Key(KeyCommand::AddVersion {
                 namespace,
                 name: key.clone(),
-                expect_last,
+                expected_last_version,
                 cause: RotationCause::Operator,
                 material,
             })

@@ -22,7 +22,7 @@ use crate::history::History;
 use crate::node::{NodeWatches, SimNode};
 use crate::recorder::Recorder;
 use crate::scripts::Script;
-use crate::tls::{Identity, NodeCredentials};
+use crate::tls::{NodeCredentials};
 use crate::wire::host_name;
 
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
@@ -303,7 +303,7 @@ impl World<'_> {
 }
 
 fn create_nodes(count: u64, recorder: &Recorder, watches: &NodeWatches, bug: Option<InjectedBug>) -> Vec<SimNode> {
-    let identities: Vec<(NodeId, Identity)> =
+    let identities: Vec<(NodeId, NodeCredentials)> =
         (1..=count).map(|number| (NodeId(number), NodeCredentials::new(&P256Signer::generate()))).collect();
     let keys = Arc::new(identities.iter().map(|(node, identity)| (*node, identity.spki)).collect::<BTreeMap<_, _>>());
     let sim_node = |(node, identity)| SimNode {

@@ -22,7 +22,7 @@ use crate::history::History;
 use crate::node::{NodeWatches, SimNode};
 use crate::recorder::Recorder;
 use crate::scripts::Script;
-use crate::tls::{NodeCredentials};
+use crate::tls::NodeCredentials;
 use crate::wire::host_name;
 
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);

@@ -72,3 +72,6 @@ pub mod envoy {
 
 /// All of the above files and their imports as an encoded `google.protobuf.FileDescriptorSet`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("gen/descriptors.bin");
+
+/// The comments of the .proto files, for the OpenAPI document. Each line has a full name, a space and its comment.
+pub const COMMENTS: &str = include_str!("gen/comments.txt");

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::tls::{AnyKeyClientVerifier, Identity};
+use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -20,15 +20,14 @@ use crate::common::data_dir::{DataDir, DataDirError};
 use crate::common::errors::log_internal;
 use crate::common::node_file::{IDENTITY_FILE, Membership, check_not_removed, pending_seal};
 use crate::frontend;
-use crate::frontend::Limiters;
 use crate::frontend::{health, web};
 use crate::keystore::seal;
 use crate::lifecycle::{NodeLifecycle, join, peer_unseal, sealed_peer_port};
+use crate::node::connection_limits::Limiters;
 use crate::node::issuing::Signers;
 use crate::node::leadership::transfer_leadership;
 use crate::node::serving::supplied;
 use crate::node::{Node, NodeParts, Phase, UnsealInput};
-use crate::services::{admin_routes, api_routes};
 
 const ADMIN_SOCKET: &str = "admin.sock";
 const RAFT_DIR: &str = "raft";
@@ -349,14 +348,8 @@ async fn serve(
 }
 
 async fn serve_api(node: Arc<Node>, listener: TcpListener) -> Result<(), RunError> {
-    let setup = |error: &dyn std::fmt::Display| RunError::Setup(error.to_string());
-    let slot = Arc::clone(&node.certificates);
-    let tls =
-        chancery_client::tls::server_config(slot, AnyKeyClientVerifier::optional()).map_err(|error| setup(&error))?;
-    let routes = api_routes(&node).map_err(|error| setup(&error))?;
-    let incoming = frontend::incoming(listener, Arc::new(tls), &node.limiters.api, &node.supervisor);
     tokio::select! {
-        () = frontend::serve(incoming, routes, node.stop.clone()) => {}
+        served = frontend::serve_api(&node, listener) => served?,
         () = supplied::reload(&node) => {}
     }
     Ok(())
@@ -368,9 +361,7 @@ async fn serve_admin(node: Arc<Node>) -> Result<(), RunError> {
     let path = node.data_dir.join(ADMIN_SOCKET);
     // This process holds the data directory lock, so any existing socket is stale.
     let _ = std::fs::remove_file(&path);
-    let incoming = frontend::admin_incoming(&path, node.limiters.admin.clone())?;
-    let routes = admin_routes(&node);
-    frontend::serve(incoming, routes, node.stop.clone()).await;
+    frontend::serve_admin_socket(&node, &path).await?;
     let _ = std::fs::remove_file(&path);
     Ok(())
 }

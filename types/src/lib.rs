@@ -6,6 +6,7 @@
 
 pub mod action;
 pub mod approvals;
+pub mod front_end;
 pub mod id;
 pub mod labels;
 pub mod limits;
@@ -19,6 +20,7 @@ pub mod spiffe_id;
 pub mod time;
 
 pub use action::Action;
+pub use front_end::FrontEnd;
 pub use id::{ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, TokenId};
 pub use labels::Labels;
 pub use name::{AgentName, AliasName, AttestorName, EntryName, KeyName, NameError, NamespaceName, OperatorName};

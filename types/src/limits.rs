@@ -362,6 +362,8 @@ pub const REQUEST_TIMEOUT: Millis = Millis::from_secs(60);
 /// Maximum request size that a node reads. It is three times the largest valid request, a 64 KiB ReEncrypt with both
 /// contexts full.
 pub const REQUEST_BYTES_MAX: usize = 768 * 1_024;
+/// Maximum size of a JSON request body. It allows for the base64 encoding of [`REQUEST_BYTES_MAX`].
+pub const JSON_REQUEST_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// Maximum number of concurrent API connections from one address to a node.
 pub const CONNECTIONS_PER_ADDRESS_MAX: usize = 2_000;
 /// Maximum number of concurrent streams per HTTP/2 connection.

@@ -4,6 +4,7 @@
 //! for development only, because it uses unencrypted keys and the file seal.
 
 mod dev_cluster;
+mod instructions;
 mod layout;
 mod ports;
 mod process;
@@ -25,7 +26,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::dev_cluster::{DevCluster, DevPrincipal};
+use self::dev_cluster::DevCluster;
 use self::layout::{Layout, SavedState};
 use self::ports::Ports;
 use self::report::{ReportFormat, Reporter, TourReport, print_line};
@@ -174,7 +175,7 @@ async fn run_until_shutdown(
     report_format: ReportFormat,
     shutdown: &mut (impl Future<Output = ()> + Unpin),
 ) -> Result<(), Failure> {
-    let text = shell_instructions(cluster);
+    let text = instructions::prepare(cluster).await.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
     match report_format {
         ReportFormat::Lines => print_line(&text),
         ReportFormat::Json => note(&text), // keep stdout for the JSON document
@@ -186,20 +187,6 @@ async fn run_until_shutdown(
             _ = tick.tick() => cluster.check_running().map_err(|error| Failure::new(Exit::Failed, error.to_string()))?,
         }
     }
-}
-
-/// Returns the instructions for using the cluster from another terminal.
-fn shell_instructions(cluster: &DevCluster) -> String {
-    let bin = cluster.program().parent().map(|directory| directory.display().to_string()).unwrap_or_default();
-    let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.to_string()).collect();
-    let admin = cluster.layout.path(DevPrincipal::Operator.dir_name());
-    format!(
-        "In another terminal:\n  export PATH=\"{bin}:$PATH\"\n  export CHANCERY_ADDR={} CHANCERY_IDENTITY={}\n  \
-         export SPIFFE_ENDPOINT_SOCKET=unix://{}\nCtrl-C stops everything.",
-        nodes.join(","),
-        admin.display(),
-        cluster.agent_socket().display()
-    )
 }
 
 /// Returns a future that resolves on SIGINT, SIGTERM or SIGHUP.

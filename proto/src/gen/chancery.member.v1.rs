@@ -141,6 +141,9 @@ pub struct ForwardRequest {
     /// Network address of the client, for the audit record.
     #[prost(string, tag = "4")]
     pub source: ::prost::alloc::string::String,
+    /// Protocol that the client used, for the audit record: `grpc` or `http`.
+    #[prost(string, tag = "5")]
+    pub front_end: ::prost::alloc::string::String,
 }
 /// Response for `MemberService.Forward`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1746,6 +1749,7 @@ impl ::core::fmt::Debug for ForwardRequest {
             .field("request", &::core::format_args!("<{} bytes>", self.request.len()))
             .field("caller_certificates", &self.caller_certificates)
             .field("source", &self.source)
+            .field("front_end", &self.front_end)
             .finish()
     }
 }

@@ -2,7 +2,7 @@
 
 use crypto::sign::P256Signer;
 use state::rows::QuarantineReason;
-use state::{ClusterCommand, Command, Entry, NewGeneration, NodeInfo, Outcome, Proposal, Reply, State};
+use state::{ClusterCommand, Command, Entry, NodeInfo, Outcome, Proposal, Reply, State};
 use types::{Generation, NodeId, Principal, Time};
 
 use crate::backup::BackupError;

@@ -73,7 +73,7 @@ pub(crate) const fn code(reason: Reason) -> Code {
 }
 
 /// Returns how long a client should wait before retrying, or `None` if there is no suggested delay.
-const fn retry_after(reason: Reason) -> Option<Duration> {
+pub(crate) const fn retry_after(reason: Reason) -> Option<Duration> {
     match reason {
         // A short delay is enough, because the retry itself waits if necessary.
         Reason::Conflict | Reason::PropagationPending | Reason::ChecksumMismatch => Some(Duration::from_millis(50)),

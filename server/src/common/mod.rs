@@ -3,6 +3,7 @@
 pub(crate) mod clock;
 pub mod config;
 pub(crate) mod data_dir;
+pub(crate) mod descriptors;
 pub(crate) mod errors;
 pub(crate) mod etag;
 pub(crate) mod grpc_status;

@@ -17,9 +17,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
-use types::{SpkiHash, limits};
+use types::{FrontEnd, SpkiHash, limits};
 
 use super::plain::accept_with_retry;
+use crate::pipeline::authn::Credentials;
 use crate::pipeline::peer_certificates::PeerCertificates;
 
 /// Length of the HTTP/2 connection preface (RFC 9113 §3.4). Keepalive pings start only after it has been received.
@@ -135,7 +136,36 @@ async fn handshake(
     }
 }
 
+impl ApiConnection {
+    /// Returns the credentials of the connection that is attached to a request's `extensions`.
+    pub(super) fn credentials(extensions: &http::Extensions, front_end: FrontEnd) -> Credentials {
+        match extensions.get::<Self>() {
+            Some(Self { source, certificates, spki, .. }) => {
+                Credentials { certificates: Arc::clone(certificates), spki: *spki, source: Some(*source), front_end }
+            }
+            None => Credentials::anonymous(front_end),
+        }
+    }
+
+    /// Protects a request's connection from eviction if `is_known` returns true.
+    ///
+    /// Call it for every request: a client can enroll, and the node can unseal, after the handshake.
+    pub(super) fn protect_if(extensions: &http::Extensions, is_known: impl FnOnce() -> bool) {
+        if let Some(Self { slot, .. }) = extensions.get::<Self>()
+            && !slot.is_protected()
+            && is_known()
+        {
+            slot.protect();
+        }
+    }
+}
+
 impl ApiStream {
+    /// Returns whether the client negotiated HTTP/2. All other clients get HTTP/1.1.
+    pub(super) fn is_http2(&self) -> bool {
+        self.stream.get_ref().1.alpn_protocol() == Some(chancery_client::tls::ALPN)
+    }
+
     /// Closes the connection once `lifetime` has passed.
     pub(crate) fn with_lifetime(self, lifetime: Duration) -> Self {
         Self { lifetime_deadline: Some(Box::pin(tokio::time::sleep(lifetime))), ..self }
@@ -219,7 +249,7 @@ mod tests {
         let address = listener.local_addr().expect("bound");
         let supervisor = Supervisor::new(tokio_util::sync::CancellationToken::new());
         let mut connections =
-            incoming(listener, Arc::new(tls), &crate::frontend::Limiters::new(1_024).api, &supervisor);
+            incoming(listener, Arc::new(tls), &crate::node::connection_limits::Limiters::new(1_024).api, &supervisor);
         let client = tokio_rustls::TlsConnector::from(Arc::new(
             client_config(&identity, PinnedServerVerifier::new(pins)).expect("client config"),
         ));

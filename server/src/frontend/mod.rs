@@ -1,18 +1,69 @@
-//! The network layer of the API: accepts TCP connections, terminates TLS 1.3, and passes each request to its service
-//! with the peer's certificate.
+//! The protocols that a node serves. A front end only translates: it passes each request to the pipeline.
 //!
-//! Authentication happens later, in `authn`. This layer accepts any certificate whose private key the peer holds, or no
-//! certificate.
+//! The API port terminates TLS 1.3 and serves gRPC and JSON over HTTP. It accepts any client certificate whose private
+//! key the client holds, or none. Authentication happens later, in the pipeline.
 
 pub(crate) mod grpc;
 pub(crate) mod health;
+mod http;
 mod listener;
+mod memory_budget;
 mod plain;
 pub(crate) mod web;
 
-pub(crate) use crate::node::connection_limits::Limiters;
-pub(crate) use grpc::connection::serve;
-pub(crate) use grpc::inline::UnaryMethod;
-pub(crate) use grpc::{MethodKind, Services};
-pub(crate) use listener::{ApiConnection, ApiStream, bind, incoming};
-pub(crate) use plain::{LimitedListener, admin_incoming};
+use std::io;
+use std::sync::Arc;
+
+use chancery_client::tls::{AnyKeyClientVerifier, server_config};
+use futures::StreamExt as _;
+use tokio::net::TcpListener;
+use tokio_util::task::TaskTracker;
+use types::FrontEnd;
+
+use self::grpc::Router;
+pub(crate) use self::listener::{ApiStream, bind, incoming};
+use self::memory_budget::MemoryBudget;
+pub(crate) use self::plain::LimitedListener;
+use crate::node::Node;
+
+/// Serves gRPC and the JSON API on `listener` until the node stops.
+///
+/// # Errors
+/// Fails if TLS or the routes cannot be set up.
+pub(crate) async fn serve_api(node: &Arc<Node>, listener: TcpListener) -> io::Result<()> {
+    let certificates = Arc::clone(&node.certificates);
+    let mut tls = server_config(certificates, AnyKeyClientVerifier::optional()).map_err(io::Error::other)?;
+    tls.alpn_protocols.push(b"http/1.1".to_vec());
+
+    let budget = MemoryBudget::default();
+    let json_api = http::router(node, budget.clone()).map_err(io::Error::other)?;
+    let router = Router::for_node(node, FrontEnd::Grpc, budget)?.with_health_and_reflection(node)?;
+
+    let http1_connections = TaskTracker::new();
+    let connections = incoming(listener, Arc::new(tls), &node.limiters.api, &node.supervisor);
+    let http2_connections = connections.filter_map(|connection| {
+        std::future::ready(match connection {
+            Ok(stream) if !stream.is_http2() => {
+                http1_connections.spawn(http::serve_http1(stream, json_api.clone(), node.stop.child_token()));
+                None
+            }
+            other => Some(other),
+        })
+    });
+    grpc::connection::serve(http2_connections, router.with_fallback(json_api.clone()), node.stop.clone()).await;
+    http1_connections.close();
+    http1_connections.wait().await;
+    Ok(())
+}
+
+/// Serves gRPC on the admin socket at `path` until the node stops. Its clients have no credentials, so they can call
+/// only the operations that check for a local request.
+///
+/// # Errors
+/// Fails if the socket cannot be created.
+pub(crate) async fn serve_admin_socket(node: &Arc<Node>, path: &std::path::Path) -> io::Result<()> {
+    let router = Router::for_node(node, FrontEnd::AdminSocket, MemoryBudget::default())?;
+    let connections = plain::admin_incoming(path, node.limiters.admin.clone())?;
+    grpc::connection::serve(connections, router, node.stop.clone()).await;
+    Ok(())
+}

@@ -3,7 +3,6 @@
 //! The peer port accepts only the keys of known nodes. This module ties each call to the node whose key authenticated
 //! the connection.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -245,15 +244,15 @@ impl PeerService {
         request: Request<wire::ForwardRequest>,
     ) -> Result<Response<wire::ForwardResponse>, Status> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
-        let wire::ForwardRequest { action, request, caller_certificates, source } = request.into_inner();
-        let action = Action::parse(&action).ok_or_else(|| {
+        let request = request.into_inner();
+        let execute = services::registry::find(&request.action).and_then(|operation| operation.forwarded);
+        let execute = execute.ok_or_else(|| {
             status(&Refusal::new(
                 Reason::Unimplemented,
                 "the node that received the forwarded request does not support this call",
             ))
         })?;
-        let credentials = Credentials::from_forwarded(caller_certificates, source.parse::<SocketAddr>().ok());
-        match services::execute_forwarded(&self.node, &unsealed, action, &request, &credentials).await {
+        match execute(&self.node, &unsealed, &Credentials::from_forwarded(&request), &request.request).await {
             Ok((response, index)) => {
                 let mut reply = Response::new(wire::ForwardResponse { response, index });
                 if unsealed.is_unjournaled(index) {

@@ -5,14 +5,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use proto::cluster::v1::CreateApprovalRequest;
-use tonic::{Response, Status};
 use types::{Action, Reason, Refusal};
 
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
 use super::denied_versions::DeniedVersions;
 use super::mutation::{Mutation, ensure_request_id, execute_on_leader};
-use crate::common::grpc_status::{refusal, status};
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
 
@@ -36,7 +34,7 @@ pub(crate) async fn request_approval(
     scope.record_metrics(&result);
     let text = match result {
         Ok(approval) => {
-            let approval = approval.into_inner();
+            let approval = approval.message;
             let (given, required) = (approval.signatures.len(), approval.required_approvals);
             format!(
                 "{given} of {required} other admins have approved this request: have each run `chancery approval approve {}`, \
@@ -55,15 +53,14 @@ pub(crate) async fn request_key_use_approval(
     node: &Arc<Node>,
     request: (Action, Vec<u8>),
     credentials: &Credentials,
-    refused: Status,
-) -> Status {
-    let approval_required = refusal(&refused).filter(|refusal| refusal.reason == Reason::ApprovalRequired);
-    let (Some(approval_required), Ok(unsealed)) = (approval_required, node.accept_request(Action::CreateApproval))
-    else {
+    refused: Refusal,
+) -> Refusal {
+    if refused.reason != Reason::ApprovalRequired {
         return refused;
-    };
+    }
+    let Ok(unsealed) = node.accept_request(Action::CreateApproval) else { return refused };
     let Ok(caller) = authenticate(&unsealed.state(), credentials) else { return refused };
-    status(&request_approval(node, &unsealed, request, (caller, credentials), approval_required).await)
+    request_approval(node, &unsealed, request, (caller, credentials), refused).await
 }
 
 /// Has the leader consume the approval for a key operation that this node then executes.
@@ -81,5 +78,5 @@ pub(crate) async fn consume_approval<M: Mutation>(
     ensure_request_id(&mut message);
     execute_on_leader(node, unsealed, &scope, message, caller.clone(), &caller.credentials())
         .await
-        .map(Response::into_inner)
+        .map(|response| response.message)
 }

@@ -7,11 +7,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ca::{AuthorityState, Bundle, Bundles};
+use proto::member::v1::ForwardRequest;
 use rustls::pki_types::CertificateDer;
 use state::CredentialError;
-use types::{Principal, Reason, Refusal, SpkiHash};
+use types::{Action, FrontEnd, Principal, Reason, Refusal, SpkiHash};
 
-use crate::frontend::ApiConnection;
+use crate::node::Node;
 use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::peer_certificates::{PeerCertificates, VerifiedSvid};
 
@@ -24,6 +25,8 @@ pub(crate) struct Caller {
     pub spki: Option<SpkiHash>,
     /// The remote address, if the request came over the network.
     pub source: Option<SocketAddr>,
+    /// The protocol over which the request arrived.
+    pub front_end: FrontEnd,
     /// The presented certificates, kept so that the caller can be authenticated again.
     certificates: Arc<PeerCertificates>,
 }
@@ -34,13 +37,19 @@ impl Caller {
             principal,
             spki: Some(spki),
             source: credentials.source,
+            front_end: credentials.front_end,
             certificates: Arc::clone(&credentials.certificates),
         }
     }
 
     /// Returns the credentials of the caller's connection.
     pub(crate) fn credentials(&self) -> Credentials {
-        Credentials { certificates: Arc::clone(&self.certificates), spki: self.spki, source: self.source }
+        Credentials {
+            certificates: Arc::clone(&self.certificates),
+            spki: self.spki,
+            source: self.source,
+            front_end: self.front_end,
+        }
     }
 
     /// Authenticates the same connection against `state`.
@@ -52,8 +61,8 @@ impl Caller {
     }
 }
 
-/// The TLS client certificates and address of a connection, before authentication.
-#[derive(Clone, Debug, Default)]
+/// What is known about a client before authentication.
+#[derive(Clone, Debug)]
 pub(crate) struct Credentials {
     /// The certificate chain, leaf first. Empty if the client presented none.
     pub certificates: Arc<PeerCertificates>,
@@ -61,30 +70,42 @@ pub(crate) struct Credentials {
     pub spki: Option<SpkiHash>,
     /// The remote address.
     pub source: Option<SocketAddr>,
+    /// The protocol over which the request arrived.
+    pub front_end: FrontEnd,
 }
 
 impl Credentials {
-    /// Returns the credentials of the connection that carried an API request.
-    #[must_use]
-    pub(crate) fn from_request<T>(request: &tonic::Request<T>) -> Self {
-        Self::from_extensions(request.extensions())
+    /// Returns the credentials of a client with no certificate and no network address.
+    pub(crate) fn anonymous(front_end: FrontEnd) -> Self {
+        Self { certificates: Arc::default(), spki: None, source: None, front_end }
     }
 
-    /// Returns the credentials from the extensions of a request that has not been decoded yet.
-    pub(crate) fn from_extensions(extensions: &http::Extensions) -> Self {
-        match extensions.get::<ApiConnection>() {
-            Some(ApiConnection { source, certificates, spki, .. }) => {
-                Self { certificates: Arc::clone(certificates), spki: *spki, source: Some(*source) }
-            }
-            None => Self::default(),
+    /// Returns whether `node` would authenticate the client. Use it only to give known clients priority.
+    pub(crate) fn is_recognized(&self, node: &Node) -> bool {
+        node.unsealed().is_ok_and(|unsealed| authenticate(&unsealed.state(), self).is_ok())
+    }
+
+    /// Builds the message that forwards this client's encoded `request` to another node.
+    pub(super) fn forward(&self, action: Action, request: Vec<u8>) -> ForwardRequest {
+        ForwardRequest {
+            action: action.as_str().to_owned(),
+            request,
+            caller_certificates: self.certificates.to_der(),
+            source: self.source.map(|source| source.to_string()).unwrap_or_default(),
+            front_end: self.front_end.as_str().to_owned(),
         }
     }
 
-    /// Builds the credentials that another node forwarded with a client's request.
-    pub(crate) fn from_forwarded(certificates: Vec<Vec<u8>>, source: Option<SocketAddr>) -> Self {
-        let spki = certificates.first().and_then(|leaf| ca::spki_hash_of_cert(leaf).ok());
-        let certificates = Arc::new(PeerCertificates::new(certificates.into_iter().map(CertificateDer::from)));
-        Self { certificates, spki, source }
+    /// Reads the client's credentials from a forwarded request.
+    pub(crate) fn from_forwarded(request: &ForwardRequest) -> Self {
+        let chain = &request.caller_certificates;
+        Self {
+            certificates: Arc::new(PeerCertificates::new(chain.iter().cloned().map(CertificateDer::from))),
+            spki: chain.first().and_then(|leaf| ca::spki_hash_of_cert(leaf).ok()),
+            source: request.source.parse().ok(),
+            // Requests from the admin socket are never forwarded, so another node cannot claim one.
+            front_end: if request.front_end == FrontEnd::Http.as_str() { FrontEnd::Http } else { FrontEnd::Grpc },
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Read consistency: the options that a caller sends, and the response metadata that identifies the state that was read
+//! Read consistency: the options that a caller sends, and the response headers that identify the state that was read
 //! (docs/spec/reads.md).
 
 use std::time::Duration;
@@ -6,10 +6,8 @@ use std::time::Duration;
 use chancery_client::freshness::{
     AGE_MS_HEADER, CONSISTENCY_HEADER, CONSISTENCY_STALE, CREDENTIAL_EXPIRY_HEADER, INDEX_HEADER, TRUST_SEQUENCE_HEADER,
 };
-use http::HeaderName;
+use http::{HeaderMap, HeaderName};
 use state::State;
-use tonic::metadata::MetadataMap;
-use tonic::{Request, Response};
 use types::limits::CREDENTIAL_EXPIRY_WARNING;
 use types::{Principal, Reason, Refusal, Revision};
 
@@ -31,14 +29,13 @@ pub(crate) struct ReadOptions {
 }
 
 impl ReadOptions {
-    /// Parses the options from the request metadata.
+    /// Parses the options from the request headers.
     ///
     /// # Errors
     /// Returns [`Reason::InvalidArgument`] for an unrecognized value, so that a typo cannot silently weaken
     /// consistency.
-    pub(crate) fn from_request<T>(request: &Request<T>) -> Result<Self, Refusal> {
-        let header =
-            |name: HeaderName| request.metadata().as_ref().get(name).map(|value| value.to_str().unwrap_or_default());
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Self, Refusal> {
+        let header = |name: HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let invalid = |name: &str, value: &str, expected: &str| {
             Refusal::new(Reason::InvalidArgument, format!("`{value}` in `{name}` is not {expected}"))
         };
@@ -72,61 +69,45 @@ impl ReadOptions {
 }
 
 /// Adds the index token and the current trust document sequence number to a response.
-pub(crate) fn set_index_metadata<T>(response: &mut Response<T>, state: &State, index: u64) {
-    insert_number(
-        response.metadata_mut(),
-        const { HeaderName::from_static(INDEX_HEADER) },
-        state.sequence_at(Revision(index)),
-    );
-    insert_number(
-        response.metadata_mut(),
-        const { HeaderName::from_static(TRUST_SEQUENCE_HEADER) },
-        state.trust_sequence(),
-    );
+pub(crate) fn set_index_header(headers: &mut HeaderMap, state: &State, index: u64) {
+    headers.insert(const { HeaderName::from_static(INDEX_HEADER) }, state.sequence_at(Revision(index)).into());
+    headers.insert(const { HeaderName::from_static(TRUST_SEQUENCE_HEADER) }, state.trust_sequence().into());
 }
 
 /// Adds the maximum age of the state to the response to a stale read. This is the age of the lease, because a node
 /// catches up before each lease.
-pub(crate) fn set_age_metadata<T>(response: &mut Response<T>, unsealed: &UnsealedNode) {
+pub(crate) fn set_age_header(headers: &mut HeaderMap, unsealed: &UnsealedNode) {
     if let Some(age) = unsealed.lease.age(ClockReading::now()) {
-        insert_number(
-            response.metadata_mut(),
+        headers.insert(
             const { HeaderName::from_static(AGE_MS_HEADER) },
-            u64::try_from(age.as_millis()).unwrap_or(u64::MAX).saturating_add(1),
+            u64::try_from(age.as_millis()).unwrap_or(u64::MAX).saturating_add(1).into(),
         );
     }
 }
 
 /// Warns an operator in the response that its credential expires soon.
-pub(crate) fn set_credential_expiry_metadata<T>(response: &mut Response<T>, state: &State, caller: &Principal) {
+pub(crate) fn set_credential_expiry_header(headers: &mut HeaderMap, state: &State, caller: &Principal) {
     if let Principal::Operator(name) = caller
         && let Some(row) = state.operator(name)
         && row.expires <= state.time().after(CREDENTIAL_EXPIRY_WARNING)
     {
-        insert_number(
-            response.metadata_mut(),
-            const { HeaderName::from_static(CREDENTIAL_EXPIRY_HEADER) },
-            row.expires.0,
-        );
+        headers.insert(const { HeaderName::from_static(CREDENTIAL_EXPIRY_HEADER) }, row.expires.0.into());
     }
-}
-
-fn insert_number(metadata: &mut MetadataMap, name: HeaderName, number: u64) {
-    metadata.as_mut().insert(name, number.into());
 }
 
 #[cfg(test)]
 mod tests {
-    use tonic::metadata::MetadataValue;
+
+    use http::HeaderValue;
 
     use super::*;
 
     fn parse(pairs: &[(&'static str, &'static str)]) -> Result<ReadOptions, Reason> {
-        let mut request = Request::new(());
+        let mut headers = HeaderMap::new();
         for (name, value) in pairs {
-            request.metadata_mut().insert(*name, MetadataValue::from_static(value));
+            headers.insert(*name, HeaderValue::from_static(value));
         }
-        ReadOptions::from_request(&request).map_err(|refusal| refusal.reason)
+        ReadOptions::from_headers(&headers).map_err(|refusal| refusal.reason)
     }
 
     #[test]

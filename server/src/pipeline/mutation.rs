@@ -9,25 +9,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chancery_client::journal::{JOURNAL_HEADER, JOURNAL_NONE};
+use http::HeaderValue;
 use prost::Message as _;
-use proto::member::v1::ForwardRequest;
 use state::{Command, Entry as LogEntry, IdempotencyKey, Proposal, Reply, State};
-use tonic::metadata::MetadataValue;
-use tonic::{Request, Response, Status};
+use tonic::Request;
 use types::approvals::change_bytes;
 use types::{Action, Reason, Refusal, RequestId, limits};
 
-use super::ResponseFuture;
-use super::approval;
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
 use super::authz::authorize;
+use super::context::{RequestContext, Response};
 use super::denied_versions::DeniedVersions;
-use super::freshness;
 use super::target::Target;
+use super::{approval, freshness};
 use crate::common::clock;
 use crate::common::etag::check_etag;
-use crate::common::grpc_status::{refusal, status};
+use crate::common::grpc_status::refusal;
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
@@ -156,17 +154,16 @@ struct Authorized<'a, M> {
 struct ReadyProposal(Proposal);
 
 /// Runs a mutation through the request pipeline.
-pub(crate) fn serve<M: Mutation>(node: &Arc<Node>, request: Request<M>) -> ResponseFuture<'_, M::Output> {
-    Box::pin(handle(node, request))
-}
-
-async fn handle<M: Mutation>(node: &Arc<Node>, request: Request<M>) -> Result<Response<M::Output>, Status> {
+pub(crate) async fn serve<M: Mutation>(
+    node: &Arc<Node>,
+    context: RequestContext,
+    mut message: M,
+) -> Result<Response<M::Output>, Refusal> {
     let scope =
         AuditScope { node, action: M::ACTION, started: Instant::now(), denied_versions: DeniedVersions::default() };
-    let credentials = Credentials::from_request(&request);
+    let credentials = context.credentials;
     let pipeline = async {
         let unsealed = node.accept_request(M::ACTION)?;
-        let mut message = request.into_inner();
         message.trim();
         ensure_request_id(&mut message);
         // Authenticate here, so that unauthenticated requests are never forwarded to the leader.
@@ -186,14 +183,14 @@ async fn handle<M: Mutation>(node: &Arc<Node>, request: Request<M>) -> Result<Re
             }
             Err(refusal) => Err(refusal),
             Ok(mut response) => {
-                freshness::set_credential_expiry_metadata(&mut response, &unsealed.state(), &caller.principal);
+                freshness::set_credential_expiry_header(&mut response.headers, &unsealed.state(), &caller.principal);
                 Ok(response)
             }
         }
     };
     let result: Result<Response<M::Output>, Refusal> = pipeline.await;
     scope.record_metrics(&result);
-    result.map_err(|refusal| status(&refusal))
+    result
 }
 
 /// Executes a mutation on the leader, forwarding it if necessary.
@@ -239,10 +236,10 @@ pub(crate) async fn execute_on_leader<M: Mutation>(
 fn mutation_response<A>(unsealed: &UnsealedNode, message: A, index: u64, unjournaled: bool) -> Response<A> {
     let mut response = Response::new(message);
     if unjournaled {
-        response.metadata_mut().insert(JOURNAL_HEADER, MetadataValue::from_static(JOURNAL_NONE));
+        response.headers.insert(JOURNAL_HEADER, HeaderValue::from_static(JOURNAL_NONE));
     }
     if index > 0 {
-        freshness::set_index_metadata(&mut response, &unsealed.state(), index);
+        freshness::set_index_header(&mut response.headers, &unsealed.state(), index);
     }
     response
 }
@@ -276,13 +273,7 @@ async fn forward<M: Mutation>(
     credentials: &Credentials,
 ) -> Result<(M::Output, u64, bool), ForwardError> {
     let mut leader = unsealed.leader_client().map_err(ForwardError::OutcomeUnknown)?;
-    let forwarded = ForwardRequest {
-        action: M::ACTION.as_str().to_owned(),
-        request: message.encode_to_vec(),
-        caller_certificates: credentials.certificates.to_der(),
-        source: credentials.source.map(|source| source.to_string()).unwrap_or_default(),
-    };
-    let mut request = Request::new(forwarded);
+    let mut request = Request::new(credentials.forward(M::ACTION, message.encode_to_vec()));
     request.set_timeout(limits::CALL_TIMEOUT.to_std());
     let response = leader.forward(request).await;
     let response = response.map_err(|error| match refusal(&error) {

@@ -4,18 +4,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use audit::Detail;
-use tonic::{Request, Response};
 use types::action::ActionKind;
 use types::{Action, Refusal};
 
-use super::ResponseFuture;
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
 use super::authz::authorize;
+use super::context::{RequestContext, Response};
 use super::denied_versions::DeniedVersions;
 use super::freshness::{self, ReadOptions};
 use super::target::Target;
-use crate::common::grpc_status::status;
 use crate::node::Node;
 use crate::node::lease::ClockReading;
 use crate::node::unsealed::{StateView, UnsealedNode};
@@ -83,14 +81,14 @@ pub(crate) fn trim<T>(items: &mut Vec<T>, max: usize) {
 }
 
 /// Runs a query through the request pipeline.
-pub(crate) fn serve<Q: Query>(node: &Arc<Node>, request: Request<Q>) -> ResponseFuture<'_, Q::Output> {
-    let (credentials, options) = (Credentials::from_request(&request), ReadOptions::from_request(&request));
-    let mut query = request.into_inner();
+pub(crate) async fn serve<Q: Query>(
+    node: &Arc<Node>,
+    context: RequestContext,
+    mut query: Q,
+) -> Result<Response<Q::Output>, Refusal> {
     query.trim();
-    Box::pin(async move {
-        let unsealed = node.accept_request(Q::ACTION).map_err(|refusal| status(&refusal))?;
-        execute_with_options(node, &unsealed, query, &credentials, options).await.map_err(|refusal| status(&refusal))
-    })
+    let unsealed = node.accept_request(Q::ACTION)?;
+    execute_with_options(node, &unsealed, query, &context.credentials, context.read_options).await
 }
 
 /// Executes a query on this node with the default read options. The query may have been forwarded by another node.
@@ -100,7 +98,9 @@ pub(crate) async fn execute<Q: Query>(
     query: Q,
     credentials: &Credentials,
 ) -> Result<Q::Output, Refusal> {
-    execute_with_options(node, unsealed, query, credentials, Ok(ReadOptions::default())).await.map(Response::into_inner)
+    execute_with_options(node, unsealed, query, credentials, Ok(ReadOptions::default()))
+        .await
+        .map(|response| response.message)
 }
 
 /// Authenticates, authorizes, executes and audits a query, using a state that satisfies `options`.
@@ -153,10 +153,10 @@ async fn execute_with_options<Q: Query>(
     };
     let result = scope.finish(unsealed, &caller, target.as_ref().ok(), None, result).await?;
     let mut response = Response::new(result);
-    freshness::set_index_metadata(&mut response, &read_state, read_state.index());
-    freshness::set_credential_expiry_metadata(&mut response, &read_state, &caller.principal);
+    freshness::set_index_header(&mut response.headers, &read_state, read_state.index());
+    freshness::set_credential_expiry_header(&mut response.headers, &read_state, &caller.principal);
     if stale {
-        freshness::set_age_metadata(&mut response, unsealed);
+        freshness::set_age_header(&mut response.headers, unsealed);
     }
     Ok(response)
 }

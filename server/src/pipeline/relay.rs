@@ -9,16 +9,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use proto::member::v1::ForwardRequest;
-use tonic::{Request, Response, Status};
+use tonic::Request;
 use types::{NodeId, Reason, Refusal};
 
-use super::ResponseFuture;
 use super::audit_scope::AuditScope;
 use super::authn::{Credentials, authenticate};
+use super::context::{RequestContext, Response};
 use super::denied_versions::DeniedVersions;
 use super::query::{self, Query};
-use crate::common::grpc_status::{refusal, status};
+use crate::common::grpc_status::refusal;
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
 
@@ -42,18 +41,14 @@ pub(crate) trait RelayedQuery:
 }
 
 /// Runs a relayed query through the request pipeline.
-pub(crate) fn serve<Q: RelayedQuery>(node: &Arc<Node>, request: Request<Q>) -> ResponseFuture<'_, Q::Output> {
-    Box::pin(handle(node, request))
-}
-
-async fn handle<Q: RelayedQuery>(node: &Arc<Node>, request: Request<Q>) -> Result<Response<Q::Output>, Status> {
-    let (credentials, mut query) = (Credentials::from_request(&request), request.into_inner());
+pub(crate) async fn serve<Q: RelayedQuery>(
+    node: &Arc<Node>,
+    context: RequestContext,
+    mut query: Q,
+) -> Result<Response<Q::Output>, Refusal> {
     query.trim();
-    let result = match node.accept_request(Q::ACTION) {
-        Ok(unsealed) => route(node, &unsealed, query, &credentials).await,
-        Err(refusal) => Err(refusal),
-    };
-    result.map(Response::new).map_err(|refusal| status(&refusal))
+    let unsealed = node.accept_request(Q::ACTION)?;
+    route(node, &unsealed, query, &context.credentials).await.map(Response::new)
 }
 
 /// Executes a relayed query on this node. The query may have been forwarded by another node.
@@ -67,8 +62,7 @@ pub(crate) async fn execute<Q: RelayedQuery>(
         return query::execute(node, unsealed, query, credentials).await;
     }
     let (node, unsealed, credentials) = (Arc::clone(node), node.unsealed()?, credentials.clone());
-    let task = tokio::spawn(async move { query::execute(&node, &unsealed, query, &credentials).await });
-    task.await.unwrap_or_else(|_| Err(Refusal::new(Reason::Internal, "the task that was executing the request failed")))
+    super::run_to_completion(async move { query::execute(&node, &unsealed, query, &credentials).await }).await
 }
 
 async fn route<Q: RelayedQuery>(
@@ -128,12 +122,7 @@ async fn relay_to<Q: RelayedQuery>(
     credentials: &Credentials,
 ) -> Result<Q::Output, Option<Refusal>> {
     let mut client = unsealed.peer_client(peer).map_err(Some)?;
-    let mut request = Request::new(ForwardRequest {
-        action: Q::ACTION.as_str().to_owned(),
-        request: query.encode_to_vec(),
-        caller_certificates: credentials.certificates.to_der(),
-        source: credentials.source.map(|source| source.to_string()).unwrap_or_default(),
-    });
+    let mut request = Request::new(credentials.forward(Q::ACTION, query.encode_to_vec()));
     request.set_timeout(RELAY_TIMEOUT);
     let response = tokio::time::timeout(RELAY_TIMEOUT, client.forward(request)).await.map_err(|_| None)?;
     let response = response.map_err(|error| refusal(&error))?.into_inner();

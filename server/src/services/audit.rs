@@ -1,64 +1,25 @@
 //! `AuditService`: lists, tails and searches this node's audit logs, and serves proofs for external verification.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use ::audit::{Detail, LogName, Record};
 use proto::audit::v1 as wire;
-use proto::audit::v1::audit_service_server::AuditService;
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status};
 use types::{Action, Principal, Reason, Refusal, Scope, limits};
 
-use super::Api;
 use super::crypto::encryption::context_pseudonym;
 use crate::audit_store::{Follower, InclusionProof, OutcomeKind, Query as Search, ReadError};
-use crate::common::grpc_status::status;
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::authz::{authorize, reauthorize};
 use crate::pipeline::query;
 use crate::pipeline::query::{Consistency, Query};
+use crate::pipeline::stream::MessageStream;
 use crate::pipeline::target::Target;
 use crate::services::wire::{audit, kms, page, time};
-
-#[tonic::async_trait]
-impl AuditService for Api {
-    type TailStream = Pin<Box<dyn Stream<Item = Result<wire::Record, Status>> + Send>>;
-
-    async fn list_records(
-        &self,
-        request: Request<wire::ListRecordsRequest>,
-    ) -> Result<Response<wire::ListRecordsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn tail(&self, request: Request<wire::TailRequest>) -> Result<Response<Self::TailStream>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn search(&self, request: Request<wire::SearchRequest>) -> Result<Response<wire::SearchResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn get_inclusion_proof(
-        &self,
-        request: Request<wire::GetInclusionProofRequest>,
-    ) -> Result<Response<wire::InclusionProof>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn get_heads(
-        &self,
-        request: Request<wire::GetHeadsRequest>,
-    ) -> Result<Response<wire::GetHeadsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-}
 
 impl Query for wire::GetInclusionProofRequest {
     const ACTION: Action = Action::GetInclusionProof;
@@ -233,7 +194,7 @@ fn search_context_pseudonym(
 impl Query for wire::TailRequest {
     const ACTION: Action = Action::TailRecords;
     const CONSISTENCY: Consistency = Consistency::Local;
-    type Output = <Api as AuditService>::TailStream;
+    type Output = MessageStream<wire::Record>;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -258,14 +219,14 @@ struct TailTask {
     caller: Caller,
     limit: usize,
     follow: bool,
-    sender: mpsc::Sender<Result<wire::Record, Status>>,
+    sender: mpsc::Sender<Result<wire::Record, Refusal>>,
 }
 
 impl TailTask {
     async fn run(self) {
         // Report the error to the client, unless it has disconnected or the node is stopping.
         if let Err(refusal) = self.follow().await {
-            self.send(Err(status(&refusal))).await;
+            self.send(Err(refusal)).await;
         }
     }
 
@@ -310,7 +271,7 @@ impl TailTask {
 
     /// Sends a message. Returns false if the client has disconnected or the node is stopping, so that a stalled client
     /// cannot block shutdown.
-    async fn send(&self, message: Result<wire::Record, Status>) -> bool {
+    async fn send(&self, message: Result<wire::Record, Refusal>) -> bool {
         tokio::select! {
             () = self.unsealed.stop.cancelled() => false,
             sent = self.sender.send(message) => sent.is_ok(),

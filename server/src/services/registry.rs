@@ -1,268 +1,207 @@
-//! Registers the gRPC services on each listener, and dispatches requests forwarded by other nodes.
+//! The list of every API operation. One line here gives an RPC its gRPC method, its HTTP route and its forwarding.
 
-use std::sync::Arc;
-
-use futures::future::BoxFuture;
-use prost::Message as _;
-use proto::audit::v1::audit_service_server::AuditServiceServer;
+use proto::audit::v1 as audit;
 use proto::ca::v1 as ca;
-use proto::ca::v1::svid_service_server::SvidService as _;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
-use proto::kms::v1::crypto_service_server::CryptoService as _;
-use types::{Action, Reason, Refusal, limits};
 
-use super::Api;
-use super::cluster::init::AdminSocketApi;
-use crate::frontend::grpc::health::Health;
-use crate::frontend::{MethodKind, Services, UnaryMethod};
-use crate::node::Node;
-use crate::node::unsealed::UnsealedNode;
-use crate::pipeline::audit_scope::count_authn_failure;
-use crate::pipeline::authn::{Credentials, authenticate};
-use crate::pipeline::mutation::{ExecuteError, Mutation, authenticate_fresh, execute};
-use crate::pipeline::query::Query;
-use crate::pipeline::relay;
-use crate::pipeline::relay::RelayedQuery;
+use crate::pipeline::operation::{Operation, bidirectional, custom, mutation, query, relayed, server_streaming};
 
-const STREAMING_METHODS: &[(&str, MethodKind)] =
-    &[("EncryptStream", MethodKind::Stream), ("DecryptStream", MethodKind::Stream)];
-const REFLECTION_METHODS: &[(&str, MethodKind)] = &[("ServerReflectionInfo", MethodKind::OpenStream)];
+/// Every operation of the public API. A test compares this list with the .proto files.
+#[rustfmt::skip]
+pub(crate) static OPERATIONS: &[Operation] = &[
+    // Keys
+    mutation::<kms::CreateKeyRequest>().http("POST /v1/{parent=namespaces/*}/keys"),
+    query::<kms::ListKeysRequest>().http("GET /v1/{parent=namespaces/*}/keys"),
+    query::<kms::GetKeyRequest>().http("GET /v1/{name=namespaces/*/keys/*}"),
+    mutation::<kms::UpdateKeyRequest>().http("PATCH /v1/{name=namespaces/*/keys/*}"),
+    query::<kms::ListKeyVersionsRequest>().http("GET /v1/{parent=namespaces/*/keys/*}/versions"),
+    mutation::<kms::RotateKeyRequest>().http("POST /v1/{name=namespaces/*/keys/*}:rotate"),
+    mutation::<kms::ActivateKeyVersionRequest>().http("POST /v1/{name=namespaces/*/keys/*}:activateVersion"),
+    mutation::<kms::EnableKeyRequest>().http("POST /v1/{name=namespaces/*/keys/*}:enable"),
+    mutation::<kms::DisableKeyRequest>().http("POST /v1/{name=namespaces/*/keys/*}:disable"),
+    mutation::<kms::DestroyKeyRequest>().http("POST /v1/{name=namespaces/*/keys/*}:destroy"),
+    mutation::<kms::RestoreKeyRequest>().http("POST /v1/{name=namespaces/*/keys/*}:restore"),
+    query::<kms::GetPublicKeyRequest>().http("GET /v1/{name=namespaces/*/keys|aliases/*}/publicKey"),
+    mutation::<kms::ImportKeyRequest>().http("POST /v1/{key.parent=namespaces/*}/keys:import"),
+    mutation::<kms::ImportKeyVersionRequest>().http("POST /v1/{name=namespaces/*/keys/*}:importVersion"),
+    custom::<kms::ExportKeyVersionRequest>().http("POST /v1/{name=namespaces/*/keys/*}:exportVersion").needs_approval::<kms::ExportKeyVersionRequest>(),
+    mutation::<kms::CreateAliasRequest>().http("POST /v1/{parent=namespaces/*}/aliases"),
+    query::<kms::ListAliasesRequest>().http("GET /v1/{parent=namespaces/*}/aliases"),
+    query::<kms::GetAliasRequest>().http("GET /v1/{name=namespaces/*/aliases/*}"),
+    mutation::<kms::UpdateAliasRequest>().http("PATCH /v1/{name=namespaces/*/aliases/*}"),
+    mutation::<kms::DeleteAliasRequest>().http("DELETE /v1/{name=namespaces/*/aliases/*}"),
+    // Cryptographic operations
+    query::<kms::EncryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:encrypt").inline(),
+    query::<kms::DecryptRequest>().http("POST /v1/{parent=namespaces/*}:decrypt").inline(),
+    query::<kms::ReEncryptRequest>().http("POST /v1/{parent=namespaces/*}:reEncrypt").inline(),
+    query::<kms::GenerateDataKeyRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:generateDataKey").inline(),
+    query::<kms::SignRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:sign"),
+    query::<kms::VerifyRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:verify"),
+    query::<kms::GenerateMacRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:generateMac").inline(),
+    query::<kms::VerifyMacRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:verifyMac").inline(),
+    query::<kms::AsymmetricDecryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:asymmetricDecrypt"),
+    query::<kms::GenerateRandomRequest>().http("POST /v1/{parent=namespaces/*}:generateRandom"),
+    query::<kms::BatchEncryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchEncrypt"),
+    query::<kms::BatchDecryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchDecrypt"),
+    query::<kms::BatchReEncryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchReEncrypt"),
+    query::<kms::BatchGenerateDataKeysRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchGenerateDataKeys"),
+    query::<kms::BatchSignRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchSign"),
+    query::<kms::BatchVerifyRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchVerify"),
+    query::<kms::BatchGenerateMacsRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchGenerateMacs"),
+    query::<kms::BatchVerifyMacsRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchVerifyMacs"),
+    query::<kms::BatchAsymmetricDecryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchAsymmetricDecrypt"),
+    bidirectional::<kms::EncryptStreamRequest, _>(),
+    bidirectional::<kms::DecryptStreamRequest, _>(),
+    // Registration entries and revocations
+    mutation::<ca::CreateEntryRequest>().http("POST /v1/{parent=namespaces/*}/entries body=entry"),
+    query::<ca::ListEntriesRequest>().http("GET /v1/{parent=namespaces/*}/entries"),
+    query::<ca::GetEntryRequest>().http("GET /v1/{name=namespaces/*/entries/*}"),
+    mutation::<ca::UpdateEntryRequest>().http("PATCH /v1/{entry.name=namespaces/*/entries/*} body=entry"),
+    mutation::<ca::DeleteEntryRequest>().http("DELETE /v1/{name=namespaces/*/entries/*}"),
+    mutation::<ca::BatchWriteEntriesRequest>().http("POST /v1/{parent=namespaces/*}/entries:batchWrite"),
+    server_streaming::<ca::WatchEntriesRequest, _>(),
+    mutation::<ca::QuarantineIdentityRequest>().http("POST /v1/{parent=namespaces/*}/identities:quarantine"),
+    mutation::<ca::ReleaseIdentityRequest>().http("POST /v1/{parent=namespaces/*}/identities:release"),
+    mutation::<ca::RevokeSvidsRequest>().http("POST /v1/{parent=namespaces/*}/svids:revoke"),
+    query::<ca::ListRevocationsRequest>().http("GET /v1/{parent=namespaces/*}/revocations"),
+    // Agents
+    mutation::<ca::SetAttestorRequest>().http("PUT /v1/{attestor.name=attestors/*} body=attestor"),
+    query::<ca::ListAttestorsRequest>().http("GET /v1/attestors"),
+    mutation::<ca::DeleteAttestorRequest>().http("DELETE /v1/{name=attestors/*}"),
+    mutation::<ca::AttestRequest>().http("POST /v1/agents:attest"),
+    mutation::<ca::RedeemTokenRequest>().http("POST /v1/agents:redeemToken"),
+    mutation::<ca::AckBundleRequest>().http("POST /v1/agents:ackBundle"),
+    query::<ca::ListAgentsRequest>().http("GET /v1/agents"),
+    mutation::<ca::RevokeAgentRequest>().http("POST /v1/{name=agents/*}:revoke"),
+    mutation::<ca::DeleteAgentRequest>().http("DELETE /v1/{name=agents/*}"),
+    server_streaming::<ca::WatchRequest, _>(),
+    // Issuance, authorities and federation
+    relayed::<ca::IssueX509SvidRequest>().http("POST /v1/{entry=namespaces/*/entries/*}:issueX509Svid").inline(),
+    relayed::<ca::IssueJwtSvidRequest>().http("POST /v1/{entry=namespaces/*/entries/*}:issueJwtSvid").inline(),
+    relayed::<ca::IssueCertificateRequest>().http("POST /v1/{parent=namespaces/*}:issueCertificate").inline(),
+    query::<ca::GetBundleRequest>().http("GET /v1/bundle"),
+    query::<ca::ListAuthoritiesRequest>().http("GET /v1/authorities"),
+    mutation::<ca::RotateAuthoritiesRequest>().http("POST /v1/authorities:rotate"),
+    mutation::<ca::TaintAuthorityRequest>().http("POST /v1/{name=authorities/*}:taint"),
+    query::<ca::GetApiTlsRequest>().http("GET /v1/apiTls"),
+    mutation::<ca::PrepareApiRootRequest>().http("POST /v1/apiTls:prepareRoot"),
+    mutation::<ca::ActivateApiRootRequest>().http("POST /v1/apiTls:activateRoot"),
+    mutation::<ca::SetApiNamesRequest>().http("POST /v1/apiTls:setNames"),
+    mutation::<ca::SetRelationshipRequest>().http("PUT /v1/relationships/{relationship.trust_domain} body=relationship"),
+    query::<ca::ListRelationshipsRequest>().http("GET /v1/relationships"),
+    mutation::<ca::DeleteRelationshipRequest>().http("DELETE /v1/relationships/{trust_domain}"),
+    // Namespaces, operators and approvals
+    mutation::<cluster::CreateNamespaceRequest>().http("POST /v1/namespaces body=namespace"),
+    query::<cluster::ListNamespacesRequest>().http("GET /v1/namespaces"),
+    query::<cluster::GetNamespaceRequest>().http("GET /v1/{name=namespaces/*}"),
+    mutation::<cluster::UpdateNamespaceRequest>().http("PATCH /v1/{namespace.name=namespaces/*} body=namespace"),
+    mutation::<cluster::ReleaseNamespaceRequest>().http("POST /v1/{name=namespaces/*}:release"),
+    mutation::<cluster::DestroyNamespaceRequest>().http("POST /v1/{name=namespaces/*}:destroy"),
+    mutation::<cluster::RestoreNamespaceRequest>().http("POST /v1/{name=namespaces/*}:restore"),
+    mutation::<cluster::EnrollOperatorRequest>().http("POST /v1/operators:enroll"),
+    query::<cluster::ListOperatorsRequest>().http("GET /v1/operators"),
+    mutation::<cluster::RevokeOperatorRequest>().http("POST /v1/{name=operators/*}:revoke"),
+    mutation::<cluster::SuspendOperatorRequest>().http("POST /v1/{name=operators/*}:suspend"),
+    mutation::<cluster::ResumeOperatorRequest>().http("POST /v1/{name=operators/*}:resume"),
+    mutation::<cluster::RenewOperatorRequest>().http("POST /v1/{name=operators/*}:renew"),
+    mutation::<cluster::GrantRoleRequest>().http("POST /v1/bindings:grant body=binding"),
+    mutation::<cluster::RevokeRoleRequest>().http("POST /v1/bindings:revoke body=binding"),
+    query::<cluster::ListBindingsRequest>().http("GET /v1/bindings"),
+    mutation::<cluster::CreateApprovalRequest>().http("POST /v1/approvals"),
+    query::<cluster::ListApprovalsRequest>().http("GET /v1/approvals"),
+    query::<cluster::GetApprovalRequest>().http("GET /v1/{name=approvals/*}"),
+    mutation::<cluster::ApproveRequest>().http("POST /v1/{name=approvals/*}:approve"),
+    mutation::<cluster::DeleteApprovalRequest>().http("DELETE /v1/{name=approvals/*}"),
+    query::<cluster::GetApprovalRulesRequest>().http("GET /v1/approvalRules"),
+    mutation::<cluster::SetApprovalRulesRequest>().http("PUT /v1/approvalRules body=rules"),
+    // The cluster and its nodes
+    custom::<cluster::InitRequest>(),
+    query::<cluster::GetStatusRequest>().http("GET /v1/cluster"),
+    custom::<cluster::GetTrustDocumentRequest>().http("GET /v1/cluster/trustDocument"),
+    query::<cluster::WhoAmIRequest>().http("GET /v1/whoami"),
+    mutation::<cluster::CreateJoinTokenRequest>().http("POST /v1/tokens"),
+    query::<cluster::ListJoinTokensRequest>().http("GET /v1/tokens"),
+    mutation::<cluster::RevokeJoinTokenRequest>().http("POST /v1/{name=tokens/*}:revoke"),
+    mutation::<cluster::RedeemNodeTokenRequest>().http("POST /v1/nodes:redeemToken"),
+    relayed::<cluster::DrainNodeRequest>().http("POST /v1/nodes/{node}:drain"),
+    mutation::<cluster::PromoteNodeRequest>().http("POST /v1/nodes/{node}:promote"),
+    mutation::<cluster::RemoveNodeRequest>().http("POST /v1/nodes/{node}:remove"),
+    relayed::<cluster::TransferLeaderRequest>().http("POST /v1/cluster:transferLeader"),
+    mutation::<cluster::SetLeaseRequest>().http("POST /v1/cluster:setLease"),
+    mutation::<cluster::ResetTimeRequest>().http("POST /v1/cluster:resetTime"),
+    mutation::<cluster::ConfirmTimeRequest>().http("POST /v1/cluster:confirmTime"),
+    mutation::<cluster::UpgradeRequest>().http("POST /v1/cluster:upgrade"),
+    server_streaming::<cluster::CreateBackupRequest, _>(),
+    query::<cluster::ListBackupsRequest>().http("GET /v1/backups"),
+    // Seals and the root key
+    custom::<cluster::SealServiceGetStatusRequest>().http("GET /v1/seal"),
+    custom::<cluster::SealRequest>().http("POST /v1/seal:seal").needs_approval::<cluster::SealRequest>(),
+    custom::<cluster::UnsealRequest>().http("POST /v1/seal:unseal"),
+    custom::<cluster::AddSealRequest>().http("POST /v1/seal/slots").needs_approval::<cluster::AddSealRequest>(),
+    custom::<cluster::DeleteSealRequest>().http("DELETE /v1/seal/slots/{slot}").needs_approval::<cluster::DeleteSealRequest>(),
+    custom::<cluster::RecoverOperatorRequest>(),
+    mutation::<cluster::SetPeerUnsealRequest>().http("POST /v1/cluster:setPeerUnseal"),
+    mutation::<cluster::ApproveUnsealRequest>().http("POST /v1/nodes/{node}:approveUnseal"),
+    mutation::<cluster::CancelUnsealGrantRequest>().http("POST /v1/nodes/{node}:cancelUnsealGrant"),
+    query::<cluster::GetRootKeyRequest>().http("GET /v1/rootKey"),
+    mutation::<cluster::RotateRootKeyRequest>().http("POST /v1/rootKey:rotate"),
+    mutation::<cluster::CancelRootKeyRotationRequest>().http("POST /v1/rootKey:cancelRotation"),
+    // Audit logs
+    query::<audit::ListRecordsRequest>().http("GET /v1/audit/records"),
+    query::<audit::SearchRequest>().http("GET /v1/audit/records:search"),
+    query::<audit::GetHeadsRequest>().http("GET /v1/audit/heads"),
+    query::<audit::GetInclusionProofRequest>().http("GET /v1/audit/inclusionProof"),
+    server_streaming::<audit::TailRequest, _>(),
+];
 
-/// Creates a service with the standard message size limits.
-macro_rules! with_size_limits {
-    ($server:path, $api:expr) => {
-        <$server>::new($api)
-            .max_decoding_message_size(limits::REQUEST_BYTES_MAX)
-            .max_encoding_message_size(limits::MESSAGE_BYTES_MAX)
-    };
-}
-
-/// Returns the services of the API port, including health and reflection. A sealed node serves `SealService` and
-/// health, and refuses other calls.
-///
-/// # Errors
-/// Fails if the reflection descriptors cannot be decoded.
-pub(crate) fn api_routes(node: &Arc<Node>) -> Result<Services, tonic_reflection::server::Error> {
-    let api = Api { node: Arc::clone(node) };
-    let authn_node = Arc::clone(node);
-    let is_authenticated = move |extensions: &http::Extensions| {
-        authn_node
-            .unsealed()
-            .is_ok_and(|unsealed| authenticate(&unsealed.state(), &Credentials::from_extensions(extensions)).is_ok())
-    };
-    let services = Services::new(is_authenticated)
-        .with_methods(
-            with_size_limits!(kms::crypto_service_server::CryptoServiceServer::<Api>, api.clone()),
-            STREAMING_METHODS,
-        )
-        // These use the inline fast path because each is a short symmetric operation.
-        .inline_query(&api, |api, request| api.encrypt(request))
-        .inline_query(&api, |api, request| api.decrypt(request))
-        .inline_query(&api, |api, request| api.generate_data_key(request))
-        .inline_query(&api, |api, request| api.re_encrypt(request))
-        .inline_query(&api, |api, request| api.generate_mac(request))
-        .inline_query(&api, |api, request| api.verify_mac(request))
-        .with(Health::service(node).max_decoding_message_size(limits::PUBLIC_REQUEST_BYTES_MAX))
-        .with(with_size_limits!(kms::key_service_server::KeyServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(ca::entry_service_server::EntryServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(ca::identity_service_server::IdentityServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(ca::federation_service_server::FederationServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(ca::agent_service_server::AgentServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(ca::svid_service_server::SvidServiceServer::<Api>, api.clone()))
-        // These use the inline fast path because the signing threads do the work.
-        .inline_query(&api, |api, request| api.issue_x509_svid(request))
-        .inline_query(&api, |api, request| api.issue_jwt_svid(request))
-        .inline_query(&api, |api, request| api.issue_certificate(request))
-        .with(with_size_limits!(ca::bundle_service_server::BundleServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(ca::authority_service_server::AuthorityServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(cluster::cluster_service_server::ClusterServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(cluster::seal_service_server::SealServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(cluster::namespace_service_server::NamespaceServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(cluster::operator_service_server::OperatorServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(cluster::approval_service_server::ApprovalServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(cluster::backup_service_server::BackupServiceServer::<Api>, api.clone()))
-        .with(with_size_limits!(AuditServiceServer::<Api>, api));
-    with_reflection(services)
-}
-
-/// Adds both versions of gRPC reflection. They list exactly the services of this port, and also describe the
-/// `google.rpc` types in error details.
-fn with_reflection(services: Services) -> Result<Services, tonic_reflection::server::Error> {
-    use tonic_reflection::pb::{v1, v1alpha};
-    let reflection_names =
-        [v1::server_reflection_server::SERVICE_NAME, v1alpha::server_reflection_server::SERVICE_NAME];
-    let builder = || {
-        let builder = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
-            .register_encoded_file_descriptor_set(v1alpha::FILE_DESCRIPTOR_SET);
-        services.names().chain(reflection_names).fold(builder, tonic_reflection::server::Builder::with_service_name)
-    };
-    let (current, alpha) = (builder().build_v1()?, builder().build_v1alpha()?);
-    Ok(services
-        .with_methods(current.max_decoding_message_size(limits::PUBLIC_REQUEST_BYTES_MAX), REFLECTION_METHODS)
-        .with_methods(alpha.max_decoding_message_size(limits::PUBLIC_REQUEST_BYTES_MAX), REFLECTION_METHODS))
-}
-
-impl Services {
-    /// Registers a query with [`Services::with_inline`], under the method name of its action.
-    fn inline_query<Q>(self, api: &Api, method: UnaryMethod<Api, Q, Q::Output>) -> Self
-    where
-        Q: Query<Output: prost::Message> + prost::Message + Default,
-    {
-        self.with_inline(Q::ACTION.as_str(), api.clone(), method)
-    }
-}
-
-/// Returns the services of the local admin socket: cluster initialization and `SealService`.
-pub(crate) fn admin_routes(node: &Arc<Node>) -> Services {
-    let admin_api = AdminSocketApi { node: Arc::clone(node) };
-    let api = Api { node: Arc::clone(node) };
-    Services::new(|_| true)
-        .with(with_size_limits!(cluster::cluster_service_server::ClusterServiceServer::<AdminSocketApi>, admin_api))
-        .with(with_size_limits!(cluster::seal_service_server::SealServiceServer::<Api>, api))
-}
-
-/// Executes a mutation or query that another node forwarded, in the same way as a request received directly.
-///
-/// # Errors
-/// Returns the refusal for the caller, or reports that this node is not the leader.
-pub(crate) async fn execute_forwarded(
-    node: &Arc<Node>,
-    unsealed: &UnsealedNode,
-    action: Action,
-    request: &[u8],
-    credentials: &Credentials,
-) -> Result<(Vec<u8>, u64), ExecuteError> {
-    macro_rules! dispatch {
-        (mutations: $($mutation:ty),*; queries: $($query:ty),*;) => {
-            match action {
-                $(<$mutation as Mutation>::ACTION => execute_mutation::<$mutation>(node, unsealed, request, credentials).await,)*
-                $(<$query as Query>::ACTION => execute_query::<$query>(node, unsealed, request, credentials).await,)*
-                _ => Err(ExecuteError::Refused(Refusal::new(
-                    Reason::Unimplemented,
-                    "this method cannot be forwarded",
-                ))),
-            }
-        };
-    }
-    dispatch!(
-        mutations:
-        kms::CreateKeyRequest, kms::UpdateKeyRequest, kms::RotateKeyRequest,
-        kms::EnableKeyRequest,
-        kms::DisableKeyRequest,
-        kms::DestroyKeyRequest,
-        kms::RestoreKeyRequest,
-        kms::ActivateKeyVersionRequest,
-        ca::CreateEntryRequest, ca::UpdateEntryRequest, ca::DeleteEntryRequest, ca::BatchWriteEntriesRequest,
-        ca::RedeemTokenRequest, ca::RevokeAgentRequest, ca::DeleteAgentRequest, ca::AckBundleRequest,
-        ca::RotateAuthoritiesRequest, ca::TaintAuthorityRequest,
-        ca::PrepareApiRootRequest, ca::ActivateApiRootRequest, ca::SetApiNamesRequest,
-        ca::SetAttestorRequest, ca::DeleteAttestorRequest, ca::AttestRequest,
-        ca::SetRelationshipRequest, ca::DeleteRelationshipRequest,
-        ca::QuarantineIdentityRequest, ca::ReleaseIdentityRequest, ca::RevokeSvidsRequest,
-        cluster::CreateJoinTokenRequest,
-        cluster::RevokeJoinTokenRequest,
-        cluster::SetLeaseRequest,
-        cluster::ResetTimeRequest,
-        cluster::ConfirmTimeRequest,
-        cluster::RedeemNodeTokenRequest,
-        cluster::CreateNamespaceRequest,
-        cluster::UpdateNamespaceRequest,
-        cluster::ReleaseNamespaceRequest,
-        cluster::DestroyNamespaceRequest,
-        cluster::RestoreNamespaceRequest,
-        cluster::EnrollOperatorRequest,
-        cluster::RevokeOperatorRequest,
-        cluster::SuspendOperatorRequest, cluster::ResumeOperatorRequest, cluster::RenewOperatorRequest,
-        cluster::GrantRoleRequest,
-        cluster::RevokeRoleRequest,
-        cluster::RemoveNodeRequest,
-        cluster::PromoteNodeRequest,
-        cluster::UpgradeRequest,
-        cluster::RotateRootKeyRequest,
-        cluster::CancelRootKeyRotationRequest,
-        cluster::AddSealRequest, cluster::DeleteSealRequest, cluster::SealRequest,
-        cluster::SetPeerUnsealRequest,
-        cluster::ApproveUnsealRequest,
-        cluster::CancelUnsealGrantRequest,
-        kms::CreateAliasRequest, kms::UpdateAliasRequest, kms::DeleteAliasRequest,
-        kms::ImportKeyRequest, kms::ImportKeyVersionRequest, kms::ExportKeyVersionRequest,
-        cluster::CreateApprovalRequest,
-        cluster::ApproveRequest,
-        cluster::DeleteApprovalRequest,
-        cluster::SetApprovalRulesRequest;
-        queries:
-        ca::IssueX509SvidRequest,
-        ca::IssueJwtSvidRequest,
-        ca::IssueCertificateRequest,
-        cluster::TransferLeaderRequest,
-        cluster::DrainNodeRequest;
-    )
-}
-
-/// Boxed for the same reason as [`ResponseFuture`](crate::pipeline::ResponseFuture).
-type ForwardedFuture<'a> = BoxFuture<'a, Result<(Vec<u8>, u64), ExecuteError>>;
-
-fn execute_mutation<'a, M: Mutation>(
-    node: &'a Arc<Node>,
-    unsealed: &'a UnsealedNode,
-    request: &'a [u8],
-    credentials: &'a Credentials,
-) -> ForwardedFuture<'a> {
-    Box::pin(async move {
-        if !unsealed.is_leader() {
-            return Err(ExecuteError::NotLeader);
-        }
-        let message: M = decode_request(request)?;
-        let caller = authenticate_fresh(unsealed, &message, credentials).await;
-        let caller = caller.inspect_err(|refusal| count_authn_failure(node, M::ACTION, credentials.source, refusal));
-        let (response, index) = execute(node, unsealed, message, caller.map_err(ExecuteError::Refused)?).await?;
-        Ok((response.encode_to_vec(), index))
-    })
-}
-
-fn execute_query<'a, Q: RelayedQuery>(
-    node: &'a Arc<Node>,
-    unsealed: &'a UnsealedNode,
-    request: &'a [u8],
-    credentials: &'a Credentials,
-) -> ForwardedFuture<'a> {
-    Box::pin(async move {
-        let response = relay::execute(node, unsealed, decode_request::<Q>(request)?, credentials).await;
-        response.map(|response| (response.encode_to_vec(), 0)).map_err(ExecuteError::Refused)
-    })
-}
-
-fn decode_request<M: prost::Message + Default>(request: &[u8]) -> Result<M, ExecuteError> {
-    M::decode(request).map_err(|_| {
-        ExecuteError::Refused(Refusal::new(Reason::InvalidArgument, "cannot decode the forwarded request"))
-    })
+/// Returns the operation with the name `Service.Method`.
+pub(crate) fn find(name: &str) -> Option<&'static Operation> {
+    OPERATIONS.iter().find(|operation| operation.name == name)
 }
 
 #[cfg(test)]
 mod tests {
+    use types::Action;
+    use types::action::ActionKind;
+
     use super::*;
+    use crate::common::descriptors;
+    use crate::pipeline::operation::Handler;
+
+    /// These work only on the admin socket, which does not serve HTTP.
+    const WITHOUT_HTTP: [&str; 2] = ["ClusterService.Init", "SealService.RecoverOperator"];
 
     #[test]
-    fn streaming_method_list_matches_descriptors() {
-        let pool = prost_reflect::DescriptorPool::decode(proto::FILE_DESCRIPTOR_SET).expect("descriptors");
-        let is_api_package = |package: &str| package.starts_with("chancery.") && package != "chancery.raft.v1";
-        let mut listed_count = 0;
-        for service in pool.services().filter(|service| is_api_package(service.package_name())) {
-            let listed = match service.name() {
-                "CryptoService" => STREAMING_METHODS,
-                _ => &[],
-            };
-            for method in service.methods() {
-                let kind = listed.iter().find(|(name, _)| *name == method.name()).map(|(_, kind)| *kind);
-                assert_eq!(kind == Some(MethodKind::Stream), method.is_client_streaming(), "{}", method.full_name());
-                listed_count += usize::from(kind.is_some());
+    fn registry_matches_proto_files() {
+        let is_public = |package: &str| {
+            package.starts_with("chancery.") && !["chancery.raft.v1", "chancery.member.v1"].contains(&package)
+        };
+        let mut count = 0;
+        for service in
+            descriptors::pool().expect("descriptors").services().filter(|service| is_public(service.package_name()))
+        {
+            for rpc in service.methods() {
+                let name = format!("{}.{}", service.name(), rpc.name());
+                let operation = find(&name).unwrap_or_else(|| panic!("add {name} to OPERATIONS"));
+                let is_unary = !rpc.is_server_streaming();
+                assert_eq!(matches!(operation.handler, Handler::Unary(_)), is_unary, "{name}");
+                assert_eq!(
+                    operation.http.is_some(),
+                    is_unary && !WITHOUT_HTTP.contains(&name.as_str()),
+                    "{name}: HTTP route"
+                );
+                let (request, response) = (operation.message_types)();
+                assert!(request.ends_with(&format!("::{}", rpc.input().name())), "{name} takes {request}");
+                assert!(response.ends_with(&format!("::{}", rpc.output().name())), "{name} returns {response}");
+                let is_mutation = Action::parse(&name).is_some_and(|action| action.kind() == ActionKind::Mutate);
+                assert!(
+                    !is_mutation || operation.forwarded.is_some() || WITHOUT_HTTP.contains(&name.as_str()),
+                    "{name}"
+                );
+                count += 1;
             }
         }
-        assert_eq!(listed_count, STREAMING_METHODS.len());
+        assert_eq!(count, OPERATIONS.len(), "an operation is listed twice or has no RPC");
     }
 }

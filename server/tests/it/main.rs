@@ -10,6 +10,7 @@ mod cluster_membership;
 mod disk_full;
 mod dry_run_paging_etags;
 mod federation;
+mod http_api;
 mod key_algorithms;
 mod key_aliases;
 mod key_destruction;

@@ -5,6 +5,7 @@ import os
 import platform
 import re
 import shutil
+import sys
 import tempfile
 from pathlib import Path
 
@@ -15,6 +16,8 @@ TARGET = REPOSITORY / "target/acceptance"
 WORKLOADS = REPOSITORY / "tests/acceptance/workloads"
 
 GRPCURL_VERSION = "v1.9.3"
+SCHEMATHESIS_VERSION = "4.32.5"
+BUF_VERSION = "1.66.0"
 INSTALL_TIMEOUT = 1800
 
 
@@ -40,6 +43,28 @@ def grpcurl():
     if not (directory / "grpcurl").exists():
         _go("install", f"github.com/fullstorydev/grpcurl/cmd/grpcurl@{GRPCURL_VERSION}", GOBIN=directory)
     return directory / "grpcurl"
+
+
+@functools.cache
+def schemathesis():
+    directory = TARGET / f"schemathesis-{SCHEMATHESIS_VERSION}"
+    if not (directory / "bin/schemathesis").exists():
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/pip", "install", f"schemathesis=={SCHEMATHESIS_VERSION}", timeout=INSTALL_TIMEOUT)
+    return directory / "bin/schemathesis"
+
+
+@functools.cache
+def buf():
+    """Installs buf from conda-forge if micromamba is available, and otherwise builds it with Go."""
+    directory = TARGET / f"buf-{BUF_VERSION}"
+    if not (directory / "bin/buf").exists():
+        if shutil.which("micromamba"):
+            package = ["-c", "conda-forge", f"buf={BUF_VERSION}"]
+            run("micromamba", "create", "--yes", "--prefix", directory, *package, timeout=INSTALL_TIMEOUT)
+        else:
+            _go("install", f"github.com/bufbuild/buf/cmd/buf@v{BUF_VERSION}", GOBIN=directory / "bin")
+    return directory / "bin/buf"
 
 
 @functools.cache

@@ -42,9 +42,30 @@ pub fn generate(protos: &Path, out: &Path) -> io::Result<()> {
         std::fs::rename(out.join(NO_PACKAGE_RENAME.0), out.join(NO_PACKAGE_RENAME.1))?;
     }
 
+    std::fs::write(out.join("comments.txt"), comments(&compiler.descriptor_pool()))?;
     // Reflection does not need comments.
     compiler.include_source_info(false);
     std::fs::write(out.join(DESCRIPTOR_SET_FILE), compiler.encode_file_descriptor_set())
+}
+
+/// Lists the comments of our RPCs, messages and fields, one per line after the full name.
+fn comments(pool: &DescriptorPool) -> String {
+    let mut items = Vec::new();
+    for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
+        items.push((method.full_name().to_owned(), method.parent_file(), method.path().to_vec()));
+    }
+    for message in pool.all_messages() {
+        items.push((message.full_name().to_owned(), message.parent_file(), message.path().to_vec()));
+        items.extend(
+            message.fields().map(|field| (field.full_name().to_owned(), field.parent_file(), field.path().to_vec())),
+        );
+    }
+    let lines = items.iter().filter(|(name, ..)| name.starts_with("chancery.")).filter_map(|(name, file, path)| {
+        let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
+        let comment = locations.iter().find(|location| location.path == *path)?.leading_comments.as_ref()?;
+        Some(format!("{name} {}\n", comment.split_whitespace().collect::<Vec<_>>().join(" ")))
+    });
+    lines.collect()
 }
 
 /// Compiles every proto under `protos`, including imports (for reflection) and comments (for the generated docs).

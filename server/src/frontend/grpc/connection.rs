@@ -2,7 +2,7 @@
 //!
 //! Streams share their connection's state under one lock, and an Encrypt takes less time than moving that state to
 //! another core and back. So a connection task reads the available requests, runs the short ones inline, and writes all
-//! responses at once. [`Services`] knows which methods run inline.
+//! responses at once. [`Router`] knows which methods run inline.
 
 use std::convert::Infallible;
 use std::io;
@@ -23,13 +23,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tonic::Status;
 use tonic::transport::server::Connected;
 use types::limits::{RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
 
+use super::Router;
 use super::idle::{IdleAction, IdleTimer};
 use super::poll_until_idle::poll_until_idle;
-use super::{Services, request_timeout};
 use crate::common::wake_batch;
 
 /// Idle time after which a keepalive ping is sent.
@@ -41,14 +40,17 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const INLINE_TIME_MAX: Duration = Duration::from_millis(5);
 
 /// Serves connections until `stop` is canceled, then stops accepting calls and waits for those in progress.
-pub(crate) async fn serve<Io>(incoming: impl Stream<Item = io::Result<Io>>, services: Services, stop: CancellationToken)
-where
+pub(in crate::frontend) async fn serve<Io>(
+    incoming: impl Stream<Item = io::Result<Io>>,
+    router: Router,
+    stop: CancellationToken,
+) where
     Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    let (services, connections) = (Arc::new(services), TaskTracker::new());
+    let (router, connections) = (Arc::new(router), TaskTracker::new());
     let accepting = incoming.take_until(stop.cancelled()).for_each(|accepted| {
         match accepted {
-            Ok(io) => drop(connections.spawn(serve_connection(io, Arc::clone(&services), stop.child_token()))),
+            Ok(io) => drop(connections.spawn(serve_connection(io, Arc::clone(&router), stop.child_token()))),
             Err(error) => tracing::debug!(%error, "cannot accept a connection"),
         }
         std::future::ready(())
@@ -58,23 +60,20 @@ where
     connections.wait().await;
 }
 
-async fn serve_connection<Io>(io: Io, services: Arc<Services>, stop: CancellationToken)
+async fn serve_connection<Io>(io: Io, router: Arc<Router>, stop: CancellationToken)
 where
     Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
     let (connect_info, new_streams) = (io.connect_info(), StreamCollector::default());
-    let shared = Arc::new(ConnectionState { services, poll_started: Mutex::new(Instant::now()) });
+    let shared = Arc::new(ConnectionState { router, poll_started: Mutex::new(Instant::now()) });
     let service = service_fn(|mut request: http::Request<_>| {
         request.extensions_mut().insert(connect_info.clone());
         // Box the request, or every enclosing future would reserve space for it.
-        let (shared, timeout, request) = (Arc::clone(&shared), request_timeout(request.headers()), Box::new(request));
+        let (shared, request) = (Arc::clone(&shared), Box::new(request));
         async move {
-            let response =
-                pin!(shared.services.dispatch(request, || shared.poll_started().elapsed() < INLINE_TIME_MAX));
-            let response = tokio::time::timeout(timeout, response).await;
-            let response =
-                response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request deadline was exceeded")));
-            Ok::<_, Infallible>(response.unwrap_or_else(Status::into_http))
+            Ok::<_, Infallible>(
+                shared.router.handle(request, || shared.poll_started().elapsed() < INLINE_TIME_MAX).await,
+            )
         }
     });
     let http = http2::Builder::new(new_streams.clone())
@@ -126,7 +125,7 @@ fn poll_streams(streams: &mut FuturesUnordered<impl Future>, cx: &mut Context<'_
 
 /// State shared by the calls of one connection.
 struct ConnectionState {
-    services: Arc<Services>,
+    router: Arc<Router>,
     poll_started: Mutex<Instant>,
 }
 

@@ -1,12 +1,11 @@
 //! Tests connection handling with a real HTTP/2 client on a socket and a service that the test controls.
 
 use std::convert::Infallible;
-use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
-use http::{Request, Response};
+use http::Request;
 use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use hyper::client::conn::http2::{SendRequest, handshake};
@@ -18,16 +17,19 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 use tonic::transport::server::UdsConnectInfo;
 use tonic::{Code, Status};
+use tracing::Instrument as _;
+use tracing::instrument::Instrumented;
 use types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT, STREAMS_PER_CONNECTION_MAX};
 
-use super::connection::INLINE_TIME_MAX;
-use super::inline::INLINE_BYTES_MAX;
-use super::request_buffer::BufferedBody;
-use crate::frontend::{MethodKind, Services, serve};
+use super::connection::{INLINE_TIME_MAX, serve};
+use super::inline::{INLINE_BYTES_MAX, InlineHandler};
+use super::{Method, MethodKind, Router};
+use crate::frontend::memory_budget::MemoryBudget;
+use crate::pipeline::context;
+use crate::pipeline::operation::ResponseFuture;
 
-const INLINE: &str = "test.Asking/Brief";
-const SPAWNED: &str = "test.Asking/Long";
-const METHODS: &[(&str, MethodKind)] = &[("Stream", MethodKind::Stream), ("Open", MethodKind::OpenStream)];
+const INLINE: &str = "test.Service/Inline";
+const SPAWNED: &str = "test.Service/Spawned";
 
 #[tokio::test]
 async fn inline_calls_run_concurrently_in_connection_task() {
@@ -79,7 +81,7 @@ async fn call_fails_at_deadline() {
 #[tokio::test]
 async fn unknown_path_returns_unimplemented() {
     let server = TestServer::start().await;
-    for path in ["", "test.Asking", "test.Other/Brief", "/test.Asking/Brief"] {
+    for path in ["", "test.Service", "test.Other/Inline", "/test.Service/Inline"] {
         assert_eq!(server.call(path, "1M").await.expect("should finish"), Some(Code::Unimplemented), "{path}");
     }
 }
@@ -104,7 +106,7 @@ async fn large_or_late_calls_are_not_inlined() {
     drop(server.send_unfinished(INLINE, INLINE_BYTES_MAX));
     let long = server.calls.recv().await.expect("call arrives");
     assert_ne!(long.task, inline.task);
-    let _callers = [(); 8].map(|()| server.call("test.Asking/Slow", "1M"));
+    let _callers = [(); 8].map(|()| server.call("test.Service/Slow", "1M"));
     let mut slow = Vec::new();
     while slow.len() < 8 {
         slow.extend(server.calls.recv().await);
@@ -116,7 +118,7 @@ async fn large_or_late_calls_are_not_inlined() {
 async fn incomplete_requests_are_not_dispatched() {
     let mut server = TestServer::start().await;
     let (unary, end) = server.send_unfinished(SPAWNED, 100);
-    let (stream, _keep_open) = server.send_unfinished("test.Asking/Stream", 100);
+    let (stream, _keep_open) = server.send_unfinished("test.Service/Stream", 100);
     assert_eq!(
         server.calls.recv().await.expect("stream is dispatched after its first message").respond(stream).await,
         Some(Code::Ok)
@@ -131,7 +133,7 @@ async fn incomplete_requests_are_not_dispatched() {
 
 #[tokio::test]
 async fn stalled_clients_do_not_block_complete_requests() {
-    for (path, bytes) in [(SPAWNED, REQUEST_BYTES_MAX), ("test.Asking/Open", 0)] {
+    for (path, bytes) in [(SPAWNED, REQUEST_BYTES_MAX), ("test.Service/Open", 0)] {
         let server = TestServer::start().await;
         let (callers, _ends): (Vec<_>, Vec<_>) = (0..200).map(|_| server.send_unfinished(path, bytes)).unzip();
         assert_eq!(
@@ -172,24 +174,40 @@ struct Call {
     respond_tx: oneshot::Sender<()>,
 }
 
-#[derive(Clone)]
-struct TestService(mpsc::UnboundedSender<Call>);
+struct TestService {
+    calls: mpsc::UnboundedSender<Call>,
+    is_slow: bool,
+}
 
 impl TestServer {
     async fn start() -> Self {
         let ((server_socket, client_socket), (calls_tx, calls)) =
             (UnixStream::pair().expect("sockets"), mpsc::unbounded_channel());
         let incoming = futures::stream::iter([Ok(server_socket)]).chain(futures::stream::pending());
-        let (service, stop) = (TestService(calls_tx), CancellationToken::new());
-        let services = Services::new(|_| false)
-            .with_methods(service.clone(), METHODS)
-            .with_inline::<_, (), ()>("Asking.Brief", service.clone(), |service, call| {
-                service.handle(call.extensions(), false).map(Err).boxed()
-            })
-            .with_inline::<_, (), ()>("Asking.Slow", service, |service, call| {
-                service.handle(call.extensions(), true).map(Err).boxed()
+        let methods = [
+            ("Inline", MethodKind::Unary, true),
+            ("Slow", MethodKind::Unary, true),
+            ("Spawned", MethodKind::Unary, false),
+            ("Stream", MethodKind::Stream, false),
+            ("Open", MethodKind::OpenStream, false),
+        ];
+        let methods = methods.into_iter().map(|(name, kind, is_inline)| {
+            let inline =
+                is_inline.then(|| Box::new(TestService { calls: calls_tx.clone(), is_slow: name == "Slow" }) as _);
+            let service = TestService { calls: calls_tx.clone(), is_slow: false };
+            let handler = Box::new(move |request: Request<_>| {
+                service.handle(request.extensions()).map(|()| Ok(Status::ok("").into_http())).boxed()
             });
-        let serving = tokio::spawn(serve(incoming, services, stop.clone()));
+            (format!("/test.Service/{name}"), Method { kind, handler, inline })
+        });
+        let router = Router {
+            methods: methods.collect(),
+            fallback: None,
+            budget: MemoryBudget::default(),
+            is_known: Box::new(|_| false),
+        };
+        let stop = CancellationToken::new();
+        let serving = tokio::spawn(serve(incoming, router, stop.clone()));
         let (client, connection) = handshake(TokioExecutor::new(), TokioIo::new(client_socket)).await.expect("HTTP/2");
         tokio::spawn(connection);
         Self { client, calls, stop, serving }
@@ -211,9 +229,14 @@ impl TestServer {
     }
 
     fn call_with(&self, path: &str, timeout: &str, body: Body) -> Caller {
-        let request = Request::post(format!("http://node/{path}")).header("grpc-timeout", timeout).body(body);
+        let request = Request::post(format!("http://node/{path}"))
+            .header("content-type", "application/grpc")
+            .header("grpc-timeout", timeout)
+            .body(body);
         let response = self.client.clone().send_request(request.expect("valid request"));
-        tokio::spawn(async { Some(Status::from_header_map(response.await.ok()?.headers())?.code()) })
+        tokio::spawn(async {
+            Some(Status::from_header_map(response.await.ok()?.headers()).map_or(Code::Ok, |status| status.code()))
+        })
     }
 
     async fn start_call(&mut self, path: &str) -> (Caller, Call) {
@@ -228,35 +251,22 @@ impl Call {
     }
 }
 
-impl tonic::server::NamedService for TestService {
-    const NAME: &'static str = "test.Asking";
-}
-
-impl tonic::codegen::Service<Request<BufferedBody>> for TestService {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<BufferedBody>) -> Self::Future {
-        self.handle(request.extensions(), false).map(|status| Ok(status.into_http())).boxed()
+impl InlineHandler for TestService {
+    fn call(&self, head: &http::request::Parts, _: &[u8]) -> Instrumented<ResponseFuture<'_, Vec<u8>>> {
+        self.handle(&head.extensions).map(|()| Ok(context::Response::new(Vec::new()))).boxed().in_current_span()
     }
 }
 
 impl TestService {
-    fn handle(&self, extensions: &http::Extensions, is_slow: bool) -> BoxFuture<'static, Status> {
+    fn handle(&self, extensions: &http::Extensions) -> BoxFuture<'static, ()> {
         assert!(extensions.get::<UdsConnectInfo>().is_some(), "every request carries its connection info");
-        let (calls_tx, (respond_tx, respond_rx)) = (self.0.clone(), oneshot::channel());
+        let (calls_tx, is_slow, (respond_tx, respond_rx)) = (self.calls.clone(), self.is_slow, oneshot::channel());
         Box::pin(async move {
             assert!(calls_tx.send(Call { task: tokio::task::id(), respond_tx }).is_ok());
             if is_slow {
                 tokio::time::advance(INLINE_TIME_MAX).await;
             }
             respond_rx.await.expect("intentional panic");
-            Status::ok("")
         })
     }
 }

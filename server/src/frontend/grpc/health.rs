@@ -14,7 +14,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::node::Node;
 
-/// How often a `AgentWatch` stream checks readiness.
+/// How often a `Watch` stream checks readiness.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The health service of one node.

@@ -7,42 +7,29 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::{FutureExt as _, stream};
+use futures::stream;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
-use prost::Message;
+use tonic::Status;
 use tonic::body::Body;
-use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
-use tonic::{Request, Response, Status};
+use tonic::metadata::GRPC_CONTENT_TYPE;
+use tracing::instrument::Instrumented;
 
 use super::request_buffer::PREFIX_BYTES;
+use crate::pipeline::context::Response;
+use crate::pipeline::operation::ResponseFuture;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// Maximum size of a request on the fast path, for any method.
 pub(crate) const INLINE_BYTES_MAX: usize = 16 * 1_024;
 
-/// A unary method of a tonic-generated service trait.
-pub(crate) type UnaryMethod<S, Q, A> = fn(&S, Request<Q>) -> BoxFuture<'_, Result<Response<A>, Status>>;
-
-/// A unary method bound to its service, with the message types erased.
-pub(crate) trait InlineHandler: Send + Sync {
-    /// Starts the call, moving the headers and extensions out of `head`. Returns `None` and leaves `head` unchanged
-    /// unless `body` is a single small, uncompressed and valid message for this method.
-    fn try_call(&self, head: &mut Parts, body: &[u8]) -> Option<BoxFuture<'_, Result<http::Response<Body>, Status>>>;
-}
-
-impl<S: Send + Sync, Q: Message + Default, A: Message> InlineHandler for (S, UnaryMethod<S, Q, A>) {
-    fn try_call(&self, head: &mut Parts, body: &[u8]) -> Option<BoxFuture<'_, Result<http::Response<Body>, Status>>> {
-        let message = Q::decode(single_message(&head.headers, body)?).ok()?;
-        let metadata = MetadataMap::from_headers(std::mem::take(&mut head.headers));
-        let request = Request::from_parts(metadata, std::mem::take(&mut head.extensions), message);
-        let (service, method) = self;
-        Some(method(service, request).map(|response| response.and_then(encode_response)).boxed())
-    }
+/// A unary method that can run in its connection's task.
+pub(super) trait InlineHandler: Send + Sync {
+    /// Starts the call with an encoded request, and returns the encoded response.
+    fn call(&self, head: &Parts, message: &[u8]) -> Instrumented<ResponseFuture<'_, Vec<u8>>>;
 }
 
 /// Returns the message in `body` if it is small, uncompressed and exactly as long as its prefix states.
@@ -53,17 +40,16 @@ pub(crate) fn single_message<'a>(headers: &HeaderMap, body: &'a [u8]) -> Option<
 }
 
 /// Encodes a unary response: headers, one message and trailers (gRPC over HTTP/2, "Responses").
-fn encode_response(response: Response<impl Message>) -> Result<http::Response<Body>, Status> {
-    let (metadata, message, _) = response.into_parts();
-    let (length, too_long) = (message.encoded_len(), || Status::internal("the response is too large"));
-    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-    bytes.extend(encode_prefix(length).ok_or_else(too_long)?);
-    message.encode(&mut bytes).map_err(|_| too_long())?;
+pub(super) fn encode_response(
+    Response { message, headers }: Response<Vec<u8>>,
+) -> Result<http::Response<Body>, Status> {
+    let prefix = encode_prefix(message.len()).ok_or_else(|| Status::internal("the response is too large"))?;
+    let bytes = [&prefix[..], &message].concat();
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
     let frames = [Frame::data(Bytes::from(bytes)), Frame::trailers(trailers)].map(Ok::<_, Infallible>);
     let mut response = http::Response::new(Body::new(StreamBody::new(stream::iter(frames))));
-    *response.headers_mut() = metadata.into_headers();
+    *response.headers_mut() = headers;
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     Ok(response)
 }
@@ -76,38 +62,33 @@ fn encode_prefix(length: usize) -> Option<[u8; PREFIX_BYTES]> {
 #[cfg(test)]
 mod tests {
     use http_body_util::{BodyExt as _, Full};
-    use tonic::codegen::Service as _;
-    use tonic_health::pb::health_server::{Health, HealthServer};
-    use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+    use tonic::server::Grpc;
 
+    use super::super::operation::BytesCodec;
     use super::*;
 
     /// An encoded request with `service: "ab"`.
     const VALID_BODY: &[u8] = b"\0\0\0\0\x04\x0a\x02ab";
 
     #[tokio::test]
-    async fn inline_responses_match_generated_service() {
+    async fn inline_framing_matches_tonic() {
         let changed = |at: usize, byte: u8| [&VALID_BODY[..at], &[byte], &VALID_BODY[at + 1..]].concat();
         let mut bodies = vec![vec![0; PREFIX_BYTES]];
         bodies.extend((0..VALID_BODY.len()).flat_map(|at| (0..=255).map(move |byte| changed(at, byte))));
         bodies.extend((0..=2 * VALID_BODY.len()).map(|length| VALID_BODY.repeat(2)[..length].to_vec()));
-        let handler: (_, UnaryMethod<TestHealth, _, _>) = (TestHealth, |service, request| service.check(request));
+        let echo = tower::service_fn(|request: tonic::Request<Bytes>| {
+            std::future::ready(Ok::<_, Status>(tonic::Response::new(request.into_inner().to_vec())))
+        });
         for (body, encoding) in bodies.iter().flat_map(|body| [(body, "identity"), (body, "gzip")]) {
-            let request = http::Request::post("/grpc.health.v1.Health/Check").header(&ENCODING, encoding);
-            let request = request.header("said", "this").extension(7_i32).body(Full::new(Bytes::from(body.clone())));
-            let request = request.expect("valid request");
-            let (mut head, _) = request.clone().into_parts();
-            let Some(response) = handler.try_call(&mut head, body) else {
+            let request = http::Request::post("/").header(&ENCODING, encoding);
+            let request = request.body(Full::new(Bytes::from(body.clone()))).expect("valid request");
+            let Some(message) = single_message(request.headers(), body) else {
                 assert!(body != VALID_BODY || encoding == "gzip");
-                assert_eq!((&head.headers, head.extensions.len()), (request.headers(), 1));
                 continue;
             };
-            let Ok(generated) = HealthServer::new(TestHealth).call(request).await;
-            assert_eq!(
-                collect_response(response.await.unwrap_or_else(Status::into_http)).await,
-                collect_response(generated).await,
-                "{body:?}"
-            );
+            let inline = encode_response(Response::new(message.to_vec())).expect("encodes");
+            let from_tonic = Grpc::new(BytesCodec).unary(echo, request).await;
+            assert_eq!(collect_response(inline).await, collect_response(from_tonic).await, "{body:?}");
         }
     }
 
@@ -117,27 +98,5 @@ mod tests {
         let (head, body) = response.into_parts();
         let body = body.collect().await.expect("should finish");
         (head.status, head.headers, body.trailers().cloned(), body.to_bytes())
-    }
-
-    /// A service whose responses depend on the request's message, metadata and extensions.
-    struct TestHealth;
-
-    #[tonic::async_trait]
-    impl Health for TestHealth {
-        type WatchStream = stream::Empty<Result<HealthCheckResponse, Status>>;
-
-        async fn check(&self, request: Request<HealthCheckRequest>) -> Result<Response<HealthCheckResponse>, Status> {
-            let first = request.get_ref().service.bytes().next().ok_or_else(|| Status::not_found("no name"))?;
-            let status = i32::from(first) * request.extensions().get::<i32>().expect("extension is forwarded");
-            let mut response = Response::new(HealthCheckResponse { status });
-            response
-                .metadata_mut()
-                .insert("heard", request.metadata().get("said").expect("metadata is forwarded").clone());
-            Ok(response)
-        }
-
-        async fn watch(&self, _: Request<HealthCheckRequest>) -> Result<Response<Self::WatchStream>, Status> {
-            Ok(Response::new(stream::empty()))
-        }
     }
 }

@@ -1,51 +1,74 @@
-//! Routes gRPC calls to services by path.
+//! The gRPC front end: routes calls by path to the operations of the registry, and to health and reflection.
 
-pub(crate) mod connection;
+pub(super) mod connection;
 #[cfg(test)]
 mod connection_tests;
 pub(crate) mod fuzzing;
-pub(crate) mod health;
-pub(crate) mod idle;
-pub(crate) mod inline;
-pub(crate) mod poll_until_idle;
-pub(crate) mod request_buffer;
+mod health;
+mod idle;
+mod inline;
+mod operation;
+mod poll_until_idle;
+mod request_buffer;
 
+use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use http::header::CONTENT_TYPE;
 use http::{Extensions, HeaderMap, HeaderName, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use prost::Message;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::Service;
 use tonic::server::NamedService;
-use types::limits::REQUEST_TIMEOUT;
+use tower::{Service, ServiceExt as _};
+use types::FrontEnd;
+use types::limits::{PUBLIC_REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
 
-use super::grpc::inline::{InlineHandler, UnaryMethod};
-use super::grpc::request_buffer::{BufferUntil, BufferedBody, MemoryBudget};
+use self::health::Health;
+use self::inline::InlineHandler;
+use self::operation::GrpcOperation;
+use self::request_buffer::{BufferUntil, BufferedBody};
 use super::listener::ApiConnection;
+use super::memory_budget::MemoryBudget;
+use crate::common::descriptors;
+use crate::common::grpc_status::status;
+use crate::node::Node;
+use crate::services::registry::OPERATIONS;
 
 static TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Memory reserved per unauthenticated stream for responses that the client does not read.
 const OPEN_STREAM_BYTES: usize = 1_024 * 1_024;
 
-/// The response future of a tonic-generated service.
 type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-/// The services of one port.
-pub(crate) struct Services {
-    routes: Vec<Route>,
+/// The gRPC methods of one port.
+pub(super) struct Router {
+    /// By path: `/package.Service/Method`.
+    methods: HashMap<String, Method>,
+    /// Serves the requests that are not gRPC.
+    fallback: Option<axum::Router>,
     budget: MemoryBudget,
+    /// Decides from a connection's credentials whether its client has priority when resources are scarce. It grants no
+    /// access.
     is_known: Box<dyn Fn(&Extensions) -> bool + Send + Sync>,
+}
+
+struct Method {
+    kind: MethodKind,
+    handler: Box<dyn Fn(Request<BufferedBody>) -> ResponseFuture + Send + Sync>,
+    inline: Option<Box<dyn InlineHandler>>,
 }
 
 /// How a method's requests are buffered before dispatch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum MethodKind {
+enum MethodKind {
     /// The request is a single message.
     Unary,
     /// A request stream whose caller is authenticated after the first message.
@@ -54,84 +77,110 @@ pub(crate) enum MethodKind {
     OpenStream,
 }
 
-struct Route {
-    /// The full service name, such as `chancery.kms.v1.CryptoService`.
-    service: &'static str,
-    methods: &'static [(&'static str, MethodKind)],
-    inline_handlers: Vec<(&'static str, Box<dyn InlineHandler>)>,
-    handler: Box<dyn Fn(Request<BufferedBody>) -> ResponseFuture + Send + Sync>,
-}
-
-impl Services {
-    /// Creates an empty router. `is_known` decides from a connection's credentials whether its client has priority when
-    /// resources are scarce. It grants no access.
-    pub(crate) fn new(is_known: impl Fn(&Extensions) -> bool + Send + Sync + 'static) -> Self {
-        Self { routes: Vec::new(), budget: MemoryBudget::default(), is_known: Box::new(is_known) }
-    }
-
-    /// Adds a service whose methods are all [`MethodKind::Unary`].
-    pub(crate) fn with<S>(self, service: S) -> Self
-    where
-        S: Service<Request<BufferedBody>, Future = ResponseFuture> + NamedService + Clone + Send + Sync + 'static,
-    {
-        self.with_methods(service, &[])
-    }
-
-    /// Adds a service, with a list of its methods that are not unary.
-    pub(crate) fn with_methods<S>(mut self, service: S, methods: &'static [(&'static str, MethodKind)]) -> Self
-    where
-        S: Service<Request<BufferedBody>, Future = ResponseFuture> + NamedService + Clone + Send + Sync + 'static,
-    {
-        // A generated service is always ready.
-        let handler = Box::new(move |request| service.clone().call(request));
-        self.routes.push(Route { service: S::NAME, methods, inline_handlers: Vec::new(), handler });
-        self
-    }
-
-    /// The full names of the services added so far.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &'static str> {
-        self.routes.iter().map(|route| route.service)
-    }
-
-    /// Runs the method `name` (`Service.Method`) inline, because it takes less time than spawning a task. Its service
-    /// must already have been added.
-    pub(crate) fn with_inline<S, Q, A>(mut self, name: &'static str, service: S, method: UnaryMethod<S, Q, A>) -> Self
-    where
-        S: Send + Sync + 'static,
-        Q: Message + Default + 'static,
-        A: Message + 'static,
-    {
-        let (service_name, name) = name.split_once('.').unwrap_or_default();
-        let route = self.routes.iter_mut().find(|route| route.service.rsplit('.').next() == Some(service_name));
-        debug_assert!(route.is_some(), "service `{service_name}` has not been added");
-        if let Some(route) = route {
-            route.inline_handlers.push((name, Box::new((service, method))));
-        }
-        self
-    }
-
-    /// Handles a call. An inline method runs in the current task if `has_time` returns true. Any other call gets its
-    /// own task, so that one connection can use all cores. Dropping the future cancels the call.
+impl Router {
+    /// Creates a router for every operation of the registry.
     ///
     /// # Errors
-    /// Fails if the service is unknown, the memory budget is exhausted, the handler panics, or an inline method returns
-    /// an error.
-    pub(crate) async fn dispatch(
+    /// Fails if an operation has no RPC in the descriptors.
+    pub(super) fn for_node(node: &Arc<Node>, front_end: FrontEnd, budget: MemoryBudget) -> io::Result<Self> {
+        let mut methods = HashMap::new();
+        for operation in OPERATIONS {
+            let rpc = descriptors::method(operation.name);
+            let rpc = rpc.ok_or_else(|| io::Error::other(format!("{} is not an RPC", operation.name)))?;
+            let grpc = GrpcOperation { operation, node: Arc::clone(node), front_end };
+            let method = Method {
+                kind: if rpc.is_client_streaming() { MethodKind::Stream } else { MethodKind::Unary },
+                inline: operation.is_inline.then(|| Box::new(grpc.clone()) as _),
+                handler: Box::new(move |request| grpc.clone().serve(request).map(Ok).boxed()),
+            };
+            methods.insert(format!("/{}/{}", rpc.parent_service().full_name(), rpc.name()), method);
+        }
+        let node = Arc::clone(node);
+        let is_known = Box::new(move |extensions: &Extensions| {
+            front_end == FrontEnd::AdminSocket || ApiConnection::credentials(extensions, front_end).is_recognized(&node)
+        });
+        Ok(Self { methods, fallback: None, budget, is_known })
+    }
+
+    /// Adds the health service and both versions of reflection. Reflection lists exactly the services of this router,
+    /// and also describes the `google.rpc` types in error details.
+    ///
+    /// # Errors
+    /// Fails if the descriptors cannot be decoded.
+    pub(super) fn with_health_and_reflection(mut self, node: &Arc<Node>) -> io::Result<Self> {
+        use tonic_reflection::pb::{v1, v1alpha};
+        use tonic_reflection::server::Builder;
+
+        let health = Health::service(node).max_decoding_message_size(PUBLIC_REQUEST_BYTES_MAX);
+        self.add_service(&health, "Check", MethodKind::Unary);
+        self.add_service(&health, "Watch", MethodKind::Unary);
+
+        let mut names: BTreeSet<_> = self.methods.keys().filter_map(|path| path.split('/').nth(1)).collect();
+        names.extend([v1::server_reflection_server::SERVICE_NAME, v1alpha::server_reflection_server::SERVICE_NAME]);
+        let builder = || {
+            let builder = Builder::configure()
+                .register_encoded_file_descriptor_set(proto::FILE_DESCRIPTOR_SET)
+                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+                .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
+                .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
+                .register_encoded_file_descriptor_set(v1alpha::FILE_DESCRIPTOR_SET);
+            names.iter().copied().fold(builder, Builder::with_service_name)
+        };
+        let current =
+            builder().build_v1().map_err(io::Error::other)?.max_decoding_message_size(PUBLIC_REQUEST_BYTES_MAX);
+        let alpha =
+            builder().build_v1alpha().map_err(io::Error::other)?.max_decoding_message_size(PUBLIC_REQUEST_BYTES_MAX);
+        self.add_service(&current, "ServerReflectionInfo", MethodKind::OpenStream);
+        self.add_service(&alpha, "ServerReflectionInfo", MethodKind::OpenStream);
+        Ok(self)
+    }
+
+    /// Passes requests that are not gRPC to `fallback`.
+    pub(super) fn with_fallback(self, fallback: axum::Router) -> Self {
+        Self { fallback: Some(fallback), ..self }
+    }
+
+    /// Adds one method of a tonic-generated service.
+    fn add_service<S>(&mut self, service: &S, method: &str, kind: MethodKind)
+    where
+        S: Service<Request<BufferedBody>, Future = ResponseFuture> + NamedService + Clone + Send + Sync + 'static,
+    {
+        let service = service.clone();
+        // A generated service is always ready.
+        let handler = Box::new(move |request| service.clone().call(request));
+        self.methods.insert(format!("/{}/{method}", S::NAME), Method { kind, handler, inline: None });
+    }
+
+    /// Handles any request on an HTTP/2 connection. Dropping the future cancels the request.
+    ///
+    /// Only `application/grpc` reaches a gRPC method. A web page cannot send that content type to another site, so it
+    /// cannot bypass the cross-site check of the JSON API.
+    async fn handle(&self, request: Box<Request<Incoming>>, has_time: impl FnOnce() -> bool) -> Response<Body> {
+        let content_type = request.headers().get(CONTENT_TYPE);
+        let result = if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+            let timeout = request_timeout(request.headers());
+            let result = tokio::time::timeout(timeout, std::pin::pin!(self.dispatch(request, has_time))).await;
+            result.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request deadline was exceeded")))
+        } else if let Some(fallback) = &self.fallback {
+            spawn(fallback.clone().oneshot(*request)).await.map(|response| response.map(Body::new))
+        } else {
+            Err(Status::invalid_argument("the content type must be application/grpc"))
+        };
+        result.unwrap_or_else(Status::into_http)
+    }
+
+    /// Handles a gRPC call. An inline method runs in the current task if `has_time` returns true. Any other call gets
+    /// its own task, so that one connection can use all cores.
+    async fn dispatch(
         &self,
         request: Box<Request<Incoming>>,
         has_time: impl FnOnce() -> bool,
     ) -> Result<Response<Body>, Status> {
-        let (route, method, inline) = self.find(request.uri().path())?;
-        let (mut head, body) = request.into_parts();
+        let method = self.methods.get(request.uri().path()).ok_or_else(|| Status::unimplemented("unknown method"))?;
+        let (head, body) = request.into_parts();
         let is_known = || (self.is_known)(&head.extensions);
-        // Checked per call until it succeeds: a client can enroll, and the node can unseal, after the handshake.
-        if let Some(ApiConnection { slot, .. }) = head.extensions.get::<ApiConnection>()
-            && !slot.is_protected()
-            && is_known()
-        {
-            slot.protect();
-        }
-        let (body, reservation) = match method {
+        ApiConnection::protect_if(&head.extensions, is_known);
+        let (body, reservation) = match method.kind {
             MethodKind::Unary => (BufferedBody::read(body, BufferUntil::End, &self.budget, is_known).await?, None),
             MethodKind::Stream => {
                 (BufferedBody::read(body, BufferUntil::FirstMessage, &self.budget, is_known).await?, None)
@@ -140,17 +189,14 @@ impl Services {
                 (BufferedBody::unbuffered(body), Some(self.budget.reserve(OPEN_STREAM_BYTES, is_known)?))
             }
         };
-        if let Some(pending) =
-            inline.filter(|_| has_time()).and_then(|inline| inline.try_call(&mut head, body.buffered()))
+        if let Some(handler) = method.inline.as_ref().filter(|_| has_time())
+            && let Some(message) = inline::single_message(&head.headers, body.buffered())
         {
+            let pending = handler.call(&head, message);
             drop((head, body));
-            return pending.await;
+            return inline::encode_response(pending.await.map_err(|refusal| status(&refusal))?);
         }
-        let pending = tokio::spawn((route.handler)(Request::from_parts(head, body)));
-        // The panic hook has already logged the cause.
-        let Ok(response) = AbortOnDropHandle::new(pending)
-            .await
-            .map_err(|_| Status::internal("the request handler failed unexpectedly"))?;
+        let response = spawn((method.handler)(Request::from_parts(head, body))).await?;
         let Some(reservation) = reservation else { return Ok(response) };
         let keep_reservation = move |frame| {
             let _reservation = &reservation;
@@ -158,19 +204,21 @@ impl Services {
         };
         Ok(response.map(|body| Body::new(body.map_frame(keep_reservation))))
     }
+}
 
-    fn find(&self, path: &str) -> Result<(&Route, MethodKind, Option<&dyn InlineHandler>), Status> {
-        let (service, name) = path.strip_prefix('/').and_then(|path| path.split_once('/')).unwrap_or_default();
-        let route = self.routes.iter().find(|route| route.service == service);
-        let route = route.ok_or_else(|| Status::unimplemented("unknown service"))?;
-        let listed = route.methods.iter().find(|(listed, _)| *listed == name);
-        let inline = route.inline_handlers.iter().find(|(listed, _)| *listed == name);
-        Ok((route, listed.map_or(MethodKind::Unary, |(_, method)| *method), inline.map(|(_, inline)| &**inline)))
-    }
+/// Runs a handler in its own task, which is aborted if the returned future is dropped.
+fn spawn<T: Send + 'static>(
+    handler: impl Future<Output = Result<T, Infallible>> + Send + 'static,
+) -> impl Future<Output = Result<T, Status>> {
+    AbortOnDropHandle::new(tokio::spawn(handler)).map(|result| match result {
+        Ok(Ok(response)) => Ok(response),
+        // The panic hook has already logged the cause.
+        Err(_) => Err(Status::internal("the request handler failed unexpectedly")),
+    })
 }
 
 /// Returns the time within which the response must start: the caller's timeout, capped at the node's limit.
-pub(crate) fn request_timeout(headers: &HeaderMap) -> Duration {
+fn request_timeout(headers: &HeaderMap) -> Duration {
     parse_grpc_timeout(headers).unwrap_or(Duration::MAX).min(REQUEST_TIMEOUT.to_std())
 }
 

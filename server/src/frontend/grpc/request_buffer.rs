@@ -6,19 +6,17 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming};
 use tonic::Status;
-use types::limits::{REQUEST_BUFFER_BYTES_MAX, REQUEST_BYTES_MAX, UNAUTHENTICATED_BUFFER_BYTES_MAX};
+use types::limits::REQUEST_BYTES_MAX;
+
+use crate::frontend::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget, Reservation};
 
 /// Length of the prefix of each message: a compression flag and a length (gRPC over HTTP/2, "Length-Prefixed-Message").
 pub(crate) const PREFIX_BYTES: usize = 5;
-/// Estimated memory of a call apart from its message: headers and handler state.
-const CALL_OVERHEAD_BYTES: usize = 32 * 1_024;
 
 /// How much of a request to buffer before dispatching it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,16 +29,6 @@ pub(crate) enum BufferUntil {
 pub(crate) struct BufferedBody {
     buffered: Bytes,
     rest: Option<Incoming>,
-}
-
-/// Tracks the memory reserved by all calls on one port.
-#[derive(Clone, Default)]
-pub(crate) struct MemoryBudget(Arc<AtomicUsize>);
-
-/// The bytes reserved for one call. They are released on drop.
-pub(crate) struct Reservation {
-    budget: MemoryBudget,
-    bytes: usize,
 }
 
 impl BufferedBody {
@@ -100,27 +88,6 @@ impl Body for BufferedBody {
     }
 }
 
-impl MemoryBudget {
-    /// Reserves `bytes` bytes. `is_known` is called only once the budget for unauthenticated clients is exhausted.
-    ///
-    /// # Errors
-    /// Returns `EXIT_UNAVAILABLE` if the budget for this caller is exhausted.
-    pub(crate) fn reserve(&self, bytes: usize, is_known: impl Fn() -> bool) -> Result<Reservation, Status> {
-        let total = self.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let reservation = Reservation { budget: self.clone(), bytes };
-        if total <= UNAUTHENTICATED_BUFFER_BYTES_MAX || (total <= REQUEST_BUFFER_BYTES_MAX && is_known()) {
-            return Ok(reservation);
-        }
-        Err(Status::unavailable("too many incomplete requests on this node: try another node, or retry shortly"))
-    }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.budget.0.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
 pub(crate) fn is_ready_to_dispatch(buffered: &[u8], until: BufferUntil) -> bool {
     let Some(([_, length @ ..], message)) = buffered.split_first_chunk::<PREFIX_BYTES>() else { return false };
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
@@ -130,18 +97,6 @@ pub(crate) fn is_ready_to_dispatch(buffered: &[u8], until: BufferUntil) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn known_clients_get_larger_but_limited_budget() {
-        let budget = MemoryBudget::default();
-        let unauthenticated =
-            budget.reserve(UNAUTHENTICATED_BUFFER_BYTES_MAX, || panic!("is_known must not be called")).expect("fits");
-        assert!(budget.reserve(1, || false).is_err());
-        let known = budget.reserve(REQUEST_BUFFER_BYTES_MAX - UNAUTHENTICATED_BUFFER_BYTES_MAX, || true).expect("fits");
-        assert!(budget.reserve(1, || true).is_err());
-        drop((unauthenticated, known));
-        assert_eq!(budget.0.load(Ordering::Relaxed), 0);
-    }
 
     #[test]
     fn oversized_request_is_not_buffered() {

@@ -4,76 +4,23 @@ use std::collections::BTreeMap;
 
 use audit::Detail;
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::approval_service_server::ApprovalService;
-use state::rows::PendingChange;
 use state::{ApprovalCommand, Command, Reply, State};
-use tonic::{Request, Response, Status};
-use types::approvals::ApprovalKind;
+use state::rows::PendingChange;
 use types::{Action, Reason, Refusal, Revision};
+use types::approvals::ApprovalKind;
 
 use crate::common::clock;
 use crate::common::etag::etag;
 use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::authn::Caller;
-use crate::pipeline::mutation;
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
-use crate::pipeline::query;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
-use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::page;
 use crate::services::wire::time::timestamp;
-
-#[tonic::async_trait]
-impl ApprovalService for Api {
-    async fn create_approval(
-        &self,
-        request: Request<wire::CreateApprovalRequest>,
-    ) -> Result<Response<wire::Approval>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn approve(&self, request: Request<wire::ApproveRequest>) -> Result<Response<wire::Approval>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn delete_approval(
-        &self,
-        request: Request<wire::DeleteApprovalRequest>,
-    ) -> Result<Response<wire::DeleteApprovalResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn get_approval(
-        &self,
-        request: Request<wire::GetApprovalRequest>,
-    ) -> Result<Response<wire::Approval>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn list_approvals(
-        &self,
-        request: Request<wire::ListApprovalsRequest>,
-    ) -> Result<Response<wire::ListApprovalsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn set_approval_rules(
-        &self,
-        request: Request<wire::SetApprovalRulesRequest>,
-    ) -> Result<Response<wire::ApprovalRules>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn get_approval_rules(
-        &self,
-        request: Request<wire::GetApprovalRulesRequest>,
-    ) -> Result<Response<wire::ApprovalRules>, Status> {
-        query::serve(&self.node, request).await
-    }
-}
 
 /// Parses a resource name of the form `approvals/{n}`.
 fn number(name: &str) -> Result<Revision, Refusal> {

@@ -4,79 +4,22 @@ use std::sync::Arc;
 
 use audit::Detail;
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::namespace_service_server::NamespaceService;
 use state::{Command, NamespaceCommand, Reply, State};
-use tonic::{Request, Response, Status};
 use types::{Action, KeyId, NamespaceName, Refusal};
 
 use crate::common::etag::check_etag;
 use crate::common::resource_name;
-use crate::node::Node;
-use crate::node::key_activity;
+use crate::node::{Node, key_activity};
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::authn::Caller;
-use crate::pipeline::mutation;
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::{ExecuteError, Mutation, Prepared};
-use crate::pipeline::query;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
-use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
-use crate::services::wire::time::parse_duration;
 use crate::services::wire::{cluster, kms, page};
-
-#[tonic::async_trait]
-impl NamespaceService for Api {
-    async fn create_namespace(
-        &self,
-        request: Request<wire::CreateNamespaceRequest>,
-    ) -> Result<Response<wire::Namespace>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn update_namespace(
-        &self,
-        request: Request<wire::UpdateNamespaceRequest>,
-    ) -> Result<Response<wire::Namespace>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn get_namespace(
-        &self,
-        request: Request<wire::GetNamespaceRequest>,
-    ) -> Result<Response<wire::Namespace>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn list_namespaces(
-        &self,
-        request: Request<wire::ListNamespacesRequest>,
-    ) -> Result<Response<wire::ListNamespacesResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn release_namespace(
-        &self,
-        request: Request<wire::ReleaseNamespaceRequest>,
-    ) -> Result<Response<wire::Namespace>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn destroy_namespace(
-        &self,
-        request: Request<wire::DestroyNamespaceRequest>,
-    ) -> Result<Response<wire::Namespace>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn restore_namespace(
-        &self,
-        request: Request<wire::RestoreNamespaceRequest>,
-    ) -> Result<Response<wire::Namespace>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-}
+use crate::services::wire::time::parse_duration;
 
 /// Parses a namespace name and checks that the namespace still matches the caller's etag.
 fn check_namespace_etag(state: &State, full_name: &str, etag: &str) -> Result<NamespaceName, Refusal> {

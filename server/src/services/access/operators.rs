@@ -2,87 +2,19 @@
 
 use audit::Detail;
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::operator_service_server::OperatorService;
 use state::{Command, OperatorCommand, Reply, RoleCommand, State};
-use tonic::{Request, Response, Status};
 use types::{Action, Binding, OperatorName, Reason, Refusal, Scope};
 
-use crate::common::clock;
-use crate::common::resource_name;
+use crate::common::{clock, resource_name};
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
-use crate::pipeline::mutation;
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
-use crate::pipeline::query;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
-use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::{cluster, page};
-
-#[tonic::async_trait]
-impl OperatorService for Api {
-    async fn enroll_operator(
-        &self,
-        request: Request<wire::EnrollOperatorRequest>,
-    ) -> Result<Response<wire::Operator>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn revoke_operator(
-        &self,
-        request: Request<wire::RevokeOperatorRequest>,
-    ) -> Result<Response<wire::Operator>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn suspend_operator(
-        &self,
-        request: Request<wire::SuspendOperatorRequest>,
-    ) -> Result<Response<wire::Operator>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn resume_operator(
-        &self,
-        request: Request<wire::ResumeOperatorRequest>,
-    ) -> Result<Response<wire::Operator>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn renew_operator(
-        &self,
-        request: Request<wire::RenewOperatorRequest>,
-    ) -> Result<Response<wire::Operator>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn list_operators(
-        &self,
-        request: Request<wire::ListOperatorsRequest>,
-    ) -> Result<Response<wire::ListOperatorsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn grant_role(&self, request: Request<wire::GrantRoleRequest>) -> Result<Response<wire::Binding>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn revoke_role(
-        &self,
-        request: Request<wire::RevokeRoleRequest>,
-    ) -> Result<Response<wire::RevokeRoleResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn list_bindings(
-        &self,
-        request: Request<wire::ListBindingsRequest>,
-    ) -> Result<Response<wire::ListBindingsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-}
 
 fn operator_response(state: &State, name: &OperatorName) -> Result<wire::Operator, Refusal> {
     let row = state.operator(name).ok_or_else(|| Refusal::not_found("operator", name))?;
@@ -223,7 +155,7 @@ impl Mutation for wire::GrantRoleRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        cluster::parse_binding(self.binding.as_ref()).map(Command::Role(RoleCommand::Grant))
+        cluster::parse_binding(self.binding.as_ref()).map(|binding| RoleCommand::Grant(binding).into())
     }
 
     fn response(&self, _context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Binding, Refusal> {
@@ -241,7 +173,7 @@ impl Mutation for wire::RevokeRoleRequest {
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        cluster::parse_binding(self.binding.as_ref()).map(Command::Role(RoleCommand::Revoke))
+        cluster::parse_binding(self.binding.as_ref()).map(|binding| RoleCommand::Revoke(binding).into())
     }
 
     fn response(

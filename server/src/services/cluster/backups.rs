@@ -2,30 +2,25 @@
 
 use std::io::{self, Write};
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use ::audit::{Detail, Event, Outcome};
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::backup_service_server::BackupService;
 use state::Page;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
 use types::{Action, Millis, Principal, Reason, Refusal, Time};
 
 use crate::backup::{StoredBackup, hex, store};
 use crate::common::clock;
-use crate::common::grpc_status::status;
 use crate::node::backup::PreparedBackup;
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::query;
 use crate::pipeline::query::{Consistency, Query};
+use crate::pipeline::stream::MessageStream;
 use crate::pipeline::target::Target;
-use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::wire::{page, time};
 
@@ -34,31 +29,12 @@ const CHUNK_BYTES: usize = 256 * 1_024;
 /// Maximum number of chunks buffered for a slow client.
 const MAX_BUFFERED_CHUNKS: usize = 4;
 
-#[tonic::async_trait]
-impl BackupService for Api {
-    type CreateBackupStream = Pin<Box<dyn Stream<Item = Result<wire::CreateBackupResponse, Status>> + Send>>;
-
-    async fn create_backup(
-        &self,
-        request: Request<wire::CreateBackupRequest>,
-    ) -> Result<Response<Self::CreateBackupStream>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn list_backups(
-        &self,
-        request: Request<wire::ListBackupsRequest>,
-    ) -> Result<Response<wire::ListBackupsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-}
-
 impl Query for wire::CreateBackupRequest {
     const ACTION: Action = Action::CreateBackup;
     // A backup matters most on a surviving node that has no quorum and thus no lease. The backup is encrypted.
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
-    type Output = <Api as BackupService>::CreateBackupStream;
+    type Output = MessageStream<wire::CreateBackupResponse>;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
@@ -81,7 +57,7 @@ impl Query for wire::CreateBackupRequest {
     }
 }
 
-type ChunkResult = Result<wire::CreateBackupResponse, Status>;
+type ChunkResult = Result<wire::CreateBackupResponse, Refusal>;
 
 /// A task that streams one backup to a caller.
 struct BackupTask {
@@ -121,7 +97,7 @@ impl BackupTask {
             (Ok(_), Err(refusal)) => refusal,
         };
         // Sending fails only if the client has disconnected.
-        let _ = sender.send(Err(status(&failure))).await;
+        let _ = sender.send(Err(failure)).await;
     }
 }
 

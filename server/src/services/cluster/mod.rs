@@ -7,148 +7,30 @@ pub(crate) mod maintenance;
 pub(crate) mod membership;
 pub(crate) mod settings;
 
+
 use audit::Detail;
 use chancery_client::Address;
 use chancery_client::token::{JoinToken, TokenKind};
 use futures::future::join_all;
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::cluster_service_server::ClusterService;
 use proto::member::v1 as member;
+use state::{Command, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
 use state::rows::Node as Row;
-use state::{Command, JoinTokenCommand, NodeCommand, Reply, State};
-use state::{JoinKind, NodeInfo};
-use tonic::{Request, Response, Status};
 use types::{Action, AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
 
-use super::Api;
 use super::cluster::join_tokens::choose_seal;
 use super::cluster::settings::{pending_clock_jump, unconfirmed_clock_jump};
 use super::identity::agents::{authenticate_join_token, parse_join_token};
 use super::macros::request_fields;
-use crate::common::grpc_status::status;
 use crate::common::resource_name;
 use crate::node::peers::hello;
-use crate::node::trust_document;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::{Caller, Credentials};
-use crate::pipeline::mutation;
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
-use crate::pipeline::query;
 use crate::pipeline::query::{Consistency, Query};
-use crate::pipeline::relay;
 use crate::pipeline::target::Target;
 use crate::services::wire::{cluster, time};
-
-#[tonic::async_trait]
-impl ClusterService for Api {
-    async fn init(&self, _request: Request<wire::InitRequest>) -> Result<Response<wire::InitResponse>, Status> {
-        let text =
-            "a cluster can only be initialized through its first node's admin socket: run `chancery init` on that host";
-        Err(status(&Refusal::new(Reason::PermissionDenied, text)))
-    }
-
-    async fn get_status(
-        &self,
-        request: Request<wire::GetStatusRequest>,
-    ) -> Result<Response<wire::ClusterStatus>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn create_join_token(
-        &self,
-        request: Request<wire::CreateJoinTokenRequest>,
-    ) -> Result<Response<wire::CreateJoinTokenResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn list_join_tokens(
-        &self,
-        request: Request<wire::ListJoinTokensRequest>,
-    ) -> Result<Response<wire::ListJoinTokensResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn revoke_join_token(
-        &self,
-        request: Request<wire::RevokeJoinTokenRequest>,
-    ) -> Result<Response<wire::RevokeJoinTokenResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn redeem_node_token(
-        &self,
-        request: Request<wire::RedeemNodeTokenRequest>,
-    ) -> Result<Response<wire::RedeemNodeTokenResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn set_lease(
-        &self,
-        request: Request<wire::SetLeaseRequest>,
-    ) -> Result<Response<wire::SetLeaseResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn reset_time(
-        &self,
-        request: Request<wire::ResetTimeRequest>,
-    ) -> Result<Response<wire::ResetTimeResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn confirm_time(
-        &self,
-        request: Request<wire::ConfirmTimeRequest>,
-    ) -> Result<Response<wire::ConfirmTimeResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn who_am_i(&self, request: Request<wire::WhoAmIRequest>) -> Result<Response<wire::WhoAmIResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn transfer_leader(
-        &self,
-        request: Request<wire::TransferLeaderRequest>,
-    ) -> Result<Response<wire::TransferLeaderResponse>, Status> {
-        relay::serve(&self.node, request).await
-    }
-
-    async fn drain_node(
-        &self,
-        request: Request<wire::DrainNodeRequest>,
-    ) -> Result<Response<wire::DrainNodeResponse>, Status> {
-        relay::serve(&self.node, request).await
-    }
-
-    async fn remove_node(
-        &self,
-        request: Request<wire::RemoveNodeRequest>,
-    ) -> Result<Response<wire::RemoveNodeResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn promote_node(
-        &self,
-        request: Request<wire::PromoteNodeRequest>,
-    ) -> Result<Response<wire::PromoteNodeResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn upgrade(&self, request: Request<wire::UpgradeRequest>) -> Result<Response<wire::UpgradeResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    /// Unauthenticated by design: the document is signed, holds only public keys and addresses, and is needed to
-    /// bootstrap trust.
-    async fn get_trust_document(
-        &self,
-        _request: Request<wire::GetTrustDocumentRequest>,
-    ) -> Result<Response<wire::TrustDocument>, Status> {
-        let document = trust_document::document_to_serve(&self.node);
-        document.map(Response::new).map_err(|refusal| status(&refusal))
-    }
-}
 
 impl Mutation for wire::CreateJoinTokenRequest {
     const ACTION: Action = Action::CreateJoinToken;

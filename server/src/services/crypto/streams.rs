@@ -6,7 +6,6 @@
 //! lease, the caller's permission and the key version again. It reads more input only when the client has made room for
 //! the previous output. A second audit record holds the outcome and is written before the last message is sent.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use ::kms::{Ciphertext, CiphertextKind, HEADER_BYTES, StreamDecryptor, StreamEncryptor, Usage};
@@ -14,12 +13,11 @@ use audit::{Detail, DetailValue, Outcome};
 use chancery_client::checksums::Checksummed;
 use crypto::SecretBytes;
 use futures::StreamExt as _;
+use futures::TryStreamExt as _;
 use proto::kms::v1 as wire;
 use tokio::sync::{mpsc, oneshot};
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::task_tracker::TaskTrackerToken;
-use tonic::{Code, Request, Status, Streaming};
 use types::{Action, KeyName, NamespaceName, Reason, Refusal, limits};
 
 use super::encryption::{
@@ -27,7 +25,6 @@ use super::encryption::{
 };
 use super::key_material::{MaterialCache, is_key_missing, material, require_version};
 use super::key_usage::{KeyUse, consume_exact, reauthorize};
-use crate::common::grpc_status::status;
 use crate::common::limiter::Permit;
 use crate::common::resource_name;
 use crate::node::Node;
@@ -37,27 +34,9 @@ use crate::pipeline::audit_scope::{AuditScope, outcome};
 use crate::pipeline::authn::{Caller, Credentials, authenticate};
 use crate::pipeline::denied_versions::DeniedVersions;
 use crate::pipeline::query::{Query, QueryContext};
+use crate::pipeline::stream::{MessageStream, StreamRequest};
 use crate::pipeline::target::Target;
 use crate::services::wire::kms;
-
-/// A request stream with its first message, or the error from reading that message.
-pub(crate) struct StreamRequest<M> {
-    first: Result<M, Refusal>,
-    rest: Streaming<M>,
-    credentials: Credentials,
-}
-
-impl<M> StreamRequest<M> {
-    /// Waits for the first message, subject to the call's timeout.
-    pub(crate) async fn read_first(request: Request<Streaming<M>>) -> Request<Self> {
-        let credentials = Credentials::from_request(&request);
-        let (metadata, extensions, mut rest) = request.into_parts();
-        let first = rest.message().await.ok().flatten();
-        let first =
-            first.ok_or_else(|| invalid("the stream ended before its first message, which must contain `start`"));
-        Request::from_parts(metadata, extensions, Self { first, rest, credentials })
-    }
-}
 
 /// Encrypts or decrypts the data of a stream.
 trait StreamCipher: Send + 'static {
@@ -129,8 +108,8 @@ struct StreamSession {
 
 /// The channels to and from the caller.
 struct StreamChannels<C: StreamCipher> {
-    requests: Streaming<C::Input>,
-    responses: mpsc::Sender<Result<C::Output, Status>>,
+    requests: MessageStream<C::Input>,
+    responses: mpsc::Sender<Result<C::Output, Refusal>>,
     /// Signals that the final message is being sent. Without this signal, the end of the stream must not be reported as
     /// success.
     finished: oneshot::Sender<()>,
@@ -139,7 +118,7 @@ struct StreamChannels<C: StreamCipher> {
 }
 
 /// Reserved channel capacity for the final message.
-type SendPermit<C> = mpsc::OwnedPermit<Result<<C as StreamCipher>::Output, Status>>;
+type SendPermit<C> = mpsc::OwnedPermit<Result<<C as StreamCipher>::Output, Refusal>>;
 
 /// The reason why a stream ended early.
 enum StreamAbort {
@@ -259,7 +238,7 @@ impl StreamSession {
         };
         if let Ok(Ok(permit)) = permit {
             let _ = channels.finished.send(());
-            permit.send(Err(status(&refusal)));
+            permit.send(Err(refusal));
         }
     }
 
@@ -282,12 +261,12 @@ impl StreamSession {
                 self.recheck_access()?;
                 permit.send(Ok(channels.to_response(std::mem::take(&mut out))));
             }
-            let next = with_idle_timeout(channels.requests.message()).await?;
+            let next = with_idle_timeout(channels.requests.try_next()).await?;
             if channels.responses.is_closed() {
                 // On the request stream, a disconnect looks the same as the end of the input.
                 return Err(StreamAbort::Disconnected);
             }
-            let Some(message) = next.map_err(|error| read_error_to_refusal(&error))? else { break };
+            let Some(message) = next? else { break };
             message.verify_checksums()?;
             data = C::extract_data(message)?;
         }
@@ -318,12 +297,6 @@ async fn with_idle_timeout<T>(future: impl Future<Output = T>) -> Result<T, Refu
     })
 }
 
-/// Converts the error for an oversized or malformed request message.
-fn read_error_to_refusal(error: &Status) -> Refusal {
-    let reason = if error.code() == Code::OutOfRange { Reason::LimitExceeded } else { Reason::InvalidArgument };
-    Refusal::new(reason, format!("cannot read a stream message: {}", error.message()))
-}
-
 fn invalid(text: &str) -> Refusal {
     Refusal::new(Reason::InvalidArgument, text)
 }
@@ -338,7 +311,7 @@ fn duplicate_start() -> Refusal {
 
 /// The receiving ends of the stream task's response channel and completion signal.
 struct StreamReceivers<T> {
-    responses: mpsc::Receiver<Result<T, Status>>,
+    responses: mpsc::Receiver<Result<T, Refusal>>,
     finished: oneshot::Receiver<()>,
 }
 
@@ -351,13 +324,13 @@ fn spawn_on_first_poll<T: Send + 'static>(
     context: &QueryContext<'_>,
     run: impl Future<Output = ()> + Send + 'static,
     StreamReceivers { responses, finished }: StreamReceivers<T>,
-) -> Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>> {
+) -> MessageStream<T> {
     let tasks = context.unsealed.tasks.clone();
     let start = async move {
         tasks.spawn(run);
         let interruption = async move {
             let text = "the stream was interrupted and its output is incomplete: start a new stream";
-            finished.await.err().map(|_| Err(status(&Refusal::new(Reason::Conflict, text))))
+            finished.await.err().map(|_| Err(Refusal::new(Reason::Conflict, text)))
         };
         ReceiverStream::new(responses).chain(futures::stream::once(interruption).filter_map(std::future::ready))
     };
@@ -372,7 +345,7 @@ fn start_detail(version: u32, pseudonym: Option<[u8; 32]>) -> Detail {
 
 impl Query for StreamRequest<wire::EncryptStreamRequest> {
     const ACTION: Action = Action::EncryptStream;
-    type Output = Pin<Box<dyn Stream<Item = Result<wire::EncryptStreamResponse, Status>> + Send>>;
+    type Output = MessageStream<wire::EncryptStreamResponse>;
 
     fn needs_newer_state(&self, state: &StateView) -> bool {
         let start = self.first.as_ref().ok().and_then(|first| first.start.as_ref());
@@ -415,7 +388,7 @@ impl Query for StreamRequest<wire::EncryptStreamRequest> {
 
 impl Query for StreamRequest<wire::DecryptStreamRequest> {
     const ACTION: Action = Action::DecryptStream;
-    type Output = Pin<Box<dyn Stream<Item = Result<wire::DecryptStreamResponse, Status>> + Send>>;
+    type Output = MessageStream<wire::DecryptStreamResponse>;
 
     fn needs_newer_state(&self, state: &StateView) -> bool {
         self.first.as_ref().is_ok_and(|first| is_version_missing(state, &first.ciphertext))

@@ -5,12 +5,9 @@ mod syntax;
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use prost_reflect::{
-    DescriptorPool, DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value,
-};
+use prost_reflect::{DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MapKey, MessageDescriptor, Value};
 use state::Page;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -20,10 +17,6 @@ use types::{Reason, Refusal};
 use syntax::{Comparison, Expression, Operator};
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
-
-/// Descriptors of all API messages. If they cannot be decoded, every filter fails with an internal error.
-static DESCRIPTORS: LazyLock<Option<DescriptorPool>> =
-    LazyLock::new(|| DescriptorPool::decode(proto::FILE_DESCRIPTOR_SET).ok());
 
 /// Maximum time that one call spends scanning items.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(50);
@@ -127,7 +120,7 @@ impl Filter {
     /// # Errors
     /// Returns `InvalidArgument` if the filter has a syntax error or does not apply to the message type.
     pub(crate) fn new(text: &str, message: &str) -> Result<Self, Refusal> {
-        let message = DESCRIPTORS.as_ref().and_then(|pool| pool.get_message_by_name(message));
+        let message = crate::common::descriptors::pool().and_then(|pool| pool.get_message_by_name(message));
         let message = message.ok_or_else(|| Refusal::new(Reason::Internal, "this list cannot be filtered"))?;
         let expression = syntax::parse(text)?.try_map(&|comparison| Predicate::new(&message, &comparison))?;
         Ok(Self { message, expression })

@@ -1,96 +1,26 @@
 //! `AgentService`: enrolls, lists, bans and evicts agents. See [`attestors`] for enrollment without a join token, and
 //! [`watch`] for the updates pushed to each agent.
 
-use std::pin::Pin;
-
 use audit::Detail;
 use chancery_client::token::JoinToken;
 use proto::ca::v1 as wire;
-use proto::ca::v1::agent_service_server::AgentService;
 use state::{AgentCommand, Command, Reply, State};
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
 use types::{Action, AgentName, Principal, Reason, Refusal, limits};
 
 use super::watch_stream::WatchTask;
-use crate::common::clock;
-use crate::common::resource_name;
+use crate::common::{clock, resource_name};
 use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::authn::{Caller, Credentials, join_token_bearer};
-use crate::pipeline::mutation;
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
-use crate::pipeline::query;
 use crate::pipeline::query::Query;
+use crate::pipeline::stream::MessageStream;
 use crate::pipeline::target::Target;
-use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::{ca, page};
-
-#[tonic::async_trait]
-impl AgentService for Api {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<wire::WatchResponse, Status>> + Send>>;
-
-    async fn redeem_token(&self, request: Request<wire::RedeemTokenRequest>) -> Result<Response<wire::Agent>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn list_agents(
-        &self,
-        request: Request<wire::ListAgentsRequest>,
-    ) -> Result<Response<wire::ListAgentsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn revoke_agent(&self, request: Request<wire::RevokeAgentRequest>) -> Result<Response<wire::Agent>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn delete_agent(
-        &self,
-        request: Request<wire::DeleteAgentRequest>,
-    ) -> Result<Response<wire::DeleteAgentResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn watch(&self, request: Request<wire::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn ack_bundle(
-        &self,
-        request: Request<wire::AckBundleRequest>,
-    ) -> Result<Response<wire::AckBundleResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn set_attestor(
-        &self,
-        request: Request<wire::SetAttestorRequest>,
-    ) -> Result<Response<wire::Attestor>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn delete_attestor(
-        &self,
-        request: Request<wire::DeleteAttestorRequest>,
-    ) -> Result<Response<wire::DeleteAttestorResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn list_attestors(
-        &self,
-        request: Request<wire::ListAttestorsRequest>,
-    ) -> Result<Response<wire::ListAttestorsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn attest(&self, request: Request<wire::AttestRequest>) -> Result<Response<wire::Agent>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-}
 
 pub(super) fn agent_response(state: &State, name: &AgentName) -> Result<wire::Agent, Refusal> {
     let row = state.agent(name).ok_or_else(|| Refusal::not_found("agent", name))?;
@@ -263,7 +193,7 @@ impl Query for wire::WatchRequest {
     const ACTION: Action = Action::WatchAgent;
     /// Local, so that an agent can keep watching a node that has lost its quorum.
     const CONSISTENCY: query::Consistency = query::Consistency::Local;
-    type Output = <Api as AgentService>::WatchStream;
+    type Output = MessageStream<wire::WatchResponse>;
 
     fn target(&self, _state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
         calling_agent(caller).map(Target::Agent)

@@ -3,80 +3,19 @@
 use ::ca::{Authority, AuthorityState};
 use audit::Detail;
 use proto::ca::v1 as wire;
-use proto::ca::v1::authority_service_server::AuthorityService;
-use proto::ca::v1::bundle_service_server::BundleService;
 use state::{AuthorityCommand, Command, Reply, State};
-use tonic::{Request, Response, Status};
 use types::{Action, Reason, Refusal};
 
 use crate::common::resource_name;
 use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::authn::Caller;
-use crate::pipeline::mutation;
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
-use crate::pipeline::query;
 use crate::pipeline::query::{Consistency, Query};
 use crate::pipeline::target::Target;
-use crate::services::Api;
 use crate::services::macros::request_fields;
 use crate::services::wire::ca;
 use crate::services::wire::time::duration;
-
-#[tonic::async_trait]
-impl BundleService for Api {
-    async fn get_bundle(&self, request: Request<wire::GetBundleRequest>) -> Result<Response<wire::Bundle>, Status> {
-        query::serve(&self.node, request).await
-    }
-}
-
-#[tonic::async_trait]
-impl AuthorityService for Api {
-    async fn list_authorities(
-        &self,
-        request: Request<wire::ListAuthoritiesRequest>,
-    ) -> Result<Response<wire::ListAuthoritiesResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn rotate_authorities(
-        &self,
-        request: Request<wire::RotateAuthoritiesRequest>,
-    ) -> Result<Response<wire::RotateAuthoritiesResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn get_api_tls(&self, request: Request<wire::GetApiTlsRequest>) -> Result<Response<wire::ApiTls>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn prepare_api_root(
-        &self,
-        request: Request<wire::PrepareApiRootRequest>,
-    ) -> Result<Response<wire::ApiTls>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn activate_api_root(
-        &self,
-        request: Request<wire::ActivateApiRootRequest>,
-    ) -> Result<Response<wire::ApiTls>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn set_api_names(
-        &self,
-        request: Request<wire::SetApiNamesRequest>,
-    ) -> Result<Response<wire::ApiTls>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn taint_authority(
-        &self,
-        request: Request<wire::TaintAuthorityRequest>,
-    ) -> Result<Response<wire::Authority>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-}
 
 /// Returns the bundle of the cluster's own trust domain in wire form.
 ///

@@ -1,15 +1,10 @@
 //! `EntryService`: manages workload registration entries.
 
-use std::pin::Pin;
-
 use audit::Detail;
 use proto::ca::v1 as wire;
-use proto::ca::v1::entry_service_server::EntryService;
 use state::{Command, EntryCommand, Reply, State};
 use tokio::sync::mpsc;
-use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
 use types::{Action, EntryName, NamespaceName, Reason, Refusal};
 
 use super::watch_stream::{UpdateBuilder, WatchTask};
@@ -18,60 +13,14 @@ use crate::common::resource_name;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::authz::reauthorize;
-use crate::pipeline::mutation;
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
-use crate::pipeline::query;
 use crate::pipeline::query::Query;
+use crate::pipeline::stream::MessageStream;
 use crate::pipeline::target::Target;
-use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::{ca, page};
-
-#[tonic::async_trait]
-impl EntryService for Api {
-    type WatchEntriesStream = Pin<Box<dyn Stream<Item = Result<wire::WatchEntriesResponse, Status>> + Send>>;
-
-    async fn watch_entries(
-        &self,
-        request: Request<wire::WatchEntriesRequest>,
-    ) -> Result<Response<Self::WatchEntriesStream>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn create_entry(&self, request: Request<wire::CreateEntryRequest>) -> Result<Response<wire::Entry>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn update_entry(&self, request: Request<wire::UpdateEntryRequest>) -> Result<Response<wire::Entry>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn delete_entry(
-        &self,
-        request: Request<wire::DeleteEntryRequest>,
-    ) -> Result<Response<wire::DeleteEntryResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn batch_write_entries(
-        &self,
-        request: Request<wire::BatchWriteEntriesRequest>,
-    ) -> Result<Response<wire::BatchWriteEntriesResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn get_entry(&self, request: Request<wire::GetEntryRequest>) -> Result<Response<wire::Entry>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn list_entries(
-        &self,
-        request: Request<wire::ListEntriesRequest>,
-    ) -> Result<Response<wire::ListEntriesResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-}
 
 /// Returns the named entry, or `NotFound`.
 pub(crate) fn find_entry<'a>(
@@ -199,7 +148,7 @@ impl Query for wire::ListEntriesRequest {
 impl Query for wire::WatchEntriesRequest {
     const ACTION: Action = Action::WatchEntries;
     const CONSISTENCY: query::Consistency = query::Consistency::Local;
-    type Output = <Api as EntryService>::WatchEntriesStream;
+    type Output = MessageStream<wire::WatchEntriesResponse>;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)

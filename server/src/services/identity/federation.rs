@@ -1,52 +1,24 @@
 //! `FederationService`: manages federation relationships with other trust domains.
 
-use ::ca::federation::parse_bundle;
 use ::ca::{Endpoint, EndpointProfile};
+use ::ca::federation::parse_bundle;
 use audit::Detail;
 use proto::ca::v1 as wire;
-use proto::ca::v1::federation_service_server::FederationService;
 use state::{Command, FederationCommand, Reply, State, rows};
-use tonic::{Request, Response, Status};
 use types::{Action, Reason, Refusal, SpiffeId, TrustDomain};
 
 use crate::common::etag::etag;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
-use crate::pipeline::mutation;
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
-use crate::pipeline::query;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
-use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::ca::parse_trust_domain;
 use crate::services::wire::page;
 use crate::services::wire::time::timestamp;
-
-#[tonic::async_trait]
-impl FederationService for Api {
-    async fn set_relationship(
-        &self,
-        request: Request<wire::SetRelationshipRequest>,
-    ) -> Result<Response<wire::Relationship>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn delete_relationship(
-        &self,
-        request: Request<wire::DeleteRelationshipRequest>,
-    ) -> Result<Response<wire::DeleteRelationshipResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn list_relationships(
-        &self,
-        request: Request<wire::ListRelationshipsRequest>,
-    ) -> Result<Response<wire::ListRelationshipsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-}
 
 fn to_wire(state: &State, name: &TrustDomain, row: &rows::Federation) -> wire::Relationship {
     let (profile, id) = match row.endpoint.as_ref().map(|endpoint| &endpoint.profile) {

@@ -3,54 +3,19 @@
 use ::ca::{RevocationTarget, Serial};
 use audit::Detail;
 use proto::ca::v1 as wire;
-use proto::ca::v1::identity_service_server::IdentityService;
 use state::{Command, Reply, RevocationAction, RevocationCommand};
-use tonic::{Request, Response, Status};
 use types::{Action, Reason, Refusal};
 
 use crate::common::resource_name;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
-use crate::pipeline::mutation;
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
-use crate::pipeline::query;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
-use crate::services::Api;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::{ca, page};
-
-#[tonic::async_trait]
-impl IdentityService for Api {
-    async fn quarantine_identity(
-        &self,
-        request: Request<wire::QuarantineIdentityRequest>,
-    ) -> Result<Response<wire::Revocation>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn release_identity(
-        &self,
-        request: Request<wire::ReleaseIdentityRequest>,
-    ) -> Result<Response<wire::Revocation>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn revoke_svids(
-        &self,
-        request: Request<wire::RevokeSvidsRequest>,
-    ) -> Result<Response<wire::Revocation>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn list_revocations(
-        &self,
-        request: Request<wire::ListRevocationsRequest>,
-    ) -> Result<Response<wire::ListRevocationsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-}
 
 /// Parses the SPIFFE ID or serial number that selects the SVIDs a request applies to.
 fn parse_subject(spiffe_id: &str, serial: &str) -> Result<RevocationTarget, Refusal> {

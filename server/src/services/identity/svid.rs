@@ -8,9 +8,7 @@ use ::ca::{
 };
 use audit::Detail;
 use proto::ca::v1 as wire;
-use proto::ca::v1::svid_service_server::SvidService;
 use state::State;
-use tonic::{Request, Response, Status};
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
 use types::{Action, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, Revision, SpkiHash, TrustDomain};
 
@@ -24,10 +22,8 @@ use crate::pipeline::authn::Caller;
 use crate::pipeline::authz::reauthorize;
 use crate::pipeline::query;
 use crate::pipeline::query::{Query, trim};
-use crate::pipeline::relay;
 use crate::pipeline::relay::RelayedQuery;
 use crate::pipeline::target::Target;
-use crate::services::Api;
 use crate::services::wire::time::timestamp;
 
 /// Audit record fields that hold a JWT's audiences. There are enough for the maximum number and length.
@@ -42,30 +38,6 @@ const AUDIENCE_AUDIT_FIELDS: [&str; (AUDIENCES_MAX * (AUDIENCE_BYTES_MAX + 1)).d
     "audience_08",
     "audience_09",
 ];
-
-#[tonic::async_trait]
-impl SvidService for Api {
-    async fn issue_x509_svid(
-        &self,
-        request: Request<wire::IssueX509SvidRequest>,
-    ) -> Result<Response<wire::IssueX509SvidResponse>, Status> {
-        relay::serve(&self.node, request).await
-    }
-
-    async fn issue_jwt_svid(
-        &self,
-        request: Request<wire::IssueJwtSvidRequest>,
-    ) -> Result<Response<wire::IssueJwtSvidResponse>, Status> {
-        relay::serve(&self.node, request).await
-    }
-
-    async fn issue_certificate(
-        &self,
-        request: Request<wire::IssueCertificateRequest>,
-    ) -> Result<Response<wire::IssueCertificateResponse>, Status> {
-        relay::serve(&self.node, request).await
-    }
-}
 
 impl RelayedQuery for wire::IssueX509SvidRequest {
     const HAS_SIDE_EFFECTS: bool = false;

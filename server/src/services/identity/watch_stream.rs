@@ -7,10 +7,8 @@ use prost::Message as _;
 use proto::ca::v1 as wire;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tonic::Status;
 use types::{Refusal, limits};
 
-use crate::common::grpc_status::status;
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::query;
 
@@ -35,13 +33,13 @@ pub(crate) struct WatchTask<M> {
     unsealed: Arc<UnsealedNode>,
     /// Ends the stream cleanly, so that the client moves to another node before this one stops.
     draining: CancellationToken,
-    sender: mpsc::Sender<Result<M, Status>>,
+    sender: mpsc::Sender<Result<M, Refusal>>,
 }
 
 impl<M: Send + 'static> WatchTask<M> {
     pub(crate) fn new(
         context: &query::QueryContext<'_>,
-        sender: mpsc::Sender<Result<M, Status>>,
+        sender: mpsc::Sender<Result<M, Refusal>>,
     ) -> Result<Self, Refusal> {
         Ok(Self { unsealed: context.node.unsealed()?, draining: context.node.drain_token(), sender })
     }
@@ -62,7 +60,7 @@ impl<M: Send + 'static> WatchTask<M> {
                 }
             }
             if let Some(refusal) = refusal {
-                self.send(Err(status(&refusal))).await;
+                self.send(Err(refusal)).await;
                 return;
             }
             let changed = async {
@@ -81,7 +79,7 @@ impl<M: Send + 'static> WatchTask<M> {
 
     /// Sends a message. Returns false if the client has disconnected or the node is stopping, so that a stalled client
     /// cannot block shutdown.
-    async fn send(&self, message: Result<M, Status>) -> bool {
+    async fn send(&self, message: Result<M, Refusal>) -> bool {
         tokio::select! {
             () = self.unsealed.stop.cancelled() => false,
             sent = self.sender.send(message) => sent.is_ok(),

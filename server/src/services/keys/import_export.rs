@@ -19,7 +19,9 @@ use crate::node::lease::ClockReading;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
 use crate::pipeline::approval;
 use crate::pipeline::authn::Caller;
+use crate::pipeline::context::{RequestContext, Response};
 use crate::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared, encode_for_approval};
+use crate::pipeline::operation::CustomRequest;
 use crate::pipeline::query;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
@@ -189,6 +191,25 @@ fn check_wrapping_key(state: &State, namespace: &NamespaceName, imported: &wire:
         return Err(Refusal::not_found("key version", &number));
     }
     usable_version_in(state, &ns, &name, number).map(drop)
+}
+
+/// Runs as a query, and creates the approval if the export is refused for lack of one.
+impl CustomRequest for wire::ExportKeyVersionRequest {
+    const NAME: &'static str = Action::ExportKeyVersion.as_str();
+    type Output = wire::ExportKeyVersionResponse;
+
+    async fn handle(
+        self,
+        node: &Arc<Node>,
+        context: RequestContext,
+    ) -> Result<Response<wire::ExportKeyVersionResponse>, Refusal> {
+        let change = (Action::ExportKeyVersion, encode_for_approval(self.clone()));
+        let credentials = context.credentials.clone();
+        match query::serve(node, context, self).await {
+            Err(refusal) => Err(approval::request_key_use_approval(node, change, &credentials, refusal).await),
+            response => response,
+        }
+    }
 }
 
 impl Query for wire::ExportKeyVersionRequest {

@@ -6,148 +6,28 @@ pub(crate) mod lifecycle;
 
 use std::sync::Arc;
 
+use ::kms::{Algorithm, WrappedMaterial};
 use ::kms::key::ChangeStamp;
 use ::kms::wrapping::MaterialWrapContext;
-use ::kms::{Algorithm, WrappedMaterial};
 use audit::Detail;
 use proto::kms::v1 as wire;
-use proto::kms::v1::key_service_server::KeyService;
 use state::{Command, KeyCommand, Reply, State};
-use tonic::{Request, Response, Status};
 use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
 
-use super::Api;
 use super::macros::request_fields;
 use crate::common::etag::{check_etag, etag};
 use crate::common::resource_name;
 use crate::keystore::keyring::namespace_kek;
-use crate::node::Node;
-use crate::node::key_activity;
-use crate::node::key_generation::{
-    add_version_command, generate_material, next_version_command, pregenerate_next_version,
-};
+use crate::node::{Node, key_activity};
+use crate::node::key_generation::{add_version_command, generate_material, next_version_command, pregenerate_next_version};
 use crate::node::unsealed::{StateView, UnsealedNode};
-use crate::pipeline::approval;
-use crate::pipeline::authn::{Caller, Credentials};
-use crate::pipeline::mutation;
+use crate::pipeline::authn::Caller;
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::{ExecuteError, Mutation, Prepared};
-use crate::pipeline::query;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
 use crate::services::filter::list_page;
 use crate::services::wire::{kms, page};
-
-#[tonic::async_trait]
-impl KeyService for Api {
-    async fn create_key(&self, request: Request<wire::CreateKeyRequest>) -> Result<Response<wire::Key>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn list_keys(
-        &self,
-        request: Request<wire::ListKeysRequest>,
-    ) -> Result<Response<wire::ListKeysResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn get_key(&self, request: Request<wire::GetKeyRequest>) -> Result<Response<wire::Key>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn list_key_versions(
-        &self,
-        request: Request<wire::ListKeyVersionsRequest>,
-    ) -> Result<Response<wire::ListKeyVersionsResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn update_key(&self, request: Request<wire::UpdateKeyRequest>) -> Result<Response<wire::Key>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn rotate_key(&self, request: Request<wire::RotateKeyRequest>) -> Result<Response<wire::Key>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn enable_key(&self, request: Request<wire::EnableKeyRequest>) -> Result<Response<wire::Key>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn disable_key(&self, request: Request<wire::DisableKeyRequest>) -> Result<Response<wire::Key>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn get_public_key(
-        &self,
-        request: Request<wire::GetPublicKeyRequest>,
-    ) -> Result<Response<wire::PublicKey>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn destroy_key(&self, request: Request<wire::DestroyKeyRequest>) -> Result<Response<wire::Key>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn create_alias(&self, request: Request<wire::CreateAliasRequest>) -> Result<Response<wire::Alias>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn update_alias(&self, request: Request<wire::UpdateAliasRequest>) -> Result<Response<wire::Alias>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn delete_alias(
-        &self,
-        request: Request<wire::DeleteAliasRequest>,
-    ) -> Result<Response<wire::DeleteAliasResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn get_alias(&self, request: Request<wire::GetAliasRequest>) -> Result<Response<wire::Alias>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn list_aliases(
-        &self,
-        request: Request<wire::ListAliasesRequest>,
-    ) -> Result<Response<wire::ListAliasesResponse>, Status> {
-        query::serve(&self.node, request).await
-    }
-
-    async fn import_key(&self, request: Request<wire::ImportKeyRequest>) -> Result<Response<wire::Key>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn import_key_version(
-        &self,
-        request: Request<wire::ImportKeyVersionRequest>,
-    ) -> Result<Response<wire::Key>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn export_key_version(
-        &self,
-        request: Request<wire::ExportKeyVersionRequest>,
-    ) -> Result<Response<wire::ExportKeyVersionResponse>, Status> {
-        let change = (Action::ExportKeyVersion, mutation::encode_for_approval(request.get_ref().clone()));
-        let credentials = Credentials::from_request(&request);
-        match query::serve(&self.node, request).await {
-            Err(status) => Err(approval::request_key_use_approval(&self.node, change, &credentials, status).await),
-            result => result,
-        }
-    }
-
-    async fn restore_key(&self, request: Request<wire::RestoreKeyRequest>) -> Result<Response<wire::Key>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn activate_key_version(
-        &self,
-        request: Request<wire::ActivateKeyVersionRequest>,
-    ) -> Result<Response<wire::Key>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-}
 
 /// Returns the named key.
 ///

@@ -13,64 +13,63 @@ use std::time::Instant;
 
 use audit::Detail;
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::seal_service_server::SealService;
-use tonic::{Request, Response, Status};
 use types::{Action, Principal, Reason, Refusal};
 
-use super::Api;
 use crate::common::config::SealKind;
-use crate::common::errors::log_internal;
-use crate::common::grpc_status::status;
 use crate::common::node_file::pending_seal;
-use crate::frontend::ApiConnection;
 use crate::keystore::seal;
 use crate::node::unsealed::StateView;
 use crate::node::{Node, Phase, UnsealInput, manual_seal};
 use crate::pipeline::authn::Caller;
-use crate::pipeline::mutation;
-use crate::pipeline::query;
+use crate::pipeline::context::{RequestContext, Response};
+use crate::pipeline::operation::CustomRequest;
 use crate::pipeline::query::{Consistency, Query};
 use crate::pipeline::target::Target;
+use crate::pipeline::{query, run_to_completion};
 
-#[tonic::async_trait]
-impl SealService for Api {
-    async fn unseal(&self, request: Request<wire::UnsealRequest>) -> Result<Response<wire::SealStatus>, Status> {
-        let over_network = request.extensions().get::<ApiConnection>().is_some();
-        if over_network {
-            let no_secret_given = request.get_ref().passphrase.is_empty() && request.get_ref().share.is_empty();
-            check_remote_unseal(&self.node, no_secret_given).map_err(|refusal| status(&refusal))?;
-        }
+impl CustomRequest for wire::UnsealRequest {
+    const NAME: &'static str = Action::Unseal.as_str();
+    type Output = wire::SealStatus;
+
+    async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
+        let (semaphore, principal) = if context.is_local() {
+            (&node.local_unseal, Principal::LocalAdmin)
+        } else {
+            check_remote_unseal(node, self.passphrase.is_empty() && self.share.is_empty())?;
+            (&node.remote_unseal, Principal::Unauthenticated)
+        };
         // Concurrent attempts are rejected, not queued. An attacker could fill a queue, disconnect, and still delay the
         // operator.
-        let semaphore = if over_network { &self.node.remote_unseal } else { &self.node.local_unseal };
         let permit = Arc::clone(semaphore).try_acquire_owned().map_err(|_| {
-            status(&Refusal::new(Reason::LimitExceeded, "another unseal attempt is in progress: try again in a moment"))
+            Refusal::new(Reason::LimitExceeded, "another unseal attempt is in progress: try again in a moment")
         })?;
-        let principal = if over_network { Principal::Unauthenticated } else { Principal::LocalAdmin };
-        let wire::UnsealRequest { passphrase, share } = request.into_inner();
         let (passphrase, share) =
-            (crypto::SecretBytes::from_vec(passphrase), crypto::SecretBytes::from_vec(share.into_bytes()));
+            (crypto::SecretBytes::from_vec(self.passphrase), crypto::SecretBytes::from_vec(self.share.into_bytes()));
         let secret = if share.is_empty() { UnsealInput::Passphrase(passphrase) } else { UnsealInput::Share(share) };
-        let node = Arc::clone(&self.node);
-        // Spawned so that it completes even if the caller disconnects. A partial unseal would hold the log open without
-        // serving.
-        let task = tokio::spawn(async move {
+        let node = Arc::clone(node);
+        // A partial unseal would hold the log open without serving.
+        run_to_completion(async move {
             let _permit = permit;
-            node.lifecycle.unseal(&node, secret, principal).await
-        });
-        let result = task.await.unwrap_or_else(|error| Err(log_internal(error)));
-        result.map_err(|refusal| status(&refusal))?;
-        Ok(Response::new(seal_status(&self.node)))
+            node.lifecycle.unseal(&node, secret, principal).await?;
+            Ok(Response::new(seal_status(&node)))
+        })
+        .await
     }
+}
 
-    /// Writes the audit record before sealing, because a sealed node cannot write one.
-    async fn seal(&self, request: Request<wire::SealRequest>) -> Result<Response<wire::SealStatus>, Status> {
-        let node = Arc::clone(&self.node);
-        // Use one task, so that the node is still sealed if the caller disconnects after the audit record is written.
-        let task = tokio::spawn(async move {
-            let response = match request.extensions().get::<ApiConnection>() {
-                Some(_) => query::serve(&node, request).await?,
-                None => Response::new(record_local_seal(&node, request.get_ref()).await.map_err(|why| status(&why))?),
+/// Writes the audit record before sealing, because a sealed node cannot write one.
+impl CustomRequest for wire::SealRequest {
+    const NAME: &'static str = Action::Seal.as_str();
+    type Output = wire::SealStatus;
+
+    async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
+        let node = Arc::clone(node);
+        // The node must be sealed even if the caller disconnects after the audit record is written.
+        run_to_completion(async move {
+            let response = if context.is_local() {
+                Response::new(record_local_seal(&node, &self).await?)
+            } else {
+                query::serve(&node, context, self).await?
             };
             let marked_sealed = manual_seal::prepare_to_seal(&node).await;
             Arc::clone(&node).spawn_finite("seal", async move {
@@ -78,94 +77,69 @@ impl SealService for Api {
                     tracing::error!(%refusal, "cannot seal the node");
                 }
             });
-            marked_sealed.map_err(|refusal| status(&refusal))?;
+            marked_sealed?;
             Ok(response)
-        });
-        task.await.unwrap_or_else(|error| Err(status(&log_internal(error))))
+        })
+        .await
     }
+}
 
-    /// Unauthenticated, because the health service exposes the same information.
-    async fn get_status(
-        &self,
-        _request: Request<wire::SealServiceGetStatusRequest>,
-    ) -> Result<Response<wire::SealStatus>, Status> {
-        Ok(Response::new(seal_status(&self.node)))
+/// Unauthenticated, because the health service exposes the same information.
+impl CustomRequest for wire::SealServiceGetStatusRequest {
+    const NAME: &'static str = Action::GetSealStatus.as_str();
+    type Output = wire::SealStatus;
+
+    async fn handle(self, node: &Arc<Node>, _context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
+        Ok(Response::new(seal_status(node)))
     }
+}
 
-    async fn add_seal(&self, request: Request<wire::AddSealRequest>) -> Result<Response<wire::SealStatus>, Status> {
-        serve_to_completion(&self.node, request).await
+impl CustomRequest for wire::AddSealRequest {
+    const NAME: &'static str = Action::AddSeal.as_str();
+    type Output = wire::SealStatus;
+
+    async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
+        serve_to_completion(node, context, self).await
     }
+}
 
-    async fn delete_seal(
-        &self,
-        request: Request<wire::DeleteSealRequest>,
-    ) -> Result<Response<wire::SealStatus>, Status> {
-        serve_to_completion(&self.node, request).await
+impl CustomRequest for wire::DeleteSealRequest {
+    const NAME: &'static str = Action::DeleteSeal.as_str();
+    type Output = wire::SealStatus;
+
+    async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
+        serve_to_completion(node, context, self).await
     }
+}
 
-    /// Available only on the admin socket. Recovery must require both host access and a seal, and remote access would
-    /// allow guessing.
-    async fn recover_operator(
-        &self,
-        request: Request<wire::RecoverOperatorRequest>,
-    ) -> Result<Response<wire::RecoverOperatorResponse>, Status> {
-        if request.extensions().get::<ApiConnection>().is_some() {
+/// Available only on the admin socket. Recovery must require both host access and a seal, and remote access would allow
+/// guessing.
+impl CustomRequest for wire::RecoverOperatorRequest {
+    const NAME: &'static str = Action::RecoverOperator.as_str();
+    type Output = wire::RecoverOperatorResponse;
+
+    async fn handle(
+        self,
+        node: &Arc<Node>,
+        context: RequestContext,
+    ) -> Result<Response<wire::RecoverOperatorResponse>, Refusal> {
+        if !context.is_local() {
             let text = "operator recovery is only available on a node's host: run `chancery operator recover --socket DATA_DIR/admin.sock`";
-            return Err(status(&Refusal::new(Reason::PermissionDenied, text)));
+            return Err(Refusal::new(Reason::PermissionDenied, text));
         }
-        let permit = Arc::clone(&self.node.local_unseal).try_acquire_owned().map_err(|_| {
-            status(&Refusal::new(
+        let permit = Arc::clone(&node.local_unseal).try_acquire_owned().map_err(|_| {
+            Refusal::new(
                 Reason::LimitExceeded,
                 "another unseal or recovery attempt is in progress on this node: try again in a moment",
-            ))
+            )
         })?;
-        let (node, request) = (Arc::clone(&self.node), request.into_inner());
-        // Spawned so that the permit is held until the attempt ends, even if the caller disconnects.
-        let task = tokio::spawn(async move {
+        let node = Arc::clone(node);
+        // The permit must be held until the attempt ends, even if the caller disconnects.
+        run_to_completion(async move {
             let _permit = permit;
-            node.lifecycle.recover_operator(&node, request).await
-        });
-        let result = task.await.unwrap_or_else(|error| Err(log_internal(error)));
-        result.map(Response::new).map_err(|refusal| status(&refusal))
-    }
-
-    async fn set_peer_unseal(
-        &self,
-        request: Request<wire::SetPeerUnsealRequest>,
-    ) -> Result<Response<wire::SetPeerUnsealResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn approve_unseal(
-        &self,
-        request: Request<wire::ApproveUnsealRequest>,
-    ) -> Result<Response<wire::ApproveUnsealResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn cancel_unseal_grant(
-        &self,
-        request: Request<wire::CancelUnsealGrantRequest>,
-    ) -> Result<Response<wire::CancelUnsealGrantResponse>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn rotate_root_key(
-        &self,
-        request: Request<wire::RotateRootKeyRequest>,
-    ) -> Result<Response<wire::RootKey>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn cancel_root_key_rotation(
-        &self,
-        request: Request<wire::CancelRootKeyRotationRequest>,
-    ) -> Result<Response<wire::RootKey>, Status> {
-        mutation::serve(&self.node, request).await
-    }
-
-    async fn get_root_key(&self, request: Request<wire::GetRootKeyRequest>) -> Result<Response<wire::RootKey>, Status> {
-        query::serve(&self.node, request).await
+            node.lifecycle.recover_operator(&node, self).await.map(Response::new)
+        })
+        .await
     }
 }
 
@@ -173,11 +147,11 @@ impl SealService for Api {
 /// on disk without an audit record, or after the node considers it removed.
 async fn serve_to_completion<Q: Query<Output: 'static> + 'static>(
     node: &Arc<Node>,
-    request: Request<Q>,
-) -> Result<Response<Q::Output>, Status> {
+    context: RequestContext,
+    request: Q,
+) -> Result<Response<Q::Output>, Refusal> {
     let node = Arc::clone(node);
-    let task = tokio::spawn(async move { query::serve(&node, request).await });
-    task.await.unwrap_or_else(|error| Err(status(&log_internal(error))))
+    run_to_completion(async move { query::serve(&node, context, request).await }).await
 }
 
 /// Returns true if an unseal attempt could succeed without a secret from the caller. The `file` and `pkcs11` seals need

@@ -297,6 +297,28 @@ impl Cluster {
         tls::channel(Connector::new(address, Arc::new(tls))).expect("build channel")
     }
 
+    /// Opens a TLS connection to a node's API port with the given ALPN protocol, as the operator or anonymously.
+    pub(crate) async fn connect_tls(
+        &self,
+        index: usize,
+        protocol: &str,
+        has_certificate: bool,
+    ) -> tokio_rustls::client::TlsStream<tokio::net::TcpStream> {
+        let (address, spki) = self.api_endpoint(index);
+        let verifier = PinnedServerVerifier::new(PinSet::new([spki]));
+        let mut tls = tls::client_config(&self.operator, verifier.clone()).expect("build TLS config");
+        if !has_certificate {
+            tls = rustls::ClientConfig::builder()
+                .dangerous()
+                .with_custom_certificate_verifier(verifier)
+                .with_no_client_auth();
+        }
+        tls.alpn_protocols = vec![protocol.into(), tls::ALPN_PINNED.to_vec()];
+        let tcp = tokio::net::TcpStream::connect(address.as_str()).await.expect("connect");
+        let name = "node".try_into().expect("valid server name");
+        tokio_rustls::TlsConnector::from(Arc::new(tls)).connect(name, tcp).await.expect("TLS handshake")
+    }
+
     /// Returns a client for the peer port of node `to` that has only the identity key of node `from`, and not the root
     /// key.
     pub(crate) fn peer_client(

@@ -1,0 +1,57 @@
+//! The instructions for using a running development cluster from another terminal.
+
+use chancery_client::credentials::CredentialsDir;
+use chancery_client::private_file;
+use chancery_client::tls::Identity;
+use proto::ca::v1::GetApiTlsRequest;
+use zeroize::Zeroizing;
+
+use super::dev_cluster::{DevCluster, DevPrincipal};
+use super::step_error::StepError;
+use super::steps::KEY;
+use crate::input::values;
+
+const CA_FILE: &str = "ca.pem";
+/// The admin's certificate and private key, in one file as curl accepts them.
+const CLIENT_FILE: &str = "admin.pem";
+
+/// Writes the files that curl needs, and returns the shell commands to print.
+pub(super) async fn prepare(cluster: &DevCluster) -> Result<String, StepError> {
+    write_tls_files(cluster).await?;
+    let bin = cluster.program().parent().map(|directory| directory.display().to_string()).unwrap_or_default();
+    let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.to_string()).collect();
+    let path = |name: &str| cluster.layout.path(name).display().to_string();
+    Ok(format!(
+        r#"In another terminal:
+  export PATH="{bin}:$PATH"
+  export CHANCERY_ADDR={addresses} CHANCERY_IDENTITY={admin}
+  export SPIFFE_ENDPOINT_SOCKET=unix://{socket}
+  export CHANCERY_URL=https://{first} CHANCERY_CACERT={ca_file}
+  curl --cacert "$CHANCERY_CACERT" --cert {client_file} \
+    -H 'Content-Type: application/json' -d '{{"plaintext": "aGVsbG8="}}' "$CHANCERY_URL/v1/{KEY}:encrypt"
+Ctrl-C stops everything."#,
+        addresses = nodes.join(","),
+        admin = path(DevPrincipal::Operator.dir_name()),
+        socket = cluster.agent_socket().display(),
+        first = cluster.api_address()?,
+        ca_file = path(CA_FILE),
+        client_file = path(CLIENT_FILE),
+    ))
+}
+
+async fn write_tls_files(cluster: &DevCluster) -> Result<(), StepError> {
+    let api_tls = cluster.client()?.authorities().get_api_tls(GetApiTlsRequest {}).await?;
+    let roots: String = api_tls.roots.iter().map(|root| certificate_pem(&root.certificate)).collect();
+    private_file::write(&cluster.layout.path(CA_FILE), roots.as_bytes())?;
+
+    let credentials = CredentialsDir::open(cluster.layout.path(DevPrincipal::Operator.dir_name()))?;
+    let signer = credentials.read_key(&|| Err("`chancery dev` does not support encrypted keys".to_owned()))?;
+    let certified = Identity::self_signed(&signer, "admin", values::now())?.certified_key();
+    let mut file = Zeroizing::new(pem::encode(&pem::Pem::new("PRIVATE KEY", signer.to_pkcs8().expose())));
+    file.extend(certified.cert.iter().map(|der| certificate_pem(der)));
+    Ok(private_file::write(&cluster.layout.path(CLIENT_FILE), file.as_bytes())?)
+}
+
+fn certificate_pem(der: &[u8]) -> String {
+    pem::encode(&pem::Pem::new("CERTIFICATE", der))
+}

@@ -1,0 +1,123 @@
+//! Serves an operation of the registry as a gRPC method. tonic does the framing, and the messages stay encoded.
+
+use std::sync::Arc;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use http::request::Parts;
+use http::{Extensions, HeaderMap};
+use tonic::body::Body;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::metadata::MetadataMap;
+use tonic::server::Grpc;
+use tonic::{Code, Request, Status, Streaming};
+use tower::service_fn;
+use tracing::instrument::Instrumented;
+use types::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
+use types::{FrontEnd, Reason, Refusal};
+
+use super::inline::InlineHandler;
+use super::request_buffer::BufferedBody;
+use crate::common::grpc_status::status;
+use crate::frontend::listener::ApiConnection;
+use crate::node::Node;
+use crate::pipeline::context::{RequestContext, Response};
+use crate::pipeline::operation::{Handler, Operation, ResponseFuture};
+
+/// An operation bound to a node and a port.
+#[derive(Clone)]
+pub(super) struct GrpcOperation {
+    pub(super) operation: &'static Operation,
+    pub(super) node: Arc<Node>,
+    pub(super) front_end: FrontEnd,
+}
+
+impl GrpcOperation {
+    /// Handles one call.
+    pub(super) async fn serve(self, request: http::Request<BufferedBody>) -> http::Response<Body> {
+        let mut grpc =
+            Grpc::new(BytesCodec).apply_max_message_size_config(Some(REQUEST_BYTES_MAX), Some(MESSAGE_BYTES_MAX));
+        match self.operation.handler {
+            Handler::Unary(_) => grpc.unary(service_fn(move |request| self.clone().unary(request)), request).await,
+            Handler::Streaming(_) => {
+                grpc.streaming(service_fn(move |request| self.clone().streaming(request)), request).await
+            }
+        }
+    }
+
+    async fn unary(self, request: Request<Bytes>) -> Result<tonic::Response<Vec<u8>>, Status> {
+        let context = self.context(request.extensions(), request.metadata().as_ref());
+        let call = self.operation.call(&self.node, context, request.get_ref());
+        drop(request);
+        call.await.map(into_tonic).map_err(|refusal| status(&refusal))
+    }
+
+    async fn streaming(
+        self,
+        request: Request<Streaming<Bytes>>,
+    ) -> Result<tonic::Response<BoxStream<'static, Result<Vec<u8>, Status>>>, Status> {
+        let context = self.context(request.extensions(), request.metadata().as_ref());
+        let requests = request.into_inner().map_err(|error| read_error(&error)).boxed();
+        let response =
+            self.operation.call_streaming(&self.node, context, requests).await.map_err(|refusal| status(&refusal))?;
+        Ok(into_tonic(response.map(|messages| messages.map_err(|refusal| status(&refusal)).boxed())))
+    }
+
+    fn context(&self, extensions: &Extensions, headers: &HeaderMap) -> RequestContext {
+        RequestContext::new(ApiConnection::credentials(extensions, self.front_end), headers)
+    }
+}
+
+impl InlineHandler for GrpcOperation {
+    fn call(&self, head: &Parts, message: &[u8]) -> Instrumented<ResponseFuture<'_, Vec<u8>>> {
+        self.operation.call(&self.node, self.context(&head.extensions, &head.headers), message)
+    }
+}
+
+fn into_tonic<T>(response: Response<T>) -> tonic::Response<T> {
+    tonic::Response::from_parts(MetadataMap::from_headers(response.headers), response.message, Extensions::new())
+}
+
+/// Converts the error for an oversized or malformed message in a request stream.
+fn read_error(error: &Status) -> Refusal {
+    let reason = if error.code() == Code::OutOfRange { Reason::LimitExceeded } else { Reason::InvalidArgument };
+    Refusal::new(reason, format!("cannot read a stream message: {}", error.message()))
+}
+
+/// Passes encoded messages through unchanged.
+pub(super) struct BytesCodec;
+
+impl Codec for BytesCodec {
+    type Encode = Vec<u8>;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for BytesCodec {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn encode(&mut self, message: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for BytesCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}

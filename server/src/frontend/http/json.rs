@@ -1,0 +1,113 @@
+//! Converts between JSON and protobuf messages, using the canonical proto3 JSON mapping.
+
+use prost::Message as _;
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions, Value};
+use serde::Deserializer;
+use types::{Reason, Refusal};
+
+use super::route::Route;
+
+/// The longest error message that quotes the caller's input, in characters.
+const MESSAGE_CHARS_MAX: usize = 400;
+
+/// Builds the encoded request message from the JSON body, the path fields and the query string.
+///
+/// # Errors
+/// Returns [`Reason::InvalidArgument`], naming the field, for malformed JSON, an unknown field, a value of the wrong
+/// type, or a field that is given twice with different values.
+pub(super) fn decode_request(
+    route: &Route,
+    path_fields: &[(&str, String)],
+    query: &str,
+    body: &[u8],
+) -> Result<Vec<u8>, Refusal> {
+    let mut request = DynamicMessage::new(route.rpc.input());
+    if !body.is_empty() {
+        if !route.has_body() {
+            return Err(invalid(format!("a {} request has no body: use query parameters", route.method)));
+        }
+        match route.body_field.and_then(|name| route.rpc.input().get_field_by_name(name)) {
+            Some(field) => request.set_field(&field, Value::Message(parse_body(message_type(&field)?, body)?)),
+            None => request = parse_body(route.rpc.input(), body)?,
+        }
+    }
+    for (name, value) in path_fields {
+        set_field(&mut request, name, value)?;
+    }
+    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+        set_field(&mut request, &name, &value)?;
+    }
+    Ok(request.encode_to_vec())
+}
+
+/// Converts an encoded response message to JSON. Scalar and repeated fields are present even if they are empty.
+///
+/// # Errors
+/// Returns [`Reason::Internal`] if the message has no JSON form.
+pub(super) fn encode_response(descriptor: MessageDescriptor, message: &[u8]) -> Result<Vec<u8>, Refusal> {
+    let internal = |_: &dyn std::error::Error| Refusal::new(Reason::Internal, "cannot convert the response to JSON");
+    let message = DynamicMessage::decode(descriptor, message).map_err(|error| internal(&error))?;
+    let mut serializer = serde_json::Serializer::new(Vec::new());
+    let options = SerializeOptions::new().skip_default_fields(false);
+    message.serialize_with_options(&mut serializer, &options).map_err(|error| internal(&error))?;
+    let mut json = serializer.into_inner();
+    json.push(b'\n');
+    Ok(json)
+}
+
+fn parse_body(descriptor: MessageDescriptor, body: &[u8]) -> Result<DynamicMessage, Refusal> {
+    let mut json = serde_json::Deserializer::from_slice(body);
+    let message = deserialize(descriptor, &mut json)?;
+    json.end().map_err(|error| invalid(format!("invalid JSON body: {error}")))?;
+    Ok(message)
+}
+
+fn deserialize<'de>(descriptor: MessageDescriptor, json: impl Deserializer<'de>) -> Result<DynamicMessage, Refusal> {
+    let mut track = serde_path_to_error::Track::new();
+    let result = DynamicMessage::deserialize(descriptor, serde_path_to_error::Deserializer::new(json, &mut track));
+    result.map_err(|error| match track.path().to_string().trim_end_matches(['.', '?']) {
+        "" => invalid(format!("invalid JSON body: {error}")),
+        field => invalid(format!("invalid field `{field}`: {error}")),
+    })
+}
+
+/// Sets the field at the dotted `path` from its text form, or appends to it if it is repeated.
+fn set_field(message: &mut DynamicMessage, path: &str, text: &str) -> Result<(), Refusal> {
+    let descriptor = prost_reflect::ReflectMessage::descriptor(message);
+    let (name, rest) = path.split_once('.').map_or((path, None), |(name, rest)| (name, Some(rest)));
+    let field = descriptor.get_field_by_json_name(name).or_else(|| descriptor.get_field_by_name(name));
+    let field =
+        field.ok_or_else(|| invalid(format!("unknown parameter `{name}`: {} has no such field", descriptor.name())))?;
+    if let Some(rest) = rest {
+        return match message.get_field_mut(&field) {
+            Value::Message(inner) => set_field(inner, rest, text),
+            _ => Err(invalid(format!("unknown parameter `{path}`: `{name}` has no fields"))),
+        };
+    }
+    let mut json = match (field.kind(), text.parse::<bool>()) {
+        (Kind::Bool, Ok(flag)) => serde_json::Value::from(flag),
+        _ => serde_json::Value::from(text),
+    };
+    if field.is_list() {
+        json = vec![json].into();
+    }
+    let value = deserialize(descriptor, serde_json::json!({ name: json }))?.get_field(&field).into_owned();
+    let is_set = message.has_field(&field);
+    match (message.get_field_mut(&field), value) {
+        (Value::List(items), Value::List(more)) => items.extend(more),
+        (current, value) if is_set && *current != value => {
+            return Err(invalid(format!("field `{name}` is given twice with different values: give it once")));
+        }
+        (current, value) => *current = value,
+    }
+    Ok(())
+}
+
+fn message_type(field: &FieldDescriptor) -> Result<MessageDescriptor, Refusal> {
+    let descriptor = field.kind().as_message().cloned();
+    descriptor.ok_or_else(|| Refusal::new(Reason::Internal, "the body field of this route is not a message"))
+}
+
+fn invalid(message: String) -> Refusal {
+    Refusal::new(Reason::InvalidArgument, message.chars().take(MESSAGE_CHARS_MAX).collect::<String>())
+}

@@ -1,0 +1,174 @@
+//! The HTTP/JSON front end. It serves every public unary RPC on the API port (`docs/reference/http-api.md`).
+//!
+//! It only translates. Authentication, authorization, limits and audit happen in the pipeline, as for gRPC.
+
+mod connection;
+mod error;
+mod json;
+mod openapi;
+mod route;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, OnceLock};
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use bytes::Bytes;
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, ORIGIN, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http_body_util::BodyExt as _;
+use types::limits::{JSON_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
+use types::{FrontEnd, Reason, Refusal};
+
+pub(super) use self::connection::serve_http1;
+use self::error::HttpError;
+use self::route::Route;
+use super::listener::ApiConnection;
+use super::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
+use crate::node::Node;
+use crate::pipeline::context::RequestContext;
+use crate::services::registry::OPERATIONS;
+
+const JSON: &str = "application/json";
+
+struct HttpApi {
+    node: Arc<Node>,
+    budget: MemoryBudget,
+    routes: Vec<Route>,
+    /// Generated on first use.
+    openapi: OnceLock<Bytes>,
+}
+
+/// Returns the router of the JSON API. Request bodies count against `budget` while they arrive.
+///
+/// # Errors
+/// Returns a description of the problem if an HTTP binding in the registry is invalid.
+pub(super) fn router(node: &Arc<Node>, budget: MemoryBudget) -> Result<Router, String> {
+    let api = HttpApi { node: Arc::clone(node), budget, routes: routes()?, openapi: OnceLock::new() };
+    Ok(Router::new()
+        .route("/v1/openapi.json", get(serve_openapi))
+        .fallback(serve_operation)
+        .layer(from_fn(guard_against_browsers))
+        .with_state(Arc::new(api)))
+}
+
+fn routes() -> Result<Vec<Route>, String> {
+    let routes: Result<Vec<_>, _> = OPERATIONS.iter().map(Route::parse_all).collect();
+    Ok(routes?.into_iter().flatten().collect())
+}
+
+/// Rejects requests that a web page caused, and keeps responses out of caches.
+///
+/// A browser attaches the user's client certificate to any request, so a page on another site could otherwise act as
+/// the user.
+async fn guard_against_browsers(request: Request, next: Next) -> Response {
+    let mut response = if is_from_web_page(request.headers()) {
+        let message = "the API does not accept requests from web pages: call it from a server or the command line";
+        HttpError::from(Refusal::new(Reason::PermissionDenied, message)).into_response()
+    } else {
+        next.run(request).await
+    };
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// Browsers send `Origin` with every method but GET and HEAD, and `Sec-Fetch-Site: none` only if the user entered the
+/// address. Pages cannot remove either header.
+fn is_from_web_page(headers: &HeaderMap) -> bool {
+    headers.contains_key(ORIGIN) || headers.get("sec-fetch-site").is_some_and(|site| site != "none")
+}
+
+async fn serve_openapi(State(api): State<Arc<HttpApi>>) -> Response {
+    let document = api.openapi.get_or_init(|| openapi::document(&api.routes).to_string().into());
+    ([(CONTENT_TYPE, JSON)], document.clone()).into_response()
+}
+
+async fn serve_operation(State(api): State<Arc<HttpApi>>, request: Request) -> Result<Response, HttpError> {
+    let result = tokio::time::timeout(REQUEST_TIMEOUT.to_std(), api.call(request)).await;
+    result.unwrap_or_else(|_| {
+        let message = "the request timed out and may have taken effect: retry it with the same `requestId`";
+        Err(HttpError::invalid(StatusCode::REQUEST_TIMEOUT, message))
+    })
+}
+
+impl HttpApi {
+    async fn call(&self, request: Request) -> Result<Response, HttpError> {
+        let (head, body) = request.into_parts();
+        let (route, path_fields) = find_route(&self.routes, &head.method, head.uri.path())?;
+        let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Http);
+        let is_authenticated = || credentials.is_recognized(&self.node);
+        ApiConnection::protect_if(&head.extensions, is_authenticated);
+
+        let body = self.read_body(body, is_authenticated).await?;
+        if !body.is_empty() && !is_json(&head.headers) {
+            let message = "the body must be JSON: send the header `Content-Type: application/json`";
+            return Err(HttpError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+        }
+        let message = json::decode_request(route, &path_fields, head.uri.query().unwrap_or_default(), &body)?;
+        drop(body);
+        if message.len() > REQUEST_BYTES_MAX {
+            return Err(too_large());
+        }
+        let call = route.operation.call(&self.node, RequestContext::new(credentials, &head.headers), &message);
+        drop(message);
+        let response = call.await?;
+        let json = json::encode_response(route.rpc.output(), &response.message)?;
+        Ok((response.headers, [(CONTENT_TYPE, JSON)], json).into_response())
+    }
+
+    /// Reads the whole body, reserving memory for it while the client can still make the node wait.
+    async fn read_body(&self, mut body: Body, is_authenticated: impl Fn() -> bool) -> Result<Vec<u8>, HttpError> {
+        let mut bytes = Vec::new();
+        loop {
+            let reservation = self.budget.reserve(CALL_OVERHEAD_BYTES + bytes.capacity(), &is_authenticated);
+            let _reservation = reservation.map_err(|status| Refusal::new(Reason::LimitExceeded, status.message()))?;
+            let Some(frame) = body.frame().await else { return Ok(bytes) };
+            let frame =
+                frame.map_err(|_| HttpError::invalid(StatusCode::BAD_REQUEST, "the request body is incomplete"))?;
+            bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
+            if bytes.len() > JSON_REQUEST_BYTES_MAX {
+                return Err(too_large());
+            }
+        }
+    }
+}
+
+/// The route of a request, and the fields that its path sets.
+type Match<'a> = (&'a Route, Vec<(&'static str, String)>);
+
+fn find_route<'a>(routes: &'a [Route], method: &Method, path: &str) -> Result<Match<'a>, HttpError> {
+    let mut allowed = Vec::new();
+    for route in routes {
+        match route.match_path(path) {
+            Some(fields) if route.method == method => return Ok((route, fields)),
+            Some(_) => allowed.push(route.method.as_str()),
+            None => {}
+        }
+    }
+    if !allowed.is_empty() {
+        return Err(HttpError::method_not_allowed(&allowed));
+    }
+    let similar = routes.iter().filter(|route| route.has_verb_of(path));
+    let similar: Vec<_> = similar.map(|route| format!("`{} {}`", route.method, route.openapi_path().0)).collect();
+    let hint =
+        if similar.is_empty() { "see /v1/openapi.json".to_owned() } else { format!("use {}", similar.join(" or ")) };
+    Err(Refusal::new(Reason::NotFound, format!("the API has no such path: {hint}")).into())
+}
+
+fn is_json(headers: &HeaderMap) -> bool {
+    let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    content_type.split(';').next().is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(JSON))
+}
+
+fn too_large() -> HttpError {
+    let (json, decoded) = (JSON_REQUEST_BYTES_MAX / 1_024, REQUEST_BYTES_MAX / 1_024);
+    let message =
+        format!("the request exceeds {json} KiB of JSON or {decoded} KiB decoded: split it, or use a data key");
+    HttpError::invalid(StatusCode::PAYLOAD_TOO_LARGE, message)
+}

@@ -1,0 +1,26 @@
+//! The protocols over which a node accepts requests.
+
+use serde::{Deserialize, Serialize};
+
+/// The protocol over which a request arrived. New variants go at the end, because the order is stored.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub enum FrontEnd {
+    /// gRPC on the API port.
+    Grpc,
+    /// JSON over HTTPS on the API port.
+    Http,
+    /// gRPC on the node's local admin socket.
+    AdminSocket,
+}
+
+impl FrontEnd {
+    /// Returns the name used in audit records and logs.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Grpc => "grpc",
+            Self::Http => "http",
+            Self::AdminSocket => "admin_socket",
+        }
+    }
+}

@@ -1,5 +1,5 @@
 # Target names are a stable interface. Do not rename them.
-.PHONY: verify test-slow deny fix proto programs interop acceptance bench chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify test-slow deny fix proto programs interop acceptance baseline bench chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects a test target,
 # so that libraries get the same features as in that build.
@@ -76,7 +76,16 @@ interop:
 acceptance:
 	@test -f "tests/acceptance/suites/$(SUITE).py" || { echo "set SUITE to one of: $(basename $(notdir $(wildcard tests/acceptance/suites/[a-z]*.py)))" >&2; exit 2; }
 	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
-	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) PYTHONPATH=tests/acceptance python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
+	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) CHANCERY_PROFILE=$(PROFILE) PYTHONPATH=tests/acceptance \
+		python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
+
+# Records tests/baseline again, with HEAD as the upgrade baseline. Later builds no longer have to open older data, so
+# read docs/spec/compatibility.md first.
+baseline: PROFILE = dev
+baseline:
+	cargo test --workspace --locked --test recorded_log -- --ignored
+	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
+	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) python3 tests/acceptance/record_baseline.py
 
 # Runs the benchmarks and reports ratios to a baseline from the same run (docs/BENCHMARKS.md, target/bench.json).
 # BENCH_ARGS=--short makes fewer and shorter runs.

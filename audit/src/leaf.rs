@@ -5,11 +5,12 @@ use std::fmt::Write as _;
 
 use serde::Deserialize;
 use types::limits::AUDIT_LEAF_BYTES_MAX;
-use types::{Action, Principal, Reason, RequestId, Time};
+use types::{Action, FrontEnd, Principal, Reason, RequestId, Time};
 
 use crate::{Detail, DetailValue, Event, LogName, Outcome, Record, Text};
 
-/// Encoding version, the first field of every leaf.
+/// Encoding version, the first field of every leaf. New information goes into `detail`, which accepts any name, and
+/// needs no new version (docs/spec/compatibility.md).
 pub const VERSION: u8 = 1;
 
 /// An error from decoding a leaf.
@@ -34,7 +35,7 @@ impl Record {
     #[must_use]
     pub fn to_leaf(&self) -> Vec<u8> {
         let Self { log, index, event } = self;
-        let Event { at, principal, action, resource, outcome, request_id, source, detail } = event;
+        let Event { at, principal, action, resource, outcome, request_id, source, front_end, detail } = event;
         let mut leaf = String::with_capacity(384);
         // Writing to a String cannot fail. `Text`, names and SPIFFE IDs never need JSON escaping.
         let _ = write!(leaf, r#"{{"v":{VERSION},"log":"{log}","index":{index},"at_ms":{}"#, at.0);
@@ -48,6 +49,9 @@ impl Record {
         }
         if let Some(source) = source {
             let _ = write!(leaf, r#","source":"{source}""#);
+        }
+        if let Some(front_end) = front_end {
+            let _ = write!(leaf, r#","front_end":"{}""#, front_end.as_str());
         }
         leaf.push_str(r#","detail":{"#);
         for (i, (name, fact)) in detail.iter().enumerate() {
@@ -92,6 +96,7 @@ struct WireRecord {
     reason: Option<String>,
     request_id: Option<String>,
     source: Option<String>,
+    front_end: Option<String>,
     detail: BTreeMap<String, WireValue>,
 }
 
@@ -117,6 +122,7 @@ impl WireRecord {
             outcome: outcome(&self.outcome, self.reason.as_deref())?,
             request_id: self.request_id.as_deref().map(request_id).transpose()?,
             source: self.source.map(|s| s.parse().map_err(|_| LeafError::Field("source"))).transpose()?,
+            front_end: self.front_end.as_deref().map(front_end).transpose()?,
             detail: detail(self.detail)?,
         };
         let log = LogName::parse(&self.log).ok_or(LeafError::Field("log"))?;
@@ -136,6 +142,11 @@ fn outcome(text: &str, reason: Option<&str>) -> Result<Outcome, LeafError> {
 
 fn request_id(text: &str) -> Result<RequestId, LeafError> {
     RequestId::parse(text).ok_or(LeafError::Field("request_id"))
+}
+
+fn front_end(text: &str) -> Result<FrontEnd, LeafError> {
+    let all = [FrontEnd::Grpc, FrontEnd::Http, FrontEnd::AdminSocket];
+    all.into_iter().find(|front_end| front_end.as_str() == text).ok_or(LeafError::Field("front_end"))
 }
 
 fn detail(facts: BTreeMap<String, WireValue>) -> Result<Detail, LeafError> {
@@ -178,6 +189,14 @@ mod tests {
         assert_eq!(record.log, LogName::Cluster);
         assert_eq!(record.event.detail.get("version"), Some(&DetailValue::Count(2)));
         assert_eq!(record.to_leaf(), EXAMPLE.as_bytes());
+    }
+
+    #[test]
+    fn source_and_front_end_precede_detail() {
+        let leaf = EXAMPLE.replace(r#""detail""#, r#""source":"192.0.2.7:50412","front_end":"http","detail""#);
+        let event = Record::from_leaf(leaf.as_bytes()).expect("valid leaf").event;
+        assert_eq!((event.source, event.front_end), ("192.0.2.7:50412".parse().ok(), Some(FrontEnd::Http)));
+        assert_eq!(Record::from_leaf(leaf.replace("http", "smtp").as_bytes()), Err(LeafError::Field("front_end")));
     }
 
     #[test]
@@ -286,17 +305,19 @@ mod tests {
             log in logs(), (index, at) in any::<(u64, u64)>(), principal in principals(),
             action in prop::sample::select(Action::ALL), resource in any::<String>(), outcome in outcomes(),
             id in any::<Option<[u8; 16]>>(), source in any::<Option<std::net::SocketAddr>>(), detail in facts(),
+            front_end in prop::option::of(prop::sample::select(vec![FrontEnd::Grpc, FrontEnd::Http, FrontEnd::AdminSocket])),
         ) {
             let version_7 = |id: [u8; 16]| (u128::from_be_bytes(id) & !(0xf << 76) & !(3 << 62)) | 7 << 76 | 2 << 62;
             let request_id = id.map(|id| RequestId(version_7(id).to_be_bytes()));
             let resource = Text::sanitize(&resource);
             let at = Time(at);
-            let record = Event { at, principal, action, resource, outcome, request_id, source, detail }.into_record(log, index);
+            let record = Event { at, principal, action, resource, outcome, request_id, source, front_end, detail }.into_record(log, index);
             let leaf = record.to_leaf();
             // The flow label of an IPv6 source is not encoded. Everything else round-trips.
             let read = Record::from_leaf(&leaf).expect("leaf decodes");
             prop_assert_eq!(read.to_leaf(), leaf);
             prop_assert_eq!(read.event.detail, record.event.detail);
+            prop_assert_eq!(read.event.front_end, front_end);
             prop_assert_eq!(read.event.outcome, record.event.outcome);
         }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use types::{Action, NodeId, Principal, Reason, RequestId, Time};
+use types::{Action, FrontEnd, NodeId, Principal, Reason, RequestId, Time};
 
 use crate::{Detail, Text};
 
@@ -44,6 +44,8 @@ pub struct Event {
     pub request_id: Option<RequestId>,
     /// The remote address, if the call came over the network.
     pub source: Option<SocketAddr>,
+    /// The interface through which the call arrived. `None` for work that a node does on its own.
+    pub front_end: Option<FrontEnd>,
     /// Additional non-secret fields.
     pub detail: Detail,
 }
@@ -114,6 +116,7 @@ impl Event {
             outcome: Outcome::Allow,
             request_id: None,
             source: None,
+            front_end: None,
             detail: Detail::default(),
         }
     }

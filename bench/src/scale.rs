@@ -197,8 +197,15 @@ async fn update_key(handle: &RaftHandle<BenchMachine>, keys: usize, n: &mut usiz
         change: kms::KeyChange::with_rotation_period(Some(Millis::from_hours(24 + (*n % 100) as u64))),
     });
     let preconditions = Some(handle.state().state.0.preconditions(&command, Time::NEVER));
-    let proposal = Proposal { actor: operator()?, at: now()?, request: None, preconditions, command };
-    let payload = postcard::to_stdvec(&proposal)?;
+    let proposal = Proposal {
+        actor: operator()?,
+        at: now()?,
+        request: None,
+        preconditions,
+        command,
+        origin: state::RequestOrigin::default(),
+    };
+    let payload = state::codec::encode(&proposal);
     let bytes = payload.len() as u64;
     handle.propose(payload, TIMEOUT).await?;
     Ok(bytes)
@@ -269,7 +276,14 @@ impl BenchMachine {
     fn apply_command(&mut self, actor: Principal, command: Command) -> Result<(), BoxError> {
         self.index_offset += 1;
         let preconditions = Some(self.state.preconditions(&command, Time::NEVER));
-        let proposal = Proposal { actor, at: now()?, request: None, preconditions, command };
+        let proposal = Proposal {
+            actor,
+            at: now()?,
+            request: None,
+            preconditions,
+            command,
+            origin: state::RequestOrigin::default(),
+        };
         self.state.apply(&Entry { index: self.index_offset, proposal }).reply.map(drop).map_err(Into::into)
     }
 }
@@ -278,7 +292,7 @@ impl Machine for BenchMachine {
     type Snapshot = StateSnapshot;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Vec<u8> {
-        if let Ok(proposal) = postcard::from_bytes::<Proposal>(payload) {
+        if let Ok(proposal) = state::codec::decode::<Proposal>(payload) {
             self.state.apply(&Entry { index: self.index_offset + index, proposal });
         }
         self.gaps.record_apply();
@@ -397,5 +411,6 @@ fn init_command() -> Result<Command, BoxError> {
         operator_expires: now()?.after(types::limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: wrapped,
         namespace_id: KeyId([7; 16]),
+        version: state::VERSION_NEWEST,
     })))
 }

@@ -526,20 +526,6 @@ mod tests {
         assert_eq!((updated.created(), updated.revision()), (Time(5), Revision(9)));
     }
 
-    #[test]
-    fn entry_encoding_is_stable() {
-        let filled = EntrySpec {
-            dns_names: vec![Template::parse("a.pay.example").expect("valid template")],
-            hint: "api".to_owned(),
-            ..spec("spiffe://example.org/ns/pay/api")
-        };
-        let entry = check(filled).expect("valid entry");
-        let bytes = postcard::to_stdvec(&entry).expect("encodes");
-        let printed: String = bytes.escape_ascii().map(char::from).collect();
-        expect_test::expect![[r#"\x1fspiffe://example.org/ns/pay/api\x06node-1\x01\runix:uid:1000\x80\xdd\xdb\x01\x01\ra.pay.example\x03api\x00\x00\x00\x05\x07"#]].assert_eq(&printed);
-        assert_eq!(postcard::from_bytes::<Entry>(&bytes).expect("decodes"), entry);
-    }
-
     proptest! {
         #[test]
         fn only_paths_inside_namespace_are_accepted(path in "(/[a-z.]{1,5}){1,5}") {

@@ -15,7 +15,7 @@ use crate::Suite;
 
 macro_rules! algorithms {
     ($($(#[$doc:meta])* $variant:ident = $text:literal, $number:literal, $primitive:expr;)*) => {
-        /// A key's algorithm, fixed at creation. Append new variants at the end, because the variant index is stored.
+        /// A key's algorithm, fixed at creation.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Algorithm {
             $($(#[$doc])* $variant,)*
@@ -309,7 +309,6 @@ mod tests {
         for (index, algorithm) in Algorithm::ALL.iter().enumerate() {
             assert_eq!(usize::from(algorithm.number()), index);
             assert_eq!(Algorithm::parse(algorithm.as_str()), Some(*algorithm));
-            assert_eq!(postcard::to_stdvec(algorithm).expect("encodes"), [algorithm.number()]);
             assert_ne!(algorithm.secret_bytes().is_some(), algorithm.key_type().is_some());
         }
         assert_eq!(Algorithm::parse("aes"), None);

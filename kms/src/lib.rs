@@ -28,6 +28,7 @@ pub mod import_export;
 pub mod key;
 pub mod mac;
 pub mod material;
+mod nested_option;
 pub mod public_key;
 pub mod rotation;
 pub mod settings;

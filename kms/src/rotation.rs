@@ -25,7 +25,7 @@ pub(crate) struct PrimaryVersion {
     pub(crate) since: Time,
 }
 
-/// The reason that a version was created. Append new variants at the end, because the variant index is stored.
+/// The reason that a version was created.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum RotationCause {
     /// The first version of a key.

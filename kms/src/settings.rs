@@ -30,6 +30,7 @@ pub struct KeySettings {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct KeyChange {
     /// The new rotation period. `Some(None)` disables scheduled rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "crate::nested_option::deserialize")]
     pub rotation_period: Option<Option<Millis>>,
     /// Replaces all labels.
     pub labels: Option<Labels>,

@@ -5,7 +5,7 @@ use types::{KeyId, Reason, Refusal, Revision, Time};
 
 use crate::{CheckValue, RotationCause, ScheduledDestruction};
 
-/// The lifecycle state of a version. Append new variants at the end, because the variant index is stored.
+/// The lifecycle state of a version.
 ///
 /// NIST SP 800-57 part 1 §7 calls these states active, suspended, destroyed and pre-active. A version that is scheduled
 /// for destruction counts as suspended.
@@ -23,7 +23,7 @@ pub enum VersionState {
     DestroyScheduled(ScheduledDestruction),
 }
 
-/// The source of a version's key material. Append new variants at the end, because the variant index is stored.
+/// The source of a version's key material.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Origin {
     /// A node generated the material.

@@ -18,16 +18,17 @@ mod model;
 mod store;
 mod subjects;
 
+pub use engine::divergence::{Comparison, HashMonitor};
 pub use model::{
     AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditLeaf, AuthorityCommand,
     AuthorityStep, ClusterCommand, Command, Effect, Entry, EntryBatch, EntryBody, EntryCommand, FederationCommand,
     IdempotencyKey, JoinKind, JoinTokenCommand, KeyCommand, KeyTransfer, NamespaceCommand, NamespaceSettings,
     NewCluster, NewGeneration, NodeChange, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome,
-    PeerUnsealCommand, Proposal, ROOT_EPOCH_FIRST, Reply, RevocationAction, RevocationCommand, RoleCommand,
-    RootKeyCommand, SealKind, SealProof, UsageCommand, VERSION_FIRST, VERSION_NEWEST,
+    PeerUnsealCommand, Proposal, ROOT_EPOCH_FIRST, Reply, RequestOrigin, RevocationAction, RevocationCommand,
+    RoleCommand, RootKeyCommand, SealKind, SealProof, StateHash, UsageCommand, VERSION_FIRST, VERSION_NEWEST,
 };
-pub use store::State;
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
+pub use store::{State, codec};
 pub use subjects::access::credentials::CredentialError;
 pub use subjects::backup::journal::PendingJournalRecord;
 pub use subjects::backup::reconcile::ReconciledBackup;

@@ -2,16 +2,25 @@
 
 use serde::{Deserialize, Serialize};
 
+macro_rules! since {
+    () => {
+        None
+    };
+    ($version:literal) => {
+        Some($version)
+    };
+}
+
 macro_rules! actions {
-    ($($(#[$doc:meta])* $variant:ident = $service:literal . $method:literal, $kind:ident;)*) => {
-        /// An RPC of the API. Add new actions at the end, because the variant index is persisted.
+    ($($(#[$doc:meta])* $variant:ident = $service:literal . $method:literal, $kind:ident $(, since $version:literal)?;)*) => {
+        /// An RPC of the API. One that needs a newer cluster version ends with `, since N` (docs/spec/compatibility.md).
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Action {
             $($(#[$doc])* $variant,)*
         }
 
         impl Action {
-            /// Every action, in stored order.
+            /// Every action.
             pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
             /// Returns `Service.Method`, the name used in audit records and the authorization matrix.
@@ -24,6 +33,12 @@ macro_rules! actions {
             #[must_use]
             pub const fn kind(self) -> ActionKind {
                 match self { $(Self::$variant => ActionKind::$kind,)* }
+            }
+
+            /// Returns the cluster version that introduced the action, or `None` if every version has it.
+            #[must_use]
+            pub const fn since_version(self) -> Option<u32> {
+                match self { $(Self::$variant => since!($($version)?),)* }
             }
 
             /// Parses a `Service.Method` name.

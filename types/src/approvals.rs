@@ -8,7 +8,7 @@ use crate::{Action, ClusterId, Revision};
 /// Domain separator of approval signatures.
 const DOMAIN_SEPARATOR: &[u8] = b"chancery approval 1\0";
 
-/// A kind of change that approval rules can apply to. Add new kinds at the end, because the variant index is persisted.
+/// A kind of change that approval rules can apply to. Add new kinds at the end: stored maps are in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum ApprovalKind {
     /// Key material is destroyed or scheduled for destruction.

@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A kind of certificate or token (docs/spec/identities.md). Add new kinds at the end, because the variant index is
-/// persisted.
+/// A kind of certificate or token (docs/spec/identities.md). Add new kinds at the end: stored sets are in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Profile {
     /// An X.509-SVID, a certificate that identifies a workload.

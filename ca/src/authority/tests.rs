@@ -88,31 +88,3 @@ fn bundle_root_count_is_limited() {
     authorities.push(authority);
     assert_eq!(check_bundle_capacity(&authorities).map_err(|refusal| refusal.reason), Err(Reason::LimitExceeded));
 }
-
-#[test]
-fn authority_encoding_is_stable() {
-    let authority = Authority {
-        node: NodeId(3),
-        key: SpkiHash([0xaa; 32]),
-        certificate: vec![0x30, 0x00],
-        state: AuthorityState::Active,
-        generated: Time(1),
-        published: Some(Time(2)),
-        activated: Some(Time(300)),
-        deactivated: None,
-        not_after: NOW,
-        jwt_key: vec![4, 0xbb],
-        published_sequence: 1 << 40,
-        rotation_requested: None,
-        tainted_sequence: 0,
-    };
-    let bytes = postcard::to_stdvec(&authority).expect("encodes");
-    let printed: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    expect!["03aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa0230000201010201ac02008087b49da0340204bb8080808080200000"].assert_eq(&printed);
-    assert_eq!(postcard::from_bytes::<Authority>(&bytes).expect("decodes"), authority);
-    let states = postcard::to_stdvec(&{
-        use AuthorityState as S;
-        [S::Generated, S::Published, S::Active, S::Draining, S::Retired, S::Tainted]
-    });
-    assert_eq!(states.expect("encodes"), [0, 1, 2, 3, 4, 5], "new states must be appended");
-}

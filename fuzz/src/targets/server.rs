@@ -226,7 +226,7 @@ fn request(input: &[u8]) {
 
 fn reply(input: &[u8]) {
     if let Ok(reply) = entry::reply(input) {
-        let encoded = postcard::to_stdvec(&Ok::<_, ::types::Refusal>(reply.clone())).unwrap();
+        let encoded = ::state::codec::encode(&Ok::<_, ::types::Refusal>(reply.clone()));
         assert_eq!(entry::reply(&encoded), Ok(reply));
     }
 }

@@ -64,10 +64,17 @@ fn initialized_state() -> State {
         operator_expires: INIT_TIME.after(::types::limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: vec![6; 64],
         namespace_id: KeyId([7; 16]),
+        version: ::state::VERSION_NEWEST,
     }));
     let mut state = State::new();
-    let proposal =
-        Proposal { actor: Principal::LocalAdmin, at: INIT_TIME, request: None, preconditions: None, command };
+    let proposal = Proposal {
+        actor: Principal::LocalAdmin,
+        at: INIT_TIME,
+        request: None,
+        preconditions: None,
+        command,
+        origin: ::state::RequestOrigin::default(),
+    };
     state.apply(&Entry { index: 1, proposal }).reply.unwrap();
     state
 }
@@ -91,6 +98,7 @@ fn proposal(command: Command) -> Proposal {
                 request: None,
                 preconditions: None,
                 command,
+                origin: ::state::RequestOrigin::default(),
             };
         }
         Command::Node(NodeCommand::RedeemToken { .. }) | Command::Agent(AgentCommand::RedeemToken { .. }) => {
@@ -104,11 +112,13 @@ fn proposal(command: Command) -> Proposal {
         let digest = ::crypto::hash::sha256(format!("{command:?}").as_bytes());
         request.id.0[9..].copy_from_slice(&digest[..7]);
     }
-    Proposal { actor, at: INIT_TIME, request, preconditions, command }
+    Proposal { actor, at: INIT_TIME, request, preconditions, command, origin: ::state::RequestOrigin::default() }
 }
 
+/// Encodes a proposal after its two-byte length.
 fn encode_proposal(proposal: &Proposal) -> Vec<u8> {
-    postcard::to_stdvec(proposal).unwrap()
+    let bytes = ::state::codec::encode(proposal);
+    [&u16::try_from(bytes.len()).unwrap().to_be_bytes()[..], &bytes].concat()
 }
 
 /// Returns sample commands of most types. The first commands depend on their predecessors.
@@ -133,6 +143,7 @@ fn commands() -> Vec<Command> {
         api_address: "127.0.0.1:7443".to_owned(),
         max_version: 1,
         serves_bundle: false,
+        state_hash: None,
     };
     let binding = || Binding {
         principal: Principal::Operator(root()),
@@ -382,12 +393,13 @@ fn apply(state: &mut State, index: u64, mut proposal: Proposal) {
 
 fn proposals(input: &[u8]) {
     let (mut state, mut rest, mut index) = (initialized_state(), input, 1);
-    while let Ok((proposal, remaining)) = postcard::take_from_bytes::<Proposal>(rest) {
-        let reencoded = encode_proposal(&proposal);
-        assert_eq!(postcard::from_bytes::<Proposal>(&reencoded).as_ref(), Ok(&proposal));
+    while let Some((length, after)) = rest.split_first_chunk()
+        && let Some((bytes, remaining)) = after.split_at_checked(usize::from(u16::from_be_bytes(*length)))
+        && let Ok(proposal) = ::state::codec::decode::<Proposal>(bytes)
+    {
         index += 1;
         apply(&mut state, index, proposal);
-        if remaining.is_empty() || remaining.len() == rest.len() || index > 24 {
+        if remaining.is_empty() || index > 24 {
             break;
         }
         rest = remaining;

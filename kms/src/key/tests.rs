@@ -372,15 +372,6 @@ fn versions_below_minimum_are_unusable() {
     assert_eq!(key.check_version_usable(1, &one), Ok(()));
 }
 
-#[test]
-fn stored_encoding_is_stable() {
-    let (key, version) = key(Some(PERIOD));
-    let golden = "0707070707070707070707070707070700e80701e0d40300c8dc03010101010100008090fbd30900000000050000000005";
-    assert_eq!(hex::encode(postcard::to_stdvec(&key).expect("encodes")), golden);
-    assert_eq!(hex::encode(postcard::to_stdvec(&version).expect("encodes")), "00e80701e807000101020101000005");
-    assert_eq!(postcard::from_bytes::<Key>(&postcard::to_stdvec(&key).expect("encodes")).expect("reads"), key);
-}
-
 fn key_with_policy(usage: UsagePolicy) -> (Key, KeyVersion) {
     let settings = KeySettings { usage, ..KeySettings::default() };
     Key::create(KeyId([7; 16]), Algorithm::Aes256Gcm, settings, MIN_PERIODS, material(1), stamp(1_000, 5))

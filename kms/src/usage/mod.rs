@@ -46,8 +46,10 @@ pub struct UsagePolicy {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LimitsChange {
     /// The new limit on the number of operations.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "crate::nested_option::deserialize")]
     pub uses: Option<Option<u64>>,
     /// The new limit on the number of bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "crate::nested_option::deserialize")]
     pub bytes: Option<Option<u64>>,
 }
 

@@ -47,7 +47,14 @@ pub(crate) fn start_generation(mut state: State, params: GenerationParams) -> Re
         quarantine,
         replayed_count: accounted,
     }));
-    let proposal = Proposal { actor: Principal::LocalAdmin, at: now, request: None, preconditions: None, command };
+    let proposal = Proposal {
+        actor: Principal::LocalAdmin,
+        at: now,
+        request: None,
+        preconditions: None,
+        command,
+        origin: state::RequestOrigin::default(),
+    };
     let Outcome { reply, record, .. } = state.apply(&Entry { index: state.index().saturating_add(1), proposal });
     match reply.map_err(|refusal| BackupError::Failed(refusal.message))? {
         Reply::Node(node) => Ok(NewGeneration { state, node, record: record.map(|leaf| leaf.bytes) }),

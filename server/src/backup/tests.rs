@@ -69,6 +69,7 @@ impl TestCluster {
                 operator_expires: START.after(limits::ENROLLMENT_TTL_MAX),
                 namespace_kek_wrapped: cluster.keyring.generate_namespace_key(EPOCH, &default).expect("generates key"),
                 namespace_id: KeyId([3; 16]),
+                version: state::VERSION_NEWEST,
             })),
         );
         let pay = NamespaceName::parse("pay").expect("parses");
@@ -139,7 +140,14 @@ impl TestCluster {
     fn apply(&mut self, actor: Principal, command: Command) -> Reply {
         let preconditions = matches!(actor, Principal::Operator(_))
             .then(|| self.state.preconditions(&command, self.state.time().after(limits::DECISION_TTL)));
-        let proposal = Proposal { actor, at: START, request: None, preconditions, command };
+        let proposal = Proposal {
+            actor,
+            at: START,
+            request: None,
+            preconditions,
+            command,
+            origin: state::RequestOrigin::default(),
+        };
         let outcome = self.state.apply(&Entry { index: self.state.index() + 1, proposal });
         self.leaves.extend(outcome.record.map(|leaf| leaf.bytes));
         outcome.reply.expect("command applies")

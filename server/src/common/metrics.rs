@@ -32,6 +32,10 @@ pub(crate) struct Metrics {
     pub audit_records: Gauge<i64, AtomicI64>,
     /// Seconds by which the node's clock is ahead of the cluster's median clock.
     clock_skew: Gauge<f64, AtomicU64>,
+    /// Nodes, including this one, whose latest state hash equals ours at the same index.
+    pub state_hash_matching: Gauge<i64, AtomicI64>,
+    /// Nodes whose latest state hash differs from ours at the same index.
+    pub state_hash_mismatched: Gauge<i64, AtomicI64>,
     /// When the active API root expires, in Unix seconds.
     pub api_root_expiry: Gauge<i64, AtomicI64>,
     /// Scheduled backups that succeeded, and those that failed.
@@ -144,6 +148,11 @@ impl Default for Metrics {
             journal_behind: gauge(
                 "journal_behind",
                 "1 while the revocation journal cannot be written and revocations are waiting for it",
+            ),
+            state_hash_matching: gauge("state_hash_matching_nodes", "Nodes whose state hash equals this node's"),
+            state_hash_mismatched: gauge(
+                "state_hash_mismatched_nodes",
+                "Nodes whose state hash differs from this node's",
             ),
             api_root_expiry: gauge("api_root_expiry_timestamp_seconds", "When the active API root expires"),
             clock_skew,

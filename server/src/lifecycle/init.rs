@@ -176,8 +176,14 @@ async fn start_first_node(
             return Ok(Err(refusal));
         }
     };
-    let proposal =
-        Proposal { actor: Principal::LocalAdmin, at: clock::now(), request: None, preconditions: None, command };
+    let proposal = Proposal {
+        actor: Principal::LocalAdmin,
+        at: clock::now(),
+        request: None,
+        preconditions: None,
+        command,
+        origin: state::RequestOrigin::default(),
+    };
     if let Err(refusal) = commit_first_entry(&started.raft, own_member, &proposal).await {
         started.raft.shutdown().await;
         return Ok(Err(refusal));
@@ -213,7 +219,7 @@ async fn commit_first_entry(
     proposal: &Proposal,
 ) -> Result<(), Refusal> {
     raft.initialize(own_member, limits::CALL_TIMEOUT.to_std()).await.map_err(log_internal)?;
-    let payload = postcard::to_stdvec(proposal).map_err(log_internal)?;
+    let payload = state::codec::encode(proposal);
     let deadline = limits::CALL_TIMEOUT.to_std();
     let mut status = raft.watch_status();
     let elected = status.wait_for(|status| status.role == raft::Role::Leader);
@@ -245,5 +251,6 @@ fn init_command(node: &Node, params: InitParams, keyring: &Keyring) -> Result<Co
         operator_expires: clock::now().after(limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: keyring.generate_namespace_key(FIRST_EPOCH, &default)?,
         namespace_id: KeyId(crypto::entropy::array()),
+        version: state::VERSION_NEWEST,
     })))
 }

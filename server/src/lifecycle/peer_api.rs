@@ -30,7 +30,6 @@ use crate::node::key_activity;
 use crate::node::peer_auth;
 use crate::node::peer_discovery;
 use crate::node::serving::node_svid;
-use crate::node::state_machine::decode_exact;
 use crate::node::status::hello_response;
 use crate::node::unsealed::{UnsealedNode, no_leader, node_proposal, seal_holder_proposal};
 use crate::node::{Node, Phase};
@@ -208,8 +207,9 @@ impl PeerService {
     async fn handle_propose(&self, request: Request<wire::ProposeRequest>) -> Result<wire::ProposeResponse, Refusal> {
         let (unsealed, peer_id) = self.authenticate_peer(&request)?;
         let wire::ProposeRequest { command, idempotency_key: request } = request.into_inner();
-        let undecodable = || Refusal::new(Reason::InvalidArgument, "the command cannot be decoded");
-        let command: Command = decode_exact(&command).ok_or_else(undecodable)?;
+        let undecodable =
+            |error| Refusal::new(Reason::InvalidArgument, format!("the command cannot be decoded: {error}"));
+        let command: Command = state::codec::decode(&command).map_err(undecodable)?;
         let subject_node = match &command {
             Command::Node(NodeCommand::Report(report)) => Some(report.node),
             Command::Authority(AuthorityCommand::Publish { node, .. })
@@ -228,14 +228,13 @@ impl PeerService {
         }
         let proposal = match command {
             Command::Operator(OperatorCommand::Recover { .. }) => {
-                let request: IdempotencyKey = decode_exact(&request).ok_or_else(undecodable)?;
+                let request: IdempotencyKey = state::codec::decode(&request).map_err(undecodable)?;
                 seal_holder_proposal(command, request)
             }
             _ => node_proposal(peer_id, command),
         };
         let applied = unsealed.propose(&proposal).await.map_err(Refusal::from)?;
-        let reply = postcard::to_stdvec(&applied.reply)
-            .map_err(|_| Refusal::new(Reason::Internal, "the reply could not be encoded"))?;
+        let reply = state::codec::encode(&applied.reply);
         Ok(wire::ProposeResponse { reply, index: applied.index })
     }
 

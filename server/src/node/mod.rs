@@ -266,6 +266,9 @@ impl Node {
         let unsealed = self.unsealed()?;
         unsealed.check_alive()?;
         self.check_not_removed(&unsealed)?;
+        if let Some(version) = action.since_version() {
+            unsealed.state().check_version(version)?;
+        }
         // Requests about this node itself are served even while it is draining.
         let is_about_this_node = matches!(action, Action::GetClusterStatus | Action::DrainNode | Action::Seal);
         // An admin who drains every node must not thereby prevent their own suspension and removal.
@@ -379,6 +382,10 @@ impl Node {
         }
         self.metrics.near_usage_limit(&unsealed.state().usage_levels());
         let state = unsealed.state();
+        let comparisons = state.hash_comparisons();
+        let matching = comparisons.values().filter(|result| **result == state::Comparison::Equal).count();
+        self.metrics.state_hash_matching.set(to_i64(matching as u64));
+        self.metrics.state_hash_mismatched.set(to_i64((comparisons.len() - matching) as u64));
         let now = crate::node::unsealed::effective_time(&state);
         self.metrics.admin_credentials_expiring.set(to_i64(state.expiring_admins(now).count() as u64));
         self.metrics

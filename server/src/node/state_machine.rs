@@ -1,15 +1,15 @@
 //! Adapts the pure state machine to Raft: decodes entries, encodes replies and passes audit leaves to the audit log.
 //!
-//! All decisions are made by `state::ReserveFile::apply`.
+//! All decisions are made by `State::apply`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::sync::Arc;
 
 use raft::{Machine, Members};
-use state::{AuditLeaf, Effect, Entry, Proposal, Reply, State};
+use state::{AuditLeaf, Comparison, Effect, Entry, HashMonitor, Proposal, Reply, State, StateHash, codec};
 use tokio::sync::{mpsc, watch};
-use types::{NamespaceName, Reason, Refusal};
+use types::{NamespaceName, NodeId, Reason, Refusal};
 
 use crate::keystore::key_cache::KeyCache;
 
@@ -19,8 +19,11 @@ pub(crate) struct StateMachine {
     state: State,
     /// The newest state machine version that this node supports.
     max_version: u32,
-    /// The index of the first entry that this build could not decode.
-    first_undecodable_index: Option<u64>,
+    /// This node, or `None` in an offline replay, which does not stop at a hash mismatch.
+    node: Option<NodeId>,
+    hashes: HashMonitor,
+    /// The first reason why this node must not apply more entries.
+    fatal_error: Option<String>,
     leaves: mpsc::UnboundedSender<AuditLeaf>,
     durable_leaves: watch::Receiver<u64>,
     members: watch::Sender<Members>,
@@ -32,6 +35,8 @@ pub(crate) struct StateMachine {
 pub(crate) struct AppliedState {
     /// The replicated state.
     pub state: State,
+    /// How each node's latest state hash compares with ours.
+    pub hash_comparisons: BTreeMap<NodeId, Comparison>,
     durable_leaves: watch::Receiver<u64>,
 }
 
@@ -50,14 +55,16 @@ impl StateMachine {
     /// Creates an empty state machine that supports versions up to `max_version` and wipes destroyed keys from
     /// `key_cache`.
     #[must_use]
-    pub(crate) fn new(max_version: u32, key_cache: Arc<KeyCache>) -> (Self, MachineChannels) {
+    pub(crate) fn new(node: Option<NodeId>, max_version: u32, key_cache: Arc<KeyCache>) -> (Self, MachineChannels) {
         let (leaves, leaves_rx) = mpsc::unbounded_channel();
         let (durable_leaves_tx, durable_leaves) = watch::channel(0);
         let (members, members_rx) = watch::channel(Members::default());
         let machine = Self {
             state: State::new(),
             max_version,
-            first_undecodable_index: None,
+            node,
+            hashes: HashMonitor::default(),
+            fatal_error: None,
             leaves,
             durable_leaves,
             members,
@@ -65,9 +72,22 @@ impl StateMachine {
         };
         (machine, MachineChannels { leaves: leaves_rx, durable_leaves: durable_leaves_tx, members: members_rx })
     }
-}
 
-impl StateMachine {
+    /// Compares a reported state hash with ours. If this node has diverged, it stops at its own report, so that the
+    /// other nodes see the mismatch too.
+    fn compare_hash(&mut self, reporter: NodeId, reported: StateHash) {
+        let index = reported.index;
+        if self.hashes.compare(reporter, reported) {
+            tracing::error!(node = %reporter, index, "state hash mismatch: a node reported a different state at this index");
+        }
+        if self.node == Some(reporter) && self.hashes.is_outvoted(reporter, &self.state, index) {
+            self.fatal_error.get_or_insert(format!(
+                "this node's state at entry {index} differs from that of a majority of the voters: \
+                 roll the node back if it was just upgraded, or replace it"
+            ));
+        }
+    }
+
     fn wipe_namespaces(&self, names: &BTreeSet<NamespaceName>) {
         self.key_cache.wipe_namespaces(names, |key| {
             self.state.key_by_id(key).is_some_and(|(namespace, _, _)| names.contains(namespace))
@@ -79,14 +99,26 @@ impl Machine for StateMachine {
     type Snapshot = AppliedState;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Vec<u8> {
-        let Some(proposal) = decode_exact::<Proposal>(payload) else {
-            // Other nodes may be able to decode the entry. Skipping it would make our state diverge, so `check` stops
-            // this node.
-            tracing::error!(index, "cannot decode a log entry: is a newer version running in this cluster?");
-            self.first_undecodable_index.get_or_insert(index);
-            return encode_reply(&Err(Refusal::new(Reason::Internal, "the entry could not be decoded")));
+        let proposal: Proposal = match codec::decode(payload) {
+            Ok(proposal) => proposal,
+            Err(error) => {
+                // Other nodes may be able to decode the entry. Skipping it would make our state diverge, so `check`
+                // stops this node.
+                self.fatal_error.get_or_insert(format!("cannot decode log entry {index} ({error}): upgrade this node"));
+                return encode_reply(&Err(Refusal::new(Reason::Internal, "the entry could not be decoded")));
+            }
+        };
+        let reported = match &proposal.command {
+            state::Command::Node(state::NodeCommand::Report(report)) => {
+                report.state_hash.map(|hash| (report.node, hash))
+            }
+            _ => None,
         };
         let outcome = self.state.apply(&Entry { index, proposal });
+        self.hashes.record(&self.state);
+        if let Some((reporter, hash)) = reported {
+            self.compare_hash(reporter, hash);
+        }
         for effect in &outcome.effects {
             match effect {
                 Effect::KeyDestroyed { key, versions } => self.key_cache.wipe(*key, versions),
@@ -110,9 +142,8 @@ impl Machine for StateMachine {
     }
 
     fn check(&self) -> io::Result<()> {
-        if let Some(index) = self.first_undecodable_index {
-            let text = format!("this build cannot decode log entry {index}: install a newer build");
-            return Err(io::Error::other(text));
+        if let Some(error) = &self.fatal_error {
+            return Err(io::Error::other(error.clone()));
         }
         let version = self.state.version();
         if version <= self.max_version {
@@ -120,7 +151,7 @@ impl Machine for StateMachine {
         }
         Err(io::Error::other(format!(
             "the cluster uses state machine version {version}, but this build supports versions up to {}: \
-             install a newer build",
+             upgrade this node",
             self.max_version
         )))
     }
@@ -130,7 +161,11 @@ impl Machine for StateMachine {
     }
 
     fn snapshot(&self) -> AppliedState {
-        AppliedState { state: self.state.clone(), durable_leaves: self.durable_leaves.clone() }
+        AppliedState {
+            state: self.state.clone(),
+            hash_comparisons: self.hashes.comparisons().clone(),
+            durable_leaves: self.durable_leaves.clone(),
+        }
     }
 
     /// Waits until all audit leaves covered by the snapshot are durable, then writes it. A snapshot allows the log to
@@ -148,6 +183,8 @@ impl Machine for StateMachine {
 
     fn read_snapshot(&mut self, input: &mut dyn Read) -> io::Result<()> {
         self.state = state::read_snapshot(input).map_err(io::Error::other)?;
+        self.hashes = HashMonitor::default();
+        self.hashes.record(&self.state);
         // A snapshot skips entries, so wipe the keys that they destroyed. The state drops a destruction only after this
         // node has erased it, so none is missed.
         for (_, destruction) in self.state.destructions() {
@@ -159,14 +196,9 @@ impl Machine for StateMachine {
     }
 }
 
-/// Decodes a value and rejects trailing bytes, which would belong to a field that this build does not know.
-pub(crate) fn decode_exact<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    postcard::take_from_bytes(bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
-}
-
 /// Encodes the reply to a proposal.
 fn encode_reply(reply: &Result<Reply, Refusal>) -> Vec<u8> {
-    postcard::to_stdvec(reply).unwrap_or_default()
+    codec::encode(reply)
 }
 
 /// Decodes the reply to a proposal.
@@ -174,7 +206,7 @@ fn encode_reply(reply: &Result<Reply, Refusal>) -> Vec<u8> {
 /// # Errors
 /// Returns the refusal from `apply`, or [`Reason::Internal`] if the bytes cannot be decoded.
 pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, Refusal> {
-    postcard::from_bytes::<Result<Reply, Refusal>>(bytes)
+    codec::decode::<Result<Reply, Refusal>>(bytes)
         .unwrap_or_else(|_| Err(Refusal::new(Reason::Internal, "the state machine's reply could not be decoded")))
 }
 
@@ -186,33 +218,112 @@ mod tests {
     use super::*;
 
     fn machine(max_version: u32) -> (StateMachine, MachineChannels) {
-        StateMachine::new(max_version, Arc::new(KeyCache::default()))
+        StateMachine::new(Some(NodeId(1)), max_version, Arc::new(KeyCache::default()))
     }
 
     #[test]
     fn undecodable_entry_stops_node_with_reason() {
         let (mut machine, _channels) = machine(state::VERSION_NEWEST);
         let (actor, command) = (Principal::Node(NodeId(1)), Command::Cluster(ClusterCommand::ResetTime));
-        let known = Proposal { actor, at: Time(1), request: None, preconditions: None, command };
-        let mut payload = postcard::to_stdvec(&known).expect("encodes");
+        let known = Proposal {
+            actor,
+            at: Time(1),
+            request: None,
+            preconditions: None,
+            command,
+            origin: state::RequestOrigin::default(),
+        };
+        let mut payload = codec::encode(&known);
         machine.apply(7, &payload);
         assert!(machine.check().is_ok(), "the entry was refused, but decoded");
-        // The command is the last field, and this one is encoded as only its variant number.
-        *payload.last_mut().expect("payload is not empty") = 0x7f;
+        // The command is the last field, and this one is encoded as only its name.
+        *payload.last_mut().expect("payload is not empty") = b'X';
         let reply = decode_reply(&machine.apply(8, &payload));
         assert_eq!(reply.map_err(|refusal| refusal.reason), Err(Reason::Internal));
         let message = machine.check().expect_err("the state machine stops").to_string();
-        assert!(message.contains("entry 8") && message.contains("install a newer build"), "{message}");
-        machine.apply(9, &postcard::to_stdvec(&known).expect("encodes"));
+        assert!(message.contains("entry 8") && message.contains("upgrade this node"), "{message}");
+        machine.apply(9, &codec::encode(&known));
         assert!(machine.check().expect_err("later entries do not clear the error").to_string().contains("entry 8"));
     }
 
+    fn apply(machine: &mut StateMachine, actor: Principal, command: Command) {
+        let preconditions =
+            matches!(actor, Principal::Operator(_)).then(|| machine.state.preconditions(&command, Time::NEVER));
+        let origin = state::RequestOrigin::default();
+        let proposal = Proposal { actor, at: Time(1), request: None, preconditions, origin, command };
+        decode_reply(&machine.apply(machine.state.index() + 1, &codec::encode(&proposal))).expect("is accepted");
+    }
+
+    fn report(machine: &mut StateMachine, number: u64, hash: [u8; 32]) {
+        let (node, state_hash) = (NodeId(number), Some(StateHash { index: machine.state.index(), hash }));
+        let report = state::NodeReport {
+            node,
+            clock: Time(1),
+            audit_size: 0,
+            audit_root: [0; 32],
+            api_address: "a:2".to_owned(),
+            max_version: 1,
+            serves_bundle: false,
+            state_hash,
+        };
+        apply(machine, Principal::Node(node), state::NodeCommand::Report(report).into());
+    }
+
+    /// Returns the state machine of node 1 in a cluster of three voters.
+    fn first_of_three_voters() -> StateMachine {
+        let (mut machine, _channels) = machine(state::VERSION_NEWEST);
+        let info = |number| state::NodeInfo {
+            spki: types::SpkiHash([number; 32]),
+            peer_address: "a:1".to_owned(),
+            api_address: "a:2".to_owned(),
+            seals: [state::SealKind::File].into(),
+        };
+        let root = types::OperatorName::parse("root").expect("valid name");
+        let expires = Time(1).after(types::Millis::from_hours(1));
+        let init = ClusterCommand::Init(state::NewCluster {
+            cluster: types::ClusterId([1; 16]),
+            trust_domain: types::TrustDomain::parse("example.org").expect("valid name"),
+            cluster_spki: vec![2; 91],
+            cluster_key_wrapped: vec![3; 64],
+            node: NodeId(1),
+            info: info(1),
+            operator: root.clone(),
+            operator_spki: types::SpkiHash([5; 32]),
+            operator_expires: expires,
+            namespace_kek_wrapped: vec![6; 64],
+            namespace_id: types::KeyId([7; 16]),
+            version: state::VERSION_NEWEST,
+        })
+        .into();
+        apply(&mut machine, Principal::LocalAdmin, init);
+        for number in [2, 3] {
+            let (id, secret_hash, kind) = (types::TokenId([number; 16]), [number; 32], state::JoinKind::Node);
+            let create =
+                state::JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces: Vec::new() }
+                    .into();
+            apply(&mut machine, Principal::Operator(root.clone()), create);
+            let redeem =
+                state::NodeCommand::RedeemToken { token: id, secret_hash, info: info(number), learner: false }.into();
+            apply(&mut machine, Principal::JoinToken, redeem);
+        }
+        machine
+    }
+
     #[test]
-    fn trailing_bytes_are_rejected() {
-        let bytes = postcard::to_stdvec(&Command::Cluster(ClusterCommand::ResetTime)).expect("encodes");
-        assert_eq!(decode_exact::<Command>(&bytes), Some(Command::Cluster(ClusterCommand::ResetTime)));
-        assert_eq!(decode_exact::<Command>(&[&bytes[..], &[0]].concat()), None);
-        assert_eq!(decode_exact::<Command>(&[]), None);
+    fn node_that_differs_from_the_majority_stops_after_its_own_report() {
+        let mut machine = first_of_three_voters();
+        let report_own = |machine: &mut StateMachine| {
+            let own = machine.state.replica_hash().hash;
+            report(machine, 1, own);
+        };
+        report(&mut machine, 2, [0; 32]);
+        report_own(&mut machine);
+        assert!(matches!(machine.snapshot().hash_comparisons.get(&NodeId(2)), Some(Comparison::Different { .. })));
+        report(&mut machine, 3, [0; 32]);
+        assert!(machine.check().is_ok(), "the other nodes have not seen the mismatch yet");
+        report_own(&mut machine);
+        let message = machine.check().expect_err("the state machine stops").to_string();
+        assert!(message.contains("differs from that of a majority"), "{message}");
     }
 
     #[test]

@@ -128,6 +128,13 @@ impl From<ProposalError> for Refusal {
 #[derive(Clone, Debug)]
 pub(crate) struct StateView(Arc<raft::View<AppliedState>>);
 
+impl StateView {
+    /// Returns how each node's latest state hash compares with ours.
+    pub(crate) fn hash_comparisons(&self) -> &std::collections::BTreeMap<NodeId, state::Comparison> {
+        &self.0.state.hash_comparisons
+    }
+}
+
 impl std::ops::Deref for StateView {
     type Target = State;
 
@@ -269,8 +276,8 @@ impl UnsealedNode {
     /// # Errors
     /// Fails if the entry was not acknowledged. A refusal by `apply` is returned in [`AppliedEntry::reply`] instead.
     pub(crate) async fn propose(&self, proposal: &Proposal) -> Result<AppliedEntry, ProposalError> {
-        let payload = postcard::to_stdvec(proposal)
-            .map_err(|_| Refusal::new(Reason::Internal, "the change could not be encoded"))?;
+        self.state().check_version(proposal.command.min_version())?;
+        let payload = state::codec::encode(proposal);
         let deadline = limits::CALL_TIMEOUT.to_std();
         let proposed = if proposal.command.grows_state() {
             self.raft.propose(payload, deadline).await
@@ -316,8 +323,7 @@ impl UnsealedNode {
         if self.is_leader() {
             return self.propose_as_leader(command).await;
         }
-        let encoded = postcard::to_stdvec(&command)
-            .map_err(|_| Refusal::new(Reason::Internal, "the command could not be encoded"))?;
+        let encoded = state::codec::encode(&command);
         let mut leader = self.leader_client()?;
         let mut request = tonic::Request::new(ProposeRequest { command: encoded, idempotency_key: Vec::new() });
         request.set_timeout(Duration::from_secs(3));
@@ -340,9 +346,8 @@ impl UnsealedNode {
         if self.is_leader() {
             return self.propose(&seal_holder_proposal(command, request)).await;
         }
-        let encode = |_| Refusal::new(Reason::Internal, "the command could not be encoded");
-        let command = postcard::to_stdvec(&command).map_err(encode)?;
-        let request = postcard::to_stdvec(&request).map_err(encode)?;
+        let command = state::codec::encode(&command);
+        let request = state::codec::encode(&request);
         let mut leader = self.leader_client().map_err(|_| ProposalError::NotLeader)?;
         let mut request = tonic::Request::new(ProposeRequest { command, idempotency_key: request });
         request.set_timeout(limits::CALL_TIMEOUT.to_std());
@@ -439,12 +444,26 @@ impl UnsealedNode {
 /// Builds a proposal for a caller that has proved it can unseal a node. That proof is the authorization, so there are
 /// no preconditions.
 pub(crate) fn seal_holder_proposal(command: Command, request: IdempotencyKey) -> Proposal {
-    Proposal { actor: Principal::Seal, at: clock::now(), request: Some(request), preconditions: None, command }
+    Proposal {
+        actor: Principal::Seal,
+        at: clock::now(),
+        request: Some(request),
+        preconditions: None,
+        command,
+        origin: state::RequestOrigin::default(),
+    }
 }
 
 /// Builds a proposal on behalf of a node. It has no request ID or preconditions, and only `apply` validates it.
 pub(crate) fn node_proposal(node: NodeId, command: Command) -> Proposal {
-    Proposal { actor: Principal::Node(node), at: clock::now(), request: None, preconditions: None, command }
+    Proposal {
+        actor: Principal::Node(node),
+        at: clock::now(),
+        request: None,
+        preconditions: None,
+        command,
+        origin: state::RequestOrigin::default(),
+    }
 }
 
 pub(crate) fn no_leader() -> Refusal {

@@ -60,6 +60,7 @@ impl AuditScope<'_> {
         event.resource = Text::sanitize(&target.map(ToString::to_string).unwrap_or_default());
         event.request_id = request_id;
         event.source = caller.source;
+        event.front_end = Some(caller.front_end);
         event.outcome = outcome;
         let detail = self.denied_versions.add_to_detail(target, detail);
         event.detail = match target.and_then(Target::alias) {

@@ -542,6 +542,7 @@ impl<M: Mutation> Authorized<'_, M> {
     fn build_proposal(self, unsealed: &UnsealedNode, prepared: Prepared) -> Result<ReadyProposal, Refusal> {
         let context = MutationContext { prepared, ..self.request.context(unsealed, &self.state) };
         let command = self.request.message.command(&context)?;
+        self.state.check_version(command.min_version())?;
         // The preconditions must come from the state used for authorization, not from a newer one.
         let preconditions = self.state.preconditions(&command, self.state.time().after(limits::DECISION_TTL));
         let proposal = Proposal {
@@ -550,6 +551,10 @@ impl<M: Mutation> Authorized<'_, M> {
             request: Some(self.request.request),
             preconditions: Some(preconditions),
             command,
+            origin: state::RequestOrigin {
+                source: self.request.caller.source,
+                front_end: Some(self.request.caller.front_end),
+            },
         };
         // Check before proposing, so that the same request ID can be used again once the request is approved.
         self.state.check_approved(&proposal)?;

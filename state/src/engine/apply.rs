@@ -2,7 +2,7 @@
 //!
 //! [`State::apply`] is deterministic: the time, actor, request ID, generated IDs and wrapped keys are all in the log
 //! entry, and deadlines are checked against cluster time. An entry goes through six steps: detect a retry, check its
-//! actor, check its preconditions, check approvals, run its handler, and append its audit record. A refused entry
+//! version and actor, check its preconditions, check approvals, run its handler, and append its audit record. A refused entry
 //! changes only the idempotency table and the audit log.
 //!
 //! Authorization is not done here. The `policy` crate does it before the entry is proposed, and this module only checks
@@ -59,7 +59,8 @@ impl State {
     /// Checks and executes a proposal that is not a retry.
     fn execute(&mut self, index: u64, proposal: &Proposal, description: &Description<'_>) -> CommandResult {
         let checked = self
-            .check_initialized(&proposal.command)
+            .check_version(proposal.command.min_version())
+            .and_then(|()| self.check_initialized(&proposal.command))
             .and_then(|()| check_actor(proposal, description.actor))
             .and_then(|()| preconditions::check(self, proposal, &description.target));
         if let Err(refusal) = checked {
@@ -116,6 +117,8 @@ impl State {
         event.resource = audit::Text::sanitize(&description.target.name);
         event.outcome = audit_outcome(&result.reply);
         event.request_id = proposal.request.map(|request| request.id);
+        event.source = proposal.origin.source;
+        event.front_end = proposal.origin.front_end;
         event.detail = result.detail.clone();
         let frontier = &mut self.progress_mut().audit;
         let record = event.into_record(LogName::Cluster, frontier.size());
@@ -150,4 +153,24 @@ fn check_actor(proposal: &Proposal, permitted: Actor<'_>) -> Result<(), Refusal>
         return Ok(());
     }
     Err(Refusal::new(Reason::PermissionDenied, format!("`{}` is not allowed to propose this change", proposal.actor)))
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Principal, Revision, Time};
+
+    use super::*;
+    use crate::model::{RequestOrigin, Version};
+
+    #[test]
+    fn command_of_a_later_cluster_version_is_refused() {
+        let mut state = State::new();
+        state.put_version_number(Version { number: 0, since: Time(0), revision: Revision::NONE });
+        let (actor, origin, command) =
+            (Principal::LocalAdmin, RequestOrigin::default(), ClusterCommand::ResetTime.into());
+        let proposal = Proposal { actor, at: Time(0), request: None, preconditions: None, origin, command };
+        let refusal = state.apply(&Entry { index: 1, proposal }).reply.expect_err("needs version 1");
+        assert_eq!(refusal.reason, Reason::PreconditionFailed);
+        assert!(refusal.message.contains("chancery cluster upgrade"), "{}", refusal.message);
+    }
 }

@@ -2,5 +2,6 @@
 
 mod apply;
 mod approval_check;
+pub(crate) mod divergence;
 mod idempotency;
 mod preconditions;

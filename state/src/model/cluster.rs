@@ -71,6 +71,8 @@ pub struct NewCluster {
     pub namespace_kek_wrapped: Vec<u8>,
     /// ID that identifies the `default` namespace in ciphertexts.
     pub namespace_id: KeyId,
+    /// The initial cluster version: the newest one that the first node supports.
+    pub version: u32,
 }
 
 /// The parameters of [`ClusterCommand::OpenGeneration`].
@@ -172,7 +174,7 @@ impl Default for Settings {
     }
 }
 
-/// The state machine version. The row exists only once the version has been raised.
+/// The state machine version. The row does not exist at the first version.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Version {
     /// The version number.

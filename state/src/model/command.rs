@@ -34,8 +34,26 @@ pub struct Proposal {
     pub request: Option<IdempotencyKey>,
     /// The revisions that the authorization decision read. `None` for commands that nodes propose on their own.
     pub preconditions: Option<Preconditions>,
+    /// Where the request came from, for the audit record.
+    #[serde(default, skip_serializing_if = "RequestOrigin::is_empty")]
+    pub origin: RequestOrigin,
     /// The change to apply.
     pub command: Command,
+}
+
+/// The non-secret context of a request. It is empty for commands that nodes propose on their own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RequestOrigin {
+    /// The caller's address, if the request came over the network.
+    pub source: Option<std::net::SocketAddr>,
+    /// The interface through which the request arrived.
+    pub front_end: Option<types::FrontEnd>,
+}
+
+impl RequestOrigin {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 macro_rules! commands {

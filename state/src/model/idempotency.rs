@@ -43,9 +43,8 @@ mod tests {
     fn deserialization_requires_uuid_v7() {
         let read = |id: [u8; 16]| {
             let key = IdempotencyKey { id: RequestId(id), body_hash: [8; 32] };
-            let bytes = postcard::to_stdvec(&key).expect("encodes");
-            assert_eq!(bytes, [&id[..], &[8; 32]].concat());
-            postcard::from_bytes::<IdempotencyKey>(&bytes).ok()
+            let bytes = crate::store::codec::encode(&key);
+            crate::store::codec::decode::<IdempotencyKey>(&bytes).ok()
         };
         let id = RequestId::parse("01976e2f-2c00-7abc-8def-0123456789ab").expect("valid UUIDv7");
         assert_eq!(read(id.0), Some(IdempotencyKey { id, body_hash: [8; 32] }));

@@ -15,7 +15,7 @@ pub struct JournalRow {
     pub event: RevokedItem,
 }
 
-/// A change that restoring an older backup must not undo. The variant order is stored, so only append.
+/// A change that restoring an older backup must not undo.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RevokedItem {
     /// Key versions were destroyed. The same entry's [`Destruction`] row lists them, as long as it exists.

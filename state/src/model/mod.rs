@@ -1,7 +1,7 @@
 //! The data types of the state machine: each subject's commands and rows. This module imports no other.
 //!
-//! Commands are stored in the log and rows in snapshots (`docs/spec/state.md`). Postcard stores no names, so variants
-//! may only be appended, and adding a field to a row requires a new table number. The rows for keys, key versions,
+//! Commands are stored in the log and rows in snapshots (`docs/spec/state.md`). Their field and variant names are
+//! stored too, so read `docs/spec/compatibility.md` before changing one. The rows for keys, key versions,
 //! registration entries and authorities are defined in `kms` and `ca`.
 
 mod agents;
@@ -18,6 +18,7 @@ mod idempotency;
 mod join_tokens;
 mod journal;
 mod keys;
+mod min_version;
 mod namespaces;
 mod nodes;
 mod operators;

@@ -66,7 +66,7 @@ pub struct Quarantine {
     pub revision: Revision,
 }
 
-/// The reason that restored namespaces are quarantined. The variant order is stored, so only append.
+/// The reason that restored namespaces are quarantined.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum QuarantineReason {
     /// No revocation journal was supplied, so destructions and revocations after the backup are unknown.
@@ -165,7 +165,7 @@ impl Namespace {
     }
 }
 
-/// The lifecycle state of a namespace. The variant order is stored, so only append.
+/// The lifecycle state of a namespace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum NamespaceLifecycle {
     /// The namespace is in service.

@@ -105,6 +105,8 @@ pub struct NodeReport {
     pub max_version: u32,
     /// Whether the node serves a bundle endpoint, which other trust domains may poll.
     pub serves_bundle: bool,
+    /// The hash of the node's state, which every replica compares with its own. `apply` ignores it.
+    pub state_hash: Option<StateHash>,
 }
 
 /// A removed node that may still hold a lease. Every leader accounts for it until one records that the lease has
@@ -151,4 +153,13 @@ pub struct Report {
     pub serves_bundle: bool,
     /// The entry that carried the report.
     pub revision: Revision,
+}
+
+/// The hash of a replica's state after one log entry. See [`State::replica_hash`](crate::State::replica_hash).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StateHash {
+    /// Index of the last applied entry.
+    pub index: u64,
+    /// The hash after that entry.
+    pub hash: [u8; 32],
 }

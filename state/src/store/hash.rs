@@ -4,6 +4,7 @@ use super::State;
 use super::row_sum::RowSum;
 use super::table::TableId;
 use crate::model::Progress;
+use crate::model::StateHash;
 
 impl State {
     /// Returns the hash of the whole state. It is maintained incrementally, and is equal on all nodes at the same
@@ -23,34 +24,26 @@ impl State {
         {
             sum.merge(&other.1);
         }
-        let Progress {
-            index: _,
-            time,
-            global_revision,
-            bundle_revision,
-            trust_revision,
-            last_node,
-            audit: _,
-            previous_svid_ttl,
-            pending_jump,
-            unconfirmed_jump,
-            max_pruned_request_id: _,
-        } = &self.progress;
-        sum.add(
-            TableId::Progress as u8,
-            &(),
-            &(
-                time,
-                global_revision,
-                bundle_revision,
-                trust_revision,
-                last_node,
-                previous_svid_ttl,
-                pending_jump,
-                unconfirmed_jump,
-            ),
-        );
+        let progress = Progress {
+            index: 0,
+            audit: audit::Frontier::default(),
+            max_pruned_request_id: None,
+            ..self.progress.clone()
+        };
+        sum.add(TableId::Progress as u8, &(), &progress);
         sum.to_bytes()
+    }
+
+    /// Returns the hash that running nodes compare. It covers the cluster audit log and every table except the
+    /// idempotency records, whose error messages may differ between builds.
+    #[must_use]
+    pub fn replica_hash(&self) -> StateHash {
+        let mut sum = RowSum::default();
+        for (_, table) in self.sums().into_iter().filter(|(id, _)| *id != TableId::IdempotencyRecords) {
+            sum.merge(&table);
+        }
+        sum.add(TableId::Progress as u8, &(), &self.progress);
+        StateHash { index: self.progress.index, hash: sum.to_bytes() }
     }
 
     /// Returns the incrementally maintained sum of each table.

@@ -4,6 +4,7 @@
 //! table. Cloning is O(1). Queries are in `subjects`, and changes go through `engine`.
 
 mod check;
+pub mod codec;
 mod hash;
 mod indexes;
 mod request_shares;

@@ -71,17 +71,14 @@ impl std::fmt::Debug for RowSum {
 }
 
 /// Initial buffer capacity, large enough for most rows to be encoded without reallocating.
-const ROW_CAPACITY: usize = 256;
+const ROW_CAPACITY: usize = 512;
 
-/// Encodes a row for snapshots and hashing: table ‖ postcard(key) ‖ postcard(row). Postcard is self-delimiting, so
-/// different rows have different encodings.
+/// Encodes a row for snapshots and hashing: the table number, then the pair of key and row.
 pub(crate) fn encode_row(table: u8, key: &impl Serialize, row: &impl Serialize) -> Vec<u8> {
     let mut encoded = Vec::with_capacity(ROW_CAPACITY);
     encoded.push(table);
-    let encoded = postcard::to_extend(key, encoded).and_then(|bytes| postcard::to_extend(row, bytes));
-    // Postcard fails only on sequences of unknown length, which no row contains.
-    debug_assert!(encoded.is_ok(), "cannot encode a row of table {table}: {encoded:?}");
-    encoded.unwrap_or_default()
+    crate::store::codec::encode_into(&mut encoded, &(key, row));
+    encoded
 }
 
 #[cfg(test)]

@@ -362,11 +362,11 @@ impl State {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RowError {
     /// The table is unknown, so a newer build wrote the row.
-    #[error("row of table {0}, which this build does not support")]
+    #[error("row of table {0}, which this build does not support: if a newer build wrote it, upgrade this node")]
     UnknownTable(u8),
     /// The bytes are not a valid row of their table.
-    #[error("cannot decode a row of table {0}")]
-    Malformed(u8),
+    #[error("cannot decode a row of table {0} ({1}): if a newer build wrote it, upgrade this node")]
+    Malformed(u8, crate::store::codec::DecodeError),
     /// The row has no bytes, not even a table number.
     #[error("empty row")]
     Empty,
@@ -421,16 +421,12 @@ impl State {
     }
 }
 
-/// Decodes a row's key and value, and rejects trailing bytes.
-fn row<K: DeserializeOwned, V: DeserializeOwned>(table: u8, bytes: &[u8]) -> Result<(K, V), RowError> {
-    let decoded = postcard::take_from_bytes::<K>(bytes).and_then(|(key, rest)| {
-        let (row, rest) = postcard::take_from_bytes::<V>(rest)?;
-        Ok((key, row, rest))
-    });
-    match decoded {
-        Ok((key, row, [])) => Ok((key, row)),
-        _ => Err(RowError::Malformed(table)),
-    }
+/// Decodes a row's key and value.
+fn row<K: Serialize + DeserializeOwned, V: Serialize + DeserializeOwned>(
+    table: u8,
+    bytes: &[u8],
+) -> Result<(K, V), RowError> {
+    crate::store::codec::decode(bytes).map_err(|error| RowError::Malformed(table, error))
 }
 
 /// Passes every encoded row to `sink`, ordered by table number and then by key.

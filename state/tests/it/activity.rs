@@ -41,8 +41,16 @@ fn cluster_with_key() -> Cluster {
 /// Commits a node report with the given clock and audit log size.
 fn report_audit_size(cluster: &mut Cluster, clock: Time, audit_size: u64) {
     let (audit_root, api_address) = ([0; 32], "127.0.0.1:7443".to_owned());
-    let report =
-        NodeReport { node: NODE, clock, audit_size, audit_root, api_address, max_version: 1, serves_bundle: false };
+    let report = NodeReport {
+        node: NODE,
+        clock,
+        audit_size,
+        audit_root,
+        api_address,
+        max_version: 1,
+        serves_bundle: false,
+        state_hash: None,
+    };
     cluster
         .propose(proposal(Principal::Node(NODE), Command::Node(NodeCommand::Report(report))))
         .reply

@@ -397,6 +397,7 @@ fn compromised_node_removal_is_audited() {
         api_address: "a:2".to_owned(),
         max_version: 1,
         serves_bundle: false,
+        state_hash: None,
     };
     cluster
         .propose(proposal(Principal::Node(two), Command::Node(NodeCommand::Report(report))))

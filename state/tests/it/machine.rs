@@ -54,6 +54,7 @@ fn report(cluster: &mut Cluster, node: u64, clock: Time, audit_size: u64) -> Res
         api_address: "127.0.0.1:7443".to_owned(),
         max_version: 1,
         serves_bundle: false,
+        state_hash: None,
     };
     cluster.propose(proposal(Principal::Node(NodeId(node)), Command::Node(NodeCommand::Report(report)))).reply
 }
@@ -252,6 +253,7 @@ fn truncated_or_forked_audit_log_is_refused() {
         api_address: "127.0.0.1:7443".to_owned(),
         max_version: 1,
         serves_bundle: false,
+        state_hash: None,
     };
     let forked = cluster.propose(proposal(Principal::Node(NodeId(1)), Command::Node(NodeCommand::Report(forked))));
     assert_eq!(refusal_reason(forked.reply), Some(Reason::PreconditionFailed));
@@ -264,6 +266,7 @@ fn truncated_or_forked_audit_log_is_refused() {
         api_address: "a:1".into(),
         max_version: 1,
         serves_bundle: false,
+        state_hash: None,
     };
     let other = proposal(Principal::Node(NodeId(2)), Command::Node(NodeCommand::Report(other)));
     assert_eq!(refusal_reason(cluster.propose(other).reply), Some(Reason::PermissionDenied));
@@ -385,4 +388,15 @@ fn lists_are_paginated_and_scoped_to_namespace() {
     assert!(cluster.state.keys(&other, None, 9).items.is_empty());
     let (_, name, row) = cluster.state.key_by_id(&KeyId([b'b'; 16])).expect("key exists");
     assert_eq!((name.as_str(), row.last_version), ("b", 1));
+}
+
+#[test]
+fn audit_record_has_the_request_origin() {
+    let origin =
+        state::RequestOrigin { source: "[2001:db8::1]:50412".parse().ok(), front_end: Some(types::FrontEnd::Http) };
+    let sent = Proposal { origin, ..proposal(Principal::LocalAdmin, crate::common::init()) };
+    let proposal = state::codec::decode(&state::codec::encode(&sent)).expect("decodes");
+    let leaf = state::State::new().apply(&state::Entry { index: 1, proposal }).record.expect("audit record");
+    let event = audit::Record::from_leaf(&leaf.bytes).expect("valid leaf").event;
+    assert_eq!((event.source, event.front_end), (origin.source, origin.front_end));
 }

@@ -43,7 +43,7 @@ fn redeem(cluster: &mut Cluster, number: u8, learner: bool) -> Result<Reply, Ref
     cluster.propose(proposal(Principal::JoinToken, command)).reply
 }
 
-fn join(cluster: &mut Cluster, number: u8, learner: bool) -> NodeId {
+pub(crate) fn join(cluster: &mut Cluster, number: u8, learner: bool) -> NodeId {
     create_token(cluster, number, JoinKind::Node).expect("create join token");
     match redeem(cluster, number, learner) {
         Ok(Reply::Node(node)) => node,
@@ -53,8 +53,16 @@ fn join(cluster: &mut Cluster, number: u8, learner: bool) -> NodeId {
 
 fn report(cluster: &mut Cluster, node: NodeId, audit_size: u64, supports: u32) {
     let (clock, audit_root, api_address) = (INIT_TIME, [0; 32], "a:2".to_owned());
-    let report =
-        NodeReport { node, clock, audit_size, audit_root, api_address, max_version: supports, serves_bundle: false };
+    let report = NodeReport {
+        node,
+        clock,
+        audit_size,
+        audit_root,
+        api_address,
+        max_version: supports,
+        serves_bundle: false,
+        state_hash: None,
+    };
     cluster
         .propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))))
         .reply
@@ -91,6 +99,7 @@ fn removed_node_key_and_id_are_never_reused() {
         api_address: "a:2".to_owned(),
         max_version: 1,
         serves_bundle: false,
+        state_hash: None,
     };
     let late = cluster.propose(proposal(Principal::Node(two), Command::Node(NodeCommand::Report(late))));
     assert_eq!(refusal_reason(late.reply), Some(Reason::NotFound));
@@ -210,5 +219,15 @@ fn removed_node_is_tracked_until_departure_settles() {
     assert_eq!(cluster.propose(settle()).reply, Ok(Reply::Done));
     assert_eq!(cluster.state.removed_nodes().count(), 0);
     assert_eq!(refusal_reason(cluster.propose(settle()).reply), Some(Reason::NotDue));
+    cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn new_cluster_starts_at_the_version_of_its_first_node() {
+    let Command::Cluster(ClusterCommand::Init(new)) = crate::common::init() else { unreachable!() };
+    let mut cluster = Cluster { state: state::State::new(), index: 0 };
+    let init = ClusterCommand::Init(state::NewCluster { version: 2, ..new });
+    cluster.propose(proposal(Principal::LocalAdmin, init.into())).reply.expect("initializes");
+    assert_eq!(cluster.state.version(), 2);
     cluster.state.check().expect("consistent");
 }

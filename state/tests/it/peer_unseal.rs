@@ -61,6 +61,7 @@ fn node_report(clock: Time) -> NodeReport {
         api_address,
         max_version: 1,
         serves_bundle: false,
+        state_hash: None,
     }
 }
 

@@ -146,6 +146,7 @@ fn recovery_mark_spreads_to_new_admins() {
         api_address: "a:1".to_owned(),
         max_version: 1,
         serves_bundle: false,
+        state_hash: None,
     };
     cluster
         .propose(proposal(Principal::Node(NodeId(1)), Command::Node(NodeCommand::Report(report))))

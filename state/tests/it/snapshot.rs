@@ -64,6 +64,7 @@ fn sample_state() -> State {
         api_address,
         max_version: 1,
         serves_bundle: false,
+        state_hash: None,
     };
     cluster
         .propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))))
@@ -115,7 +116,7 @@ fn golden_bytes() {
     let digest: String = crypto::hash::sha256(&bytes).iter().map(|byte| format!("{byte:02x}")).collect();
     let head: String = bytes.iter().take(64).map(|byte| format!("{byte:02x}")).collect();
     expect![[r#"
-        1280 bytes
-        sha256 194b5dd72ad7c798eaee918bfa8db1803b682b6735102e45d0f1f25b69f96f8b
-        begins 4348595354415401000000c101010101010101010101010101010101010b6578616d706c652e6f72675b02020202020202020202020202020202020202020202"#]].assert_eq(&format!("{} bytes\nsha256 {digest}\nbegins {head}", bytes.len()));
+        2891 bytes
+        sha256 decfdec211fcecc380097b9ed7f4e431c69faf02ead6857d95dc9d2f61a40cb5
+        begins 4348595354415401000000ff0192c086a26964c41001010101010101010101010101010101ac74727573745f646f6d61696eab6578616d706c652e6f7267a473"#]].assert_eq(&format!("{} bytes\nsha256 {digest}\nbegins {head}", bytes.len()));
 }

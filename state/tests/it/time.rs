@@ -50,6 +50,7 @@ fn report_clock(cluster: &mut Cluster, node: u64, clock: Time) {
         max_version: 1,
         serves_bundle: false,
         api_address: format!("127.0.0.{node}:7443"),
+        state_hash: None,
     };
     let reply =
         cluster.propose(proposal(Principal::Node(NodeId(node)), Command::Node(NodeCommand::Report(report)))).reply;

@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import re
 import shutil
 import tempfile
 from pathlib import Path
@@ -32,6 +33,8 @@ class Cluster:
         self.directory.chmod(0o755)
         self.nodes = []
         self.env = {}
+        # The program that nodes run from their next start.
+        self.server_program = tools.chancery()
         # Called with a node as soon as a wait for its readiness ends.
         self.on_ready = lambda node: None
         self._started_nodes = 0
@@ -58,13 +61,18 @@ class Cluster:
 
     def form(self):
         """Starts three voters and creates the admin `root`."""
+        self.init()
+        self.add_node()
+        self.add_node()
+
+    def init(self):
+        """Starts the first node, creates the admin `root`, and returns the output of `init`."""
         first = self._new_node()
         first.start()
         wait_for("the admin socket", (first.data / "admin.sock").exists)
-        self.cli("init", "--data-dir", first.data, "--trust-domain", TRUST_DOMAIN, "--dangerous-unencrypted-key")
+        output = self.json("init", "--data-dir", first.data, "--trust-domain", TRUST_DOMAIN, "--dangerous-unencrypted-key")
         first.wait_until_ready()
-        self.add_node()
-        self.add_node()
+        return output
 
     def add_history(self):
         """Makes the cluster look used, since some defects appear only then.
@@ -167,7 +175,7 @@ class Node:
 
     def start(self, *flags):
         listen = ["--api-listen", self.address, "--peer-listen", self._peer, "--health-listen", self._health]
-        command = [tools.chancery(), "server", "--data-dir", self.data, "--seal", "file", *listen, *flags]
+        command = [self._cluster.server_program, "server", "--data-dir", self.data, "--seal", "file", *listen, *flags]
         env = self._cluster.env | {"CHANCERY_AUDIT_RESERVE_BYTES": 1 << 20}
         self.process = self._cluster.spawn(str(self), command, env=env)
 
@@ -178,10 +186,18 @@ class Node:
 
     def is_ready(self):
         self.process.assert_running()
-        with contextlib.closing(http.client.HTTPConnection(self._health, timeout=10)) as connection:
-            connection.request("GET", "/readyz")
-            return connection.getresponse().status == 200
+        return self._get("/readyz")[0] == 200
+
+    def metric(self, name):
+        """The value of the unlabeled metric `chancery_NAME`."""
+        return float(re.search(rf"^chancery_{name} (\S+)$", self._get("/metrics")[1], re.MULTILINE)[1])
 
     def wait_until_ready(self):
         wait_for(f"{self} to be ready", self.is_ready)
         self._cluster.on_ready(self)
+
+    def _get(self, path):
+        with contextlib.closing(http.client.HTTPConnection(self._health, timeout=10)) as connection:
+            connection.request("GET", path)
+            response = connection.getresponse()
+            return response.status, response.read().decode()

@@ -38,6 +38,35 @@ def chancery():
 
 
 @functools.cache
+def baseline_chancery():
+    """The program built from the commit in tests/baseline/COMMIT, or CHANCERY_BASELINE_BIN if that is set."""
+    if "CHANCERY_BASELINE_BIN" in os.environ:
+        return require(os.environ["CHANCERY_BASELINE_BIN"])
+    commit = (REPOSITORY / "tests/baseline/COMMIT").read_text().strip()
+    profile = os.environ.get("CHANCERY_PROFILE", "release")
+    directory = TARGET / f"baseline-{commit}-{profile}"
+    if not (directory / "chancery").exists():
+        source, built = directory / "source", "debug" if profile == "dev" else profile
+        shutil.rmtree(directory, ignore_errors=True)
+        (source / "target" / built).mkdir(parents=True)
+        run("git", "archive", "--output", directory / "source.tar", commit, cwd=REPOSITORY)
+        # With -m the sources are newer than the copied build, so Cargo rebuilds our crates and reuses the dependencies.
+        # A shared target directory would instead leave the baseline's crates in place of the current ones.
+        for name in (".fingerprint", "build", "deps"):
+            if (compiled := REPOSITORY / "target" / built / name).exists():
+                run("cp", "-a", "--reflink=auto", compiled, source / "target" / built, timeout=INSTALL_TIMEOUT)
+        run("tar", "-xmf", directory / "source.tar", "-C", source)
+        # The same selection as in the Makefile, so that the dependencies have the same features.
+        targets = ["--workspace", "--test", "engine"] if profile == "dev" else []
+        build = ["build", "--locked", "--profile", profile, *targets, "--bin", "chancery", "--target-dir", "target"]
+        run("cargo", *build, cwd=source, timeout=2 * INSTALL_TIMEOUT)
+        (source / "target" / built / "chancery").rename(directory / "chancery")
+        shutil.rmtree(source)
+        (directory / "source.tar").unlink()
+    return directory / "chancery"
+
+
+@functools.cache
 def grpcurl():
     directory = TARGET / f"grpcurl-{GRPCURL_VERSION}"
     if not (directory / "grpcurl").exists():

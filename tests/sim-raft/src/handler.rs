@@ -81,8 +81,18 @@ impl RequestHandler {
             operator_expires: at.after(limits::ENROLLMENT_TTL_MAX),
             namespace_kek_wrapped: sim::wrapped_under(1, [3; 44]),
             namespace_id: KeyId([4; 16]),
+            version: state::VERSION_NEWEST,
         }));
-        self.propose(Proposal { actor: Principal::LocalAdmin, at, request: None, preconditions: None, command }).await.0
+        self.propose(Proposal {
+            actor: Principal::LocalAdmin,
+            at,
+            request: None,
+            preconditions: None,
+            command,
+            origin: state::RequestOrigin::default(),
+        })
+        .await
+        .0
     }
 
     /// Serves from the applied state under the node's lease, which is checked again before responding.
@@ -96,7 +106,14 @@ impl RequestHandler {
     }
 
     fn internal_proposal(&self, actor: Principal, command: Command) -> Proposal {
-        Proposal { actor, at: self.clock.now(), request: None, preconditions: None, command }
+        Proposal {
+            actor,
+            at: self.clock.now(),
+            request: None,
+            preconditions: None,
+            command,
+            origin: state::RequestOrigin::default(),
+        }
     }
 
     async fn change(&self, id: RequestId, change: &Change) -> SimResponse {
@@ -125,7 +142,14 @@ impl RequestHandler {
             }
             let request = Some(IdempotencyKey { id, body_hash });
             let at = self.clock.now();
-            let proposal = Proposal { actor: actor.clone(), at, request, preconditions: Some(preconditions), command };
+            let proposal = Proposal {
+                actor: actor.clone(),
+                at,
+                request,
+                preconditions: Some(preconditions),
+                command,
+                origin: state::RequestOrigin::default(),
+            };
             let requires_fence = proposal.command.requires_fence();
             match self.propose(proposal).await {
                 (SimResponse::Applied(Err(refusal)), _) if refusal.reason == Reason::Conflict => {}
@@ -141,7 +165,7 @@ impl RequestHandler {
 
     /// Proposes an entry. Returns the response and, if the entry was applied, its index and term.
     async fn propose(&self, proposal: Proposal) -> (SimResponse, Option<(u64, u64)>) {
-        let Ok(payload) = postcard::to_stdvec(&proposal) else { return (SimResponse::Unknown, None) };
+        let payload = state::codec::encode(&proposal);
         let proposing = self.raft.propose(payload, CALL_TIMEOUT);
         if self.bug == Some(InjectedBug::CommitWithoutQuorum) {
             return (self.respond_before_commit(proposing, &proposal).await, None);

@@ -26,7 +26,7 @@ impl Machine for SimMachine {
     type Snapshot = State;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Vec<u8> {
-        let Ok(proposal) = postcard::from_bytes::<Proposal>(payload) else {
+        let Ok(proposal) = state::codec::decode::<Proposal>(payload) else {
             self.recorder.record_violation(format!("cannot decode entry {index}"));
             return Vec::new();
         };
@@ -46,7 +46,7 @@ impl Machine for SimMachine {
             _ => self.state.apply(&entry),
         };
         self.recorder.record_apply(self.node, payload, (&before, &self.state), &entry, &outcome);
-        postcard::to_stdvec(&outcome.reply).unwrap_or_default()
+        state::codec::encode(&outcome.reply)
     }
 
     fn on_membership_applied(&mut self, _: u64, _: &Members) {}
@@ -68,6 +68,6 @@ impl Machine for SimMachine {
 
 /// Decodes the reply that the proposer of an entry receives.
 pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, Refusal> {
-    postcard::from_bytes::<Result<Reply, Refusal>>(bytes)
+    state::codec::decode::<Result<Reply, Refusal>>(bytes)
         .unwrap_or_else(|_| Err(Refusal::new(Reason::Internal, "cannot decode reply")))
 }

@@ -150,6 +150,7 @@ impl SimNode {
                 api_address: info(self.node).api_address,
                 max_version: state::VERSION_NEWEST,
                 serves_bundle: false,
+                state_hash: None,
             };
             let command = Box::new(Command::Node(NodeCommand::Report(report)));
             let message = SimRequest::Propose { actor: Principal::Node(self.node), command };

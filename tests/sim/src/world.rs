@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use state::{Entry, Outcome, Proposal, State, read_snapshot, write_snapshot};
+use state::{Entry, Outcome, Proposal, State, codec, read_snapshot, write_snapshot};
 use types::{Millis, Time};
 
 use crate::certificates::START_TIME;
@@ -58,7 +58,7 @@ struct Replica {
 /// All state of one simulation run.
 pub struct World {
     pub(crate) rng: Rng,
-    /// Postcard-encoded entries, as in the real log.
+    /// Encoded entries, as in the real log.
     log: Vec<Vec<u8>>,
     expected_results: Vec<ExpectedResult>,
     replicas: Vec<Replica>,
@@ -104,7 +104,7 @@ impl World {
             let view = self.rng.index(REPLICAS);
             let view = self.view(view);
             let proposal = if step == 0 { propose::init(&mut self) } else { propose::next(&mut self, &view) };
-            self.append(proposal)?;
+            self.append(proposal);
             for _ in 0..REPLICAS {
                 let replica = self.rng.index(REPLICAS);
                 self.inject_fault(replica)?;
@@ -121,6 +121,40 @@ impl World {
             self.model.check_state(&replica.state)?;
         }
         Ok(self.stats)
+    }
+
+    /// Generates `steps` proposals and returns a short log of them, with a few entries for every shape of audit record.
+    #[must_use]
+    pub fn varied_log(mut self, steps: usize) -> Vec<Entry> {
+        let (mut state, mut log, mut counts) = (State::new(), Vec::new(), BTreeMap::new());
+        for step in 0..steps {
+            let clocks = (self.now, self.skews);
+            self.advance_time();
+            let proposal = if step == 0 { propose::init(&mut self) } else { propose::next(&mut self, &state) };
+            let entry = Entry { index: state.index() + 1, proposal };
+            let mut next = state.clone();
+            let outcome = next.apply(&entry);
+            let event =
+                outcome.record.and_then(|leaf| audit::Record::from_leaf(&leaf.bytes).ok()).map(|record| record.event);
+            let shape = event.map(|event| {
+                (event.action, event.outcome, event.detail.iter().map(|(name, _)| name.to_string()).collect::<Vec<_>>())
+            });
+            // Node reports have no audit record, and many are needed to advance cluster time.
+            let limit = match (&shape, outcome.reply) {
+                (_, Err(_)) => 1,
+                (Some(_), Ok(_)) => 3,
+                (None, Ok(_)) => 40,
+            };
+            let count = counts.entry(shape).or_insert(0);
+            if *count < limit {
+                *count += 1;
+                state = next;
+                log.push(entry);
+            } else {
+                (self.now, self.skews) = clocks;
+            }
+        }
+        log
     }
 
     /// Returns the skewed clock of a node.
@@ -156,7 +190,7 @@ impl World {
         }
     }
 
-    fn append(&mut self, proposal: Proposal) -> Result<(), String> {
+    fn append(&mut self, proposal: Proposal) {
         self.recent.push_back(proposal.clone());
         if self.recent.len() > 24 {
             self.recent.pop_front();
@@ -164,8 +198,7 @@ impl World {
         // Elections and membership changes consume log indexes that `apply` never sees.
         self.next_index += if self.rng.chance(5) { 2 } else { 1 };
         let entry = Entry { index: self.next_index, proposal };
-        self.log.push(postcard::to_stdvec(&entry).map_err(|error| error.to_string())?);
-        Ok(())
+        self.log.push(codec::encode(&entry));
     }
 
     /// Randomly makes a replica take a snapshot, crash, or install a peer's snapshot.
@@ -210,7 +243,7 @@ impl World {
         for _ in 0..max_entries {
             let Some(replica) = self.replicas.get_mut(number) else { return Ok(()) };
             let Some(bytes) = self.log.get(replica.applied) else { return Ok(()) };
-            let entry: Entry = postcard::from_bytes(bytes).map_err(|error| error.to_string())?;
+            let entry: Entry = codec::decode(bytes).map_err(|error| error.to_string())?;
             let before = replica.state.clone();
             let outcome = replica.state.apply(&entry);
             let hash = replica.state.hash();

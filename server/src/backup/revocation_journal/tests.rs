@@ -36,6 +36,7 @@ impl Cluster {
             operator_expires: INIT_TIME.after(limits::ENROLLMENT_TTL_MAX),
             namespace_kek_wrapped: vec![6; 64],
             namespace_id: KeyId([7; 16]),
+            version: state::VERSION_NEWEST,
         }));
         let mut cluster = Self { state: State::new(), signer, operators: 0 };
         cluster.apply(Principal::LocalAdmin, init);
@@ -44,7 +45,14 @@ impl Cluster {
 
     fn apply(&mut self, actor: Principal, command: Command) {
         let preconditions = (actor != Principal::LocalAdmin).then(|| self.state.preconditions(&command, Time::NEVER));
-        let proposal = Proposal { actor, at: INIT_TIME, request: None, preconditions, command };
+        let proposal = Proposal {
+            actor,
+            at: INIT_TIME,
+            request: None,
+            preconditions,
+            command,
+            origin: state::RequestOrigin::default(),
+        };
         let index = self.state.index() + 1;
         self.state.apply(&Entry { index, proposal }).reply.expect("applied");
     }

@@ -1,6 +1,7 @@
 //! `BackupService`: streams a backup to the caller and lists the node's scheduled backups (`docs/spec/backup.md`).
 
-use std::io::{self, Write};
+use std::io;
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use state::Page;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use types::{Action, Millis, Principal, Reason, Refusal, Time};
+use types::{Action, Millis, Reason, Refusal, Time};
 
 use crate::backup::{StoredBackup, hex, store};
 use crate::common::clock;
@@ -50,8 +51,7 @@ impl Query for wire::CreateBackupRequest {
             .count("recipients", manifest.recipients.len() as u64)
             .text("recipient", manifest.recipients.first().map_or("", String::as_str));
         let (sender, receiver) = mpsc::channel(MAX_BUFFERED_CHUNKS);
-        let task =
-            BackupTask { unsealed: Arc::clone(&unsealed), caller: context.caller.principal.clone(), backup, sender };
+        let task = BackupTask { unsealed: Arc::clone(&unsealed), caller: context.caller.clone(), backup, sender };
         unsealed.tasks.spawn(task.run());
         Ok((Box::pin(ReceiverStream::new(receiver)), detail))
     }
@@ -62,7 +62,7 @@ type ChunkResult = Result<wire::CreateBackupResponse, Refusal>;
 /// A task that streams one backup to a caller.
 struct BackupTask {
     unsealed: Arc<UnsealedNode>,
-    caller: Principal,
+    caller: Caller,
     backup: PreparedBackup,
     sender: mpsc::Sender<ChunkResult>,
 }
@@ -77,7 +77,8 @@ impl BackupTask {
             let written = backup.write(&mut out)?;
             out.send_chunk().map(|()| written)
         });
-        let mut event = Event::allowed(clock::now(), caller, Action::CreateBackup);
+        let mut event = Event::allowed(clock::now(), caller.principal, Action::CreateBackup);
+        (event.source, event.front_end) = (caller.source, Some(caller.front_end));
         let written = written.await.map_err(io::Error::other).and_then(|written| written);
         match &written {
             Ok(written) => {

@@ -237,7 +237,12 @@ impl Query for wire::GetStatusRequest {
         let signing: Vec<u64> =
             hellos.filter(|hello| hello.signers.contains(&hello.node)).map(|hello| hello.node).collect();
         let status = |(id, node, hello): &(NodeId, &Row, Option<member::HelloResponse>)| {
-            let health = check_health(hello.as_ref(), &signing);
+            let health = match context.state.hash_comparisons().get(id) {
+                Some(state::Comparison::Different { .. }) => {
+                    Err("this node's state differs from that of the responding node: see the logs of both")
+                }
+                _ => check_health(hello.as_ref(), &signing),
+            };
             wire::NodeStatus {
                 voting: raft.members.is_voter(*id),
                 healthy: health.is_ok(),

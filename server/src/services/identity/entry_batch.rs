@@ -12,6 +12,10 @@ use crate::pipeline::mutation::{Mutation, MutationContext};
 use crate::pipeline::target::Target;
 use crate::services::macros::request_fields;
 
+/// Bytes that field names add to a stored change. They do not count toward the batch limit, which clients apply to the
+/// protobuf encoding.
+const FIELD_NAME_BYTES: usize = 160;
+
 impl Mutation for wire::BatchWriteEntriesRequest {
     const ACTION: Action = Action::BatchWriteEntries;
     type Output = wire::BatchWriteEntriesResponse;
@@ -97,7 +101,7 @@ impl BatchBuilder<'_> {
             );
         }
         let command = change.command(self.context).map_err(|refusal| refusal.with_prefix(&name))?;
-        self.bytes += postcard::to_stdvec(&command).map_or(0, |encoded| encoded.len());
+        self.bytes += state::codec::encode(&command).len().saturating_sub(FIELD_NAME_BYTES);
         if self.bytes > limits::ENTRY_BATCH_BYTES_MAX {
             let text =
                 format!("the batch exceeds {} bytes: send this change in another batch", limits::ENTRY_BATCH_BYTES_MAX);

@@ -23,6 +23,7 @@ fn proposal(actor: &Principal, id: RequestId) -> Proposal {
         command: Command::Operator(OperatorCommand::Revoke {
             name: types::OperatorName::parse("bob").expect("valid name"),
         }),
+        origin: crate::model::RequestOrigin::default(),
     }
 }
 

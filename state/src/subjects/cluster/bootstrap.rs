@@ -3,7 +3,9 @@
 
 use types::{Binding, Generation, NamespaceName, NodeId, Principal, Reason, Role, Scope};
 
-use crate::model::{Cluster, Namespace, NamespaceSettings, NewCluster, Node, Operator, Reply, RoleGrant};
+use crate::model::{
+    Cluster, Namespace, NamespaceSettings, NewCluster, Node, Operator, Reply, RoleGrant, VERSION_FIRST, Version,
+};
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::{checks, namespaces};
 
@@ -20,6 +22,7 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
         operator_expires,
         namespace_kek_wrapped,
         namespace_id,
+        version,
     } = new;
     // No node has reported a clock yet, so cluster time starts at the first node's clock.
     let now = ctx.leader_time;
@@ -68,6 +71,9 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
         NamespaceName::default_namespace(),
         Namespace::new(*namespace_id, settings, namespace_kek_wrapped.clone(), now, revision),
     );
+    if *version > VERSION_FIRST {
+        ctx.state.put_version_number(Version { number: *version, since: now, revision });
+    }
     ctx.bump_global_revision();
     ctx.bump_bundle_revision();
     ctx.audit_text("trust_domain", trust_domain.as_str());

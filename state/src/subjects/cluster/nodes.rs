@@ -206,7 +206,8 @@ fn find_admitted(ctx: &ApplyContext<'_>, info: &NodeInfo) -> Option<NodeId> {
 
 /// Commits a node's audit log head, updates cluster time from its clock, and updates its API address.
 pub(crate) fn report(ctx: &mut ApplyContext<'_>, report: &NodeReport) -> HandlerResult {
-    let NodeReport { node, clock, audit_size, audit_root, api_address, max_version, serves_bundle } = report;
+    let NodeReport { node, clock, audit_size, audit_root, api_address, max_version, serves_bundle, state_hash: _ } =
+        report;
     let Some(row) = ctx.state.node_table().get(node).cloned() else {
         return Err(Refusal::not_found("node", node));
     };

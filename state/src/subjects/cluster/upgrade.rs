@@ -1,6 +1,6 @@
 //! The state machine version, which is raised once every node supports it (`docs/spec/membership.md`).
 
-use types::{NodeId, Reason};
+use types::{NodeId, Reason, Refusal};
 
 use crate::model::{Reply, VERSION_FIRST, Version};
 use crate::store::State;
@@ -11,6 +11,22 @@ impl State {
     #[must_use]
     pub fn version(&self) -> u32 {
         self.version_row().get(&()).map_or(VERSION_FIRST, |row| row.number)
+    }
+
+    /// Checks that the cluster has reached the version that a command or RPC needs.
+    ///
+    /// # Errors
+    /// Returns [`Reason::PreconditionFailed`] until the cluster is upgraded.
+    pub fn check_version(&self, required: u32) -> Result<(), Refusal> {
+        let current = self.version();
+        if required <= current {
+            return Ok(());
+        }
+        let message = format!(
+            "this request needs cluster version {required}, but the cluster is at version {current}: upgrade every \
+             node, then run `chancery cluster upgrade`"
+        );
+        refuse(Reason::PreconditionFailed, message)
     }
 
     /// Returns the newest state machine version that every node supports, or `None` if some node has not reported yet.

@@ -64,8 +64,16 @@ impl Cluster {
     /// Makes one node report `clock`.
     pub(crate) fn report(&mut self, node: NodeId, clock: Time) {
         let (audit_size, audit_root, api_address) = (0, [0; 32], "127.0.0.1:7443".to_owned());
-        let report =
-            NodeReport { node, clock, audit_size, audit_root, api_address, max_version: 1, serves_bundle: false };
+        let report = NodeReport {
+            node,
+            clock,
+            audit_size,
+            audit_root,
+            api_address,
+            max_version: 1,
+            serves_bundle: false,
+            state_hash: None,
+        };
         let outcome = self.propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))));
         outcome.reply.expect("report is accepted");
     }
@@ -83,7 +91,14 @@ pub(crate) fn root() -> Principal {
 }
 
 pub(crate) fn proposal(actor: Principal, command: Command) -> Proposal {
-    Proposal { actor, at: INIT_TIME, request: None, preconditions: None, command }
+    Proposal {
+        actor,
+        at: INIT_TIME,
+        request: None,
+        preconditions: None,
+        command,
+        origin: state::RequestOrigin::default(),
+    }
 }
 
 pub(crate) fn request_id(at: Time, number: u16) -> RequestId {
@@ -112,5 +127,6 @@ pub(crate) fn init() -> Command {
         operator_expires: INIT_TIME.after(types::limits::ENROLLMENT_TTL_MAX),
         namespace_kek_wrapped: vec![6; 64],
         namespace_id: KeyId([7; 16]),
+        version: state::VERSION_NEWEST,
     }))
 }

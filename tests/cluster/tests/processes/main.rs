@@ -10,6 +10,7 @@ mod agent_process;
 mod api_tls;
 mod audit_log;
 mod backup_restore;
+mod baseline;
 mod crash_under_load;
 mod disaster_recovery;
 mod error_messages;

@@ -70,7 +70,9 @@ pub(crate) fn init(world: &mut World) -> Proposal {
             operator_expires: at.after(types::limits::ENROLLMENT_TTL_MAX),
             namespace_kek_wrapped: wrapped_under(1, rng.bytes()),
             namespace_id: KeyId(rng.bytes()),
+            version: state::VERSION_NEWEST,
         })),
+        origin: state::RequestOrigin::default(),
     }
 }
 
@@ -105,7 +107,7 @@ pub(crate) fn next(world: &mut World, view: &State) -> Proposal {
     let validity = Millis::from_secs(rng.below(120));
     let preconditions =
         (needs_preconditions && rng.chance(98)).then(|| view.preconditions(&command, view.time().after(validity)));
-    Proposal { actor, at, request, preconditions, command }
+    Proposal { actor, at, request, preconditions, command, origin: state::RequestOrigin::default() }
 }
 
 /// Repeats a recent proposal: unchanged, with new preconditions, or with the same request ID and a different body.
@@ -284,6 +286,7 @@ fn report(world: &mut World, view: &State) -> Command {
         api_address,
         max_version: supports,
         serves_bundle: false,
+        state_hash: None,
     }))
 }
 

@@ -1,0 +1,9 @@
+//! Deserializes an `Option<Option<T>>` field. MessagePack encodes both `None` and `Some(None)` as nil, so such a field
+//! is omitted when it is `None`.
+
+use serde::{Deserialize, Deserializer};
+
+/// Wraps the value of a field that is present in `Some`.
+pub(crate) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(input: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(input).map(Some)
+}

@@ -1,0 +1,108 @@
+"""Records the data directory, backup and ciphertexts in tests/baseline. Run it with `make baseline`.
+
+The node runs with its clock set back, so every credential and authority in the baseline has already expired. The
+test that opens the baseline therefore behaves the same today as it will in ten years.
+"""
+
+import shutil
+from pathlib import Path
+
+from harness import tools
+from harness.cluster import DAY, Cluster
+from harness.process import run, step, wait_for
+
+BASELINE = tools.REPOSITORY / "tests/baseline"
+AGE = 2 * 365 * DAY
+MESSAGE = "Every later build must be able to read this.\n"
+# Keys are named after their algorithms, in these directories of the baseline.
+KEYS = {
+    "ciphertexts": ["aes-256-gcm", "chacha20-poly1305"],
+    "signatures": ["ed25519", "ecdsa-p256-sha-256", "rsa-pss-2048-sha-256"],
+    "macs": ["hmac-sha-256"],
+}
+
+
+def use_keys(cluster, out, version):
+    """Writes KEY.VERSION with the output of every key."""
+    commands = {
+        "ciphertexts": ["encrypt", "--context", "purpose=baseline"],
+        "signatures": ["sign"],
+        "macs": ["mac", "generate"],
+    }
+    for kind, keys in KEYS.items():
+        (out / kind).mkdir(exist_ok=True)
+        for key in keys:
+            cluster.cli(*commands[kind], key, "--in", out / "message.txt", "--out", out / kind / f"{key}.{version}")
+
+
+def add_rows(cluster, suffix):
+    """Adds keys in several states, and other resources."""
+    for state in ("disabled", "scheduled", "pre-active"):
+        cluster.cli("key", "create", f"{state}-{suffix}", "--label", f"state={state}", "--max-uses", "100000")
+    cluster.cli("key", "update", f"disabled-{suffix}", "--max-uses", "none")
+    cluster.cli("key", "disable", f"disabled-{suffix}")
+    cluster.cli("key", "disable", f"scheduled-{suffix}")
+    cluster.cli("key", "destroy", f"scheduled-{suffix}", "--force")
+    cluster.cli("key", "rotate", f"pre-active-{suffix}", "--pre-active")
+    cluster.cli("alias", "create", f"current-{suffix}", "--key", "aes-256-gcm")
+    cluster.cli("namespace", "create", f"tenant-{suffix}", "--dns-suffix", f"{suffix}.example.org")
+    cluster.cli("entry", "create", f"web-{suffix}", "--parent", "agents/-", "--selector", "unix:uid:1000")
+    name = f"former-{suffix}"
+    public_key = cluster.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity=name)
+    cluster.cli("operator", "enroll", name, "--role", "admin", "--cluster-wide", input=public_key)
+    cluster.cli("operator", "revoke", f"operators/{name}")
+
+
+def force_snapshot(cluster, node):
+    """Destroys a key urgently, which makes the node replace its log with a snapshot."""
+    cluster.cli("namespace", "update", "default", "--min-waiting-period", "0s")
+    cluster.cli("key", "create", "destroyed", "--waiting-period", "0s")
+    cluster.cli("key", "disable", "destroyed")
+    cluster.cli("key", "destroy", "destroyed", "--force", "--erase-now")
+    wait_for("a snapshot", lambda: list(node.data.glob("raft/snapshots/*.snapshot")))
+
+
+def record(cluster, out):
+    (out / "message.txt").write_text(MESSAGE)
+    recipient = run(tools.chancery(), "backup", "keygen", "--out", out / "backup-identity.txt").split()[0]
+    cluster.env["CHANCERY_BACKUP_RECIPIENTS"] = recipient
+    (out / "cluster-key.txt").write_text(cluster.init()["cluster_key_hash"] + "\n")
+    [node] = cluster.nodes
+    all_keys = [key for keys in KEYS.values() for key in keys]
+
+    step("the part that is in the snapshot")
+    for key in all_keys:
+        cluster.cli("key", "create", key, "--algorithm", key)
+    use_keys(cluster, out, 1)
+    add_rows(cluster, "a")
+    force_snapshot(cluster, node)
+
+    step("the part that is in the log")
+    for key in all_keys:
+        cluster.cli("key", "rotate", key)
+    use_keys(cluster, out, 2)
+    add_rows(cluster, "b")
+    cluster.cli("backup", "create", "--out", out / "backup.chybackup")
+    # Killed, as in a crash, so that it cannot compact its log on the way out.
+    node.process.child.kill()
+    node.process.child.wait()
+    # The node recreates these files, which are large or cannot be committed.
+    shutil.copytree(node.data, out / "data", ignore=shutil.ignore_patterns("*.sock", "reserve*", "index-*"))
+    for segment in out.glob("data/audit/*/*.log"):
+        # Drop the preallocated space, but not the zeros that the last record may end with.
+        segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(64))
+
+
+def main():
+    with Cluster(clock_offset=-AGE) as cluster:
+        out = Path(cluster.directory, "baseline")
+        out.mkdir()
+        record(cluster, out)
+        for path in out.iterdir():
+            shutil.rmtree(BASELINE / path.name, ignore_errors=True)
+        shutil.copytree(out, BASELINE, dirs_exist_ok=True)
+    (BASELINE / "COMMIT").write_text(run("git", "rev-parse", "HEAD", cwd=tools.REPOSITORY))
+
+
+if __name__ == "__main__":
+    main()

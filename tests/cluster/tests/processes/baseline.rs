@@ -1,0 +1,118 @@
+//! Every build must open the data directory, backup and ciphertexts in `tests/baseline`, which an earlier build wrote.
+//! A failure means that existing clusters could not upgrade to this build. See `docs/spec/compatibility.md`.
+
+use std::fs::{DirBuilder, Permissions};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use crate::support::{ClusterSpec, Node, command, files_under, wait_until};
+
+/// A private copy of the baseline, and a node to open it with.
+struct Baseline {
+    node: Node,
+    dir: tempfile::TempDir,
+}
+
+impl Baseline {
+    /// Copies the baseline, and restores the private file modes that Git does not keep.
+    fn copy() -> Self {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../baseline");
+        assert!(source.join("data").exists(), "the baseline has not been recorded: run `make baseline`");
+        let dir = tempfile::tempdir().expect("creates a directory");
+        for file in files_under(&source) {
+            let copy = dir.path().join(file.strip_prefix(&source).expect("is in the baseline"));
+            let parent = copy.parent().expect("has a parent");
+            DirBuilder::new().recursive(true).mode(0o700).create(parent).expect("creates a directory");
+            std::fs::copy(&file, &copy).expect("copies");
+            std::fs::set_permissions(&copy, Permissions::from_mode(0o600)).expect("sets the mode");
+        }
+        Self { node: Node::new(dir.path(), 1, ClusterSpec::with_nodes(1)), dir }
+    }
+
+    /// Runs a command line in the copy, and returns its standard output.
+    fn run(&self, line: &str) -> String {
+        let output = command()
+            .args(line.split_whitespace())
+            .current_dir(self.dir.path())
+            .env("CHANCERY_ADDR", self.node.api_address().to_string())
+            .env("CHANCERY_IDENTITY", self.dir.path().join("rescue"))
+            .env("CHANCERY_TIMEOUT", "60s")
+            .stdin(Stdio::null())
+            .output()
+            .expect("runs");
+        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success(), "`{line}` failed: {stdout}{stderr}\n{}", self.node.log());
+        stdout.into_owned()
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.dir.path().join(name)).expect("reads")
+    }
+
+    /// Starts the node and enrolls a new admin, because the baseline's credentials have expired.
+    async fn start(&mut self) {
+        self.node.start(&[]);
+        wait_until("the node to be ready", async || self.node.is_ready()).await;
+        self.run("operator recover rescue --data-dir node-1 --dangerous-unencrypted-key");
+    }
+
+    /// Returns the path, key and version of every file `KEY.VERSION` in a directory.
+    fn outputs(&self, kind: &str) -> Vec<(String, String, String)> {
+        let parse = |file: PathBuf| {
+            let name = file.file_name()?.to_str()?;
+            let (key, version) = name.split_once('.')?;
+            Some((format!("{kind}/{name}"), key.to_owned(), version.to_owned()))
+        };
+        files_under(&self.dir.path().join(kind)).into_iter().map(|file| parse(file).expect("valid name")).collect()
+    }
+
+    /// Checks the keys, the other resources and the audit logs.
+    fn assert_intact(&self) {
+        for (file, _, _) in self.outputs("ciphertexts") {
+            assert_eq!(self.run(&format!("decrypt --context purpose=baseline --in {file}")), self.read("message.txt"));
+        }
+        for (file, key, version) in self.outputs("signatures") {
+            self.run(&format!("verify {key} --version {version} --in message.txt --signature {file}"));
+        }
+        for (file, key, version) in self.outputs("macs") {
+            self.run(&format!("mac verify {key} --version {version} --in message.txt --mac {file}"));
+        }
+        // Names that end in `-a` are in the snapshot, and those that end in `-b` are in the log.
+        let resources = [
+            ("key", "disabled"),
+            ("alias", "current"),
+            ("namespace", "tenant"),
+            ("entry", "web"),
+            ("operator", "former"),
+        ];
+        for (kind, name) in resources {
+            let list = self.run(&format!("{kind} list -o json"));
+            assert!(list.contains(&format!("{name}-a")) && list.contains(&format!("{name}-b")), "{list}");
+        }
+        self.run("audit verify");
+    }
+}
+
+#[tokio::test]
+async fn data_directory_opens() {
+    let mut baseline = Baseline::copy();
+    std::fs::rename(baseline.dir.path().join("data"), baseline.node.dir()).expect("renames");
+    baseline.start().await;
+    baseline.assert_intact();
+    // The log contains the state hashes that the earlier build reported, and the node compares them during replay.
+    let log = baseline.node.log();
+    assert!(!log.contains("state hash mismatch"), "this build applies the baseline's log differently:\n{log}");
+}
+
+#[tokio::test]
+async fn backup_verifies_and_restores() {
+    let mut baseline = Baseline::copy();
+    let keys = format!("--age-identity backup-identity.txt --cluster-key {}", baseline.read("cluster-key.txt"));
+    baseline.run(&format!("backup verify backup.chybackup {keys}"));
+    let node = format!("--data-dir node-1 --seal file {}", baseline.node.listen_flags().join(" "));
+    baseline.run(&format!("backup restore --backup backup.chybackup {keys} {node} --trust-clock"));
+    baseline.start().await;
+    baseline.run("namespace release default");
+    baseline.assert_intact();
+}

@@ -1,0 +1,48 @@
+//! Replays log entries that the baseline build applied. During a rolling upgrade both builds apply the same entries, so
+//! any difference in the result would fork the cluster audit log or the state. See `docs/spec/compatibility.md`.
+
+use state::{Entry, State, codec};
+
+const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../baseline/entries.msgpack");
+
+/// An entry, the fingerprint of its audit record, and the fingerprint of the state after it.
+type Step = (Entry, u32, u32);
+
+fn fingerprint(bytes: &[u8]) -> u32 {
+    let [a, b, c, d, ..] = crypto::hash::sha256(bytes);
+    u32::from_be_bytes([a, b, c, d])
+}
+
+/// Applies an entry, and returns its audit record if it has one.
+fn apply(state: &mut State, entry: &Entry) -> Vec<u8> {
+    state.apply(entry).record.map(|leaf| leaf.bytes).unwrap_or_default()
+}
+
+#[test]
+fn baseline_entries_have_the_same_results() {
+    let bytes = std::fs::read(PATH).expect("the baseline should be recorded with `make baseline`");
+    let steps: Vec<Step> = codec::decode(&bytes).expect("the baseline's entries should decode");
+    let mut state = State::new();
+    for (entry, record, hash) in steps {
+        let leaf = apply(&mut state, &entry);
+        assert_eq!(
+            fingerprint(&leaf),
+            record,
+            "the audit record changed: {}\n{entry:?}",
+            String::from_utf8_lossy(&leaf)
+        );
+        assert_eq!(fingerprint(&state.replica_hash().hash), hash, "the resulting state changed: {entry:?}");
+    }
+}
+
+#[test]
+#[ignore = "overwrites the baseline; run by `make baseline`"]
+fn record() {
+    let mut state = State::new();
+    let step = |entry: Entry| {
+        let record = fingerprint(&apply(&mut state, &entry));
+        (entry, record, fingerprint(&state.replica_hash().hash))
+    };
+    let steps: Vec<Step> = sim::world::World::new(1).varied_log(20_000).into_iter().map(step).collect();
+    std::fs::write(PATH, codec::encode(&steps)).expect("writes");
+}

@@ -36,16 +36,16 @@ pub(crate) fn start_generation(mut state: State, params: GenerationParams) -> Re
         info,
         compromised,
         quarantine,
-        replayed_revocations: accounted,
+        replayed_revocations,
         now,
     } = params;
-    let command = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
+    let command = Command::Cluster(ClusterCommand::OpenGeneration(state::NewGeneration {
         generation: state.next_generation(latest_generation)?,
         backup_hash: backup,
         info,
         compromised,
         quarantine,
-        replayed_count: accounted,
+        replayed_count: replayed_revocations,
     }));
     let proposal = Proposal {
         actor: Principal::LocalAdmin,

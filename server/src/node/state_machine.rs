@@ -131,7 +131,6 @@ impl Machine for StateMachine {
                     opened.node,
                     opened.description,
                 ),
-                _ => {}
             }
         }
         if let Some(leaf) = outcome.record {

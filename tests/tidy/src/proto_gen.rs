@@ -7,6 +7,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use protox::prost_reflect::DescriptorPool;
+
 use crate::proto_redact::{debug_impl, secret_messages};
 
 /// File name of the descriptor set for gRPC reflection, in the output directory.

@@ -93,7 +93,7 @@ pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) 
 pub(crate) async fn open(dir: &Path, keys: usize, index: u64) -> Result<(), BoxError> {
     let start = Instant::now();
     let node = LocalNode::new().await?;
-    // The number of entries that `BenchMachine::cluster_with_keys` applied.
+    // The number of entries that `BenchMachine::with_keys` applied.
     let machine = BenchMachine { index_offset: keys as u64 + 2, ..BenchMachine::default() };
     let handle = node.open(dir, machine).await?;
     let seconds = start.elapsed().as_secs_f64();

@@ -382,7 +382,7 @@ impl Client {
     }
 }
 
-/// The future returned by the methods in [`crate::connect`].
+/// The future returned by the methods in [`crate::api`].
 pub type ResponseFuture<'a, A> = BoxFuture<'a, Result<A, Error>>;
 
 /// One attempt on one node. Boxed so that failover and hedging are compiled once instead of for every RPC. The response

@@ -31,7 +31,7 @@ mod hedge;
 mod renewal;
 mod retry;
 
-/// Request and response messages for the methods in [`connect`].
+/// Request and response messages for the methods in [`api`].
 pub use proto;
 
 pub use address::{API_PORT, Address, AddressError};

@@ -301,7 +301,7 @@ pub const REQUEST_ID_FUTURE_MAX: Millis = Millis::from_secs(300);
 pub const REQUEST_ID_PAST_MAX: Millis = Millis::from_hours(24);
 /// How long an authorization decision stays valid.
 pub const DECISION_TTL: Millis = Millis::from_secs(60);
-/// How many times the leader attempts a mutation whose preconditions keep changing before it returns `Aborted`.
+/// How many times the leader attempts a mutation whose preconditions keep changing before it returns `CONFLICT`.
 pub const MUTATION_ATTEMPTS_MAX: u32 = 3;
 
 /// Clock skew at which a node reports a warning.

@@ -39,7 +39,7 @@ reasons! {
     AlreadyExists = "ALREADY_EXISTS";
     /// A field is malformed or out of range.
     InvalidArgument = "INVALID_ARGUMENT";
-    /// A concurrent write changed the preconditions. The leader retries, and returns `Aborted` if conflicts persist.
+    /// A concurrent write changed the preconditions. The leader retries, and returns this if conflicts persist.
     Conflict = "CONFLICT";
     /// The caller's condition (etag or `expect`) is not met.
     PreconditionFailed = "PRECONDITION_FAILED";

@@ -1,4 +1,5 @@
-//! Revisions and preconditions, with which `apply` checks that a decision is still current (PROTOCOLS: revisions).
+//! Revisions and preconditions, with which `apply` checks that a decision is still current
+//! (`docs/spec/state.md` §3).
 
 use serde::{Deserialize, Serialize};
 

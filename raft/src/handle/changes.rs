@@ -34,7 +34,7 @@ impl<M: Machine> RaftHandle<M> {
     ///
     /// # Errors
     /// Fails if this node is not the leader, or if the learner is unknown or does not catch up in time. An interrupted
-    /// promotion leaves the cluster in joint consensus ([`Members::is_joint`]). Call
+    /// promotion leaves the cluster in joint consensus (`Members::is_joint`). Call
     /// [`RaftHandle::finish_membership_change`] to complete it.
     pub async fn promote(&self, id: NodeId, timeout: Duration) -> Result<(), ChangeError> {
         let expires_at = Instant::now() + timeout;

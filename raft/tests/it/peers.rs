@@ -33,7 +33,7 @@ async fn dial(
     Ok(PeerServiceClient::new(channel))
 }
 
-/// The proof that [`SharedSecret`] accepts for the default storage key.
+/// The proof that `SharedSecret` accepts for the default storage key.
 const PROOF: &str = "7";
 
 fn pre_vote(cluster: ClusterId, from: u64, to: u64) -> Request<wire::VoteRequest> {

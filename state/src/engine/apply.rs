@@ -2,8 +2,8 @@
 //!
 //! [`State::apply`] is deterministic: the time, actor, request ID, generated IDs and wrapped keys are all in the log
 //! entry, and deadlines are checked against cluster time. An entry goes through six steps: detect a retry, check its
-//! version and actor, check its preconditions, check approvals, run its handler, and append its audit record. A refused entry
-//! changes only the idempotency table and the audit log.
+//! version and actor, check its preconditions, check approvals, run its handler, and append its audit record. A
+//! refused entry changes only the idempotency table and the audit log.
 //!
 //! Authorization is not done here. The `policy` crate does it before the entry is proposed, and this module only checks
 //! that the revisions it read are still current.
@@ -96,9 +96,9 @@ impl State {
         }
     }
 
-    /// Appends the result's record to the cluster audit log (PROTOCOLS: audit). Nothing is recorded for a node's
-    /// accepted reports about its own audit log, for failed preconditions (the request is authorized and proposed
-    /// again), or before the cluster is initialized.
+    /// Appends the result's record to the cluster audit log (`docs/spec/audit.md` §1). Nothing is recorded for a
+    /// node's accepted reports about its own audit log, for failed preconditions (the request is authorized and
+    /// proposed again), or before the cluster is initialized.
     fn append_audit_record(
         &mut self,
         proposal: &Proposal,

@@ -16,7 +16,7 @@ impl State {
         current(self, &subjects::describe(command).target, valid_until)
     }
 
-    /// Returns the revision of the resource that the command changes, or `Impact::NONE` if it does not exist.
+    /// Returns the revision of the resource that the command changes, or `Revision::NONE` if it does not exist.
     #[must_use]
     pub fn resource_revision(&self, command: &Command) -> Revision {
         subjects::describe(command).target.resource_revision(self)

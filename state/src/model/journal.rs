@@ -18,7 +18,7 @@ pub struct JournalRow {
 /// A change that restoring an older backup must not undo.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RevokedItem {
-    /// Key versions were destroyed. The same entry's [`Destruction`] row lists them, as long as it exists.
+    /// Key versions were destroyed. The same entry's `Destruction` row lists them, as long as it exists.
     KeyDestroyed {
         /// Namespace of the key.
         namespace: NamespaceName,

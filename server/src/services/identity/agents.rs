@@ -1,5 +1,5 @@
-//! `AgentService`: enrolls, lists, bans and evicts agents. See [`attestors`] for enrollment without a join token, and
-//! [`watch`] for the updates pushed to each agent.
+//! `AgentService`: enrolls, lists, bans and evicts agents. See `attestors` for enrollment without a join token, and
+//! `agent_watch` for the updates pushed to each agent.
 
 use audit::Detail;
 use chancery_client::token::JoinToken;

@@ -188,7 +188,7 @@ impl Mutation for wire::RotateKeyRequest {
     }
 }
 
-/// Converts an `AddKeyVersion` command into one that adds a pre-active version.
+/// Converts a `KeyCommand::AddVersion` into one that adds a pre-active version.
 pub(crate) fn into_pre_active(command: Command) -> Command {
     match command {
         Command::Key(KeyCommand::AddVersion {

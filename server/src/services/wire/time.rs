@@ -2,7 +2,7 @@
 
 use types::{Millis, Reason, Refusal, Time};
 
-/// Converts a time to wire form. Returns `None` for [`Time::LONG_TIMEOUT`].
+/// Converts a time to wire form. Returns `None` for [`Time::NEVER`].
 #[must_use]
 pub(crate) fn timestamp(time: Time) -> Option<prost_types::Timestamp> {
     let seconds = i64::try_from(time.0 / 1_000).ok()?;

@@ -12,20 +12,51 @@ use crate::files::RustFile;
 pub type Layers = &'static [&'static [&'static str]];
 
 /// The layers of each crate that has them, by crate directory.
-pub const LAYERS: &[(&str, Layers)] = &[(
-    "server",
-    &[
-        &["common"],
-        &["audit_store", "keystore"],
-        &["backup"],
-        &["node"],
-        &["pipeline"],
-        &["services", "controllers"],
-        &["frontend"],
-        &["lifecycle"],
-        &["run"],
-    ],
-)];
+pub const LAYERS: &[(&str, Layers)] = &[
+    (
+        "server",
+        &[
+            &["common"],
+            &["audit_store", "keystore"],
+            &["backup"],
+            &["node"],
+            &["pipeline"],
+            &["services", "controllers"],
+            &["frontend"],
+            &["lifecycle"],
+            &["run"],
+        ],
+    ),
+    ("state", &[&["model"], &["store"], &["subjects"], &["engine"]]),
+    (
+        "cli",
+        &[
+            &["exit"],
+            &["failure"],
+            &["input", "process"],
+            &["output"],
+            &["context"],
+            &["commands", "dev"],
+            &["args"],
+            &["dispatch"],
+        ],
+    ),
+    ("agent", &[&["common", "error"], &["config"], &["attest"], &["upstream"], &["manager"], &["endpoints"], &["run"]]),
+    (
+        "raft",
+        &[
+            &["cipher", "config", "member", "system"],
+            &["error", "machine", "type_config"],
+            &["codec"],
+            &["storage"],
+            &["apply", "status"],
+            &["peer"],
+            &["startup", "maintenance"],
+            &["handle", "seed", "replay"],
+            &["simulation"],
+        ],
+    ),
+];
 
 /// Modules and directories with these names hold no production code.
 const EXEMPT: &[&str] = &["tests", "testkit", "fuzzing", "bin"];

@@ -1,5 +1,5 @@
 //! Documentation checks: links and mentioned documents exist, every ADR is listed, and each invariant in
-//! ARCHITECTURE.md names an existing test or says "not yet".
+//! docs/invariants.md lists existing tests or says "Not yet".
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -67,24 +67,23 @@ pub fn check_adr_index(names: &[String], readme: &str) -> Vec<String> {
     violations
 }
 
-/// Reports invariants in ARCHITECTURE.md that are missing, name a test that is not in `tests`, or have neither a test
-/// nor "not yet".
-pub fn check_invariants(architecture: &str, tests: &BTreeSet<String>) -> Vec<String> {
+/// Reports invariants in docs/invariants.md that have no section, list a test that is not in `tests`, or have neither a
+/// test nor a line that starts with "Not yet". A section starts with `## N. `, and each list item names one test.
+pub fn check_invariants(page: &str, tests: &BTreeSet<String>) -> Vec<String> {
     let mut violations = Vec::new();
     for number in 1..=INVARIANT_COUNT {
-        let Some(row) = architecture.lines().find(|l| l.starts_with(&format!("| {number} |"))) else {
-            violations.push(format!("ARCHITECTURE.md: invariant {number} has no row"));
+        let prefix = format!("{number}. ");
+        let Some(section) = page.split("\n## ").find(|section| section.starts_with(&prefix)) else {
+            violations.push(format!("docs/invariants.md: invariant {number} has no section"));
             continue;
         };
-        let test_cell = row.trim_end_matches([' ', '|']).rsplit('|').next().unwrap_or_default().trim();
-        let test_names: Vec<_> = test_cell.split('`').skip(1).step_by(2).collect();
-        for test in test_names.iter().filter(|t| !tests.contains(**t)) {
-            violations.push(format!("ARCHITECTURE.md: invariant {number} names `{test}`, but no such test exists"));
+        let test_names: Vec<_> = section.lines().filter_map(|line| line.strip_prefix("- ")).collect();
+        for test in test_names.iter().filter(|test| !tests.contains(test.trim_matches('`'))) {
+            violations.push(format!("docs/invariants.md: invariant {number} lists {test}, but no such test exists"));
         }
-        if test_names.is_empty() && !test_cell.starts_with("not yet") {
-            violations.push(format!(
-                "ARCHITECTURE.md: invariant {number} has no test; name one in backticks, or write `not yet`"
-            ));
+        if test_names.is_empty() && !section.contains("\nNot yet") {
+            violations
+                .push(format!("docs/invariants.md: invariant {number} lists no test; add one, or write `Not yet`"));
         }
     }
     violations
@@ -186,14 +185,13 @@ mod tests {
     #[test]
     fn invariant_must_name_existing_test() {
         let tests = BTreeSet::from(["replicas_agree".to_owned()]);
-        let rows = |last: &str| -> String {
-            let mut rows: Vec<_> = (1..INVARIANT_COUNT).map(|n| format!("| {n} | x | not yet: why |")).collect();
-            rows.push(format!("| {INVARIANT_COUNT} | y | {last} |"));
-            rows.join("\n")
+        let check = |last: &str| {
+            let others: Vec<_> = (1..INVARIANT_COUNT).map(|n| format!("## {n}. X\n\nNot yet: why.\n")).collect();
+            check_invariants(&format!("# Tests\n\n{}\n## {INVARIANT_COUNT}. Y\n\n{last}\n", others.join("\n")), &tests)
         };
-        assert!(check_invariants(&rows("held by `replicas_agree`"), &tests).is_empty());
-        assert_eq!(check_invariants(&rows("held by `replicas_agree`, `no_such_test`"), &tests).len(), 1);
-        assert_eq!(check_invariants(&rows("held by hope"), &tests).len(), 1);
+        assert_eq!(check("See `make sim`.\n\n- `replicas_agree`").len(), 0);
+        assert_eq!(check("- `replicas_agree`\n- `no_such_test`").len(), 1);
+        assert_eq!(check("No tests.").len(), 1);
         assert_eq!(check_invariants("", &tests).len(), INVARIANT_COUNT);
     }
 }

@@ -151,7 +151,7 @@ fn every_adr_is_listed() {
 #[test]
 fn invariants_name_tests_that_exist() {
     assert_no_violations(pages::check_invariants(
-        &files::read(&root(), "ARCHITECTURE.md").unwrap(),
+        &files::read(&root(), "docs/invariants.md").unwrap(),
         &REPORT.tests.names,
     ));
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use chancery_client::Address;
-use chancery_client::token::JoinToken;
+use chancery_client::join_token::JoinToken;
 use serde::Deserialize;
 use types::{AttestorName, ClusterId, SpiffeId, SpkiHash};
 

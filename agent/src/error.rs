@@ -4,9 +4,9 @@ use std::io;
 use std::path::PathBuf;
 
 use chancery_client::credentials::CredentialsError;
+use chancery_client::join_token::TokenError;
 use chancery_client::private_file::FileError;
 use chancery_client::tls::TlsIdentityError;
-use chancery_client::token::TokenError;
 use types::{AttestorName, ClusterId};
 
 /// An error that stops the agent or prevents it from starting.

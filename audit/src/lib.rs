@@ -1,4 +1,4 @@
-//! Tamper-evident audit logs: records, their canonical encoding, Merkle trees, proofs and offline verification. The
+//! Tamper-evident audit logs: records, their canonical encoding, Merkle trees, proofs and verification. The
 //! formats are specified in docs/spec/audit.md.
 //!
 //! This crate performs no I/O and reads no clock: callers pass timestamps in events and leaves as bytes. The server's

@@ -1,4 +1,4 @@
-//! Offline verification of one audit log against trusted tree heads (docs/spec/audit.md §4).
+//! Verifies one audit log against trusted tree heads (docs/spec/audit.md §4).
 
 use crate::{Frontier, Hash, Head, LogName, Record};
 

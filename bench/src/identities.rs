@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use agent::FileDelivery;
-use chancery_client::token::JoinToken;
+use chancery_client::join_token::JoinToken;
 use chancery_client::workload::{X509SvidStream, watch_x509};
 use crypto::sign::P256Signer;
 use proto::ca::v1::svid_service_client::SvidServiceClient;

@@ -15,7 +15,7 @@ use types::SpkiHash;
 use crate::Address;
 use crate::config::Config;
 use crate::error::{Error, NodeFailure};
-use crate::retry::{RetryDecision, classify, timed_out};
+use crate::retry_policy::{RetryDecision, classify, timed_out};
 use crate::tls::{self, Connector, DangerousRecordingVerifier, Identity};
 use crate::trust::{TrustDocument, TrustError};
 

@@ -168,7 +168,7 @@ mod tests {
         response.plaintext.clear();
         let status = verify_response(Response::new(response)).expect_err("the response was corrupted");
         assert!(
-            matches!(crate::retry::classify(&status, None), crate::retry::RetryDecision::Retry { .. }),
+            matches!(crate::retry_policy::classify(&status, None), crate::retry_policy::RetryDecision::Retry { .. }),
             "{status:?}"
         );
     }

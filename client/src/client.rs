@@ -18,7 +18,7 @@ use crate::config::Config;
 use crate::error::{Error, NodeFailure};
 use crate::freshness::{IndexToken, ObservedHeaders, ReadOptions};
 use crate::hedge::{HedgePolicy, HedgedAttempts};
-use crate::retry::{RetryDecision, backoff, classify, most_informative, timed_out};
+use crate::retry_policy::{RetryDecision, backoff, classify, most_informative, timed_out};
 use crate::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier};
 use crate::trust::TrustDocument;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-use crate::journal::{JOURNAL_HEADER, JOURNAL_NONE};
+use crate::journal_header::{JOURNAL_HEADER, JOURNAL_NONE};
 
 /// Request header. The value [`CONSISTENCY_STALE`] lets a node serve a read from its applied state without contacting
 /// the leader.

@@ -11,13 +11,11 @@ pub mod credentials;
 pub mod envelope;
 pub mod freshness;
 pub mod https;
-pub mod journal;
 pub mod mtls;
 pub mod pki_file;
 pub mod private_file;
 pub mod signing;
 pub mod tls;
-pub mod token;
 pub mod trust;
 pub mod workload;
 
@@ -28,8 +26,10 @@ mod clock;
 mod config;
 mod error;
 mod hedge;
-mod renewal;
-mod retry;
+pub mod join_token;
+pub mod journal_header;
+mod retry_policy;
+mod svid_auth;
 
 /// Request and response messages for the methods in [`api`].
 pub use proto;

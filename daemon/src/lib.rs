@@ -1,14 +1,14 @@
 //! Building blocks for a long-running process, shared by the node, Raft and the agent: task supervision, connection
 //! limits, and the limit on open files.
 
+mod eviction;
 mod limiter;
 mod open_files;
 mod stream;
 mod supervisor;
-mod table;
 
+pub use eviction::{ConnectionSlot, Source};
 pub use limiter::ConnectionLimiter;
 pub use open_files::{OpenFilesError, raise_open_files_limit};
 pub use stream::LimitedStream;
 pub use supervisor::{Supervisor, TaskFailure};
-pub use table::{ConnectionSlot, Source};

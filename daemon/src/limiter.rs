@@ -11,8 +11,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::eviction::{ConnectionSlot, Source, Table};
 use crate::stream::LimitedStream;
-use crate::table::{ConnectionSlot, Source, Table};
 
 /// The connection cap and idle timeout of one listener. Clones share the connections.
 #[derive(Clone, Debug)]

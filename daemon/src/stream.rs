@@ -10,7 +10,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, Sleep};
 use tonic::transport::server::Connected;
 
-use crate::table::ConnectionSlot;
+use crate::eviction::ConnectionSlot;
 
 /// A connection admitted by a [`ConnectionLimiter`](crate::ConnectionLimiter). One task must do all reads and writes.
 #[derive(Debug)]

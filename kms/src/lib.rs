@@ -8,8 +8,8 @@
 //! - Import and export (`docs/spec/import.md`): [`import_export`], [`check_value`].
 //! - MACs and asymmetric operations (`docs/spec/keys.md`): [`mac`], [`signature`], [`signature_format`],
 //!   [`public_key`].
-//! - Ciphertext v1 (`docs/spec/ciphertext.md`): [`context`], [`binding`], [`header`], [`unary`], [`stream`],
-//!   [`envelope`].
+//! - Ciphertext v1 (`docs/spec/ciphertext.md`): [`encryption_context`], [`associated_data`], [`header`], [`unary`],
+//!   [`stream`], [`envelope`].
 //!
 //! This crate does not authorize callers, store keys or read the clock. Only [`generate`], signing and export use
 //! randomness, and `apply` calls none of them. All other functions take the time, salts and key material as arguments.
@@ -17,9 +17,7 @@
 
 pub mod activity;
 pub mod algorithm;
-pub mod binding;
 pub mod check_value;
-pub mod context;
 pub mod destruction;
 pub mod envelope;
 pub mod generate;
@@ -40,16 +38,18 @@ pub mod usage;
 pub mod version;
 pub mod wrapping;
 
+pub mod associated_data;
 mod derive;
+pub mod encryption_context;
 mod refusals;
 mod segment;
 
 pub use activity::{ActivityKind, VersionActivity};
 pub use algorithm::{Algorithm, Primitive, Purpose};
-pub use binding::Binding;
+pub use associated_data::Binding;
 pub use check_value::CheckValue;
-pub use context::EncryptionContext;
 pub use destruction::ScheduledDestruction;
+pub use encryption_context::EncryptionContext;
 pub use envelope::EnvelopeHeader;
 pub use generate::{KeyGenerationError, NewMaterial};
 pub use header::{Ciphertext, CiphertextKind, HEADER_BYTES, Header, SALT_BYTES, Suite};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_client::credentials::{CredentialsDir, Profile, Protection};
+use chancery_client::join_token::{JoinToken, TokenKind};
 use chancery_client::tls::Identity;
-use chancery_client::token::{JoinToken, TokenKind};
 use chancery_client::{Address, Client, Config as ClientConfig, Error};
 use crypto::SecretBytes;
 use parking_lot::Mutex;

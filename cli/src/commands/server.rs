@@ -4,7 +4,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use chancery_client::token::JoinToken;
+use chancery_client::join_token::JoinToken;
 use clap::{Args, ValueEnum};
 use server::config::{
     Config, Listener, LogFormat, LogSettings, SealKind, SealSettings, Settings, TlsSettings, WebSettings,

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_client::Address;
 use chancery_client::credentials::{Protection, decode_key, encode_key};
 use chancery_client::freshness::IndexToken;
-use chancery_client::token::{JoinToken, TokenKind};
+use chancery_client::join_token::{JoinToken, TokenKind};
 use chancery_client::trust::{self, TrustDocument, TrustStatement, TrustedNode};
 use prost::Message as _;
 

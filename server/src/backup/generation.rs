@@ -30,15 +30,8 @@ pub(crate) struct NewGeneration {
 
 /// Applies the entry that starts the next generation.
 pub(crate) fn start_generation(mut state: State, params: GenerationParams) -> Result<NewGeneration, BackupError> {
-    let GenerationParams {
-        latest_generation,
-        backup,
-        info,
-        compromised,
-        quarantine,
-        replayed_revocations,
-        now,
-    } = params;
+    let GenerationParams { latest_generation, backup, info, compromised, quarantine, replayed_revocations, now } =
+        params;
     let command = Command::Cluster(ClusterCommand::OpenGeneration(state::NewGeneration {
         generation: state.next_generation(latest_generation)?,
         backup_hash: backup,

@@ -18,7 +18,7 @@ use types::limits::{BUNDLE_FETCHES_MAX, BUNDLE_REFRESH_HINT, BUNDLE_REFRESH_MAX,
 use types::{Action, Principal, Reason, Revision, TrustDomain};
 
 use super::https_fetch::{fetch, fetch_error, store_fetch_error};
-use super::leader::next_leader_tick;
+use super::leader_tick::next_leader_tick;
 use crate::common::clock;
 use crate::node::Node;
 use crate::node::unsealed::{StateView, UnsealedNode};

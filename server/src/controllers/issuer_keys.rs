@@ -16,7 +16,7 @@ use types::limits::{BUNDLE_REFRESH_MIN, ISSUER_KEYS_REFRESH_INTERVAL};
 use types::{Action, AttestorName, Principal, Reason, Revision};
 
 use super::https_fetch::{fetch, fetch_error, store_fetch_error};
-use super::leader::next_leader_tick;
+use super::leader_tick::next_leader_tick;
 use crate::common::clock;
 use crate::node::Node;
 use crate::node::unsealed::{StateView, UnsealedNode};

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use state::{Reply, RotationDue, State};
 use types::{Reason, Refusal};
 
-use super::leader::{TICK_INTERVAL, next_leader_tick};
+use super::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use crate::node::Node;
 use crate::node::key_generation::{next_version_command, pregenerate_next_version};
 use crate::node::unsealed::UnsealedNode;

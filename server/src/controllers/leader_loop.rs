@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::key_rotation::GenerationSpeed;
-use super::leader::{TICK_INTERVAL, next_leader_tick};
+use super::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use super::{authority, destruction, key_rotation, lease, pruning};
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft::{ChangeError, Member, Members};
 use state::{Command, NodeCommand, State};
 
-use super::leader::{TICK_INTERVAL, next_leader_tick};
+use super::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use crate::node::Node;
 use crate::node::leadership::transfer_leadership;
 use crate::node::peers::close_audit_log;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chancery_client::token::{JoinToken, TokenKind};
+use chancery_client::join_token::{JoinToken, TokenKind};
 use chancery_client::{Client, Config as ClientConfig};
 use proto::cluster::v1::RedeemNodeTokenRequest;
 use proto::member::v1::FetchInitialRootKeyRequest;

@@ -25,11 +25,11 @@ pub(crate) mod key_generation;
 pub(crate) mod key_transfers;
 pub(crate) mod leadership;
 pub(crate) mod lease;
-mod lifecycle;
 pub(crate) mod manual_seal;
 pub(crate) mod peer_auth;
 pub(crate) mod peer_discovery;
 pub(crate) mod peers;
+mod phase_control;
 pub(crate) mod quota;
 pub(crate) mod serving;
 pub(crate) mod state_machine;
@@ -37,7 +37,7 @@ pub(crate) mod status;
 pub(crate) mod trust_document;
 pub(crate) mod unsealed;
 
-pub(crate) use lifecycle::{Lifecycle, UnsealInput};
+pub(crate) use phase_control::{Lifecycle, UnsealInput};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chancery_client::journal::{JOURNAL_HEADER, JOURNAL_NONE};
+use chancery_client::journal_header::{JOURNAL_HEADER, JOURNAL_NONE};
 use http::HeaderValue;
 use prost::Message as _;
 use state::{Command, Entry as LogEntry, IdempotencyKey, Proposal, Reply, State};

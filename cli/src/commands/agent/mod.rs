@@ -6,8 +6,8 @@ pub(crate) mod views;
 
 use std::path::{Path, PathBuf};
 
+use chancery_client::join_token::JoinToken;
 use chancery_client::private_file;
-use chancery_client::token::JoinToken;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use zeroize::Zeroizing;

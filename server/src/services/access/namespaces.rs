@@ -9,17 +9,17 @@ use types::{Action, KeyId, NamespaceName, Refusal};
 
 use crate::common::etag::check_etag;
 use crate::common::resource_name;
-use crate::node::{Node, key_activity};
 use crate::node::unsealed::{StateView, UnsealedNode};
+use crate::node::{Node, key_activity};
 use crate::pipeline::authn::Caller;
-use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::{ExecuteError, Mutation, Prepared};
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
+use crate::pipeline::{mutation, query};
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
-use crate::services::wire::{cluster, kms, page};
 use crate::services::wire::time::parse_duration;
+use crate::services::wire::{cluster, kms, page};
 
 /// Parses a namespace name and checks that the namespace still matches the caller's etag.
 fn check_namespace_etag(state: &State, full_name: &str, etag: &str) -> Result<NamespaceName, Refusal> {

@@ -11,5 +11,3 @@ pub(crate) mod key_usage;
 pub(crate) mod random;
 pub(crate) mod signing;
 pub(crate) mod streams;
-
-

@@ -2,7 +2,7 @@
 //! `agent_watch` for the updates pushed to each agent.
 
 use audit::Detail;
-use chancery_client::token::JoinToken;
+use chancery_client::join_token::JoinToken;
 use proto::ca::v1 as wire;
 use state::{AgentCommand, Command, Reply, State};
 use tokio::sync::mpsc;
@@ -13,11 +13,11 @@ use super::watch_stream::WatchTask;
 use crate::common::{clock, resource_name};
 use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::authn::{Caller, Credentials, join_token_bearer};
-use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
 use crate::pipeline::query::Query;
 use crate::pipeline::stream::MessageStream;
 use crate::pipeline::target::Target;
+use crate::pipeline::{mutation, query};
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::{ca, page};

@@ -1,7 +1,7 @@
 //! `FederationService`: manages federation relationships with other trust domains.
 
-use ::ca::{Endpoint, EndpointProfile};
 use ::ca::federation::parse_bundle;
+use ::ca::{Endpoint, EndpointProfile};
 use audit::Detail;
 use proto::ca::v1 as wire;
 use state::{Command, FederationCommand, Reply, State, rows};
@@ -10,10 +10,10 @@ use types::{Action, Reason, Refusal, SpiffeId, TrustDomain};
 use crate::common::etag::etag;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
-use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
+use crate::pipeline::{mutation, query};
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::ca::parse_trust_domain;

@@ -6,9 +6,9 @@ pub(crate) mod lifecycle;
 
 use std::sync::Arc;
 
-use ::kms::{Algorithm, WrappedMaterial};
 use ::kms::key::ChangeStamp;
 use ::kms::wrapping::MaterialWrapContext;
+use ::kms::{Algorithm, WrappedMaterial};
 use audit::Detail;
 use proto::kms::v1 as wire;
 use state::{Command, KeyCommand, Reply, State};
@@ -18,14 +18,16 @@ use super::macros::request_fields;
 use crate::common::etag::{check_etag, etag};
 use crate::common::resource_name;
 use crate::keystore::keyring::namespace_kek;
-use crate::node::{Node, key_activity};
-use crate::node::key_generation::{add_version_command, generate_material, next_version_command, pregenerate_next_version};
+use crate::node::key_generation::{
+    add_version_command, generate_material, next_version_command, pregenerate_next_version,
+};
 use crate::node::unsealed::{StateView, UnsealedNode};
+use crate::node::{Node, key_activity};
 use crate::pipeline::authn::Caller;
-use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::{ExecuteError, Mutation, Prepared};
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
+use crate::pipeline::{mutation, query};
 use crate::services::filter::list_page;
 use crate::services::wire::{kms, page};
 

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use agent::{AgentError, Config};
 use agent_tests::{Cluster, eventually, own_uid, soon};
+use chancery_client::join_token::JoinToken;
 use chancery_client::tls::Identity;
-use chancery_client::token::JoinToken;
 use proto::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use proto::workload::{X509svid, X509svidRequest};
 use tokio::sync::oneshot;

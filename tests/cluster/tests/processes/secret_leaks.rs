@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use chancery_client::token::JoinToken;
+use chancery_client::join_token::JoinToken;
 use chancery_client::{Client, key_wrap};
 use proto::audit::v1 as audit;
 use proto::ca::v1 as ca;

@@ -1,6 +1,6 @@
 //! Tests the errors for invalid join tokens.
 
-use chancery_client::token::JoinToken;
+use chancery_client::join_token::JoinToken;
 use expect_test::expect;
 use proto::ca::v1::RedeemTokenRequest;
 use proto::cluster::v1 as cluster;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use tokio::sync::watch;
 use types::SpiffeId;
 
-use crate::retry::backoff;
+use crate::retry_policy::backoff;
 use crate::tls::{Credential, Identity};
 use crate::workload::{WorkloadError, X509SvidStream, watch_x509};
 

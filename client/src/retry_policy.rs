@@ -1,4 +1,5 @@
-//! Retry policy: classifies failures and computes backoff. It performs no I/O and reads no clock.
+//! Retry policy: classifies failures and computes backoff. It performs no I/O and reads no clock. The retry and
+//! failover loop is in `client`.
 
 use std::time::Duration;
 

@@ -40,10 +40,10 @@ pub fn public_key(private: &Secret<32>) -> Result<[u8; PUBLIC_KEY_BYTES], Verifi
 /// Fails if `recipient` is a small-order point, which would make the shared secret predictable.
 pub fn seal(recipient: &[u8; PUBLIC_KEY_BYTES], aad: &[u8], secret: &[u8]) -> Result<Vec<u8>, VerificationError> {
     let ephemeral = PrivateKey::generate(&X25519).map_err(|_| VerificationError)?;
-    let sender = public(&ephemeral)?;
-    let (key, nonce) = key_schedule(&shared_secret(&ephemeral, recipient, &sender, recipient)?)?;
+    let enc = public(&ephemeral)?;
+    let (key, nonce) = key_schedule(&shared_secret(&ephemeral, recipient, &enc, recipient)?)?;
     let mut sealed = Vec::with_capacity(secret.len().saturating_add(PUBLIC_KEY_BYTES + aead::TAG_BYTES));
-    sealed.extend_from_slice(&sender);
+    sealed.extend_from_slice(&enc);
     key.seal_into(nonce, aad, secret, &mut sealed).map_err(|_| VerificationError)?;
     Ok(sealed)
 }
@@ -53,9 +53,9 @@ pub fn seal(recipient: &[u8; PUBLIC_KEY_BYTES], aad: &[u8], secret: &[u8]) -> Re
 /// # Errors
 /// Fails if authentication fails. A wrong key and a modified box are indistinguishable.
 pub fn open(private: &Secret<32>, aad: &[u8], sealed: &[u8]) -> Result<SecretBytes, VerificationError> {
-    let (sender, ciphertext) = sealed.split_first_chunk::<PUBLIC_KEY_BYTES>().ok_or(VerificationError)?;
+    let (enc, ciphertext) = sealed.split_first_chunk::<PUBLIC_KEY_BYTES>().ok_or(VerificationError)?;
     let private = PrivateKey::from_private_key(&X25519, private.expose()).map_err(|_| VerificationError)?;
-    let (key, nonce) = key_schedule(&shared_secret(&private, sender, sender, &public(&private)?)?)?;
+    let (key, nonce) = key_schedule(&shared_secret(&private, enc, enc, &public(&private)?)?)?;
     // Allocate up front, so that no reallocation leaves a copy of the plaintext behind.
     let mut secret = Vec::with_capacity(ciphertext.len());
     key.open_into(nonce, aad, ciphertext, &mut secret)?;
@@ -71,13 +71,13 @@ fn public(key: &PrivateKey) -> Result<[u8; PUBLIC_KEY_BYTES], VerificationError>
 fn shared_secret(
     private_key: &PrivateKey,
     peer_key: &[u8; 32],
-    sender: &[u8; 32],
+    enc: &[u8; 32],
     recipient: &[u8; 32],
 ) -> Result<Secret<32>, VerificationError> {
     let peer_key = UnparsedPublicKey::new(&X25519, peer_key);
     agreement::agree(private_key, peer_key, VerificationError, |dh| {
         let prk = labeled_extract(KEM_ID, &[], b"eae_prk", dh)?;
-        labeled_expand(KEM_ID, &prk, b"shared_secret", &[sender.as_slice(), recipient].concat())
+        labeled_expand(KEM_ID, &prk, b"shared_secret", &[enc.as_slice(), recipient].concat())
     })
 }
 

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use raft::{Machine, Members};
 use state::{AuditLeaf, Comparison, Effect, Entry, HashMonitor, Proposal, Reply, State, StateHash, codec};
 use tokio::sync::{mpsc, watch};
-use types::{NamespaceName, NodeId, Reason, Refusal};
+use types::{NamespaceName, NodeId, Reason, Refusal, Time};
 
+use crate::common::clock;
 use crate::keystore::key_cache::KeyCache;
 
 /// This node's Raft state machine.
@@ -22,6 +23,10 @@ pub(crate) struct StateMachine {
     /// This node, or `None` in an offline replay, which does not stop at a hash mismatch.
     node: Option<NodeId>,
     hashes: HashMonitor,
+    /// This node's clock when the state machine was created. Its reports with an earlier clock are being replayed.
+    started: Time,
+    /// The log index of this node's first report since `started`. Hashes of earlier entries never stop the node.
+    first_report_index: Option<u64>,
     /// The first reason why this node must not apply more entries.
     fatal_error: Option<String>,
     leaves: mpsc::UnboundedSender<AuditLeaf>,
@@ -37,6 +42,8 @@ pub(crate) struct AppliedState {
     pub state: State,
     /// How each node's latest state hash compares with ours.
     pub hash_comparisons: BTreeMap<NodeId, Comparison>,
+    /// The state hash for this node's next report.
+    pub hash_checkpoint: Option<StateHash>,
     durable_leaves: watch::Receiver<u64>,
 }
 
@@ -64,6 +71,8 @@ impl StateMachine {
             max_version,
             node,
             hashes: HashMonitor::default(),
+            started: clock::now(),
+            first_report_index: None,
             fatal_error: None,
             leaves,
             durable_leaves,
@@ -73,14 +82,20 @@ impl StateMachine {
         (machine, MachineChannels { leaves: leaves_rx, durable_leaves: durable_leaves_tx, members: members_rx })
     }
 
-    /// Compares a reported state hash with ours. If this node has diverged, it stops at its own report, so that the
-    /// other nodes see the mismatch too.
-    fn compare_hash(&mut self, reporter: NodeId, reported: StateHash) {
+    /// Compares a reported state hash with ours, and stops this node if a majority of the voters agree on another.
+    ///
+    /// The node stops only while applying a report that it sent itself. That report is committed, so the other nodes
+    /// also see the mismatch. Reports from before this start only alert, so that a fixed build can replay them.
+    fn compare_hash(&mut self, reporter: NodeId, reporter_clock: Time, reported: StateHash) {
         let index = reported.index;
         if self.hashes.compare(reporter, reported) {
             tracing::error!(node = %reporter, index, "state hash mismatch: a node reported a different state at this index");
         }
-        if self.node == Some(reporter) && self.hashes.is_outvoted(reporter, &self.state, index) {
+        if self.node != Some(reporter) || reporter_clock < self.started {
+            return;
+        }
+        let first_report_index = *self.first_report_index.get_or_insert(self.state.index());
+        if self.hashes.is_outvoted(reporter, &self.state, first_report_index..=index) {
             self.fatal_error.get_or_insert(format!(
                 "this node's state at entry {index} differs from that of a majority of the voters: \
                  roll the node back if it was just upgraded, or replace it"
@@ -110,14 +125,16 @@ impl Machine for StateMachine {
         };
         let reported = match &proposal.command {
             state::Command::Node(state::NodeCommand::Report(report)) => {
-                report.state_hash.map(|hash| (report.node, hash))
+                report.state_hash.map(|hash| (report.node, report.clock, hash))
             }
             _ => None,
         };
+        let proposed_at = proposal.at;
         let outcome = self.state.apply(&Entry { index, proposal });
         self.hashes.record(&self.state);
-        if let Some((reporter, hash)) = reported {
-            self.compare_hash(reporter, hash);
+        self.hashes.update_checkpoint(proposed_at);
+        if let Some((reporter, reporter_clock, hash)) = reported {
+            self.compare_hash(reporter, reporter_clock, hash);
         }
         for effect in &outcome.effects {
             match effect {
@@ -163,6 +180,7 @@ impl Machine for StateMachine {
         AppliedState {
             state: self.state.clone(),
             hash_comparisons: self.hashes.comparisons().clone(),
+            hash_checkpoint: self.hashes.checkpoint(),
             durable_leaves: self.durable_leaves.clone(),
         }
     }
@@ -212,7 +230,7 @@ pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, Refusal> {
 #[cfg(test)]
 mod tests {
     use state::{ClusterCommand, Command};
-    use types::{NodeId, Principal, Time};
+    use types::Principal;
 
     use super::*;
 
@@ -253,8 +271,8 @@ mod tests {
         decode_reply(&machine.apply(machine.state.index() + 1, &codec::encode(&proposal))).expect("is accepted");
     }
 
-    fn report(machine: &mut StateMachine, number: u64, hash: [u8; 32]) {
-        let (node, state_hash) = (NodeId(number), Some(StateHash { index: machine.state.index(), hash }));
+    fn report(machine: &mut StateMachine, number: u64, hash: StateHash) {
+        let (node, state_hash) = (NodeId(number), Some(hash));
         let report = state::NodeReport {
             node,
             clock: Time(1),
@@ -271,6 +289,7 @@ mod tests {
     /// Returns the state machine of node 1 in a cluster of three voters.
     fn first_of_three_voters() -> StateMachine {
         let (mut machine, _channels) = machine(state::VERSION_NEWEST);
+        machine.started = Time(1);
         let info = |number| state::NodeInfo {
             spki: types::SpkiHash([number; 32]),
             peer_address: "a:1".to_owned(),
@@ -308,21 +327,45 @@ mod tests {
         machine
     }
 
+    /// Applies reports in which nodes 2 and 3 agree on a hash that node 1 does not have.
+    fn outvote(machine: &mut StateMachine) {
+        let other = StateHash { hash: [0; 32], ..machine.state.replica_hash() };
+        report(machine, 2, other);
+        report(machine, 3, other);
+    }
+
+    fn report_matching(machine: &mut StateMachine, number: u64) {
+        let own = machine.state.replica_hash();
+        report(machine, number, own);
+    }
+
     #[test]
     fn node_that_differs_from_the_majority_stops_after_its_own_report() {
         let mut machine = first_of_three_voters();
-        let report_own = |machine: &mut StateMachine| {
-            let own = machine.state.replica_hash().hash;
-            report(machine, 1, own);
-        };
-        report(&mut machine, 2, [0; 32]);
-        report_own(&mut machine);
-        assert!(matches!(machine.snapshot().hash_comparisons.get(&NodeId(2)), Some(Comparison::Different { .. })));
-        report(&mut machine, 3, [0; 32]);
+        report_matching(&mut machine, 1);
+        outvote(&mut machine);
         assert!(machine.check().is_ok(), "the other nodes have not seen the mismatch yet");
-        report_own(&mut machine);
+        report_matching(&mut machine, 1);
         let message = machine.check().expect_err("the state machine stops").to_string();
         assert!(message.contains("differs from that of a majority"), "{message}");
+    }
+
+    #[test]
+    fn replayed_mismatch_does_not_stop_node_and_clears() {
+        let mut machine = first_of_three_voters();
+        // The reports carry `Time(1)`, so they are older than this start.
+        machine.started = Time(2);
+        report_matching(&mut machine, 1);
+        outvote(&mut machine);
+        report_matching(&mut machine, 1);
+        assert!(matches!(machine.snapshot().hash_comparisons.get(&NodeId(2)), Some(Comparison::Different { .. })));
+        // The following reports are new.
+        machine.started = Time(1);
+        for number in [1, 2, 3, 1] {
+            report_matching(&mut machine, number);
+        }
+        assert!(machine.check().is_ok());
+        assert!(machine.snapshot().hash_comparisons.values().all(|result| *result == Comparison::Equal));
     }
 
     #[test]

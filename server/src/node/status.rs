@@ -67,7 +67,7 @@ pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> NodeRep
         api_address: node.api_address.clone(),
         max_version: node.config.state_version,
         serves_bundle: node.config.web.listen.is_some(),
-        state_hash: Some(unsealed.state().replica_hash()),
+        state_hash: unsealed.state().hash_checkpoint(),
     }
 }
 

@@ -133,6 +133,11 @@ impl StateView {
     pub(crate) fn hash_comparisons(&self) -> &std::collections::BTreeMap<NodeId, state::Comparison> {
         &self.0.state.hash_comparisons
     }
+
+    /// Returns the state hash for this node's next report.
+    pub(crate) fn hash_checkpoint(&self) -> Option<state::StateHash> {
+        self.0.state.hash_checkpoint
+    }
 }
 
 impl std::ops::Deref for StateView {
@@ -278,6 +283,7 @@ impl UnsealedNode {
     pub(crate) async fn propose(&self, proposal: &Proposal) -> Result<AppliedEntry, ProposalError> {
         self.state().check_version(proposal.command.min_version())?;
         let payload = state::codec::encode(proposal);
+        check_decodable(&payload)?;
         let deadline = limits::CALL_TIMEOUT.to_std();
         let proposed = if proposal.command.grows_state() {
             self.raft.propose(payload, deadline).await
@@ -470,6 +476,14 @@ pub(crate) fn no_leader() -> Refusal {
     Refusal::new(Reason::NoQuorum, "no leader can be reached: a majority of the nodes must be up and unsealed")
 }
 
+/// Checks that an encoded proposal decodes. A committed entry that does not would stop every node.
+fn check_decodable(payload: &[u8]) -> Result<(), Refusal> {
+    state::codec::decode::<Proposal>(payload).map(drop).map_err(|error| {
+        tracing::error!(%error, "refused a proposal whose encoding cannot be decoded");
+        Refusal::new(Reason::Internal, "the request could not be encoded as a valid log entry: report this as a bug")
+    })
+}
+
 /// Converts a failed proposal into a refusal for the caller.
 fn propose_error_to_refusal(error: &ProposeError, closing: bool) -> Refusal {
     if closing {
@@ -498,4 +512,18 @@ fn propose_error_to_refusal(error: &ProposeError, closing: bool) -> Refusal {
 /// `apply`.
 pub(crate) fn effective_time(state: &State) -> Time {
     state.time().max(clock::now())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undecodable_proposal_is_refused() {
+        let proposal = node_proposal(NodeId(1), Command::Cluster(state::ClusterCommand::ResetTime));
+        let mut payload = state::codec::encode(&proposal);
+        assert!(check_decodable(&payload).is_ok());
+        payload.push(0);
+        assert_eq!(check_decodable(&payload).map_err(|refusal| refusal.reason), Err(Reason::Internal));
+    }
 }

@@ -105,11 +105,13 @@ impl State {
         description: &Description<'_>,
         result: &CommandResult,
     ) -> Option<AuditLeaf> {
-        let is_log_report = matches!(
+        let is_periodic_report = matches!(
             proposal.command,
             Command::Node(NodeCommand::Report(_)) | Command::Usage(UsageCommand::Count { .. })
         );
-        if (is_log_report && result.reply.is_ok()) || idempotency::is_conflict(&result.reply) || !self.is_initialized()
+        if (is_periodic_report && result.reply.is_ok())
+            || idempotency::is_conflict(&result.reply)
+            || !self.is_initialized()
         {
             return None;
         }

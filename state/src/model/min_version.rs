@@ -1,20 +1,32 @@
 //! The cluster version that each command needs (`docs/spec/compatibility.md`).
 
+use kms::Algorithm;
+use types::Role;
+use types::approvals::ApprovalKind;
+
 use super::{
     AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuthorityCommand, ClusterCommand,
     Command, EntryCommand, FederationCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand,
-    OperatorCommand, PeerUnsealCommand, RoleCommand, RootKeyCommand, UsageCommand,
+    OperatorCommand, PeerUnsealCommand, RevocationAction, RoleCommand, RootKeyCommand, UsageCommand,
 };
 
 impl Command {
     /// Returns the lowest cluster version at which every node understands this command.
     #[must_use]
-    pub const fn min_version(&self) -> u32 {
+    pub fn min_version(&self) -> u32 {
         match self {
+            Self::Key(KeyCommand::Create { algorithm, .. }) => algorithm_version(*algorithm),
+            Self::Revocation(command) => revocation_action_version(command.action),
+            Self::Role(RoleCommand::Grant(binding) | RoleCommand::Revoke(binding)) => role_version(binding.role),
+            Self::Approval(ApprovalCommand::Request { action, .. } | ApprovalCommand::Delete { action, .. }) => {
+                action.since_version().unwrap_or(1)
+            }
+            Self::Approval(ApprovalCommand::SetRules { required }) => {
+                required.iter().flatten().map(|(kind, _)| approval_kind_version(*kind)).max().unwrap_or(1)
+            }
             // A new command, or a command with a new field set, gets its own arm here with the next version.
             Self::Key(
-                KeyCommand::Create { .. }
-                | KeyCommand::Update { .. }
+                KeyCommand::Update { .. }
                 | KeyCommand::AddVersion { .. }
                 | KeyCommand::AddPreActiveVersion { .. }
                 | KeyCommand::ActivateVersion { .. }
@@ -51,7 +63,6 @@ impl Command {
                 | AuthorityCommand::Taint { .. }
                 | AuthorityCommand::Rotate,
             )
-            | Self::Revocation(_)
             | Self::Federation(
                 FederationCommand::Set { .. }
                 | FederationCommand::Delete { .. }
@@ -80,13 +91,7 @@ impl Command {
                 | OperatorCommand::Revoke { .. }
                 | OperatorCommand::Recover { .. },
             )
-            | Self::Role(RoleCommand::Grant(..) | RoleCommand::Revoke(..))
-            | Self::Approval(
-                ApprovalCommand::Request { .. }
-                | ApprovalCommand::Approve { .. }
-                | ApprovalCommand::Delete { .. }
-                | ApprovalCommand::SetRules { .. },
-            )
+            | Self::Approval(ApprovalCommand::Approve { .. })
             | Self::Cluster(
                 ClusterCommand::Init(..)
                 | ClusterCommand::OpenGeneration(..)
@@ -119,6 +124,91 @@ impl Command {
                 | PeerUnsealCommand::CancelGrant { .. }
                 | PeerUnsealCommand::TransferRootKey(..),
             ) => 1,
+        }
+    }
+}
+
+// These matches have no wildcard, so that a new value does not compile until it is given a version.
+
+const fn algorithm_version(algorithm: Algorithm) -> u32 {
+    match algorithm {
+        Algorithm::Aes256Gcm
+        | Algorithm::ChaCha20Poly1305
+        | Algorithm::HmacSha256
+        | Algorithm::HmacSha384
+        | Algorithm::HmacSha512
+        | Algorithm::Ed25519
+        | Algorithm::EcdsaP256Sha256
+        | Algorithm::EcdsaP384Sha384
+        | Algorithm::RsaPss2048Sha256
+        | Algorithm::RsaPss3072Sha256
+        | Algorithm::RsaPss4096Sha512
+        | Algorithm::RsaPkcs12048Sha256
+        | Algorithm::RsaPkcs13072Sha256
+        | Algorithm::RsaPkcs14096Sha512
+        | Algorithm::RsaOaep2048Sha256
+        | Algorithm::RsaOaep3072Sha256
+        | Algorithm::RsaOaep4096Sha256
+        | Algorithm::RsaAesKeyWrap3072Sha256
+        | Algorithm::RsaAesKeyWrap4096Sha256
+        | Algorithm::RsaPss4096Sha256
+        | Algorithm::RsaPkcs14096Sha256 => 1,
+    }
+}
+
+const fn role_version(role: Role) -> u32 {
+    match role {
+        Role::Admin
+        | Role::KeyAdmin
+        | Role::KeyUser
+        | Role::KeyEncrypter
+        | Role::EntryAdmin
+        | Role::Auditor
+        | Role::KeySigner
+        | Role::KeyVerifier
+        | Role::Deliverer => 1,
+    }
+}
+
+const fn approval_kind_version(kind: ApprovalKind) -> u32 {
+    match kind {
+        ApprovalKind::Destroy
+        | ApprovalKind::Export
+        | ApprovalKind::Loosen
+        | ApprovalKind::Release
+        | ApprovalKind::ResetTime
+        | ApprovalKind::Rekey
+        | ApprovalKind::Govern
+        | ApprovalKind::Import
+        | ApprovalKind::Seal
+        | ApprovalKind::RemoveNode => 1,
+    }
+}
+
+const fn revocation_action_version(action: RevocationAction) -> u32 {
+    match action {
+        RevocationAction::Quarantine | RevocationAction::ReleaseQuarantine | RevocationAction::Revoke => 1,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Action;
+
+    use super::*;
+
+    #[test]
+    fn approval_request_needs_the_version_of_its_action() {
+        for &action in Action::ALL {
+            let command = Command::Approval(ApprovalCommand::Request { action, request: Vec::new() });
+            assert_eq!(command.min_version(), action.since_version().unwrap_or(1), "{action:?}");
+        }
+    }
+
+    #[test]
+    fn every_algorithm_has_a_supported_version() {
+        for &algorithm in Algorithm::ALL {
+            assert!(algorithm_version(algorithm) <= crate::VERSION_NEWEST, "{algorithm:?}");
         }
     }
 }

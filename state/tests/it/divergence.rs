@@ -1,7 +1,7 @@
 //! Tests of the comparison of state hashes between replicas.
 
 use state::{Comparison, HashMonitor, StateHash};
-use types::NodeId;
+use types::{NodeId, Time};
 
 use crate::common::{Cluster, INIT_TIME, request_id};
 use crate::membership::join;
@@ -21,7 +21,7 @@ fn setup(voters: u8) -> (Cluster, HashMonitor, StateHash) {
 #[test]
 fn replica_is_outvoted_only_by_a_majority() {
     let (cluster, mut monitor, other) = setup(3);
-    let outvoted = |monitor: &HashMonitor, index| monitor.is_outvoted(NodeId(1), &cluster.state, index);
+    let outvoted = |monitor: &HashMonitor, index: u64| monitor.is_outvoted(NodeId(1), &cluster.state, 0..=index);
     assert!(monitor.compare(NodeId(2), other));
     assert!(!monitor.compare(NodeId(2), other), "the mismatch is not new");
     assert!(!outvoted(&monitor, other.index), "node-2 may be the one that diverged");
@@ -35,11 +35,32 @@ fn replica_is_outvoted_only_by_a_majority() {
 }
 
 #[test]
+fn voters_that_disagree_with_each_other_outvote_no_replica() {
+    let (cluster, mut monitor, other) = setup(3);
+    assert!(monitor.compare(NodeId(2), other));
+    assert!(monitor.compare(NodeId(3), StateHash { hash: [1; 32], ..other }));
+    assert!(!monitor.is_outvoted(NodeId(1), &cluster.state, 0..=other.index));
+}
+
+#[test]
+fn checkpoint_is_the_first_entry_of_each_interval() {
+    let (mut cluster, mut monitor, _) = setup(2);
+    let first = cluster.state.replica_hash();
+    monitor.update_checkpoint(Time(3_000));
+    join(&mut cluster, 3, false);
+    monitor.record(&cluster.state);
+    monitor.update_checkpoint(Time(5_999));
+    assert_eq!(monitor.checkpoint(), Some(first));
+    monitor.update_checkpoint(Time(6_000));
+    assert_eq!(monitor.checkpoint(), Some(cluster.state.replica_hash()));
+}
+
+#[test]
 fn tie_is_visible_but_outvotes_neither_replica() {
     let (cluster, mut monitor, other) = setup(2);
     monitor.compare(NodeId(2), other);
     assert_eq!(monitor.comparisons().get(&NodeId(2)), Some(&Comparison::Different { since: other.index }));
-    assert!(!monitor.is_outvoted(NodeId(1), &cluster.state, other.index));
+    assert!(!monitor.is_outvoted(NodeId(1), &cluster.state, 0..=other.index));
 }
 
 #[test]

@@ -7,7 +7,8 @@ use types::{Principal, Reason, Refusal, RequestId};
 use crate::model::{ApprovalCommand, ClusterCommand, Command, IdempotencyKey, IdempotencyRecord, Proposal, Reply};
 use crate::store::State;
 
-/// Maximum number of expired records, and of expired horizons, that one entry prunes.
+/// Maximum number of expired rows that one entry prunes from the idempotency table, and from the table of each
+/// principal's highest evicted request ID (`horizons`).
 const PRUNED_PER_ENTRY: usize = 8;
 
 /// The result of looking up a proposal's request ID.
@@ -75,7 +76,7 @@ const fn is_needed_for_time_reset(command: &Command) -> bool {
 pub(crate) fn store(state: &mut State, proposal: &Proposal, outcome: &Result<Reply, Refusal>, index: u64) {
     let Some(IdempotencyKey { id, body_hash }) = proposal.request else { return };
     // A failed join changed nothing, so repeating it is harmless. Storing it would let unauthenticated clients fill the
-    // share that all joining clients use.
+    // quota that all joining clients have in common.
     let is_failed_join = proposal.actor == Principal::JoinToken && outcome.is_err();
     if !is_final(outcome) || is_failed_join {
         return;
@@ -110,8 +111,9 @@ fn is_id_expired(state: &State, id: RequestId) -> bool {
     state.is_initialized() && id.time().after(REQUEST_ID_PAST_MAX) <= state.time()
 }
 
-/// Prunes a few expired records and horizons. That keeps up, because an entry adds at most one of each. Nothing is
-/// pruned during a pending clock jump, because cluster time may have to be reset.
+/// Prunes a few expired records and highest evicted request IDs. An entry adds at most one of each, so they are pruned
+/// faster than they accumulate. Nothing is pruned during a pending clock jump, because cluster time may have to be
+/// reset.
 fn prune_expired(state: &mut State) {
     if state.pending_clock_jump().is_some() {
         return;

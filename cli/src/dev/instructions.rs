@@ -2,8 +2,8 @@
 
 use chancery_client::credentials::CredentialsDir;
 use chancery_client::private_file;
+use chancery_client::proto::ca::v1::GetApiTlsRequest;
 use chancery_client::tls::Identity;
-use proto::ca::v1::GetApiTlsRequest;
 use zeroize::Zeroizing;
 
 use super::dev_cluster::{DevCluster, DevPrincipal};
@@ -33,7 +33,7 @@ Ctrl-C stops everything."#,
         addresses = nodes.join(","),
         admin = path(DevPrincipal::Operator.dir_name()),
         socket = cluster.agent_socket().display(),
-        first = cluster.api_address()?,
+        first = nodes.first().map_or("", String::as_str),
         ca_file = path(CA_FILE),
         client_file = path(CLIENT_FILE),
     ))
@@ -41,7 +41,12 @@ Ctrl-C stops everything."#,
 
 async fn write_tls_files(cluster: &DevCluster) -> Result<(), StepError> {
     let api_tls = cluster.client()?.authorities().get_api_tls(GetApiTlsRequest {}).await?;
-    let roots: String = api_tls.roots.iter().map(|root| certificate_pem(&root.certificate)).collect();
+    let roots: String = api_tls
+        .active_root
+        .iter()
+        .chain(&api_tls.prepared_root)
+        .map(|root| certificate_pem(&root.certificate))
+        .collect();
     private_file::write(&cluster.layout.path(CA_FILE), roots.as_bytes())?;
 
     let credentials = CredentialsDir::open(cluster.layout.path(DevPrincipal::Operator.dir_name()))?;

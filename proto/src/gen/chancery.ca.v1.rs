@@ -5567,7 +5567,7 @@ pub mod federation_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for AttestRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("AttestRequest")
@@ -5578,7 +5578,7 @@ impl ::core::fmt::Debug for AttestRequest {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for RedeemTokenRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("RedeemTokenRequest")
@@ -5587,7 +5587,7 @@ impl ::core::fmt::Debug for RedeemTokenRequest {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for IssueCertificateResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("IssueCertificateResponse")
@@ -5598,7 +5598,7 @@ impl ::core::fmt::Debug for IssueCertificateResponse {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for IssueJwtSvidResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("IssueJwtSvidResponse")

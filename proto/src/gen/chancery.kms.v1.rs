@@ -5899,7 +5899,7 @@ pub mod crypto_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for WrappedKey {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("WrappedKey")
@@ -5910,7 +5910,7 @@ impl ::core::fmt::Debug for WrappedKey {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for ExportKeyVersionResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("ExportKeyVersionResponse")
@@ -5922,7 +5922,7 @@ impl ::core::fmt::Debug for ExportKeyVersionResponse {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for EncryptRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("EncryptRequest")
@@ -5935,7 +5935,7 @@ impl ::core::fmt::Debug for EncryptRequest {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for DecryptResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("DecryptResponse")
@@ -5946,7 +5946,7 @@ impl ::core::fmt::Debug for DecryptResponse {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for GenerateDataKeyResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("GenerateDataKeyResponse")
@@ -5958,7 +5958,7 @@ impl ::core::fmt::Debug for GenerateDataKeyResponse {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for SignRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("SignRequest")
@@ -5972,7 +5972,7 @@ impl ::core::fmt::Debug for SignRequest {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for VerifyRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("VerifyRequest")
@@ -5988,7 +5988,7 @@ impl ::core::fmt::Debug for VerifyRequest {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for GenerateMacRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("GenerateMacRequest")
@@ -5999,7 +5999,7 @@ impl ::core::fmt::Debug for GenerateMacRequest {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for GenerateMacResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("GenerateMacResponse")
@@ -6010,7 +6010,7 @@ impl ::core::fmt::Debug for GenerateMacResponse {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for VerifyMacRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("VerifyMacRequest")
@@ -6023,7 +6023,7 @@ impl ::core::fmt::Debug for VerifyMacRequest {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for AsymmetricDecryptResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("AsymmetricDecryptResponse")
@@ -6032,7 +6032,7 @@ impl ::core::fmt::Debug for AsymmetricDecryptResponse {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for EncryptItem {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("EncryptItem")
@@ -6044,7 +6044,7 @@ impl ::core::fmt::Debug for EncryptItem {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for SignItem {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("SignItem")
@@ -6056,7 +6056,7 @@ impl ::core::fmt::Debug for SignItem {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for VerifyItem {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("VerifyItem")
@@ -6071,7 +6071,7 @@ impl ::core::fmt::Debug for VerifyItem {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for GenerateMacItem {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("GenerateMacItem")
@@ -6080,7 +6080,7 @@ impl ::core::fmt::Debug for GenerateMacItem {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for VerifyMacItem {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("VerifyMacItem")
@@ -6092,7 +6092,7 @@ impl ::core::fmt::Debug for VerifyMacItem {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for GenerateRandomResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("GenerateRandomResponse")
@@ -6101,7 +6101,7 @@ impl ::core::fmt::Debug for GenerateRandomResponse {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for EncryptStreamRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("EncryptStreamRequest")
@@ -6111,7 +6111,7 @@ impl ::core::fmt::Debug for EncryptStreamRequest {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for DecryptStreamResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("DecryptStreamResponse")

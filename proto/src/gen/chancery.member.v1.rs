@@ -1741,7 +1741,7 @@ pub mod member_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for ForwardRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("ForwardRequest")
@@ -1753,7 +1753,7 @@ impl ::core::fmt::Debug for ForwardRequest {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for ForwardResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("ForwardResponse")

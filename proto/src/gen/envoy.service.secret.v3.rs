@@ -684,7 +684,7 @@ pub mod secret_discovery_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for DiscoveryResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("DiscoveryResponse")
@@ -695,7 +695,7 @@ impl ::core::fmt::Debug for DiscoveryResponse {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for Resource {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("Resource")
@@ -705,7 +705,7 @@ impl ::core::fmt::Debug for Resource {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for DataSource {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("DataSource")

@@ -939,7 +939,7 @@ pub mod spiffe_workload_api_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for X509svid {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("X509svid")
@@ -951,7 +951,7 @@ impl ::core::fmt::Debug for X509svid {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for Jwtsvid {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("Jwtsvid")
@@ -961,7 +961,7 @@ impl ::core::fmt::Debug for Jwtsvid {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for ValidateJwtsvidRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("ValidateJwtsvidRequest")
@@ -970,7 +970,7 @@ impl ::core::fmt::Debug for ValidateJwtsvidRequest {
             .finish()
     }
 }
-/// Tells the length of what is marked `debug_redact`, never its content.
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for Witsvid {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("Witsvid")

@@ -4,9 +4,10 @@ use proto::kms::v1 as wire;
 use proto::kms::v1::crypto_service_client::CryptoServiceClient;
 
 use crate::cluster::Cluster;
+use crate::cluster::KEY;
 use crate::load;
 use crate::report::{Row, median};
-use crate::unary::{Call, KEY};
+use crate::unary::Call;
 use crate::{BenchConfig, BoxError};
 
 const BATCH_SIZE: u32 = 100;

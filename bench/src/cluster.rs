@@ -18,6 +18,8 @@ use crate::usage::Usage;
 
 /// The namespace in which the benchmarks run.
 pub(crate) const NAMESPACE: &str = "namespaces/default";
+/// Name of the key that the benchmarks use.
+pub(crate) const KEY: &str = "namespaces/default/keys/bench";
 /// The cluster's trust domain.
 pub(crate) const TRUST_DOMAIN: &str = "bench.chancery";
 
@@ -95,7 +97,7 @@ impl Cluster {
     ///
     /// The workload's entry is deleted after issuance, so that agents started later do not serve it.
     pub(crate) async fn workload_channel(&self, name: &str) -> Result<Channel, BoxError> {
-        crate::identities::create_entry(self, name, "unix:uid:1999998").await?;
+        create_entry(self, name, "unix:uid:1999998").await?;
         let ((agent, _), key) = (self.enroll_agent(name).await?, P256Signer::generate());
         let (entry, csr) = (format!("{NAMESPACE}/entries/{name}"), ca::certificate_request(&key)?);
         let svid =
@@ -166,6 +168,19 @@ pub(crate) fn pinned_channel(
 ) -> Result<Channel, BoxError> {
     let tls = client_config(identity, PinnedServerVerifier::new(PinSet::new(pins)))?;
     Ok(channel(Connector::new(address, tls.into()))?)
+}
+
+/// Creates an entry that any agent can serve.
+pub(crate) async fn create_entry(cluster: &Cluster, name: &str, selector: &str) -> Result<(), BoxError> {
+    let entry = proto::ca::v1::Entry {
+        path: format!("/ns/default/{name}"),
+        parent_agent: "agents/-".to_owned(),
+        selectors: vec![selector.to_owned()],
+        ..Default::default()
+    };
+    let (parent, entry_id) = (NAMESPACE.to_owned(), name.to_owned());
+    let request = proto::ca::v1::CreateEntryRequest { parent, entry_id, entry: Some(entry), ..Default::default() };
+    Ok(cluster.client.entries().create(request).await.map(drop)?)
 }
 
 /// Returns the current system time.

@@ -93,7 +93,7 @@ impl CryptoService for EchoService {
     async fn decrypt(&self, request: Request<wire::DecryptRequest>) -> Result<Response<wire::DecryptResponse>, Status> {
         let mut plaintext = request.into_inner().ciphertext;
         plaintext.truncate(plaintext.len().saturating_sub(CIPHERTEXT_OVERHEAD));
-        let key = crate::unary::KEY.to_owned();
+        let key = crate::cluster::KEY.to_owned();
         Ok(Response::new(wire::DecryptResponse { plaintext, key, version: 1, plaintext_crc32c: None }))
     }
 

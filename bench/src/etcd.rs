@@ -212,7 +212,7 @@ impl MemberConfig {
             OsString::from("--peer-client-cert-auth"),
             OsString::from("--log-level=error"),
         ]);
-        // Discard the errors that etcd logs while members discover each other. `execute_on_leader` reports a member
+        // Discard the errors that etcd logs while members discover each other. `find_leader` reports a member
         // that never starts.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
         command.spawn().map_err(|error| format!("cannot start `{}`: {error}", binary.display()).into())

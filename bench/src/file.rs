@@ -234,7 +234,7 @@ impl KeyProvider for LocalKeys {
     async fn decrypt(&self, ciphertext: &[u8], scope: &AssociatedData) -> Result<DecryptOutput, EnvelopeError> {
         let binding = kms::Binding::new(&scope.namespace, &scope.context, &scope.aad)?;
         let plaintext = kms::decrypt(&self.0, &binding, &kms::Ciphertext::parse(ciphertext)?)?;
-        Ok(DecryptOutput { plaintext, key: crate::unary::KEY.to_owned(), version: 1 })
+        Ok(DecryptOutput { plaintext, key: crate::cluster::KEY.to_owned(), version: 1 })
     }
 }
 

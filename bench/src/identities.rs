@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use crate::child::{self, Child};
-use crate::cluster::{self, Cluster, NAMESPACE, TRUST_DOMAIN};
+use crate::cluster::{self, Cluster, NAMESPACE, TRUST_DOMAIN, create_entry};
 use crate::load::{self, RoundRobin, as_f64};
 use crate::report::{Row, median};
 use crate::unary::{Call, micros_per_call, start_echo_server};
@@ -49,19 +49,6 @@ pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Res
     rows.extend(measure_propagation(cluster, bench_config).await?);
     rows.extend(measure_agent_memory(cluster, bench_config).await?);
     Ok(rows)
-}
-
-/// Creates an entry that any agent can serve.
-pub(crate) async fn create_entry(cluster: &Cluster, name: &str, selector: &str) -> Result<(), BoxError> {
-    let entry = Entry {
-        path: format!("/ns/default/{name}"),
-        parent_agent: "agents/-".to_owned(),
-        selectors: vec![selector.to_owned()],
-        ..Default::default()
-    };
-    let (parent, entry_id) = (NAMESPACE.to_owned(), name.to_owned());
-    let request = CreateEntryRequest { parent, entry_id, entry: Some(entry), ..Default::default() };
-    Ok(cluster.client.entries().create(request).await.map(drop)?)
 }
 
 /// Builds an SVID request with a pregenerated key, so that only the server's work is measured.

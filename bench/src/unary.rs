@@ -6,13 +6,11 @@ use proto::kms::v1::key_service_client::KeyServiceClient;
 use tonic::transport::Channel;
 
 use crate::child::Child;
-use crate::cluster::{Cluster, NAMESPACE, pinned_channel};
+use crate::cluster::{Cluster, KEY, NAMESPACE, pinned_channel};
 use crate::load::{self, as_f64};
 use crate::report::{Row, median};
 use crate::{BenchConfig, BoxError, echo};
 
-/// Name of the key that the benchmarks use.
-pub(crate) const KEY: &str = "namespaces/default/keys/bench";
 const PLAINTEXT_BYTES: usize = 32;
 
 /// A request that can be sent repeatedly.

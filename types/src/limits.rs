@@ -364,6 +364,11 @@ pub const REQUEST_TIMEOUT: Millis = Millis::from_secs(60);
 pub const REQUEST_BYTES_MAX: usize = 768 * 1_024;
 /// Maximum size of a JSON request body. It allows for the base64 encoding of [`REQUEST_BYTES_MAX`].
 pub const JSON_REQUEST_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
+/// Maximum size of a JSON request body from an unauthenticated client. Bodies are parsed before the pipeline runs.
+pub const UNAUTHENTICATED_JSON_BYTES_MAX: usize = 64 * 1_024;
+/// Maximum length of an error message. Messages can quote the request, are sent in HTTP/2 headers, and are stored in
+/// idempotency records.
+pub const REFUSAL_MESSAGE_BYTES_MAX: usize = 1_536;
 /// Maximum number of concurrent API connections from one address to a node.
 pub const CONNECTIONS_PER_ADDRESS_MAX: usize = 2_000;
 /// Maximum number of concurrent streams per HTTP/2 connection.

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::limits::REFUSAL_MESSAGE_BYTES_MAX;
+
 macro_rules! reasons {
     ($($(#[$doc:meta])* $variant:ident = $text:literal;)*) => {
         /// The reason a request was refused, sent as the stable `reason` of `google.rpc.ErrorInfo`. Add new reasons at
@@ -137,7 +139,7 @@ impl Refusal {
     /// Creates a refusal.
     #[must_use]
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into() }
+        Self { reason, message: shorten(message.into()) }
     }
 
     /// Creates the refusal used both for a missing resource and for one that the caller may not see.
@@ -149,8 +151,21 @@ impl Refusal {
     /// Prefixes the message with `name`, to identify one item among several.
     #[must_use]
     pub fn with_prefix(self, name: &impl std::fmt::Display) -> Self {
-        Self { message: format!("{name}: {}", self.message), ..self }
+        Self::new(self.reason, format!("{name}: {}", self.message))
     }
+}
+
+/// Removes the middle of a message that exceeds [`REFUSAL_MESSAGE_BYTES_MAX`]. Its end usually says what to do.
+fn shorten(mut message: String) -> String {
+    const ELLIPSIS: &str = "...";
+    if message.len() > REFUSAL_MESSAGE_BYTES_MAX {
+        let keep = (REFUSAL_MESSAGE_BYTES_MAX - ELLIPSIS.len()) / 2;
+        let start = (0..=keep).rfind(|&index| message.is_char_boundary(index)).unwrap_or(0);
+        let end = (message.len() - keep..message.len()).find(|&index| message.is_char_boundary(index));
+        message.replace_range(start..end.unwrap_or(message.len()), ELLIPSIS);
+        message.shrink_to_fit();
+    }
+    message
 }
 
 impl std::fmt::Display for Refusal {
@@ -160,3 +175,15 @@ impl std::fmt::Display for Refusal {
 }
 
 impl std::error::Error for Refusal {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_that_quote_long_input_are_shortened() {
+        let refusal = Refusal::new(Reason::InvalidArgument, format!("`{}` is invalid: fix it", "é".repeat(100_000)));
+        let message = refusal.with_prefix(&"é".repeat(300)).message;
+        assert!(message.len() <= REFUSAL_MESSAGE_BYTES_MAX && message.ends_with("is invalid: fix it"));
+    }
+}

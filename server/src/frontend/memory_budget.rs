@@ -23,7 +23,7 @@ impl MemoryBudget {
     /// Reserves `bytes` bytes. `is_known` is called only once the budget for unauthenticated clients is exhausted.
     ///
     /// # Errors
-    /// Returns `EXIT_UNAVAILABLE` if the budget for this caller is exhausted.
+    /// Returns `UNAVAILABLE` if the budget for this caller is exhausted.
     pub(crate) fn reserve(&self, bytes: usize, is_known: impl Fn() -> bool) -> Result<Reservation, Status> {
         let total = self.0.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let reservation = Reservation { budget: self.clone(), bytes };

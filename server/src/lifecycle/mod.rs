@@ -15,6 +15,7 @@ mod operator_recovery;
 mod peer_api;
 pub(crate) mod peer_unseal;
 pub mod quorum_recovery;
+mod remote_unseal;
 pub mod restore;
 pub(crate) mod sealed_peer_port;
 pub(crate) mod staging;

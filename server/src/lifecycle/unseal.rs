@@ -36,6 +36,9 @@ pub(crate) async fn unseal(node: &Arc<Node>, input: UnsealInput, principal: Prin
 
 async fn try_unseal(node: &Arc<Node>, input: UnsealInput, principal: Principal) -> Result<(), Refusal> {
     let _guard = node.phase_lock.lock().await;
+    if principal == Principal::Unauthenticated {
+        super::remote_unseal::check(node, &input)?;
+    }
     let membership = match node.phase() {
         Phase::Unsealed(_) => return Ok(()),
         Phase::Empty => {

@@ -81,7 +81,7 @@ impl Credentials {
     }
 
     /// Returns whether `node` would authenticate the client. Use it only to give known clients priority.
-    pub(crate) fn is_recognized(&self, node: &Node) -> bool {
+    pub(crate) fn is_known(&self, node: &Node) -> bool {
         node.unsealed().is_ok_and(|unsealed| authenticate(&unsealed.state(), self).is_ok())
     }
 

@@ -1,4 +1,4 @@
-//! What a front end passes to the pipeline beside the request message, and what it gets back.
+//! What a front end passes to the pipeline in addition to the request message, and what it gets back.
 
 use http::HeaderMap;
 use types::Refusal;

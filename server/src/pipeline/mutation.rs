@@ -307,7 +307,7 @@ async fn record_unknown_outcome<M: Mutation>(
     refusal: Refusal,
 ) -> Result<M::Output, Refusal> {
     let target = message.target(&caller);
-    let request_id = take_request_key::<M>(&mut message).ok().map(|request| request.id);
+    let request_id = take_idempotency_key::<M>(&mut message).ok().map(|request| request.id);
     scope.finish(unsealed, &caller, target.as_ref().ok(), request_id, Err(refusal)).await
 }
 
@@ -329,7 +329,7 @@ pub(crate) async fn execute<M: Mutation>(
 ) -> Result<(M::Output, u64), ExecuteError> {
     let scope =
         AuditScope { node, action: M::ACTION, started: Instant::now(), denied_versions: DeniedVersions::default() };
-    let parsed = take_request_key::<M>(&mut message);
+    let parsed = take_idempotency_key::<M>(&mut message);
     let target = message.target(&caller);
     let request_id = parsed.as_ref().ok().map(|request| request.id);
     let outcome = match (parsed, &target) {
@@ -413,7 +413,7 @@ async fn propose_with_retries<M: Mutation>(
     if let Some(replayed) = request.replay_if_duplicate(unsealed, target).await {
         return replayed;
     }
-    let (mut confirmed, mut attempts_left, mut inputs) = (false, limits::MUTATION_ATTEMPTS_MAX, None);
+    let (mut state_is_fresh, mut attempts_left, mut inputs) = (false, limits::MUTATION_ATTEMPTS_MAX, None);
     while attempts_left > 0 {
         let mut authorized = request.authorize(unsealed, target);
         if inputs.is_none() {
@@ -441,11 +441,11 @@ async fn propose_with_retries<M: Mutation>(
         };
         let proposal = match proposal {
             Ok(proposal) => proposal,
-            Err(refusal) if confirmed => return Outcome::Refused(refusal),
+            Err(refusal) if state_is_fresh => return Outcome::Refused(refusal),
             // Our state may be stale, so retry after a linearizable read before denying.
             Err(_) => match unsealed.fresh_state().await {
                 Ok(_) => {
-                    confirmed = true;
+                    state_is_fresh = true;
                     continue;
                 }
                 Err(no_quorum) => return Outcome::Refused(no_quorum),
@@ -513,6 +513,10 @@ impl<M: Mutation> Authenticated<M> {
     /// Authorizes the request, and keeps the state that the decision is based on.
     fn authorize(&self, unsealed: &UnsealedNode, target: &Target) -> Result<Authorized<'_, M>, Refusal> {
         let state = unsealed.state();
+        // `authorize` checks the status of operators and agents, but an SVID may have been revoked since it was verified.
+        if matches!(self.caller.principal, types::Principal::Workload(_)) {
+            self.caller.reauthenticate(&state)?;
+        }
         authorize(&state, &self.caller.principal, M::ACTION, target)?;
         Ok(Authorized { request: self, state })
     }
@@ -582,7 +586,7 @@ pub(crate) fn encode_for_approval<M: Mutation>(mut message: M) -> Vec<u8> {
 ///
 /// `apply` refuses a known ID with a different hash, and approvals are matched by this hash. A dry run has the same
 /// hash as the real request.
-fn take_request_key<M: Mutation>(message: &mut M) -> Result<IdempotencyKey, Refusal> {
+fn take_idempotency_key<M: Mutation>(message: &mut M) -> Result<IdempotencyKey, Refusal> {
     let given = std::mem::take(message.request_id());
     let id = RequestId::parse(&given).ok_or_else(|| {
         Refusal::new(Reason::InvalidArgument, format!("`{given}` is not a valid request ID: use a version 7 UUID"))
@@ -603,11 +607,11 @@ mod tests {
         let labels = (0..16).map(|number| (format!("label-{number}"), number.to_string())).collect();
         let sent = CreateKeyRequest { request_id: uuid::Uuid::now_v7().to_string(), labels, ..Default::default() };
         let bytes = sent.encode_to_vec();
-        let read = || CreateKeyRequest::decode(bytes.as_slice()).map(|mut read| take_request_key(&mut read));
+        let read = || CreateKeyRequest::decode(bytes.as_slice()).map(|mut read| take_idempotency_key(&mut read));
         assert!(matches!(read(), Ok(Ok(_))));
         assert_eq!(read(), read());
         let mut dry_run = CreateKeyRequest { validate_only: true, ..sent };
-        assert_eq!(Ok(take_request_key(&mut dry_run)), read(), "a dry run has the same request key");
+        assert_eq!(Ok(take_idempotency_key(&mut dry_run)), read(), "a dry run has the same request key");
         assert!(dry_run.validate_only, "the dry run flag is preserved");
     }
 }

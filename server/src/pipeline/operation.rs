@@ -87,7 +87,7 @@ impl Operation {
     }
 
     /// Marks an operation that runs on the receiving node after the leader has consumed its approval as `M`.
-    pub(crate) const fn needs_approval<M: Mutation>(self) -> Self {
+    pub(crate) const fn forwards_approval_as<M: Mutation>(self) -> Self {
         Self { forwarded: Some(forwarded_mutation::<M>), ..self }
     }
 

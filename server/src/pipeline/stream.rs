@@ -11,7 +11,7 @@ pub(crate) type MessageStream<T> = BoxStream<'static, Result<T, Refusal>>;
 
 /// A request stream with its first message, which says what to authorize.
 pub(crate) struct StreamRequest<M> {
-    /// An error here is reported after authentication, so that it is audited.
+    /// For a bidirectional stream, an error here is reported after authentication, so that it is audited.
     pub(crate) first: Result<M, Refusal>,
     pub(crate) rest: MessageStream<M>,
     /// Kept so that the caller can be authenticated again while the stream is open.

@@ -154,7 +154,7 @@ async fn rotate(client: &Client) -> u32 {
 async fn destroyed_key_ciphertext(client: &Client) -> Vec<u8> {
     create_key(client, "gone").await;
     let name = "namespaces/default/keys/gone";
-    let ciphertext = encrypt_with(client, name, b"for nobody").await;
+    let ciphertext = encrypt_with(client, name, b"unrecoverable").await;
     client.keys().disable(kms::DisableKeyRequest { name: name.into(), ..Default::default() }).await.expect("disables");
     clear_waiting_period(client, name).await;
     client

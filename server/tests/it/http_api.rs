@@ -86,6 +86,11 @@ async fn json_requests_pass_through_the_pipeline() {
     // JSON within its own limit, but too large once decoded.
     let large = json!({ "plaintext": "AAAA".repeat(types::limits::REQUEST_BYTES_MAX / 3 + 1) });
     assert_eq!(error(&admin.post(&format!("{KEY}:encrypt"), large).await), (413, "INVALID_ARGUMENT"));
+    // A large body from an unauthenticated client is rejected before it is parsed.
+    let malformed = vec![b'x'; types::limits::UNAUTHENTICATED_JSON_BYTES_MAX + 1];
+    let response =
+        Http { has_certificate: false, ..admin }.send("POST", &format!("{KEY}:encrypt"), &[JSON], malformed).await;
+    assert_eq!(error(&response), (401, "CREDENTIAL_REJECTED"));
 
     let records =
         admin.get("/v1/audit/records:search?resource=namespaces/default/keys/orders").await.into_body().to_string();

@@ -303,7 +303,7 @@ async fn export_requires_exportable_key_and_wraps_to_recipient() {
     };
     client.keys().export_version(pem).await.expect("exports");
     let invalid_recipient =
-        kms::ExportKeyVersionRequest { recipient_public_key: b"nobody".to_vec(), ..export("leaves", 1) };
+        kms::ExportKeyVersionRequest { recipient_public_key: b"invalid".to_vec(), ..export("leaves", 1) };
     assert_eq!(reason(client.keys().export_version(invalid_recipient).await), Err(Some(Reason::InvalidArgument)));
     assert_eq!(reason(client.keys().export_version(export("leaves", 9)).await), Err(Some(Reason::NotFound)));
 

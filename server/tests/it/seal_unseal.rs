@@ -141,7 +141,7 @@ async fn joining_node_passphrase_must_be_set_locally() {
     })
     .await;
     let remote = cluster.client_with_cached_trust(joined).await;
-    let chosen = wire::UnsealRequest { passphrase: b"chosen by a stranger".to_vec(), ..Default::default() };
+    let chosen = wire::UnsealRequest { passphrase: b"chosen by an attacker".to_vec(), ..Default::default() };
     let error = remote.seal().unseal(chosen).await.expect_err("refuses");
     assert_eq!(error.reason(), Some(Reason::PermissionDenied));
     assert!(!cluster.dir(joined).join("seal.json").exists(), "the remote caller's passphrase should not be used");

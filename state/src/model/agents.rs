@@ -1,4 +1,4 @@
-//! Workload agents.
+//! Commands and rows for workload agents.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Key aliases.
+//! Commands and rows for key aliases.
 
 use serde::{Deserialize, Serialize};
 use types::{AliasName, KeyName, NamespaceName, Revision, Time};

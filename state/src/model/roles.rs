@@ -1,4 +1,4 @@
-//! Role bindings.
+//! Commands that grant and revoke role bindings.
 
 use serde::{Deserialize, Serialize};
 use types::{Binding, Revision, Time};

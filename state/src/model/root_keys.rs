@@ -1,4 +1,4 @@
-//! Root key rotation.
+//! Commands and rows for root key rotation.
 
 use std::collections::BTreeSet;
 

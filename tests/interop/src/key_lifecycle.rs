@@ -106,10 +106,11 @@ fn check_misleading_states_are_reported(session: &ShellSession<'_>) {
          chancery key list --filter 'primary_state = DISABLED'",
     );
     assert!(listed.contains("primary disabled") && !listed.contains("bills"), "{listed}");
-    session
-        .run("chancery key create door --algorithm rsa-aes-key-wrap-3072-sha-256; head -c 32 /dev/urandom > own.key");
-    session.run("head -c 32 /dev/urandom > first.key; chancery key import own --wrapping-key door --in first.key");
-    let import = || session.run("chancery key import own --next-version --wrapping-key door --in own.key 2>&1");
+    session.run(
+        "chancery key create wrapper --algorithm rsa-aes-key-wrap-3072-sha-256; head -c 32 /dev/urandom > own.key",
+    );
+    session.run("head -c 32 /dev/urandom > first.key; chancery key import own --wrapping-key wrapper --in first.key");
+    let import = || session.run("chancery key import own --next-version --wrapping-key wrapper --in own.key 2>&1");
     assert_eq!([import(), import()].map(|output| output.contains("does not rotate the key")), [false, true]);
 }
 

@@ -189,7 +189,7 @@ impl TestServer {
             ("Slow", MethodKind::Unary, true),
             ("Spawned", MethodKind::Unary, false),
             ("Stream", MethodKind::Stream, false),
-            ("Open", MethodKind::OpenStream, false),
+            ("Open", MethodKind::UnauthenticatedStream, false),
         ];
         let methods = methods.into_iter().map(|(name, kind, is_inline)| {
             let inline =

@@ -74,7 +74,7 @@ enum MethodKind {
     /// A request stream whose caller is authenticated after the first message.
     Stream,
     /// A request stream that needs no authentication. It reserves memory for as long as it is open.
-    OpenStream,
+    UnauthenticatedStream,
 }
 
 impl Router {
@@ -97,7 +97,7 @@ impl Router {
         }
         let node = Arc::clone(node);
         let is_known = Box::new(move |extensions: &Extensions| {
-            front_end == FrontEnd::AdminSocket || ApiConnection::credentials(extensions, front_end).is_recognized(&node)
+            front_end == FrontEnd::AdminSocket || ApiConnection::credentials(extensions, front_end).is_known(&node)
         });
         Ok(Self { methods, fallback: None, budget, is_known })
     }
@@ -130,8 +130,8 @@ impl Router {
             builder().build_v1().map_err(io::Error::other)?.max_decoding_message_size(PUBLIC_REQUEST_BYTES_MAX);
         let alpha =
             builder().build_v1alpha().map_err(io::Error::other)?.max_decoding_message_size(PUBLIC_REQUEST_BYTES_MAX);
-        self.add_service(&current, "ServerReflectionInfo", MethodKind::OpenStream);
-        self.add_service(&alpha, "ServerReflectionInfo", MethodKind::OpenStream);
+        self.add_service(&current, "ServerReflectionInfo", MethodKind::UnauthenticatedStream);
+        self.add_service(&alpha, "ServerReflectionInfo", MethodKind::UnauthenticatedStream);
         Ok(self)
     }
 
@@ -155,11 +155,11 @@ impl Router {
     ///
     /// Only `application/grpc` reaches a gRPC method. A web page cannot send that content type to another site, so it
     /// cannot bypass the cross-site check of the JSON API.
-    async fn handle(&self, request: Box<Request<Incoming>>, has_time: impl FnOnce() -> bool) -> Response<Body> {
+    async fn handle(&self, request: Box<Request<Incoming>>, may_run_inline: impl FnOnce() -> bool) -> Response<Body> {
         let content_type = request.headers().get(CONTENT_TYPE);
         let result = if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
             let timeout = request_timeout(request.headers());
-            let result = tokio::time::timeout(timeout, std::pin::pin!(self.dispatch(request, has_time))).await;
+            let result = tokio::time::timeout(timeout, std::pin::pin!(self.dispatch(request, may_run_inline))).await;
             result.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request deadline was exceeded")))
         } else if let Some(fallback) = &self.fallback {
             spawn(fallback.clone().oneshot(*request)).await.map(|response| response.map(Body::new))
@@ -169,12 +169,12 @@ impl Router {
         result.unwrap_or_else(Status::into_http)
     }
 
-    /// Handles a gRPC call. An inline method runs in the current task if `has_time` returns true. Any other call gets
+    /// Handles a gRPC call. An inline method runs in the current task if `may_run_inline` returns true. Any other call gets
     /// its own task, so that one connection can use all cores.
     async fn dispatch(
         &self,
         request: Box<Request<Incoming>>,
-        has_time: impl FnOnce() -> bool,
+        may_run_inline: impl FnOnce() -> bool,
     ) -> Result<Response<Body>, Status> {
         let method = self.methods.get(request.uri().path()).ok_or_else(|| Status::unimplemented("unknown method"))?;
         let (head, body) = request.into_parts();
@@ -185,11 +185,11 @@ impl Router {
             MethodKind::Stream => {
                 (BufferedBody::read(body, BufferUntil::FirstMessage, &self.budget, is_known).await?, None)
             }
-            MethodKind::OpenStream => {
+            MethodKind::UnauthenticatedStream => {
                 (BufferedBody::unbuffered(body), Some(self.budget.reserve(OPEN_STREAM_BYTES, is_known)?))
             }
         };
-        if let Some(handler) = method.inline.as_ref().filter(|_| has_time())
+        if let Some(handler) = method.inline.as_ref().filter(|_| may_run_inline())
             && let Some(message) = inline::single_message(&head.headers, body.buffered())
         {
             let pending = handler.call(&head, message);

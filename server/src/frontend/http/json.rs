@@ -7,9 +7,6 @@ use types::{Reason, Refusal};
 
 use super::route::Route;
 
-/// The longest error message that quotes the caller's input, in characters.
-const MESSAGE_CHARS_MAX: usize = 400;
-
 /// Builds the encoded request message from the JSON body, the path fields and the query string.
 ///
 /// # Errors
@@ -33,6 +30,10 @@ pub(super) fn decode_request(
     }
     for (name, value) in path_fields {
         set_field(&mut request, name, value)?;
+    }
+    // URLs end up in logs, and the requests that carry secrets all take the whole request as their body.
+    if route.has_body() && route.body_field.is_none() && !query.is_empty() {
+        return Err(invalid("this method takes no query parameters: put the fields in the JSON body".to_owned()));
     }
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         set_field(&mut request, &name, &value)?;
@@ -109,5 +110,5 @@ fn message_type(field: &FieldDescriptor) -> Result<MessageDescriptor, Refusal> {
 }
 
 fn invalid(message: String) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, message.chars().take(MESSAGE_CHARS_MAX).collect::<String>())
+    Refusal::new(Reason::InvalidArgument, message)
 }

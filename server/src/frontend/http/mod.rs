@@ -19,10 +19,11 @@ use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::BodyExt as _;
-use types::limits::{JSON_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
+use types::limits::{JSON_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT, UNAUTHENTICATED_JSON_BYTES_MAX};
 use types::{FrontEnd, Reason, Refusal};
 
 pub(super) use self::connection::serve_http1;
@@ -62,7 +63,7 @@ fn routes() -> Result<Vec<Route>, String> {
     Ok(routes?.into_iter().flatten().collect())
 }
 
-/// Rejects requests that a web page caused, and keeps responses out of caches.
+/// Rejects cross-site requests, and keeps responses out of caches.
 ///
 /// A browser attaches the user's client certificate to any request, so a page on another site could otherwise act as
 /// the user.
@@ -93,7 +94,7 @@ async fn serve_operation(State(api): State<Arc<HttpApi>>, request: Request) -> R
     let result = tokio::time::timeout(REQUEST_TIMEOUT.to_std(), api.call(request)).await;
     result.unwrap_or_else(|_| {
         let message = "the request timed out and may have taken effect: retry it with the same `requestId`";
-        Err(HttpError::invalid(StatusCode::REQUEST_TIMEOUT, message))
+        Err(Refusal::new(Reason::NodeNotReady, message).into())
     })
 }
 
@@ -102,10 +103,10 @@ impl HttpApi {
         let (head, body) = request.into_parts();
         let (route, path_fields) = find_route(&self.routes, &head.method, head.uri.path())?;
         let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Http);
-        let is_authenticated = || credentials.is_recognized(&self.node);
-        ApiConnection::protect_if(&head.extensions, is_authenticated);
+        let is_known = || credentials.is_known(&self.node);
+        ApiConnection::protect_if(&head.extensions, is_known);
 
-        let body = self.read_body(body, is_authenticated).await?;
+        let body = self.read_body(body, is_known).await?;
         if !body.is_empty() && !is_json(&head.headers) {
             let message = "the body must be JSON: send the header `Content-Type: application/json`";
             return Err(HttpError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
@@ -122,13 +123,20 @@ impl HttpApi {
         Ok((response.headers, [(CONTENT_TYPE, JSON)], json).into_response())
     }
 
-    /// Reads the whole body, reserving memory for it while the client can still make the node wait.
-    async fn read_body(&self, mut body: Body, is_authenticated: impl Fn() -> bool) -> Result<Vec<u8>, HttpError> {
+    /// Reads the whole body. While it waits for more data, the bytes received so far count against the memory budget.
+    async fn read_body(&self, mut body: Body, is_known: impl Fn() -> bool) -> Result<Vec<u8>, HttpError> {
         let mut bytes = Vec::new();
         loop {
-            let reservation = self.budget.reserve(CALL_OVERHEAD_BYTES + bytes.capacity(), &is_authenticated);
-            let _reservation = reservation.map_err(|status| Refusal::new(Reason::LimitExceeded, status.message()))?;
-            let Some(frame) = body.frame().await else { return Ok(bytes) };
+            let frame = match body.frame().now_or_never() {
+                Some(frame) => frame,
+                None => {
+                    let reservation = self.budget.reserve(CALL_OVERHEAD_BYTES + bytes.capacity(), &is_known);
+                    let _reservation =
+                        reservation.map_err(|status| Refusal::new(Reason::NodeNotReady, status.message()))?;
+                    body.frame().await
+                }
+            };
+            let Some(frame) = frame else { break };
             let frame =
                 frame.map_err(|_| HttpError::invalid(StatusCode::BAD_REQUEST, "the request body is incomplete"))?;
             bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
@@ -136,6 +144,12 @@ impl HttpApi {
                 return Err(too_large());
             }
         }
+        if bytes.len() > UNAUTHENTICATED_JSON_BYTES_MAX && !is_known() {
+            self.node.unsealed()?;
+            let message = "a request of this size needs a client certificate that the node recognizes";
+            return Err(Refusal::new(Reason::CredentialRejected, message).into());
+        }
+        Ok(bytes)
     }
 }
 

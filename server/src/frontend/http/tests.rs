@@ -1,3 +1,5 @@
+//! Tests for the translation between HTTP requests and operations.
+
 use std::collections::BTreeSet;
 
 use prost_reflect::DynamicMessage;
@@ -61,6 +63,7 @@ fn errors_name_the_field_or_the_correct_route() {
         ("GET /v1/namespaces/a/keys?pageSize=many", "field `pageSize`"),
         ("GET /v1/namespaces/a/keys?colour=red", "unknown parameter `colour`"),
         ("GET /v1/namespaces/a/keys {}", "has no body"),
+        ("POST /v1/seal:unseal?share=secret", "no query parameters"),
         ("PUT /v1/namespaces/a/keys", "supports only"),
         ("GET /v1/namespaces/a%2Fkeys%2Fb", "no such path"),
         ("POST /v1/namespaces/a/keys/b:decrypt", "POST /v1/namespaces/{namespace}:decrypt"),

@@ -35,7 +35,6 @@ impl CustomRequest for wire::UnsealRequest {
         let (semaphore, principal) = if context.is_local() {
             (&node.local_unseal, Principal::LocalAdmin)
         } else {
-            check_remote_unseal(node, self.passphrase.is_empty() && self.share.is_empty())?;
             (&node.remote_unseal, Principal::Unauthenticated)
         };
         // Concurrent attempts are rejected, not queued. An attacker could fill a queue, disconnect, and still delay the
@@ -84,7 +83,7 @@ impl CustomRequest for wire::SealRequest {
     }
 }
 
-/// Unauthenticated, because the health service exposes the same information.
+/// Unauthenticated, because a sealed node cannot look up credentials. It reveals the seal types and share progress.
 impl CustomRequest for wire::SealServiceGetStatusRequest {
     const NAME: &'static str = Action::GetSealStatus.as_str();
     type Output = wire::SealStatus;
@@ -152,35 +151,6 @@ async fn serve_to_completion<Q: Query<Output: 'static> + 'static>(
 ) -> Result<Response<Q::Output>, Refusal> {
     let node = Arc::clone(node);
     run_to_completion(async move { query::serve(&node, context, request).await }).await
-}
-
-/// Returns true if an unseal attempt could succeed without a secret from the caller. The `file` and `pkcs11` seals need
-/// none, so they may be used only from the node's own host.
-fn unseals_without_secret<'a>(kinds: impl IntoIterator<Item = &'a str>, no_secret_given: bool) -> bool {
-    let mut needs_no_secret = kinds.into_iter().map(|kind| matches!(kind, "file" | "pkcs11"));
-    if no_secret_given {
-        needs_no_secret.any(|unprotected| unprotected)
-    } else {
-        needs_no_secret.all(|unprotected| unprotected)
-    }
-}
-
-/// Allows a remote unseal only if the seal requires a secret from the caller.
-fn check_remote_unseal(node: &Node, no_secret_given: bool) -> Result<(), Refusal> {
-    let record = seal::read(&node.data_dir).ok().flatten();
-    let unprotected = record.as_ref().is_some_and(|record| {
-        unseals_without_secret(record.slots().iter().map(|slot| slot.seal_type()), no_secret_given)
-    });
-    let text = match (node.phase(), unprotected) {
-        (Phase::Admitted(_), _) => {
-            "this node has no seal yet: set its passphrase on its host with `chancery seal unseal --socket DATA_DIR/admin.sock`"
-        }
-        (Phase::Sealed(_), true) => {
-            "`file` and `pkcs11` seals need no secret, so they cannot be unsealed remotely: run `chancery seal unseal --socket DATA_DIR/admin.sock` on the node's host, or restart the node"
-        }
-        _ => return Ok(()),
-    };
-    Err(Refusal::new(Reason::PermissionDenied, text))
 }
 
 pub(crate) fn seal_status(node: &Arc<Node>) -> wire::SealStatus {
@@ -263,20 +233,4 @@ async fn record_local_seal(node: &Node, request: &wire::SealRequest) -> Result<w
 
 fn sealed_status(node: &Node, number: u64) -> wire::SealStatus {
     wire::SealStatus { sealed: true, seal_type: seal_type(node), initialized: true, node: number, ..Default::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn detects_seals_that_need_no_secret() {
-        for kinds in [&["pkcs11"][..], &["file"], &["passphrase", "pkcs11"], &["file", "shamir"]] {
-            assert!(unseals_without_secret(kinds.iter().copied(), true), "{kinds:?}");
-        }
-        // If the caller sends a passphrase or a share, only seals that need one are tried.
-        assert!(!unseals_without_secret(["passphrase", "pkcs11"], false) && !unseals_without_secret(["shamir"], false));
-        assert!(unseals_without_secret(["pkcs11", "file"], false), "none of these seals needs a secret");
-        assert!(!unseals_without_secret(["passphrase", "shamir"], true), "both seals need a secret");
-    }
 }

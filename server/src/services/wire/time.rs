@@ -2,10 +2,15 @@
 
 use types::{Millis, Reason, Refusal, Time};
 
+/// The end of the year 9999. Protobuf libraries reject later timestamps, so responses are clamped to it.
+const TIMESTAMP_SECONDS_MAX: i64 = 253_402_300_799;
+/// The longest valid `google.protobuf.Duration`, about 10,000 years.
+const DURATION_SECONDS_MAX: i64 = 315_576_000_000;
+
 /// Converts a time to wire form. Returns `None` for [`Time::NEVER`].
 #[must_use]
 pub(crate) fn timestamp(time: Time) -> Option<prost_types::Timestamp> {
-    let seconds = i64::try_from(time.0 / 1_000).ok()?;
+    let seconds = i64::try_from(time.0 / 1_000).ok()?.min(TIMESTAMP_SECONDS_MAX);
     let nanos = i32::try_from(time.0 % 1_000).ok()? * 1_000_000;
     (time != Time::NEVER).then_some(prost_types::Timestamp { seconds, nanos })
 }
@@ -13,7 +18,7 @@ pub(crate) fn timestamp(time: Time) -> Option<prost_types::Timestamp> {
 /// Converts a duration to wire form.
 #[must_use]
 pub(crate) fn duration(length: Millis) -> prost_types::Duration {
-    let seconds = i64::try_from(length.0 / 1_000).unwrap_or(i64::MAX);
+    let seconds = i64::try_from(length.0 / 1_000).unwrap_or(i64::MAX).min(DURATION_SECONDS_MAX);
     let nanos = i32::try_from(length.0 % 1_000).unwrap_or(0) * 1_000_000;
     prost_types::Duration { seconds, nanos }
 }
@@ -50,6 +55,8 @@ mod tests {
             assert_eq!(time("f", &encoded), Ok(Time(ms)));
         }
         assert_eq!(timestamp(Time::NEVER), None);
+        assert_eq!(timestamp(Time(u64::MAX - 1)).map(|time| time.seconds), Some(TIMESTAMP_SECONDS_MAX));
+        assert_eq!(duration(Millis(u64::MAX)).seconds, DURATION_SECONDS_MAX);
         assert!(parse_duration("f", &prost_types::Duration { seconds: -1, nanos: 0 }).is_err());
         assert!(parse_duration("f", &prost_types::Duration { seconds: i64::MAX, nanos: 0 }).is_err());
     }

@@ -79,7 +79,7 @@ pub(crate) struct EntryFieldArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
     /// DNS name to include in the certificate; may be repeated
-    #[arg(long = "dns-name", value_name = "NAME")]
+    #[arg(long = "dns", value_name = "NAME")]
     dns_names: Vec<String>,
     /// Hint that lets a workload choose between several identities
     #[arg(long, value_name = "TEXT")]

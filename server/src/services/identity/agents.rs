@@ -35,7 +35,7 @@ pub(crate) fn parse_join_token(text: &str) -> Result<JoinToken, Refusal> {
 fn token_rejected() -> Refusal {
     Refusal::new(
         Reason::TokenRejected,
-        "the join token is unknown, already used or expired: ask an admin for a new one",
+        "the join token is unknown, used or expired: ask an admin for a new one",
     )
 }
 

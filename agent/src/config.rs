@@ -72,7 +72,7 @@ pub struct Attestation {
 /// Files that prove the identity of a machine. They are read on every use, because platforms rotate them.
 #[derive(Clone, Debug)]
 pub enum Evidence {
-    /// The path of a token from an identity provider.
+    /// The path of a file that contains a JWT from an identity provider.
     Token(PathBuf),
     /// A machine certificate and its key.
     Machine {

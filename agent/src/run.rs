@@ -112,7 +112,7 @@ pub async fn serve<U: Upstream>(
     tokio::pin!(server, shutdown);
     tokio::select! {
         result = &mut server => result?,
-        // At this point only a failed background task cancels the token.
+        // Before shutdown, `cancel` is triggered only by the failure of a background task.
         () = cancel.cancelled() => {}
         () = &mut shutdown => {}
     }
@@ -135,7 +135,7 @@ fn run_boxed<'a>(config: Config, shutdown: BoxFuture<'a, ()>) -> BoxFuture<'a, R
 }
 
 async fn run_inner(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Result<(), AgentError> {
-    // Before enrollment, so that an unsuitable host does not use up the join token.
+    // Do this before enrollment, so that an unsuitable host does not use up the single-use join token.
     daemon::raise_open_files_limit(types::limits::AGENT_OPEN_FILES_MIN)?;
     let join_token = config.join_token.take();
     let enrollment = tokio::select! {

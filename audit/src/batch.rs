@@ -28,15 +28,17 @@ pub struct BatchItem {
     pub version: u32,
     /// For re-encryption, the key version that decrypted the input.
     pub source_version: Option<u32>,
-    /// HMAC of the item's context or message, the same value that the record of a single call would contain.
+    /// HMAC of the item's encryption context or message. The audit record of a non-batch call would contain the same
+    /// value.
     pub pseudonym: Option<[u8; 32]>,
     /// For re-encryption, the HMAC of the source context, if it differs from the new context.
     pub source_pseudonym: Option<[u8; 32]>,
 }
 
-/// Length of the pseudonym prefix that is recorded. With 40 bits, the chance of an accidental match is 1 in 10^12.
+/// Number of leading bytes of each pseudonym (an HMAC) that the audit record stores. With 40 bits, the chance of an
+/// accidental match is 1 in 10^12.
 const PSEUDONYM_PREFIX_BYTES: usize = 5;
-/// Names of the detail fields that hold context pseudonyms, for single calls and for batches.
+/// Names of the detail fields that hold pseudonyms (HMACs) of encryption contexts, for single calls and for batches.
 const CONTEXT_FIELDS: [&str; 4] = ["context", "contexts", "source_context", "source_contexts"];
 /// Codes for refusal reasons, assigned in order of first occurrence.
 const REASON_CODES: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -111,8 +113,8 @@ impl BatchSummary {
     }
 }
 
-/// Returns whether `detail` refers to the encryption context with the given pseudonym. Batch records store only
-/// prefixes, so they are matched by prefix.
+/// Returns whether `detail` refers to the encryption context whose HMAC is `pseudonym`. Batch records store only a
+/// prefix of each HMAC, so they are matched by prefix.
 #[must_use]
 pub fn has_context(detail: &Detail, pseudonym: &[u8; 32]) -> bool {
     let mut context_fields = detail.iter().filter(|(name, _)| CONTEXT_FIELDS.contains(&name.as_str()));
@@ -215,7 +217,7 @@ mod tests {
         assert!(!has_context(&single("context"), &other), "a single call's HMAC must match in full");
     }
 
-    /// Truncated text would misreport the last versions and items.
+    /// Truncating the summary would misreport the last key versions and batch items.
     #[test]
     fn largest_batch_is_not_truncated() {
         let items = u32::try_from(BATCH_ITEMS_MAX).expect("small");

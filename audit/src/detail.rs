@@ -1,4 +1,5 @@
-//! Named, action-specific fields of an audit record. No field can hold raw bytes (invariant 1).
+//! Named, action-specific fields of an audit record. No field can hold raw bytes, which keeps secrets out of the log
+//! (invariant 1).
 
 use std::collections::BTreeMap;
 

@@ -9,8 +9,8 @@ use types::{Action, FrontEnd, Principal, Reason, RequestId, Time};
 
 use crate::{Detail, DetailValue, Event, LogName, Outcome, Record, Text};
 
-/// Encoding version, the first field of every leaf. New information goes into `detail`, which accepts any name, and
-/// needs no new version (docs/spec/compatibility.md).
+/// The version of the encoding, which is the first field of every leaf. Adding information needs no new version,
+/// because `detail` accepts any field name (docs/spec/compatibility.md).
 pub const VERSION: u8 = 1;
 
 /// An error from decoding a leaf.

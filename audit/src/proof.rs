@@ -69,7 +69,8 @@ pub fn consistency_proof(nodes: &(impl SubtreeHashes + ?Sized), old: u64, new: u
             low = split;
         }
     }
-    // The remaining range is either the entire old tree, whose root the verifier knows, or its right edge.
+    // If the remaining range starts at 0, it is the entire old tree, whose root the verifier already knows. Otherwise
+    // it is the old tree's right edge, and the proof must include its root.
     if low != 0 {
         path.push(range_root(nodes, low, high)?);
     }

@@ -10,9 +10,10 @@ use crate::{Detail, Text};
 /// Identifies one of a cluster's audit logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum LogName {
-    /// The log of changes to replicated state. Its leaves are created in `apply` and are identical on every node.
+    /// The audit log of changes to replicated state. Its leaves are created when Raft log entries are applied, and are
+    /// identical on every node.
     Cluster,
-    /// One node's log of all other calls that it handled.
+    /// One node's audit log of the calls it handled that are not in the cluster log.
     Node(NodeId),
 }
 

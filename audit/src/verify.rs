@@ -27,7 +27,8 @@ pub enum Finding {
     },
     /// The records do not hash to the root of a trusted head: a record was edited, or history was rewritten.
     Changed {
-        /// The first record that may have changed: the size of the last matching head, or 0.
+        /// The index of the first record that may have changed. It equals the size of the last tree head that matched,
+        /// or 0 if none did.
         from: u64,
         /// The size of the first head that does not match.
         upto: u64,
@@ -91,7 +92,7 @@ pub struct Report {
     pub head: Head,
     /// Number of places where records are missing, between two records or at the end.
     pub gaps: u64,
-    /// Number of records after the last matching head. No trusted head covers them yet.
+    /// Number of records after the last tree head that matched. No trusted tree head covers them yet.
     pub uncommitted: u64,
     /// The first 100 findings, in the order they were detected.
     pub findings: Vec<Finding>,
@@ -131,8 +132,8 @@ pub struct Verifier {
     heads: Vec<Head>,
     matched_size: u64,
     change_reported: bool,
-    /// The previous record's index minus its position. Tracking it reports a deletion once, instead of for every later
-    /// record.
+    /// The index stored in the previous record minus that record's position in the input. Tracking this offset lets a
+    /// deletion be reported once, instead of at every later record.
     index_offset: i128,
     report: Report,
 }

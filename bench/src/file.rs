@@ -1,7 +1,8 @@
 //! Compares file streaming through the SDK with the raw AEAD: bytes per CPU second, wall-clock rate and peak memory.
 //!
 //! Each pass runs in its own process on a file that is in the page cache. The data key comes directly from `kms`
-//! instead of from a node: that one call per file is measured in `unary` and would only add noise here.
+//! instead of from a node. Fetching it from a node costs one call per file, which `unary` already measures and which
+//! would only add noise here.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -174,8 +174,8 @@ async fn run_at_low_priority<T: Send + 'static>(
     result.map_err(|_| "the renewal thread panicked")?
 }
 
-/// Samples call latency while no renewals are running. `duration` must be long enough to include the machine's own
-/// jitter, which the burst sample includes too.
+/// Samples call latency while no renewals are running. `duration` must be long enough to capture the machine's own
+/// jitter, because the samples taken during the renewal burst contain that jitter too.
 async fn sample_idle_latency(call: &Call, cluster: &Cluster, duration: Duration) -> Result<Vec<Duration>, BoxError> {
     let done = CancellationToken::new();
     let done_trigger = done.clone();
@@ -314,8 +314,8 @@ fn config(dir: &Path, token: &str, deliveries: Vec<FileDelivery>) -> Result<agen
     })
 }
 
-/// Measures the peak memory of an agent that writes SVID files for many users. Skipped unless running as root, which
-/// writing for other users requires.
+/// Measures the peak memory of an agent that writes SVID files for many users. Skipped unless running as root, because
+/// only root can create files owned by other users.
 async fn measure_agent_memory(cluster: &Cluster, bench_config: BenchConfig) -> Result<Vec<Row>, BoxError> {
     if !rustix::process::geteuid().is_root() {
         return Ok(Vec::new());

@@ -116,8 +116,8 @@ pub(crate) struct BenchConfig {
 }
 
 impl BenchConfig {
-    /// Splits the same total time into six times as many runs. Used for ratios that have a target, because the speed of
-    /// a shared machine varies from second to second.
+    /// Splits the same total time into six times as many runs, because the speed of a shared machine varies from second
+    /// to second. Used for ratios that have a performance target.
     pub(crate) fn with_shorter_runs(self) -> Self {
         if self.runs == 1 { self } else { Self { runs: self.runs * 6, window: self.window / 6, ..self } }
     }

@@ -1,5 +1,5 @@
-//! Measures a node with many keys: how long applying pauses while a snapshot is written, startup time and memory. Each
-//! result is compared with the target for one million keys.
+//! Measures a node with many keys: startup time, memory, and how long a snapshot write delays the applying of Raft log
+//! entries. Each result is compared with the target for one million keys.
 //!
 //! One Raft node runs in this process with real, encrypted and synced files. Only Raft and the state machine are
 //! involved, not the rest of the server.
@@ -93,12 +93,12 @@ pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) 
 pub(crate) async fn open(dir: &Path, keys: usize, index: u64) -> Result<(), BoxError> {
     let start = Instant::now();
     let node = LocalNode::new().await?;
-    // The number of entries that `BenchMachine::with_keys` applied.
+    // The offset is the number of log entries that `BenchMachine::with_keys` applied before Raft started.
     let machine = BenchMachine { index_offset: keys as u64 + 2, ..BenchMachine::default() };
     let handle = node.open(dir, machine).await?;
     let seconds = start.elapsed().as_secs_f64();
-    // The snapshot's hash over all rows was verified when it was read. The last key and the log index confirm that this
-    // is the expected state.
+    // Reading the snapshot already verified its hash over all rows. Checking the last key and the log index is enough
+    // to confirm that this is the expected state.
     let (last, state) = (key_name(keys.saturating_sub(1))?, &handle.state().state.0);
     let complete = state.index() == index && state.key(&NamespaceName::default_namespace(), &last).is_some();
     let peak_mib = Usage::now()?.peak_kib as f64 / 1_024.0;
@@ -114,7 +114,8 @@ struct StartupReport {
     complete: bool,
 }
 
-/// The longest gaps between two applied entries under load, in milliseconds, and the final state of the log.
+/// The longest pauses between two applied Raft log entries under load, in milliseconds, and the final state of the Raft
+/// log.
 struct ApplyPauses {
     with_snapshot: f64,
     without_snapshot: f64,
@@ -211,7 +212,7 @@ async fn update_key(handle: &RaftHandle<BenchMachine>, keys: usize, n: &mut usiz
     Ok(bytes)
 }
 
-/// Tracks when the last entry was applied and the longest gap between two entries.
+/// Tracks when the last Raft log entry was applied and the longest pause between two entries.
 struct GapTracker(Mutex<(Instant, Duration)>);
 
 impl Default for GapTracker {
@@ -240,7 +241,7 @@ impl GapTracker {
 #[derive(Default)]
 struct BenchMachine {
     state: State,
-    /// Number of entries applied directly, before Raft started. Added to every Raft index.
+    /// Number of log entries applied directly to the state machine, before Raft started. Added to every Raft log index.
     index_offset: u64,
     gaps: Arc<GapTracker>,
 }

@@ -27,8 +27,8 @@ struct Run {
     rate: [f64; 2],
 }
 
-/// Measures both calls. A single node is measured at several concurrency levels and also with an SVID caller; a larger
-/// cluster at one level only.
+/// Measures `Encrypt` and `Decrypt`. A single node is measured at several concurrency levels, and also with a caller
+/// that authenticates with an SVID. A larger cluster is measured at one concurrency level only.
 pub(crate) async fn compare(cluster: &Cluster, nodes: usize, bench_config: BenchConfig) -> Result<Vec<Row>, BoxError> {
     let create = wire::CreateKeyRequest { parent: NAMESPACE.into(), key_id: "bench".into(), ..Default::default() };
     cluster.client.keys().create(create).await?;

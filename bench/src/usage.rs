@@ -10,7 +10,8 @@ use crate::BoxError;
 /// A sample of resource usage. Subtract two samples to get the usage over an interval.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Usage {
-    /// User plus kernel CPU time. This is the sum that getrusage(2) splits in two, in nanoseconds instead of ticks.
+    /// User plus kernel CPU time. getrusage(2) reports the two separately and in ticks; this total has nanosecond
+    /// resolution.
     cpu: Duration,
     /// Peak resident memory since the process started, in KiB (VmHWM).
     pub(crate) peak_kib: u64,

@@ -107,8 +107,9 @@ impl RequestedKey {
         if self.kind != KeyKind::P521 {
             return Ok(der);
         }
-        // Without a crypto backend rcgen cannot name P-521, so it wrote P-384, whose identifier has the same length.
-        // Replace the key and sign again. The lint checks the result.
+        // rcgen cannot encode the P-521 identifier without a crypto backend, so the certificate has P-384 as a
+        // placeholder of the same length. Replace the SubjectPublicKeyInfo with the real one and sign again. The lint
+        // checks the result.
         let (mut signed_part, placeholder_spki) =
             (ParsedCertificate::parse(&der).map_err(CaError::Parse)?.signed_part, self.subject_public_key_info());
         let start = signed_part.windows(placeholder_spki.len()).position(|window| window == placeholder_spki);

@@ -1,7 +1,7 @@
 //! Registration entries, which map processes on given agents to SPIFFE IDs.
 //!
-//! An [`Entry`] can be created only through [`Entry::new`], which confines it to the names that its namespace owns
-//! (invariant 13). The lint checks this again on each issued certificate.
+//! An [`Entry`] can be created only through [`Entry::new`], which checks that the entry's namespace owns its SPIFFE ID
+//! and DNS names (invariant 13). The certificate lint checks this again on each issued certificate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,7 +69,7 @@ pub struct Identity {
     pub dns_names: Vec<DnsName>,
     /// The lifetime of each SVID.
     pub svid_ttl: Millis,
-    /// The entry's expiry time, which caps that of every SVID.
+    /// The registration entry's expiry time. No SVID for this identity is valid past it.
     pub expires: Option<Time>,
 }
 
@@ -220,7 +220,7 @@ impl Entry {
         self.created
     }
 
-    /// Returns the log index of the last change.
+    /// Returns the Raft log index of the last change to this registration entry.
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision
@@ -333,8 +333,9 @@ fn check_variables(spec: &EntrySpec) -> Result<(), Refusal> {
     }
 }
 
-/// Returns two sets of values that differ in every variable. A value cannot escape its segment, so if both results are
-/// inside the namespace, all results are.
+/// Returns sample variable values for checking that the namespace owns the entry's names: two sets that differ in every
+/// variable. A value cannot escape its segment, so if the names from both sets are inside the namespace, the names from
+/// any values are.
 fn sample_values(spec: &EntrySpec) -> Vec<TemplateValues> {
     let variables = spec.spiffe_id.variables();
     let sample = |prefix: char| -> BTreeMap<String, String> {

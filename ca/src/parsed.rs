@@ -229,7 +229,8 @@ pub(crate) fn encode_tlv(tag: u8, content: &[u8]) -> Vec<u8> {
     match significant.as_slice() {
         [] => der.push(0),
         [short @ ..0x80] => der.push(*short),
-        // The length of a usize fits in at most eight bytes.
+        // DER long form: the number of length bytes, then the length. A usize has at most eight bytes, so the cast is
+        // safe.
         long => {
             der.push(0x80 | long.len() as u8);
             der.extend_from_slice(long);

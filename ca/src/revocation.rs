@@ -24,13 +24,13 @@ pub enum RevocationTarget {
 /// A revocation or quarantine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Revocation {
-    /// The namespace that created the revocation. It applies only to that namespace's workloads, even if it names
-    /// another namespace's serial number.
+    /// The namespace that created the revocation. The revocation applies only to that namespace's workloads, even if it
+    /// names the serial number of another namespace's SVID.
     pub namespace: NamespaceName,
     /// The affected SVIDs.
     pub target: RevocationTarget,
-    /// The revocation covers SVIDs signed at or before this sequence. `None` means quarantine: all SVIDs are covered
-    /// and no new ones are issued.
+    /// The revocation covers SVIDs signed at or before this cluster sequence (`types::Sequence`). `None` means
+    /// quarantine: all SVIDs are covered and no new ones are issued.
     pub max_sequence: Option<u64>,
 }
 
@@ -80,11 +80,11 @@ impl RevocationTarget {
         Err(Refusal::new(Reason::OutsideNamespace, message))
     }
 
-    /// Returns true if the target matches the SVID and the SVID was signed at or before `max_sequence`, if one is
-    /// given.
+    /// Returns true if the target matches the SVID and the SVID was signed at or before the cluster sequence
+    /// `max_sequence`, if one is given.
     ///
-    /// An SVID without a Chancery serial number has no known sequence, so it is treated as signed before the
-    /// revocation.
+    /// Only serial numbers in Chancery's format record when an SVID was signed. Any other SVID is treated as signed
+    /// before the revocation.
     #[must_use]
     pub fn covers(&self, max_sequence: Option<u64>, id: &SpiffeId, serial: Option<&Serial>) -> bool {
         match self {

@@ -36,8 +36,8 @@ pub enum Selector {
 /// A validator for a selector value, and a description of the expected format for error messages.
 type ValueFormat = (fn(&str) -> bool, &'static str);
 
-/// The prefix and value format of each managed selector. A process has at most one of each, except for labels, of which
-/// it has one per key.
+/// The prefix and value format of each kind of `Selector::Managed`. A process has at most one selector of each kind,
+/// except that it has one label selector per label key.
 const MANAGED_SELECTORS: [(&str, ValueFormat); 7] = [
     ("systemd:unit:", (is_service_name, "a systemd service, such as `nginx.service`")),
     ("container:id:", (is_container_id, "a container ID of 64 hexadecimal digits")),

@@ -14,8 +14,8 @@ use crate::{Selector, Template, TemplateValues};
 pub enum Pattern {
     /// Matches exactly this selector.
     Literal(Selector),
-    /// Matches selectors with the same prefix and suffix, as in `unix:path:/srv/{service}/run`. The variable binds to
-    /// part of one SPIFFE ID segment.
+    /// Matches any selector that has the same text before and after the variable, as in `unix:path:/srv/{service}/run`.
+    /// The variable's value must be valid within one SPIFFE ID path segment.
     Templated(Template),
 }
 
@@ -23,8 +23,8 @@ impl Pattern {
     /// Parses the text form.
     ///
     /// # Errors
-    /// Returns `InvalidArgument` if the text is not a valid selector, has more than one variable, or has a variable
-    /// where a process can have several matching selectors, which would be ambiguous.
+    /// Returns `InvalidArgument` if the text is not a valid selector or has more than one variable. Also rejects a
+    /// variable that could match several selectors of one process, such as a gid, because its value would be ambiguous.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
         let template = Template::parse(text)?;
         let (variables, example) = (template.variables().len(), template.fill_all_with("1"));

@@ -1,5 +1,5 @@
 //! Self-signed certificates for nodes, operators and agents, which are identified only by the hash of their key. The
-//! certificate merely carries the public key in TLS, so its name and dates have no authority.
+//! certificate merely carries the public key in TLS, so its name and dates are not trusted.
 
 use crypto::sign::P256Signer;
 use rcgen::DnType;

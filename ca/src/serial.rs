@@ -1,9 +1,9 @@
 //! Certificate serial numbers: positive, fixed-length and with more than the required randomness (RFC 5280 §4.1.2.2;
 //! CA/Browser Forum BR §7.1 requires 64 bits).
 //!
-//! An SVID's serial number also encodes the cluster sequence at which it was signed and the agent that requested it.
-//! This distinguishes SVIDs signed before and after a revocation, without a clock or a list of issued certificates
-//! (`docs/spec/identities.md` §12).
+//! An SVID's serial number also encodes the agent that requested it and the cluster sequence at signing. The cluster
+//! sequence is a position in the Raft log that keeps increasing across restores. It tells whether an SVID was signed
+//! before or after a revocation, without a clock or a list of issued certificates (`docs/spec/identities.md` §12).
 
 use serde::{Deserialize, Serialize};
 use types::SpkiHash;
@@ -16,7 +16,7 @@ pub struct Serial([u8; 20]);
 
 /// Number of leading random bytes. Two of their bits are fixed.
 const RANDOM_BYTES: usize = 9;
-/// Number of bytes for the sequence, which has 53 bits.
+/// Number of bytes for the cluster sequence (`types::Sequence`), which has 53 bits.
 const SEQUENCE_BYTES: usize = 7;
 
 impl Serial {
@@ -73,7 +73,7 @@ impl Serial {
         Some(Self(bytes))
     }
 
-    /// Returns the sequence at which the SVID was signed.
+    /// Returns the cluster sequence (`types::Sequence`) at which the SVID was signed.
     #[must_use]
     pub fn sequence(&self) -> u64 {
         let digits = self.0.iter().skip(RANDOM_BYTES).take(SEQUENCE_BYTES);

@@ -57,6 +57,6 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         context.update_trust_cache().await;
         context.print_notes();
     }
-    // If the namespace itself is missing, replace any hint to list its contents.
+    // If the namespace itself does not exist, suggest listing namespaces instead of listing that namespace's contents.
     result.map_err(|failure| failure.hint_if_mentions(Reason::NotFound, "namespace `", "chancery namespace list"))
 }

@@ -24,8 +24,8 @@ pub(crate) enum Exit {
     Invalid = 6,
     /// A ciphertext, signature or audit log failed verification.
     Unverified = 7,
-    /// No node could serve the request: for example, nodes are unreachable, sealed, or lack a quorum or lease. This is
-    /// the only retryable code.
+    /// No node could serve the request: for example, the nodes are unreachable or sealed, have no quorum, or lack the
+    /// lease from the leader that lets them serve. This is the only retryable code.
     Unavailable = 8,
     /// The cluster is not the one that the credentials belong to.
     Untrusted = 9,

@@ -187,7 +187,8 @@ impl From<chancery_client::Error> for Failure {
             (Error::Unreachable { failures: tried }, _) if tried.iter().any(|node| node.message == "sealed") => {
                 Some("`chancery seal unseal`, and start the other nodes")
             }
-            // A leader that has lost its followers accepts the call and then waits for a quorum.
+            // A timeout may mean that there is no quorum: a leader that has lost its followers accepts the call and
+            // then waits.
             (Error::Unreachable { failures: tried }, _)
                 if tried.len() > 1 && tried.iter().any(|node| is_timeout(&node.message)) =>
             {

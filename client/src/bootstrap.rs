@@ -1,8 +1,8 @@
 //! Fetches the trust document from servers that are not yet trusted.
 //!
-//! Each fetch uses its own connection, which accepts any server key and carries only this request. The response is
-//! accepted only if the pinned cluster key signed it and it lists the server's key. All other calls use separate
-//! connections, pinned to the keys in the document.
+//! Each fetch uses its own connection, which accepts any server key and carries only this request. The document is
+//! accepted only if it is signed by the pinned cluster key and lists the key that the server presented. All other calls
+//! use separate connections, pinned to the keys in the document.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +116,8 @@ fn verify_document(
     server_key: Option<SpkiHash>,
 ) -> Result<TrustDocument, TrustError> {
     let document = TrustDocument::verify(response, pinned)?;
-    // A completed handshake always records a key. If it is missing, the all-zero hash fails this check.
+    // A completed handshake always records the server's key. If there is none, use an all-zero hash, which fails this
+    // check.
     document.check_server_listed(server_key.unwrap_or(SpkiHash([0; 32])))?;
     if let Some(last_known) = last_known {
         document.check_not_older_than(last_known)?;

@@ -22,8 +22,8 @@ use crate::retry_policy::{RetryDecision, backoff, classify, most_informative, ti
 use crate::tls::{self, Connector, Identity, PinSet, PinnedServerVerifier};
 use crate::trust::TrustDocument;
 
-/// How long to keep retrying when no endpoint accepts connections. No failover is in progress in that case, so waiting
-/// for the full timeout is pointless.
+/// How long to keep retrying when no endpoint accepts connections. Such an outage is not a failover, so waiting for the
+/// call's full timeout would not help.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum timeout of one attempt, regardless of how many nodes share the call's timeout.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,7 +51,7 @@ struct Shared {
     batch_policy: HedgePolicy,
 }
 
-/// Determines whether and when a call is also sent to another node if the first is slow.
+/// Determines whether and when a call is also sent to another node if the first node is slow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Hedging {
     /// A read that any node can serve.
@@ -164,8 +164,8 @@ impl Client {
     /// Returns a client that allows stale reads, which a node serves from its applied state without contacting the
     /// leader.
     ///
-    /// Stale reads work without a quorum for as long as the node holds its lease. [`Client::staleness`] reports how old
-    /// the result may be.
+    /// Stale reads work without a quorum until the node's lease (its time-limited permission from the leader to serve)
+    /// expires. [`Client::staleness`] reports how old the result may be.
     #[must_use]
     pub fn with_stale_reads(&self) -> Self {
         Self { read_options: ReadOptions { stale: true, ..self.read_options }, ..self.clone() }
@@ -185,14 +185,16 @@ impl Client {
         Self { timeout, ..self.clone() }
     }
 
-    /// Returns the highest index that this client or a clone has seen in a response to a read or a mutation.
+    /// Returns the highest index token (position in the cluster's history) that this client or a clone has seen in a
+    /// response to a read or a mutation.
     #[must_use]
     pub fn last_index(&self) -> Option<IndexToken> {
         self.observed.index()
     }
 
-    /// Returns whether this client made a revocation that no revocation journal recorded. Restoring an older backup
-    /// would bring the revoked object back, in quarantine.
+    /// Returns whether this client made a revocation that was not written to a revocation journal, the external file
+    /// that keeps a restore from undoing revocations. Restoring an older backup would bring the revoked object back, in
+    /// a namespace that is quarantined until an admin releases it.
     #[must_use]
     pub fn has_unjournaled_revocation(&self) -> bool {
         self.observed.has_unjournaled_revocation()
@@ -205,8 +207,8 @@ impl Client {
         self.observed.credential_expiry()
     }
 
-    /// Returns the maximum age of the last stale read. That read saw every change acknowledged at least this long
-    /// before it.
+    /// Returns an upper bound on how out of date the last stale read was. The read saw every change that had been
+    /// acknowledged at least this long before the read.
     #[must_use]
     pub fn staleness(&self) -> Option<Duration> {
         self.observed.age()
@@ -341,8 +343,8 @@ impl Client {
             tracing::debug!(node = %node.address, ?decision, "attempt failed");
             retry.any_reachable |= !matches!(decision, RetryDecision::Retry { unreachable: true, .. });
             match decision {
-                // A hedged mutation may be refused because its duplicate already took effect, so wait for the other
-                // response.
+                // A hedged mutation may be refused because the copy sent to another node already took effect, so wait
+                // for that node's response.
                 RetryDecision::Fail(error) if hedging == Hedging::Mutation && hedged.has_in_flight() => {
                     final_error = final_error.or(Some(error));
                 }
@@ -429,7 +431,7 @@ impl NodeConnection {
     fn channel(&self, identity: &Identity) -> Channel {
         let (channel, channel_cert) = &mut *self.channel.lock();
         let current_cert = identity.certified_key();
-        // This fails only for an invalid address, and `new` has already accepted this one.
+        // Creating a channel fails only for an invalid address, and `new` has already accepted this address.
         if !Arc::ptr_eq(channel_cert, &current_cert)
             && let Ok(renewed) = tls::channel(self.connector.clone())
         {

@@ -13,19 +13,20 @@ use crate::journal_header::{JOURNAL_HEADER, JOURNAL_NONE};
 pub const CONSISTENCY_HEADER: &str = "x-chancery-consistency";
 /// The only non-default value of [`CONSISTENCY_HEADER`].
 pub const CONSISTENCY_STALE: &str = "stale";
-/// In a request, the minimum index that the node must have applied. In a response, the index of the change, or of the
-/// state that was read.
+/// Header with an [`IndexToken`]. In a request, it is the minimum index that the node must have applied. In a response,
+/// it is the index of the change that was made, or of the state that was read.
 pub const INDEX_HEADER: &str = "x-chancery-index";
 /// Response header of a stale read. The read saw every change acknowledged at least this many milliseconds ago.
 pub const AGE_MS_HEADER: &str = "x-chancery-age-ms";
-/// Response header with the trust document's sequence number in the state that served the request.
+/// Response header with the sequence number of the serving node's current trust document.
 pub const TRUST_SEQUENCE_HEADER: &str = "x-chancery-trust";
 /// Response header with the expiry of the calling operator's credential, in Unix milliseconds. Sent only in its last 30
 /// days.
 pub const CREDENTIAL_EXPIRY_HEADER: &str = "x-chancery-credential-expiry";
 
-/// A position in the cluster's history: generation · 2^40 + log index. Pass it to [`crate::Client::with_min_index`] to
-/// read state that is at least this new from any node.
+/// A position in the cluster's history: generation · 2^40 + Raft log index, where the generation increases with each
+/// restore from backup. Pass it to [`crate::Client::with_min_index`] to read state that is at least this new from any
+/// node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct IndexToken(pub u64);
 
@@ -66,7 +67,7 @@ impl ReadOptions {
 pub(crate) struct ObservedHeaders {
     /// Highest index seen, or zero if none.
     index: AtomicU64,
-    /// Age of the last stale read plus one, or zero if none.
+    /// Age of the last stale read in milliseconds, plus one so that zero can mean that there was no stale read.
     age_ms: AtomicU64,
     has_unjournaled_revocation: AtomicBool,
     /// Highest trust document sequence seen, or zero if none.

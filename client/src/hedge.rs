@@ -31,7 +31,7 @@ const MAX_HEDGES: u64 = 10;
 pub(crate) struct HedgePolicy {
     /// Moving average of latency in microseconds, or zero before the first response.
     average_micros: AtomicU64,
-    /// Measured in responses: a hedge costs [`RESPONSES_PER_HEDGE`].
+    /// Remaining hedge budget. Each successful response adds one, and each hedge costs [`RESPONSES_PER_HEDGE`].
     budget: AtomicU64,
     /// Minimum and maximum hedge delay.
     delay_range: (Duration, Duration),
@@ -86,8 +86,8 @@ impl HedgePolicy {
     }
 }
 
-/// Runs attempts in order, starting each when the previous one fails or, with a policy, is slow. Dropping this cancels
-/// the attempts in flight.
+/// Runs attempts in order. The next one starts when the previous one fails or, if there is a [`HedgePolicy`], when it
+/// is slow. Dropping this cancels the attempts in flight.
 pub(crate) struct HedgedAttempts<'a, I: Iterator, U> {
     candidates: Peekable<I>,
     policy: Option<&'a HedgePolicy>,
@@ -99,7 +99,8 @@ where
     I: Iterator<Item = U>,
     U: Future<Output = (C, Duration, Result<T, V>)>,
 {
-    /// Takes attempts that start when their turn comes. Each yields its target, its duration and its result.
+    /// Creates a runner that takes the next attempt from `attempts` only when it is time to start it. Each attempt
+    /// yields its target, its duration and its result.
     pub(crate) fn new(attempts: I, policy: Option<&'a HedgePolicy>) -> Self {
         Self { candidates: attempts.peekable(), policy, in_flight: FuturesUnordered::new() }
     }
@@ -211,7 +212,7 @@ mod tests {
     async fn mutations_are_hedged_after_one_second() {
         let policy = HedgePolicy::for_mutations();
         for _ in 0..50 {
-            // Earlier latency does not matter: a commit and its fsync may be slow.
+            // The hedge delay for mutations ignores earlier latency, because a commit and its fsync may be slow.
             let (winner, order, _) = run_attempts(Some(&policy), &[(FIXED_DELAY - ms(1), true), (ms(1), true)]).await;
             assert_eq!((winner, order), (Some(0), vec![0]));
         }

@@ -3,6 +3,6 @@
 
 /// Response header that reports whether a revocation journal recorded the change.
 pub const JOURNAL_HEADER: &str = "x-chancery-journal";
-/// The only value of [`JOURNAL_HEADER`]: the change revoked something, and the node that made it recorded it in no
-/// journal.
+/// The only value of [`JOURNAL_HEADER`]. It means that the change revoked something, but the node did not write it to
+/// any revocation journal.
 pub const JOURNAL_NONE: &str = "none";

@@ -62,8 +62,8 @@ pub(crate) fn timed_out() -> RetryDecision {
     retry("no response in time".to_owned(), None, false)
 }
 
-/// Chooses the error to report if all attempts fail. The newer one wins, unless only the older one says that the change
-/// was committed.
+/// Chooses the error to report if all attempts fail. Returns `newer`, unless `older` says that the change was committed
+/// and `newer` does not.
 pub(crate) fn most_informative(older: Option<Error>, newer: Option<Error>) -> Option<Error> {
     let is_committed =
         |error: &Error| matches!(error.reason(), Some(Reason::PropagationPending | Reason::JournalPending));

@@ -28,7 +28,7 @@ pub struct X509Svid {
     pub key: SecretBytes,
     /// DER certificates of the authorities in the workload's trust domain.
     pub bundle: Vec<Vec<u8>>,
-    /// Distinguishes a workload's identities. May be empty.
+    /// A label that helps a workload choose among its SVIDs. May be empty.
     pub hint: String,
     /// When the leaf certificate expires.
     pub expires: Time,
@@ -95,7 +95,7 @@ pub struct JwtSvid {
     pub spiffe_id: String,
     /// The token, for use in `Authorization: Bearer`. Any holder can use it until it expires.
     pub token: String,
-    /// Distinguishes a workload's identities. May be empty.
+    /// A label that helps a workload choose among its SVIDs. May be empty.
     pub hint: String,
 }
 

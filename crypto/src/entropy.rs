@@ -63,7 +63,7 @@ mod tests {
         for (i, one) in samples.iter().enumerate() {
             assert!(samples[i + 1..].iter().all(|other| other != one));
         }
-        // A position that is zero in all 64 samples was not filled: the chance of that is otherwise 2^-512.
+        // If every byte is filled, a given position is zero in all 64 samples with probability only 2^-512.
         assert!((0..32).all(|at| samples.iter().any(|sample| sample[at] != 0)));
         assert_ne!(super::secret::<32>().expose(), super::secret::<32>().expose());
         let generated = super::secret_bytes(48);

@@ -61,8 +61,8 @@ impl LockedBytes {
         Ok(secret)
     }
 
-    /// Returns the bytes of locked memory that the secret uses: its slots, or the entire page if a second secret of
-    /// this length would not fit.
+    /// Returns the bytes of locked memory that the secret uses: its length rounded up to 32-byte slots, or a whole page
+    /// if that is more than half a page.
     #[must_use]
     pub fn footprint(&self) -> usize {
         let bytes = self.expose().len().div_ceil(SLOT_BYTES).saturating_mul(SLOT_BYTES);
@@ -141,7 +141,7 @@ pub fn protection() -> Result<Protection, LockError> {
 /// # Errors
 /// If the kernel refuses. This asks the kernel instead of reading `RLIMIT_MEMLOCK`, which `CAP_IPC_LOCK` overrides.
 pub fn check_lockable(bytes: usize) -> Result<(), LockError> {
-    // Concurrent checks must not count against each other.
+    // Hold the arena lock, so that concurrent checks do not use up each other's share of `RLIMIT_MEMLOCK`.
     let _arena = arena();
     let mut pages = Vec::new();
     let locked = (0..bytes.div_ceil(PAGE_BYTES)).try_for_each(|_| map_locked().map(|page| pages.push(page)));
@@ -242,10 +242,11 @@ fn map_secret() -> io::Result<NonNull<libc::c_void>> {
     populate(apply_advice(mapped?, &[libc::MADV_DONTFORK])?)
 }
 
-/// Makes the kernel allocate a `memfd_secret` page now.
+/// Makes the kernel allocate a `memfd_secret` page now, by writing to it with a system call.
 ///
-/// Recent kernels charge the page to `RLIMIT_MEMLOCK` at the first write, not in `mmap`, and count all processes of
-/// the user together. Past the limit, a write from user space raises SIGBUS, but one by a system call returns `EFAULT`.
+/// Recent kernels charge the page to `RLIMIT_MEMLOCK` at the first write, not in `mmap`, and count all processes of the
+/// user together. Past the limit, a write from user space would raise SIGBUS, whereas a system call fails with
+/// `EFAULT`.
 fn populate(base: NonNull<libc::c_void>) -> io::Result<NonNull<libc::c_void>> {
     // The raw system call, because the C library may implement `getrandom` in user space.
     // SAFETY: writes one byte to the start of a new mapping that nothing else points to.

@@ -191,8 +191,8 @@ fn map_decrypt_error(error: age::DecryptError) -> AgeDecryptError {
     }
 }
 
-/// Limits the size of the age header, which age buffers in memory. The header is read line by line through `BufRead`,
-/// and the payload in segments through `read`.
+/// Limits the size of the age header, which age buffers in memory. Only reads through `BufRead` are limited: age reads
+/// the header that way, and the payload through `read`.
 struct HeaderLimiter<R> {
     input: R,
     remaining: u64,

@@ -46,7 +46,7 @@ pub fn unwrap(kek: &[u8; 32], aad: &[u8], wrapped: &[u8]) -> Result<SecretBytes,
 ///
 /// A fresh salt gives a fresh key, so the zero nonce is never reused and the 2^32 message limit of random nonces does
 /// not apply. Key commitment is unnecessary: only the cluster chooses a `kek`, so an attacker cannot craft a ciphertext
-/// that is valid under two.
+/// that is valid under two different keys.
 fn derive_key(kek: &[u8; 32], salt: &[u8; SALT_BYTES]) -> aead::Key {
     aead::Key::new(kdf::extract_sha512(salt, kek).expand(&[INFO]).expose())
 }

@@ -1,9 +1,10 @@
 //! Caps the connections of one listener.
 //!
-//! A full listener does not refuse new connections, because idle ones could then lock out every client. It evicts the
-//! oldest connection of the source that has the most evictable ones. A connection is evictable until it is protected,
-//! normally because its client has authenticated. Protected connections get at most three quarters of the capacity, so
-//! a new client always has room to authenticate.
+//! A full listener does not refuse new connections, because idle ones could then lock out every client. Instead, it
+//! finds the source (IP address or Unix user) with the most unprotected connections, and evicts the oldest of them.
+//!
+//! A connection is normally marked as protected once its client has authenticated, and is then never evicted. Protected
+//! connections get at most three quarters of the capacity, so a new client always has room to authenticate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,9 +40,11 @@ impl ConnectionLimiter {
         self.name
     }
 
-    /// Admits an accepted connection. If the listener is full, evicts another one and waits until that is closed.
+    /// Admits an accepted connection. If the listener is full, evicts another connection and waits until that one is
+    /// closed.
     ///
-    /// Call this from one accept loop, and await it before the next accept: that is what bounds the open files.
+    /// Call this from a single accept loop, and await it before accepting again. Otherwise the number of open sockets
+    /// is not bounded.
     pub async fn admit<Io>(&self, source: Source, io: Io) -> LimitedStream<Io> {
         self.table.lock().evict_if_full(self.name, source);
         // The semaphore is never closed.

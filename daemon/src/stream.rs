@@ -19,7 +19,7 @@ pub struct LimitedStream<Io> {
     slot: ConnectionSlot,
     idle_timeout: Duration,
     last_active: Instant,
-    /// Reset only when it fires, not on every read and write.
+    /// Timer for the idle timeout. It is reset only when it fires, not on every read and write.
     idle_timer: Pin<Box<Sleep>>,
     /// Declared after `io`, so that the socket is closed before another is admitted.
     _permit: Option<OwnedSemaphorePermit>,

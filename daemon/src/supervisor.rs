@@ -1,5 +1,5 @@
-//! Named background tasks whose failure stops the process. Tasks are never restarted: the service manager restarts the
-//! whole process, which is the only state known to be consistent.
+//! Named background tasks whose failure stops the process. Tasks are never restarted individually. The service manager
+//! restarts the whole process, because only a fresh start is known to give a consistent state.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};

@@ -3,21 +3,23 @@
 use serde::{Deserialize, Serialize};
 use types::Time;
 
-/// Operation counts for one key version, either for a range of an audit log or as the total stored in the replicated
-/// state.
+/// Operation counts for one key version. They cover either a range of audit records, or the running total stored in the
+/// replicated state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct VersionActivity {
     /// Number of ciphertexts, data keys, signatures and MACs produced.
     pub protect_count: u64,
     /// Number of decryptions and verifications.
     pub process_count: u64,
-    /// Number of this version's ciphertexts that were re-encrypted, under any version.
+    /// Number of this version's ciphertexts that were re-encrypted, regardless of the version they were re-encrypted
+    /// to.
     pub rewrap_count: u64,
     /// Number of operations refused because the version is no longer usable.
     pub refusal_count: u64,
     /// Time of the last protect operation.
     pub last_protect_time: Option<Time>,
-    /// Time of the last process, rewrap or refused operation.
+    /// Time at which the version was last needed for existing data: the last operation that was not an
+    /// [`ActivityKind::Protect`], including refused ones.
     pub last_needed_time: Option<Time>,
 }
 

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Deserializer};
 
-/// Wraps the value of a field that is present in `Some`.
+/// Deserializes a field that is present, and wraps its value in `Some`.
 pub(crate) fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(input: D) -> Result<Option<T>, D::Error> {
     T::deserialize(input).map(Some)
 }

@@ -9,11 +9,12 @@ use crate::{Algorithm, refusals};
 /// The signature encoding requested by the caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SignatureFormat {
-    /// DER for ECDSA, and the only encoding for Ed25519 and RSA.
+    /// The algorithm's usual encoding: DER for ECDSA. Ed25519 and RSA signatures have only one encoding.
     Default,
     /// ASN.1 DER (RFC 3279 section 2.2.3). ECDSA only.
     Der,
-    /// As in JWS (RFC 7518 section 3) and PKCS#11: `r ‖ s` for ECDSA, and the only encoding for Ed25519 and RSA.
+    /// The encoding of JWS (RFC 7518 section 3) and PKCS#11: `r ‖ s` for ECDSA. For Ed25519 and RSA, it is the same as
+    /// the default.
     Raw,
 }
 

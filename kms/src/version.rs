@@ -37,7 +37,7 @@ pub enum Origin {
     },
 }
 
-/// Key material ready to be stored in the replicated state: a wrapped secret and an unwrapped public key.
+/// Key material ready to be stored in the replicated state: a wrapped secret and a plaintext public key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WrappedMaterial {
     /// The secret, wrapped under the namespace key (`docs/spec/wrapping.md`).
@@ -105,7 +105,8 @@ impl KeyVersion {
         self.activated.unwrap_or(self.created)
     }
 
-    /// Enables or disables the version and returns whether its state changed. The revision is updated only if it did.
+    /// Enables or disables the version and returns whether its state changed. The version's `revision` is updated only
+    /// if the state changed.
     ///
     /// # Errors
     /// Returns `KeyDestroyed` if the version is destroyed, and `PreconditionFailed` when enabling a version that is

@@ -21,8 +21,8 @@ pub struct AccessRequest<'a> {
 pub struct Resource<'a> {
     /// The resource's namespace, or `None` for a cluster-level resource.
     pub namespace: Option<&'a NamespaceName>,
-    /// The agent that owns the resource: the parent of the entry whose SVID is requested, or the agent that watches or
-    /// acknowledges.
+    /// The agent that owns the resource. For an SVID request, it is the registration entry's parent agent. For a watch
+    /// or a bundle acknowledgment, it is the agent that the call is for.
     pub agent: Option<&'a AgentName>,
     /// The node that the action targets.
     pub node: Option<NodeId>,

@@ -37,7 +37,8 @@ pub struct Decision {
     pub reason: DecisionReason,
     /// Whether the principal may know that the resource exists.
     pub visible: bool,
-    /// The namespace whose revision the decision depends on, in addition to the global revision.
+    /// The namespace that the decision depends on, if any. The decision is out of date once that namespace changes, or
+    /// once principals, nodes or cluster-wide roles change.
     pub namespace: Option<NamespaceName>,
 }
 
@@ -112,7 +113,8 @@ fn evaluate(request: &AccessRequest<'_>) -> Result<DecisionReason, DecisionReaso
             let reason = allow_if_owner(AGENT.contains(action) || granted.is_some(), resource.agent == Some(name))?;
             Ok(granted.map_or(reason, |binding| DecisionReason::Role(binding.role, binding.scope.clone())))
         }
-        // A node may report on and update only itself. The leader advances every CA and rotates every key.
+        // A node may call `ReportNode` and `UpdateNode` only for itself. Its other actions are not limited to its own
+        // resources, because the leader rotates every CA and every key.
         Principal::Node(id) => {
             let own_or_shared =
                 resource.node == Some(*id) || !matches!(action, types::Action::ReportNode | types::Action::UpdateNode);
@@ -142,8 +144,9 @@ fn applicable_bindings<'a>(request: &AccessRequest<'a>) -> impl Iterator<Item = 
     })
 }
 
-/// Returns whether a binding is valid. Admin is only for operators at cluster scope, and Deliverer is the only role for
-/// agents and only for them. The state machine rejects other bindings too.
+/// Returns whether a role binding is valid. Admin can be bound only to an operator, at cluster scope. Deliverer can be
+/// bound only to an agent, and agents can have no other role. The state machine also rejects bindings that break these
+/// rules.
 fn is_valid_binding(binding: &Binding) -> bool {
     match binding.role {
         Role::Admin => matches!(binding.principal, Principal::Operator(_)) && binding.scope == Scope::Cluster,

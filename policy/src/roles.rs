@@ -259,8 +259,10 @@ pub const fn actions(role: Role) -> &'static [Action] {
 /// Actions allowed to every operator, workload, agent and node with a valid credential.
 pub const ANY_AUTHENTICATED: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::WhoAmI];
 
-/// The actions that a suspended admin keeps while approval rules are on, so that one admin cannot silence the other
-/// approvers. The operator changes among them need approval, except for the first suspension of another admin
+/// The actions that a suspended admin keeps while approval rules are on, so that one admin cannot lock out the other
+/// approvers by suspending them.
+///
+/// Suspending, resuming or revoking an operator still needs approval, except for the first suspension of another admin
 /// (`docs/spec/approvals.md` §3).
 pub const SUSPENDED_APPROVER: &[Action] = &[
     Action::GetApprovalRules,
@@ -299,7 +301,7 @@ pub const NODE: &[Action] = &[
 /// Actions that an agent may perform for itself without a role.
 pub const AGENT: &[Action] = &[Action::WatchAgent, Action::AckBundle];
 
-/// Actions of the deliverer role, which apply only to entries whose parent is the calling agent.
+/// Actions of the deliverer role, which apply only to registration entries whose parent is the calling agent.
 const DELIVERER: &[Action] = &[Action::IssueSvid, Action::IssueJwtSvid];
 
 /// Actions for joining the cluster with a one-time join token or by attestation.

@@ -139,7 +139,7 @@ mod tests {
             assert!(decode_payload(bad).is_err(), "{bad:?}");
         }
         let good = encode_payload(&Kind::Membership(membership())).unwrap();
-        // Trailing byte, then the number of configurations encoded in two bytes instead of one.
+        // Both must be rejected: a trailing byte, and a configuration count encoded in two bytes instead of one.
         assert!(decode_payload(&[&good[..], &[0]].concat()).is_err());
         assert!(decode_payload(&[&[MEMBERSHIP, 0x81, 0x00], &good[2..]].concat()).is_err());
         let with_log_id = encode_membership(&StoredMembership::new(None, membership())).unwrap();

@@ -17,15 +17,17 @@ pub struct Config {
     pub node: NodeId,
     /// Directory for the log and the snapshots. It is created if it does not exist.
     pub dir: PathBuf,
-    /// Path of the durable watermark file. Keep it next to the node's credentials and outside `dir`, so that the loss
-    /// of `dir` is detected: a voter that has lost its votes must not rejoin under the same ID.
+    /// Path of the durable watermark file, which stores the vote and the highest synced log position. Keep it next to
+    /// the node's credentials and outside `dir`, so that the loss of `dir` is detected: a voter that has lost its votes
+    /// must not rejoin under the same ID.
     pub watermark_path: PathBuf,
     /// Interval between heartbeats.
     pub heartbeat_interval: Duration,
     /// Minimum time a follower waits before starting an election.
     pub election_timeout_min: Duration,
-    /// Maximum time a follower waits before starting an election. This is also the leader lease, so failover takes this
-    /// long plus a random time between the minimum and the maximum.
+    /// Maximum time a follower waits before starting an election. It is also the length of openraft's leader lease.
+    /// Failover therefore takes this long, plus a random election timeout between `election_timeout_min` and this
+    /// value.
     pub election_timeout_max: Duration,
     /// Timeout for each step of a snapshot transfer. The final installation on the peer is allowed several times as
     /// long.
@@ -35,7 +37,7 @@ pub struct Config {
     pub snapshot_log_bytes_min: u64,
     /// Size in bytes at which a log file is closed and a new one is started.
     pub log_chunk_bytes: usize,
-    /// Interval at which the durable watermark is advanced to the synced end of the log.
+    /// Interval at which the synced end of the log is recorded in the durable watermark file.
     pub watermark_interval: Duration,
     /// How long a node whose snapshots are corrupt keeps trying to fetch one from its peers.
     pub repair_timeout: Duration,
@@ -50,7 +52,7 @@ pub struct Config {
 pub struct DiskThresholds {
     /// Space is low below this threshold.
     pub low: u64,
-    /// Space is sufficient again at or above this threshold.
+    /// After free space was low, it counts as sufficient again at or above this threshold.
     pub sufficient: u64,
     /// Space is exhausted below this threshold, if the active log file is also nearly full.
     pub exhausted: u64,

@@ -18,8 +18,9 @@ pub enum OpenError {
         /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The log or the vote is behind the durable watermark, or a file in the middle of the log is corrupt. The node
-    /// refuses to start, because a voter that has lost data could cause acknowledged writes to be lost.
+    /// The log or the vote is older than what the durable watermark file recorded as synced, or a file in the middle of
+    /// the log is corrupt. The node refuses to start, because a voter that has lost data could cause acknowledged
+    /// writes to be lost.
     #[error("the raft log in `{}` is corrupt: {reason}; keep the directory for inspection and let this node rejoin under a new id", dir.display())]
     Corrupt {
         /// The log directory.

@@ -320,7 +320,8 @@ async fn close(node: &Node) -> Result<(), RunError> {
     if let Ok(unsealed) = node.unsealed() {
         unsealed.close().await;
     }
-    // A storage failure also ends the tasks that depend on Raft, so it is the more useful of the two.
+    // Prefer the Raft failure. A storage failure also ends the tasks that depend on Raft, so the supervisor's error
+    // would be only a symptom.
     match (node.raft_failure().filter(|_| failed), node.supervisor.failure()) {
         (Some(reason), _) => {
             Err(RunError::Failed(format!("{reason} (data directory `{}`)", node.data_dir.path().display())))

@@ -13,7 +13,8 @@ macro_rules! since {
 
 macro_rules! actions {
     ($($(#[$doc:meta])* $variant:ident = $service:literal . $method:literal, $kind:ident $(, since $version:literal)?;)*) => {
-        /// An RPC of the API. One that needs a newer cluster version ends with `, since N` (docs/spec/compatibility.md).
+        /// An RPC of the API. If an action needs a newer cluster version, its declaration ends with `, since N`
+        /// (docs/spec/compatibility.md).
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
         pub enum Action {
             $($(#[$doc])* $variant,)*
@@ -51,8 +52,8 @@ macro_rules! actions {
 }
 
 impl Action {
-    /// Returns whether the action issues a certificate or JWT. Agents request these ahead of time, and all at once
-    /// after an outage.
+    /// Returns whether the action issues a certificate or JWT. Agents request these credentials before they are needed,
+    /// and request all of them at once after an outage.
     #[must_use]
     pub const fn is_issuance(self) -> bool {
         matches!(self, Self::IssueSvid | Self::IssueJwtSvid | Self::IssueCertificate)
@@ -64,7 +65,8 @@ impl Action {
 pub enum ActionKind {
     /// Reads state. Any node can handle it.
     Read,
-    /// Uses key material or an authority on the handling node, under that node's lease. It writes no Raft entry.
+    /// Uses key material or a signing authority on the node that handles the call, while that node holds its lease to
+    /// serve. It writes no Raft entry.
     Use,
     /// Changes state through one Raft entry.
     Mutate,
@@ -111,11 +113,11 @@ actions! {
     ListAgents = "AgentService"."ListAgents", Read;
     /// Ban an agent.
     RevokeAgent = "AgentService"."RevokeAgent", Mutate;
-    /// Stream an agent's entries and the trust bundle to that agent.
+    /// Stream an agent's registration entries and the trust bundle to that agent.
     WatchAgent = "AgentService"."Watch", Read;
     /// Acknowledge that an agent has pushed a bundle to all its subscribers.
     AckBundle = "AgentService"."AckBundle", Mutate;
-    /// Issue an X.509-SVID for an entry of the calling agent.
+    /// Issue an X.509-SVID for a registration entry of the calling agent.
     IssueSvid = "SvidService"."IssueX509Svid", Use;
     /// Read the trust bundle.
     GetBundle = "BundleService"."GetBundle", Read;
@@ -185,7 +187,7 @@ actions! {
     ResetTime = "ClusterService"."ResetTime", Mutate;
     /// Release a namespace from restore quarantine.
     ReleaseNamespace = "NamespaceService"."ReleaseNamespace", Mutate;
-    /// Start a new generation of the cluster from a backup.
+    /// Restore the cluster from a backup, which starts its next generation.
     OpenGeneration = "BackupService"."OpenGeneration", Mutate;
     /// Stream a backup of the cluster, encrypted to the recipients configured on the handling node.
     CreateBackup = "BackupService"."CreateBackup", Use;
@@ -193,9 +195,9 @@ actions! {
     ListBackups = "BackupService"."ListBackups", Read;
     /// Destroy a disabled key version, or a key that has no enabled version.
     DestroyKey = "KeyService"."DestroyKey", Mutate;
-    /// Report that a node has erased all data from before a log entry from its disk.
+    /// Report that a node's disk no longer holds any data from before a given Raft log entry.
     ReportErasure = "ClusterService"."ReportErasure", Mutate;
-    /// Record that a removed node can no longer hold a lease. Called by the leader.
+    /// Record that a removed node's lease has expired, so that it can no longer serve. Called by the leader.
     SettleDeparture = "ClusterService"."SettleDeparture", Mutate;
     /// Rotate the root key.
     RotateRootKey = "SealService"."RotateRootKey", Mutate;
@@ -249,9 +251,10 @@ actions! {
     DestroyNamespace = "NamespaceService"."DestroyNamespace", Mutate;
     /// Cancel the scheduled destruction of a namespace.
     RestoreNamespace = "NamespaceService"."RestoreNamespace", Mutate;
-    /// Confirm a jump in cluster time, so that destructions that it made due are executed.
+    /// Confirm a jump in cluster time, so that the scheduled destructions that became due through the jump are
+    /// executed.
     ConfirmTime = "ClusterService"."ConfirmTime", Mutate;
-    /// Lease a block of a key version's usage allowance to a node.
+    /// Lease part of a key version's usage quota to a node.
     LeaseUsage = "ClusterService"."LeaseUsage", Mutate;
     /// Report the key usage counts from a node's audit log.
     CountUses = "ClusterService"."CountUses", Mutate;

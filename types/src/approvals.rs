@@ -8,14 +8,15 @@ use crate::{Action, ClusterId, Revision};
 /// Domain separator of approval signatures.
 const DOMAIN_SEPARATOR: &[u8] = b"chancery approval 1\0";
 
-/// A kind of change that approval rules can apply to. Add new kinds at the end: stored maps are in this order.
+/// A kind of change that approval rules can apply to. Add new kinds at the end, because stored maps are sorted by
+/// variant order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum ApprovalKind {
     /// Key material is destroyed or scheduled for destruction.
     Destroy,
     /// Key material is exported from the cluster.
     Export,
-    /// A minimum period of a namespace is lowered.
+    /// A namespace's minimum rotation period or minimum waiting period is lowered.
     Loosen,
     /// A namespace leaves restore quarantine.
     Release,

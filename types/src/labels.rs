@@ -1,4 +1,5 @@
-//! Labels of keys and entries, for display and filtering. They are not secret and do not affect any decision.
+//! Labels of keys and registration entries, for display and filtering. They are not secret and do not affect any
+//! decision.
 
 use std::collections::BTreeMap;
 

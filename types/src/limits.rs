@@ -24,11 +24,11 @@ pub const SEGMENT_BYTES: usize = 64 * 1_024;
 /// Maximum length of a data key from GenerateDataKey.
 pub const DATA_KEY_BYTES_MAX: usize = 64;
 
-/// Maximum number of items in a batch, chosen so that each per-item summary fits in one audit text
-/// (docs/spec/audit.md).
+/// Maximum number of items in a batch, chosen so that each summary of the items fits in one text field of an audit
+/// record (docs/spec/audit.md).
 pub const BATCH_ITEMS_MAX: usize = 200;
-/// Maximum encoded size of a batch request. Larger requests, up to [`REQUEST_BYTES_MAX`], are read and get a specific
-/// error.
+/// Maximum encoded size of a batch request. The node still reads a larger request, up to [`REQUEST_BYTES_MAX`], so that
+/// it can return a specific error.
 pub const BATCH_BYTES_MAX: usize = 512 * 1_024;
 /// Maximum number of random bytes per call.
 pub const RANDOM_BYTES_MAX: usize = 1_024;
@@ -41,11 +41,11 @@ pub const CRYPTO_STREAMS_PER_CALLER_MAX: usize = 64;
 pub const ISSUANCE_QUEUE_MAX: usize = 1_024;
 /// Maximum number of queued signing requests per caller.
 pub const ISSUANCE_QUEUE_PER_CALLER_MAX: usize = 256;
-/// A namespace may queue at most this many times the number of free queue slots. One namespace alone can queue 768
-/// requests, which leaves space for others.
+/// A namespace may add a signing request only while it has fewer queued than this factor times the queue's free
+/// capacity. One namespace alone can queue 768 requests, which leaves space for others.
 pub const ISSUANCE_QUEUE_NAMESPACE_RATIO: usize = 3;
-/// Certificates and JWTs that a node signs per second and core while it also serves other requests. Two cores renew
-/// 100,000 SVIDs within a minute and leave the remaining CPU time to other work.
+/// Number of certificates and JWTs that a node signs per second per core while it also serves other requests. Two cores
+/// renew 100,000 SVIDs within a minute and leave the remaining CPU time to other work.
 pub const ISSUANCE_RATE_PER_CORE: u32 = 1_000;
 /// An encryption or decryption stream is closed if the client neither sends nor reads for this long.
 pub const CRYPTO_STREAM_IDLE_TIMEOUT: Millis = Millis::from_secs(60);
@@ -61,7 +61,8 @@ pub const NAMESPACES_MAX: usize = 10_000;
 /// Maximum number of keys in a cluster, excluding destroyed ones. Up to this number, startup takes at most 5 s and
 /// memory use is at most 2 GB.
 pub const KEYS_MAX: usize = 1_000_000;
-/// Maximum number of key records, including those of destroyed keys. This allows about 11,000 destructions per day.
+/// Maximum number of keys in the state, including the tombstones of destroyed keys. This allows about 11,000
+/// destructions per day.
 pub const KEY_RECORDS_MAX: usize = 2 * KEYS_MAX;
 /// Minimum time that the record of a destroyed key is kept, so that callers can see that it was destroyed and which
 /// nodes have erased it.
@@ -72,14 +73,14 @@ pub const KEYS_QUOTA_DEFAULT: u32 = 100_000;
 pub const ALIASES_MAX: usize = 100_000;
 /// Maximum number of aliases in a namespace.
 pub const ALIASES_PER_NAMESPACE_MAX: u64 = 1_000;
-/// Maximum number of labels on a key or entry.
+/// Maximum number of labels on a key or registration entry.
 pub const LABELS_MAX: usize = 64;
 /// Maximum length of a label key or value.
 pub const LABEL_BYTES_MAX: usize = 63;
 /// Maximum number of versions of one key.
 pub const KEY_VERSIONS_MAX: u32 = 1_000_000;
-/// Maximum number of key versions in a cluster, excluding the first of each key. Destroyed versions count only if they
-/// were destroyed with their namespace and its record is still kept.
+/// Maximum number of key versions in a cluster, excluding the first of each key. Destroyed versions do not count,
+/// except those of a destroyed namespace whose record is still kept.
 ///
 /// Manual rotations fail at the limit. Automatic rotations by time or usage still proceed, because an unnoticed failure
 /// would keep a version in use for longer than configured.
@@ -88,8 +89,8 @@ pub const VERSIONS_MAX: usize = 10_000_000;
 pub const KEY_VERSION_STEP: u32 = 65_536;
 /// After a restore, node IDs continue at a multiple of this.
 pub const NODE_ID_STEP: u64 = 1_000;
-/// Maximum number of versions that one log entry destroys, removes or checks for use. Beyond that, versions must be
-/// destroyed individually.
+/// Maximum number of key versions that one log entry destroys, removes or checks for recent use. To destroy a key with
+/// more versions, first destroy some of them individually.
 pub const VERSIONS_DESTROYED_MAX: usize = 10_000;
 /// Default delay between a destruction request and the destruction. A key can override it.
 pub const WAITING_PERIOD_DEFAULT: Millis = Millis::from_days(30);
@@ -101,8 +102,8 @@ pub const MIN_WAITING_PERIOD_DEFAULT: Millis = Millis::from_hours(24);
 pub const ERASURE_DEADLINE: Millis = Millis::from_hours(24);
 /// How long a node delays erasure to batch destructions: half of [`ERASURE_DEADLINE`].
 pub const ERASURE_DELAY: Millis = Millis::from_hours(12);
-/// Number of revocations kept in state for the revocation journal. The oldest are pruned first, and a journal that
-/// missed them has a gap.
+/// Number of revocations that the state keeps for writing to the revocation journal. The oldest are pruned first. If a
+/// revocation is pruned before it is written, the journal has a gap.
 pub const REVOCATION_HISTORY_MAX: usize = 100_000;
 /// Number of erasure reports kept per node. The oldest are pruned first, since later ones imply them.
 pub const ERASURE_HISTORY_MAX: usize = 1_024;
@@ -117,18 +118,19 @@ pub const ROTATE_AFTER_USES_MIN: u64 = 1_000;
 pub const ROTATE_AFTER_BYTES_MIN: u64 = 1_024 * 1_024;
 /// Maximum value of a key version's usage limit or rotation threshold.
 pub const USAGE_LIMIT_MAX: u64 = 1 << 62;
-/// Maximum number of uses of a key version that are leased to a node in one block.
+/// Maximum number of uses of a key version that a node can lease at once, as one usage block.
 pub const USAGE_BLOCK_USES_MAX: u64 = 65_536;
 /// Maximum number of bytes leased to a node in one usage block.
 pub const USAGE_BLOCK_BYTES_MAX: u64 = 1_024 * 1_024 * 1_024;
-/// A usage block is a node's equal share of the remaining allowance, divided by this. That limits how much is lost if
-/// the node crashes.
+/// Divisor for the size of a leased usage block: remaining quota / number of nodes / this value. Small blocks limit the
+/// quota that is lost if a node crashes.
 pub const USAGE_BLOCK_DIVISOR: u64 = 8;
 /// Maximum number of key versions in one usage report.
 pub const USAGE_REPORT_VERSIONS_MAX: usize = 1_024;
 /// How often a node reports key usage counts.
 pub const USAGE_REPORT_INTERVAL: Millis = Millis::from_secs(2);
-/// Maximum lag of a healthy node's usage counts when a decision depends on them.
+/// Maximum age of a node's key usage counts. If they are older, the cluster cannot tell whether a key version is still
+/// in use.
 pub const USAGE_REPORT_LAG_MAX: Millis = Millis::from_secs(10);
 /// A key version that was unused for this long is considered idle. The period covers weekly jobs.
 pub const IDLE_PERIOD: Millis = Millis::from_days(7);
@@ -139,8 +141,8 @@ pub const ROTATION_PERIOD_MAX: Millis = Millis::from_days(3_650);
 pub const SEAL_SHARES_MAX: u8 = 32;
 /// Maximum number of seals per node.
 pub const SEAL_SLOTS_MAX: usize = 16;
-/// Maximum number of root key epochs that a node holds at once. A new root key must wait until the node's log no longer
-/// needs an old one.
+/// Maximum number of root keys (epochs) that a node holds at once. At the limit, a new root key cannot be added until
+/// the node's Raft log no longer needs an old one.
 pub const ROOT_EPOCHS_MAX: usize = 8;
 /// Maximum number of operators.
 pub const OPERATORS_MAX: usize = 10_000;
@@ -152,7 +154,8 @@ pub const PEER_UNSEAL_WINDOW: Millis = Millis::from_hours(1);
 pub const PEER_UNSEAL_GRANT_TTL: Millis = Millis::from_hours(1);
 /// Minimum time between two root key transfers to the same voter.
 pub const PEER_UNSEAL_COOLDOWN: Millis = Millis::from_secs(10);
-/// Extra operators and bindings reserved for recovery, so that full tables cannot lock admins out.
+/// Extra operators and role bindings that admin recovery may create beyond the normal limits, so that reaching those
+/// limits cannot lock admins out.
 pub const RECOVERY_RESERVE: usize = 16;
 /// Maximum validity of an operator's or agent's enrollment.
 pub const ENROLLMENT_TTL_MAX: Millis = Millis::from_days(365);
@@ -160,7 +163,7 @@ pub const ENROLLMENT_TTL_MAX: Millis = Millis::from_days(365);
 pub const CREDENTIAL_EXPIRY_WARNING: Millis = Millis::from_days(30);
 /// How long a suspension of an operator lasts.
 pub const OPERATOR_SUSPENSION: Millis = Millis::from_hours(72);
-/// For this long after an admin's suspension ends, another one needs approval.
+/// For this long after an admin's suspension ends, suspending that admin again needs approval.
 pub const OPERATOR_SUSPENSION_COOLDOWN: Millis = Millis::from_days(30);
 /// Maximum number of nodes, counting voters and learners.
 pub const NODES_MAX: usize = 16;
@@ -180,11 +183,11 @@ pub const AGENTS_MAX: usize = 100_000;
 pub const ENTRIES_MAX: usize = 1_000_000;
 /// Default entry quota of a namespace.
 pub const ENTRIES_QUOTA_DEFAULT: u32 = 100_000;
-/// Maximum number of entries changed by one batch. Every node applies a batch without interruption, which delays
-/// heartbeats.
+/// Maximum number of registration entries changed by one batch. Every node applies a batch without interruption, which
+/// delays Raft heartbeats.
 pub const ENTRY_BATCH_MAX: usize = 1_000;
-/// Maximum length of the text that lists a batch's entries with their paths and parents. It must fit in the audit
-/// record.
+/// Maximum length of the audit text that lists a batch's registration entries with their paths and parents. The text
+/// must fit in one audit record.
 pub const ENTRY_BATCH_AUDIT_BYTES_MAX: usize = 20 * AUDIT_TEXT_BYTES_MAX;
 /// Maximum size of an entry batch as encoded in the Raft log.
 pub const ENTRY_BATCH_BYTES_MAX: usize = 512 * 1_024;
@@ -204,7 +207,8 @@ pub const AUDIENCE_BYTES_MAX: usize = 2_048;
 pub const EMERGENCY_ACK_TIMEOUT: Millis = Millis::from_secs(300);
 /// How long an agent has to acknowledge a bundle before it counts as unresponsive.
 pub const AGENT_ACK_TIMEOUT: Millis = Millis::from_hours(24);
-/// Minimum time before an attested agent may replace its key, because every replaced key is stored.
+/// Minimum time between two key changes of an attested agent. Changes are rate-limited because the state stores every
+/// replaced key.
 pub const REATTESTATION_INTERVAL_MIN: Millis = Millis::from_secs(60);
 /// Maximum number of attestors.
 pub const ATTESTORS_MAX: usize = 64;
@@ -214,13 +218,14 @@ pub const ATTESTOR_CONDITIONS_MAX: usize = 16;
 pub const ATTESTOR_TRUST_BYTES_MAX: usize = 64 * 1_024;
 /// An agent that has not acknowledged a bundle for this long is removed. Bundles change every few days.
 pub const AGENT_INACTIVITY_TIMEOUT: Millis = Millis::from_days(90);
-/// Maximum number of quarantines and revocations per namespace. Those imposed by admins are counted separately.
+/// Maximum number of identity quarantines and SVID revocations per namespace. The limit applies separately to those
+/// imposed by admins and those imposed by other callers.
 pub const REVOCATIONS_PER_NAMESPACE_MAX: usize = 1_000;
 /// Maximum length of the reason for a quarantine or revocation.
 pub const REVOCATION_REASON_BYTES_MAX: usize = 256;
 /// Maximum number of federated trust domains.
 pub const FEDERATIONS_MAX: usize = 64;
-/// Maximum number of trust domains that one entry federates with.
+/// Maximum number of trust domains that one registration entry federates with.
 pub const FEDERATES_WITH_MAX: usize = 16;
 /// Maximum length of a bundle endpoint URL.
 pub const ENDPOINT_URL_BYTES_MAX: usize = 2_048;
@@ -243,7 +248,7 @@ pub const FETCH_ERROR_BYTES_MAX: usize = 256;
 pub const ISSUER_KEYS_TRIED_MAX: usize = 8;
 /// Maximum number of HTTP redirects followed from a bundle endpoint.
 pub const BUNDLE_REDIRECTS_MAX: usize = 3;
-/// How long an expired entry stays visible and can be extended.
+/// How long an expired registration entry stays visible and can be extended.
 pub const EXPIRED_ENTRY_RETENTION: Millis = Millis::from_hours(24);
 /// Maximum number of selectors of an entry.
 pub const SELECTORS_MAX: usize = 16;
@@ -251,7 +256,8 @@ pub const SELECTORS_MAX: usize = 16;
 pub const SELECTORS_BYTES_MAX: usize = 5_120;
 /// Maximum length of one selector.
 pub const SELECTOR_BYTES_MAX: usize = 4_096 + 16;
-/// Maximum number of DNS names of an entry, or of names and addresses in a certificate without an entry.
+/// Maximum number of DNS names in a registration entry. Also limits the names and addresses in a certificate that is
+/// issued without an entry.
 pub const DNS_NAMES_MAX: usize = 16;
 /// Maximum length of a DNS name (RFC 1035 §2.3.4).
 pub const DNS_NAME_BYTES_MAX: usize = 253;
@@ -278,7 +284,7 @@ pub const AUTHORITY_DRAIN_PERIOD: Millis = Millis::from_hours(28);
 pub const API_ROOT_LIFETIME: Millis = Millis::from_days(3_653);
 /// Lifetime of a node's certificate under the API root. The node renews it at half of this.
 pub const API_CERTIFICATE_TTL: Millis = Millis::from_hours(24);
-/// Extra DNS names and IP addresses, such as a load balancer's, in every node's serving certificates.
+/// Maximum number of extra DNS names and IP addresses, such as a load balancer's, in every node's serving certificates.
 pub const API_NAMES_MAX: usize = 16;
 /// Maximum number of roots in a bundle.
 pub const BUNDLE_ROOTS_MAX: usize = 16;
@@ -292,8 +298,8 @@ pub const PKI_FILE_BYTES_MAX: usize = 2 * 1_024 * 1_024;
 /// Maximum size of a certificate signing request.
 pub const CSR_BYTES_MAX: usize = 4_096;
 
-/// Maximum number of idempotency records across all principals. When the table is full, a record of the principal with
-/// the most is evicted, and that principal's oldest accepted request ID advances.
+/// Maximum number of idempotency records across all principals. When the table is full, the principal with the most
+/// records loses one. That principal's request IDs up to the evicted one are then refused as expired.
 pub const REQUEST_IDS_MAX: usize = 100_000;
 /// How far a request ID's timestamp may be ahead of cluster time.
 pub const REQUEST_ID_FUTURE_MAX: Millis = Millis::from_secs(300);
@@ -315,23 +321,25 @@ pub const NODE_LEASE_DEFAULT: Millis = Millis::from_secs(30);
 pub const NODE_LEASE_MIN: Millis = Millis::from_secs(5);
 /// Maximum lease duration, for emergencies in which serving stale state is better than not serving.
 pub const NODE_LEASE_MAX: Millis = Millis::from_hours(24);
-/// A larger jump in cluster time is pending until accepted, and meanwhile triggers no destruction, rotation or cleanup.
+/// Largest jump in cluster time that is accepted immediately. A larger jump is pending until it is accepted, and
+/// meanwhile triggers no destruction, rotation or cleanup.
 pub const CLOCK_JUMP_MAX: Millis = Millis::from_hours(1);
-/// A node agrees with cluster time if its clock is within this tolerance. This is also the most that one report adds to
-/// the agreed duration.
+/// A node agrees with cluster time if its clock is within this tolerance. One node report also counts for at most this
+/// long toward [`CLOCK_AGREEMENT_PERIOD`].
 pub const CLOCK_AGREEMENT_TOLERANCE: Millis = Millis::from_secs(60);
 /// A pending clock jump is accepted once a majority of nodes has agreed with it for this long.
 pub const CLOCK_AGREEMENT_PERIOD: Millis = Millis::from_secs(600);
-/// How often a node reports its audit head and clock.
+/// How often a node reports its audit log's tree head and its clock to the leader.
 pub const NODE_REPORT_INTERVAL: Millis = Millis::from_secs(1);
 
 /// Maximum size of a gRPC message in either direction.
 pub const MESSAGE_BYTES_MAX: usize = 4 * 1_024 * 1_024;
 /// Maximum number of concurrent connections per listener.
 pub const CONNECTIONS_MAX: usize = 10_000;
-/// Connections to the peer port: two from each other node, and room for reconnects and unauthenticated handshakes.
+/// Maximum number of connections to the peer port: two from each other node, and room for reconnects and
+/// unauthenticated handshakes.
 pub const PEER_CONNECTIONS_MAX: usize = 8 * NODES_MAX;
-/// Connections to the health port, and to the admin socket.
+/// Maximum number of connections to the health port. The admin socket has the same limit.
 pub const LOCAL_CONNECTIONS_MAX: usize = 256;
 /// An idle gRPC connection is closed after this time.
 pub const CONNECTION_IDLE_TIMEOUT: Millis = Millis::from_secs(300);
@@ -339,7 +347,7 @@ pub const CONNECTION_IDLE_TIMEOUT: Millis = Millis::from_secs(300);
 pub const HTTP_IDLE_TIMEOUT: Millis = Millis::from_secs(10);
 /// A node does not start if `RLIMIT_NOFILE` is lower.
 pub const NODE_OPEN_FILES_MIN: usize = 512;
-/// Open files that a node reserves for storage and outbound connections, at least.
+/// Minimum number of file descriptors that a node reserves for storage and outbound connections.
 pub const NODE_RESERVED_FILES_MIN: usize = 256;
 /// A node does not start if it cannot lock this much memory for keys.
 pub const NODE_LOCKED_BYTES_MIN: usize = 1_024 * 1_024;
@@ -352,15 +360,16 @@ pub const CALL_TIMEOUT: Millis = Millis::from_secs(10);
 pub const RAPID_RESETS_MAX: usize = 64;
 /// Memory budget per port for partially received requests. Beyond it, a call whose body is still incomplete is refused.
 pub const REQUEST_BUFFER_BYTES_MAX: usize = 1_024 * 1_024 * 1_024;
-/// While partially received requests use more than this, only recognized callers may buffer more.
+/// Memory budget for partially received requests from any caller. Above it, only callers that the node recognizes may
+/// buffer more, up to [`REQUEST_BUFFER_BYTES_MAX`].
 pub const UNAUTHENTICATED_BUFFER_BYTES_MAX: usize = 128 * 1_024 * 1_024;
 /// Maximum size of a health or reflection request. These need no authentication and contain only one name.
 pub const PUBLIC_REQUEST_BYTES_MAX: usize = 4_096;
 /// Server-side timeout of a call, including its body, regardless of the caller's deadline. For streams it applies until
 /// the stream starts.
 pub const REQUEST_TIMEOUT: Millis = Millis::from_secs(60);
-/// Maximum request size that a node reads. It is three times the largest valid request, a 64 KiB ReEncrypt with both
-/// contexts full.
+/// Maximum request size that a node reads. It is three times the size of a 64 KiB ReEncrypt with two encryption
+/// contexts of maximum size.
 pub const REQUEST_BYTES_MAX: usize = 768 * 1_024;
 /// Maximum size of a JSON request body. It allows for the base64 encoding of [`REQUEST_BYTES_MAX`].
 pub const JSON_REQUEST_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
@@ -389,10 +398,10 @@ pub const FILTER_SCAN_MAX: usize = 10_000;
 
 /// Maximum size of an audit leaf (C2SP tlog-tiles prefixes entries with a u16 length).
 pub const AUDIT_LEAF_BYTES_MAX: usize = 65_535;
-/// Maximum length of a text in an audit record, chosen to fit a SPIFFE ID.
+/// Maximum length of a text field in an audit record, chosen to fit a SPIFFE ID.
 pub const AUDIT_TEXT_BYTES_MAX: usize = SPIFFE_ID_BYTES_MAX;
-/// Maximum number of detail fields in an audit record, chosen so that a leaf fits its limit even with the longest
-/// texts.
+/// Maximum number of detail fields in an audit record, chosen so that a record fits in [`AUDIT_LEAF_BYTES_MAX`] even if
+/// every text field has its maximum length.
 pub const AUDIT_DETAIL_FIELDS_MAX: usize = 24;
 /// Size above which an audit log file is closed and a new one is started.
 pub const AUDIT_SEGMENT_BYTES: u64 = 64 * 1_024 * 1_024;
@@ -427,9 +436,11 @@ pub const APPROVAL_REQUEST_BYTES_MAX: usize = 16 * 1_024;
 pub const DISK_LOW_BYTES: u64 = 64 * 1_024 * 1_024;
 /// Free space at which changes are accepted again.
 pub const DISK_RESUME_BYTES: u64 = 96 * 1_024 * 1_024;
-/// Free space below which no new log file is created. Once the current file is full, the node accepts no more entries.
+/// Free space below which no new Raft log file is created. Once the current file is full, the node accepts no more log
+/// entries.
 pub const DISK_CRITICAL_BYTES: u64 = 16 * 1_024 * 1_024;
-/// How often free space is checked. The interval is short enough that the log cannot outgrow the margin between checks.
+/// How often free disk space is checked. The interval is short enough that the Raft log cannot use up the remaining
+/// space between two checks.
 pub const DISK_CHECK_INTERVAL: Millis = Millis(200);
 
 /// Minimum log growth that triggers a snapshot (ADR 0008).
@@ -439,9 +450,9 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 1_024 * 1_024;
 /// Size of the in-memory cache of closed log chunks.
 pub const LOG_CACHE_BYTES: usize = 64 * 1_024 * 1_024;
 
-/// Size of the items at which a list page ends early.
+/// A list page ends early once its items reach this total size.
 pub const LIST_PAGE_BYTES: usize = 2 * 1_024 * 1_024;
-/// Size of the entries in one message to an agent. Larger sets are split across several messages.
+/// Total size of the registration entries in one message to an agent. Larger sets are split across several messages.
 pub const WATCH_PART_BYTES: usize = 1_024 * 1_024;
 /// Maximum number of concurrent workload connections to an agent.
 pub const WORKLOAD_CONNECTIONS_MAX: usize = 4_096;
@@ -461,7 +472,8 @@ pub const EXECUTABLE_BYTES_MAX: u64 = 2 * 1_024 * 1_024 * 1_024;
 pub const EXECUTABLE_HASHES_MAX: usize = 1_024;
 /// Maximum number of process executable paths that an agent caches, in case a file is replaced while its process runs.
 pub const PROCESS_PATHS_MAX: usize = 4_096;
-/// Distinct unmatched callers that an agent logs within [`MISMATCH_LOG_WINDOW`].
+/// Maximum number of distinct callers without a matching registration entry that an agent logs within
+/// [`MISMATCH_LOG_WINDOW`].
 pub const MISMATCH_LOGS_MAX: usize = 32;
 /// How long an agent waits before it logs the same unmatched caller again.
 pub const MISMATCH_LOG_WINDOW: Millis = Millis::from_secs(60);
@@ -479,6 +491,6 @@ pub const SDS_REQUEST_BYTES_MAX: usize = 1_024 * 1_024;
 pub const ISSUANCES_MAX: usize = 16;
 /// A workload's stream is closed if it leaves a pushed message unread for this long.
 pub const PUSH_TIMEOUT: Millis = Millis::from_secs(30);
-/// Maximum number of identities per process. Beyond it the oldest are delivered, so that a process keeps the ones it
-/// had.
+/// Maximum number of identities per process. If more registration entries match, the agent uses the oldest, so that the
+/// process keeps the identities it had.
 pub const IDENTITIES_PER_PROCESS_MAX: usize = 128;

@@ -23,8 +23,8 @@ pub enum Principal {
     JoinToken,
     /// A caller whose credential was rejected. It may do nothing, and exists so that rejected calls can be counted.
     Unauthenticated,
-    /// A caller on a node that has proven access to its seal: enough shares, the passphrase, or the machine with the
-    /// HSM. It may enroll an operator when no admin is left.
+    /// A local caller that has proven access to the node's seal: enough Shamir shares, the passphrase, or the machine
+    /// with the HSM. It may enroll an operator when no admin is left.
     Seal,
 }
 

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A kind of certificate or token (docs/spec/identities.md). Add new kinds at the end: stored sets are in this order.
+/// A kind of certificate or JWT (docs/spec/identities.md). Add new kinds at the end, because stored sets are sorted by
+/// variant order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Profile {
     /// An X.509-SVID, a certificate that identifies a workload.

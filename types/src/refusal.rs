@@ -85,8 +85,8 @@ reasons! {
     Internal = "INTERNAL";
     /// The node is about to stop and accepts no new calls. Retry on another node.
     Draining = "DRAINING";
-    /// The change is committed, but a node may still serve the previous state. Repeating the request waits for
-    /// propagation.
+    /// The change is committed, but a node may still serve the previous state. Retry the same request to wait until no
+    /// node can.
     PropagationPending = "PROPAGATION_PENDING";
     /// The node was removed from the cluster and never serves again.
     Removed = "REMOVED";
@@ -96,8 +96,8 @@ reasons! {
     DiskFull = "DISK_FULL";
     /// The key or version was destroyed.
     KeyDestroyed = "KEY_DESTROYED";
-    /// The change is committed and propagated, but not yet in the revocation journal. Repeating the request waits for
-    /// that write.
+    /// The change is committed and propagated, but not yet in the revocation journal. Retry the same request to wait
+    /// for the journal write.
     JournalPending = "JOURNAL_PENDING";
     /// The key's algorithm does not support the requested operation.
     WrongPurpose = "WRONG_PURPOSE";

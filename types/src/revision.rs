@@ -1,4 +1,4 @@
-//! Revisions and preconditions, with which `apply` checks that a decision is still current
+//! Revisions and preconditions, with which `apply` checks that an authorization decision is still current
 //! (`docs/spec/state.md` §3).
 
 use serde::{Deserialize, Serialize};
@@ -47,7 +47,7 @@ impl Generation {
         self.0
     }
 
-    /// Returns the generation that a restore of this one starts.
+    /// Returns the next generation, which starts when a backup of this one is restored.
     ///
     /// # Errors
     /// Fails after 8,190 restores.
@@ -123,15 +123,15 @@ impl std::fmt::Display for OutOfRange {
 
 impl std::error::Error for OutOfRange {}
 
-/// The revisions that a decision was based on. `apply` compares each one and refuses with `Reason::Conflict` if it has
-/// changed.
+/// The revisions that an authorization decision was based on. `apply` compares each with the current revision, and
+/// refuses the command with `Reason::Conflict` if any has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Preconditions {
     /// Revision of operators, agents, nodes, roles and cluster-scoped bindings.
     pub global: Revision,
     /// Revision of the affected namespace's settings and bindings, or `NONE` for cluster-wide commands.
     pub namespace: Revision,
-    /// Revision of the key, entry or other resource being changed, or `NONE` if it is being created.
+    /// Revision of the key, registration entry or other resource being changed, or `NONE` if it is being created.
     pub resource: Revision,
     /// Cluster time at which the decision expires.
     pub valid_until: Time,

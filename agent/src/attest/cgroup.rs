@@ -3,10 +3,10 @@
 
 use ca::Selector;
 
-/// Returns the selector for the first cgroup below the root that is not a grouping cgroup such as a slice.
+/// Returns the selector for the process's topmost cgroup, skipping the root and grouping cgroups such as slices.
 ///
-/// Deeper cgroups are ignored, because the processes in that cgroup can create them under any name. This also applies
-/// to system containers (`lxc.payload.c1`, `machine-c1.scope`), which yield no selector.
+/// Cgroups nested below that one are ignored, because its processes can create them under any name. A system container
+/// (`lxc.payload.c1`, `machine-c1.scope`) yields no selector, and neither do the cgroups inside it.
 pub(crate) fn parse_selector(cgroup: &str) -> Option<Selector> {
     // Use only the unified cgroup v2 hierarchy, because v1 hierarchies can disagree with each other.
     let path = cgroup.lines().find_map(|line| line.strip_prefix("0::"))?;

@@ -41,7 +41,8 @@ pub(crate) struct HashCache {
 
 #[derive(Default, Debug)]
 struct Lru {
-    /// Each hash, with the value of `lookups` at its last use.
+    /// The cached hashes. Each is stored with the value that the `lookups` counter had at its last use, which orders
+    /// eviction.
     hashes: BTreeMap<FileVersion, ([u8; 32], u64)>,
     lookups: u64,
 }

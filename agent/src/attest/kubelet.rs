@@ -46,7 +46,8 @@ impl PodCache {
     /// Returns the pod selectors of a container, or `None` if the kubelet has not listed it or cannot be queried.
     pub(crate) async fn container_selectors(&self, id: &str) -> Option<BTreeSet<Selector>> {
         if self.needs_refresh(id) {
-            // A listed container uses the cached selectors instead of waiting for a request in progress.
+            // If the container is in the cached pod list, use its cached selectors instead of waiting for a request in
+            // progress.
             let is_listed = self.cached().containers_by_id.contains_key(id);
             let guard = if is_listed { self.fetch_lock.try_lock().ok() } else { Some(self.fetch_lock.lock().await) };
             if guard.is_some() && self.needs_refresh(id) {
@@ -57,7 +58,8 @@ impl PodCache {
                     // Keep the previous list, which still applies to the containers in it.
                     Err(error) => tracing::warn!(%error, "cannot list pods from the kubelet"),
                 }
-                // Record the time after the request, so that waiting callers do not each retry an unresponsive kubelet.
+                // Set `fetched_at` after the request ends, so that waiting callers do not each retry an unresponsive
+                // kubelet.
                 cached.fetched_at = Some(Instant::now());
             }
         }

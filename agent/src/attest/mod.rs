@@ -43,7 +43,7 @@ pub(crate) enum AttestError {
     Io(#[from] io::Error),
 }
 
-/// Selects the expensive attestation steps, which run only if some entry needs them.
+/// Which expensive attestation steps to run. A step runs only if some registration entry needs its selectors.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct AttestOptions {
     /// Whether to hash the executable.
@@ -67,7 +67,8 @@ pub(crate) struct ProcessAttestor {
     hashes: Arc<HashCache>,
     paths: Arc<ProcessPaths>,
     hash_permits: Arc<Semaphore>,
-    /// Allows one hash at a time per uid, so that one user's large executable does not delay other users.
+    /// Limits each uid to hashing one executable at a time, so that one user's large executable does not delay other
+    /// users.
     uid_hash_permits: Arc<UidLimiter>,
     /// `None` if no kubelet is configured.
     pods: Option<Arc<PodCache>>,
@@ -86,7 +87,8 @@ impl ProcessAttestor {
         }
     }
 
-    /// Returns the current selectors of the process. The process was alive during all reads of `/proc`.
+    /// Returns the current selectors of the process. Success guarantees that the process was alive during all reads of
+    /// `/proc`.
     ///
     /// # Errors
     /// Fails if the process has exited, has changed its executable or user, or cannot be inspected.
@@ -224,10 +226,11 @@ fn executable_path(proc: &Path, id: FileId) -> Option<String> {
     selector_path(path.to_str().filter(|_| is_same_file)?)
 }
 
-/// Returns the path that a deleted or replaced executable had. The path is trusted only if the agent sees its directory
-/// on the same mount as the file, because a user with their own mount namespace can choose any path.
+/// Returns the former path of a deleted or replaced executable. A user with their own mount namespace can choose any
+/// path, so the path is trusted only if the agent sees its parent directory on the same mount as the executable.
 fn deleted_executable_path(program: &File) -> Option<String> {
-    // Checked first, so that the suffix below is the kernel's and not part of a file name.
+    // Check first that the file is really deleted, so that the ` (deleted)` suffix below was added by the kernel and is
+    // not part of the file name.
     if program.metadata().ok()?.nlink() != 0 {
         return None;
     }
@@ -284,7 +287,7 @@ struct Credentials {
 impl Credentials {
     fn parse(status: &str) -> Option<Self> {
         // `Uid:` and `Gid:` list the real, effective, saved and file system IDs. The process controls the earlier
-        // `Name:` line, but the kernel escapes line breaks in it, so it cannot forge these fields.
+        // `Name:` line, but cannot use it to forge these fields, because the kernel escapes line breaks in the name.
         let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
         let effective = |name: &str| field(name)?.split_whitespace().nth(1)?.parse::<u32>().ok();
         let mut groups: BTreeSet<u32> =

@@ -35,7 +35,8 @@ pub(crate) struct Peer {
     uid: u32,
     gid: u32,
     pidfd: AsyncFd<OwnedFd>,
-    /// When the connection was accepted, in clock ticks since boot. Only set if the pidfd was opened by pid.
+    /// When the connection was accepted, in clock ticks since boot. Set only on kernels without `SO_PEERPIDFD`, where
+    /// the pidfd comes from `pidfd_open`.
     accepted_at: Option<u64>,
     /// The first verified path of its executable.
     path: OnceLock<String>,
@@ -76,12 +77,13 @@ impl Peer {
         self.gid
     }
 
-    /// Returns whether a process that started at `started`, in clock ticks since boot, can have made this connection.
+    /// Returns whether a process that started at `started`, in clock ticks since boot, is old enough to have made this
+    /// connection.
     pub(crate) fn can_have_started_at(&self, started: u64) -> bool {
         self.accepted_at.is_none_or(|accepted_at| started <= accepted_at)
     }
 
-    /// Returns the first verified path of the executable, which is kept as long as the connection.
+    /// Returns the first verified path of the executable. The path is remembered for the lifetime of the connection.
     pub(crate) fn path(&self) -> &OnceLock<String> {
         &self.path
     }
@@ -159,7 +161,7 @@ fn identify(socket: &impl AsFd) -> io::Result<PeerInfo> {
     let (pidfd, accepted_at) = match getsockopt(socket, sockopt::PeerPidfd) {
         Ok(pidfd) => (pidfd, None),
         Err(nix::errno::Errno::ENOPROTOOPT) => (pidfd_open(pid, PidfdFlags::empty())?, Some(now)),
-        // The caller may have exited, and its pid may be another process's by now: do not fall back.
+        // Do not fall back to `pidfd_open`: the caller may have exited, and another process may have its pid by now.
         Err(error) => return Err(error.into()),
     };
     Ok(PeerInfo { pid: credentials.pid(), uid: credentials.uid(), gid: credentials.gid(), pidfd, accepted_at })

@@ -1,5 +1,5 @@
-//! Remembers the verified executable path of each process, so that it keeps its `unix:path` identity on new connections
-//! after the file is replaced or renamed.
+//! Remembers the verified executable path of each process. The process then keeps its `unix:path` selector on new
+//! connections, even after its executable is replaced or renamed.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -1,8 +1,8 @@
 //! The encrypted file that preserves the agent's state across restarts. `manager::cached_state` defines its contents.
 //!
-//! The file is encrypted with a key derived from the agent's private key. It is useless without that key, and to an
-//! agent that enrolled again with another one. Both are in the same directory, so the cache is as well protected as the
-//! key.
+//! The file is encrypted with a key derived from the agent's private key, so an agent that enrolls again with a new
+//! private key cannot read it. The file and the private key are in the same directory, so they are equally well
+//! protected.
 
 use std::path::PathBuf;
 
@@ -29,7 +29,7 @@ impl Cache {
         Self { path, key: Mutex::new(Self::derive_key(agent_key)), disabled: Mutex::default() }
     }
 
-    /// Encrypts later writes for the agent's new private key.
+    /// Switches later writes to an encryption key derived from the agent's new private key.
     pub(crate) fn set_agent_key(&self, agent_key: &SecretBytes) {
         *self.key() = Self::derive_key(agent_key);
     }

@@ -18,8 +18,8 @@ pub(crate) fn ensure_dir(dir: &Path) -> io::Result<()> {
     check_dir(dir)
 }
 
-/// Like [`ensure_dir`], but also checks that other users can neither create files in `dir` nor replace it. The owner of
-/// any ancestor could redirect the agent to another directory.
+/// Like [`ensure_dir`], but also checks that other users can neither create files in `dir` nor replace `dir` itself.
+/// Ancestor directories are checked too, because the owner of one could redirect the agent to another directory.
 ///
 /// # Errors
 /// Fails if `dir` is writable by others, or if it or an ancestor fails the checks of [`ensure_dir`].

@@ -59,8 +59,8 @@ async fn is_serving(client: &mut HealthClient<Channel>, service: &str) -> Result
 pub(crate) struct Health {
     /// True once the agent has a snapshot, including while the cluster is unreachable.
     is_serving: bool,
-    /// True if a renewal is still failing halfway between its due time and expiry. The server then reports unhealthy
-    /// well before the SVID expires.
+    /// True if an SVID's renewal is still failing halfway between the time it was due and the SVID's expiry. The agent
+    /// thus reports unhealthy well before the SVID expires.
     is_renewal_overdue: bool,
 }
 

@@ -17,8 +17,8 @@ pub(crate) struct MatchedEntry<'a> {
     pub(crate) identity: Identity,
 }
 
-/// Returns the entries that match `selectors`, oldest first. Entries beyond the per-process limit are dropped newest
-/// first, so adding an entry never takes an identity from a running workload.
+/// Returns the registration entries that match `selectors`, oldest first. If more match than the per-process limit
+/// allows, the newest are dropped, so adding an entry never takes an identity from a running workload.
 ///
 /// # Errors
 /// Returns `PermissionDenied` if no entry matches.

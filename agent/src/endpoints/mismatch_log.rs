@@ -15,7 +15,8 @@ use crate::upstream::{Registration, Snapshot};
 pub(crate) struct MismatchLog(Mutex<Vec<(BTreeSet<Selector>, Instant)>>);
 
 impl MismatchLog {
-    /// Logs the caller's selectors, those that could not be determined, and what the closest entry still requires.
+    /// Logs the caller's selectors, the selector kinds that could not be determined, and the selectors that the caller
+    /// lacks for the closest registration entry.
     pub(crate) fn report(&self, pid: i32, attested: &AttestResult, snapshot: &Snapshot) {
         if !self.should_log(&attested.selectors, Instant::now()) {
             return;

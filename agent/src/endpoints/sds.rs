@@ -192,8 +192,8 @@ impl Protocol for StateOfTheWorld {
             return Ok(RequestKind::Stale);
         }
         let names = match (&self.subscription, ResourceNames::from_list(request.resource_names)) {
-            // An empty list is a wildcard only until a name has been requested. After that it unsubscribes from
-            // everything.
+            // An empty list of resource names is a wildcard only until Envoy has requested a specific name. After that,
+            // an empty list unsubscribes from everything.
             (Some(ResourceNames::Only(_)), ResourceNames::All) => ResourceNames::Only(BTreeSet::new()),
             (_, names) => names,
         };
@@ -291,8 +291,8 @@ fn version(secret: &[u8]) -> String {
     hash::sha256(secret).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// One SDS stream. Each response waits until Envoy has acknowledged or rejected the previous one, so a bundle counts as
-/// delivered only when Envoy uses it.
+/// One SDS stream. A response is sent only after Envoy has acknowledged or rejected the previous one. A bundle counts
+/// as delivered only when Envoy has accepted it.
 struct SdsStream<P: Protocol> {
     requests: Streaming<P::Request>,
     protocol: P,

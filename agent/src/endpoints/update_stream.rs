@@ -31,7 +31,7 @@ pub(crate) struct UpdateStream<C> {
     builder: C,
     /// Delay before the next lookup of a container that the kubelet has not listed.
     pod_retry_delay: Duration,
-    /// The digest of the last message, and the bundle progress that its delivery represents.
+    /// The digest of the last message sent, and the bundle progress to record once that message has been delivered.
     last_sent: Option<([u8; 32], BundleProgress)>,
 }
 
@@ -41,8 +41,8 @@ impl<C: ResponseBuilder> UpdateStream<C> {
         Self { context, views, peer, subscription, builder, pod_retry_delay: POD_RETRY_INITIAL, last_sent: None }
     }
 
-    /// Returns the next message and marks the previous one as delivered. The transport polls only when it has buffer
-    /// space, so a workload that does not read makes no progress. Cancel-safe.
+    /// Returns the next message and marks the previous one as delivered. The transport calls this only when it has
+    /// buffer space, so messages to a workload that has stopped reading are not marked as delivered. Cancel-safe.
     ///
     /// # Errors
     /// Returns the status with which to close the stream.
@@ -125,7 +125,8 @@ impl<C: ResponseBuilder> UpdateStream<C> {
     }
 }
 
-/// Waits until the agent stops, the process exits or the stream is evicted, and returns the final status.
+/// Waits until the agent stops, the process exits or the stream is evicted for not reading an update in time. Returns
+/// the status with which to close the stream.
 async fn wait_for_close(context: &WorkloadContext, peer: &Peer, subscription: &Subscription) -> Status {
     tokio::select! {
         biased;
@@ -192,8 +193,8 @@ mod tests {
         }
     }
 
-    /// The first process of a container may call before the kubelet lists it, and the view may then not change for
-    /// days.
+    /// The first process of a container may call before the kubelet lists the container. The stream must retry on its
+    /// own, because the view may not change for days.
     #[tokio::test(start_paused = true)]
     async fn retries_unlisted_container() {
         let mut child = Command::new("sleep").arg("600").spawn().expect("spawn child");

@@ -172,7 +172,7 @@ impl<'a> StoredBundle<'a> {
 }
 
 impl<'a> StoredSvid<'a> {
-    /// Returns `None` unless the SVID is ready and matches the current version of its entry.
+    /// Returns `None` unless the SVID is ready and matches the current content of its registration entry.
     fn from_status(workload: &'a Workload, status: &'a SvidStatus, snapshot: &Snapshot) -> Option<Self> {
         let SvidStatus::Ready(svid) = status else { return None };
         snapshot.identity(workload).filter(|identity| identity == svid.identity())?;

@@ -56,8 +56,8 @@ async fn watch_once<U: Upstream>(
     Ok(())
 }
 
-/// Acknowledges each bundle after all current subscribers have received it. A bundle with tainted authorities is
-/// acknowledged a second time once all SVIDs that they signed have been replaced.
+/// Acknowledges each bundle to the cluster after all current subscribers have received it. If the bundle has tainted
+/// (possibly compromised) authorities, it is acknowledged again once all SVIDs that they signed have been replaced.
 pub(crate) async fn acknowledge_bundles<U: Upstream>(
     upstream: Arc<U>,
     mut view: watch::Receiver<Arc<View>>,
@@ -69,8 +69,8 @@ pub(crate) async fn acknowledge_bundles<U: Upstream>(
         let latest = {
             let view = view.borrow_and_update();
             let replaced = !view.svids.values().any(|status| matches!(status, SvidStatus::Replacing(_)));
-            // Each new watch delivers a new `Trust` value, which triggers another acknowledgment in case the cluster
-            // has lost its record of this agent.
+            // After a reconnect, the snapshot has a new `Trust` value even if the bundle is the same. That triggers
+            // another acknowledgment, in case the cluster has lost this agent's previous one.
             let to_progress = |snapshot: &Arc<Snapshot>| {
                 (Arc::clone(snapshot.trust()), BundleProgress { sequence: snapshot.bundle().sequence, replaced })
             };

@@ -67,7 +67,8 @@ impl<U: Upstream> JwtSvidCache<U> {
     }
 }
 
-/// Caches a token. A full cache takes no new keys, so that a caller cannot exhaust memory by varying the audience.
+/// Caches a JWT-SVID. A full cache accepts no new cache keys, so that a caller cannot exhaust memory by varying the
+/// audience.
 fn insert(cached: &mut TokenMap, key: CacheKey, value: (IssuedJwt, Time), now: Time) {
     if cached.len() >= JWT_CACHE_ENTRIES_MAX {
         cached.retain(|_, (token, _)| now < token.expires);

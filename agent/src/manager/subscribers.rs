@@ -52,7 +52,8 @@ impl Subscribers {
     }
 
     /// Waits until every current subscriber has reached at least `progress`. Subscribers that are still behind after
-    /// [`PUSH_TIMEOUT`] are evicted, so a stuck process can delay an acknowledgment but not block it.
+    /// [`PUSH_TIMEOUT`] are evicted, so a stuck process can delay the agent's acknowledgment of a bundle but not block
+    /// it.
     pub(crate) async fn wait_for_delivery(&self, progress: BundleProgress) {
         let first_new_id = self.lock().next_id; // later subscribers get the new bundle in their first message
         let all_delivered = async {

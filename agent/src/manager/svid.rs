@@ -1,7 +1,8 @@
 //! An X.509-SVID and its private key.
 //!
 //! Before serving an SVID, the agent checks that the chain verifies against the bundle, that the SPIFFE ID is that of
-//! the entry, and that the key matches the leaf. Third-party clients do not check the last two.
+//! the registration entry, and that the private key matches the leaf. Third-party Workload API clients check neither
+//! the SPIFFE ID nor the key.
 
 use ca::{Bundles, Identity, RevocationSet, Serial};
 use crypto::SecretBytes;
@@ -45,8 +46,8 @@ impl SvidRequest {
         ca::csr::certificate_request(&self.signer).map_err(|fault| UpstreamError::InvalidResponse(fault.to_string()))
     }
 
-    /// Combines the key with the issued certificate. The caller must still call [`Svid::verify`]. `jitter` is a random
-    /// byte that places the renewal within ±10% of the half-life.
+    /// Combines the private key with the issued certificate. The caller must still call [`Svid::verify`]. `jitter` is a
+    /// random byte that shifts the renewal time by up to ±10% from half of the SVID's lifetime.
     ///
     /// # Errors
     /// Fails if the certificate is missing, malformed or for a different key.
@@ -143,7 +144,8 @@ impl Svid {
     }
 }
 
-/// Returns the half-life with ±10% jitter, so that agents that started together do not renew together.
+/// Returns the renewal time: halfway to expiry, with ±10% jitter so that agents that started together do not renew
+/// together.
 fn renewal_time(now: Time, expires: Time, jitter: u8) -> Time {
     let lifetime = expires.since(now).0;
     let steps = u64::from(jitter); // 0..=255 spans 20% of the half-life

@@ -25,8 +25,8 @@ use crate::upstream::{Snapshot, Upstream, UpstreamError, Workload};
 /// Maximum time between wall clock checks. The clock can jump, for example when a laptop resumes.
 const SLEEP_MAX: Millis = Millis::from_secs(15);
 
-/// Minimum interval between views, per workload. Every stream inspects every view, so a host with more workloads
-/// publishes less often.
+/// Multiplied by the number of workloads, this gives the minimum interval between published views. Every stream
+/// inspects every view, so a host with more workloads publishes less often.
 const PUBLISH_INTERVAL_PER_WORKLOAD: Duration = Duration::from_micros(10);
 
 /// The workloads for which a process needs SVIDs.
@@ -56,7 +56,8 @@ pub(crate) struct SvidManager<U> {
     events: mpsc::Receiver<ClusterEvent>,
     svid_requests: mpsc::Receiver<WorkloadSet>,
     view: watch::Sender<Arc<View>>,
-    /// When the view was last published. `publish_pending` is set while a newer view may be held back.
+    /// When the view was last published. `publish_pending` is set while the minimum interval between views delays the
+    /// next one.
     last_published: Instant,
     publish_pending: bool,
     /// The state loaded from the cache, until it is applied or discarded.
@@ -180,7 +181,7 @@ impl<U: Upstream> SvidManager<U> {
         let outcome = match outcome {
             Ok(outcome) => outcome,
             Err(error) => {
-                // The failed task's workload is unknown, so fail and retry every issuance in flight.
+                // The error does not say which workload the task was for, so fail and retry every issuance in flight.
                 tracing::error!(%error, "an SVID issuance task failed");
                 self.slots.values_mut().for_each(|slot| slot.abort_issuance(now));
                 return;
@@ -230,7 +231,8 @@ impl<U: Upstream> SvidManager<U> {
 
     fn next_wakeup_delay(&self, now: Time) -> Duration {
         let next = self.slots.values().filter_map(|slot| slot.next_deadline(now)).min().unwrap_or(Time::NEVER);
-        // The minimum avoids a busy loop when a slot is due but the limit on concurrent issuances is reached.
+        // The minimum sleep avoids a busy loop when an SVID is due for issuance but the limit on concurrent issuances
+        // is reached.
         let duration = next.since(now).clamp(Millis(20), SLEEP_MAX).to_std();
         if self.publish_pending { duration.min(self.publish_delay()) } else { duration }
     }

@@ -18,16 +18,17 @@ const RETRY_MAX: Millis = Millis::from_secs(30);
 pub(crate) struct SvidSlot {
     identity: Identity,
     svid: Option<Arc<Svid>>,
-    /// Whether the SVID's authority is tainted. The SVID is served until its replacement arrives.
+    /// Whether the authority that signed the SVID is tainted (possibly compromised). The SVID is still served until its
+    /// replacement arrives.
     tainted: bool,
     error: Option<Arc<UpstreamError>>,
-    /// Whether a process has requested the SVID since the last issuance began. Streams request it on every update, so
-    /// this stays set while one is open.
+    /// Whether a process has requested the SVID since the last issuance began. A stream requests its SVIDs on every
+    /// update, so this stays set while a stream is open.
     requested: bool,
     in_flight: bool,
     failures: u32,
-    /// After a failed renewal, the midpoint between the renewal time and expiry. Only a successful issuance clears it;
-    /// expiry does not.
+    /// When a failing renewal counts as overdue: halfway between the renewal time and the SVID's expiry. Set after a
+    /// failed renewal, and cleared only by a successful issuance, not when the SVID expires.
     overdue_at: Option<Time>,
     /// The time of the next issuance, provided the SVID has been requested.
     due_at: Time,
@@ -102,7 +103,7 @@ impl SvidSlot {
             return;
         }
         match result.and_then(|svid| validator.check(&svid, now).map(|()| svid)) {
-            // The node signed just before it learned of the taint.
+            // The node signed this SVID just before it learned that its authority was tainted.
             Ok(svid) if validator.is_tainted(&svid, now) => {
                 self.fail(UpstreamError::Unavailable("the signing authority is tainted".to_owned()), now);
             }
@@ -133,7 +134,7 @@ impl SvidSlot {
         self.due_at = now.after(Millis(delay));
         let midpoint = |svid: &Arc<Svid>| svid.renew_at().after(Millis(svid.expires().since(svid.renew_at()).0 / 2));
         self.overdue_at = self.svid.as_ref().map(midpoint).or(self.overdue_at);
-        // Retry automatically while an SVID remains; otherwise only when a process requests one again.
+        // Retry automatically if the slot still holds an SVID. Otherwise retry only when a process requests one again.
         self.requested |= self.svid.is_some();
     }
 
@@ -161,7 +162,7 @@ impl SvidSlot {
         self.identity.clone()
     }
 
-    /// Returns whether renewal has been failing for half of the time between its due time and expiry.
+    /// Returns whether renewal is still failing halfway between the time it was due and the SVID's expiry.
     pub(crate) fn is_overdue(&self, now: Time) -> bool {
         self.overdue_at.is_some_and(|overdue_at| now >= overdue_at)
     }

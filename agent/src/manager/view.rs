@@ -72,7 +72,7 @@ pub(crate) struct ViewReader {
     last_read: Option<ReadState>,
 }
 
-/// The parts of a view that the consumer used.
+/// The parts of a view that the consumer used at its last read.
 struct ReadState {
     snapshot: Option<Arc<Snapshot>>,
     svids: Vec<(Workload, SvidStatus)>,
@@ -83,8 +83,8 @@ impl ViewReader {
         Self { views, last_read: None }
     }
 
-    /// Waits for a view with relevant unread changes. Returns the latest view repeatedly until
-    /// [`ViewReader::mark_read`] is called.
+    /// Waits for a view with unread changes that are relevant to this consumer. Until [`ViewReader::mark_read`] is
+    /// called, each further call returns the latest view again.
     ///
     /// # Errors
     /// Fails if the sender has been dropped because the agent is stopping.

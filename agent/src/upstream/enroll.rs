@@ -40,10 +40,11 @@ pub(crate) struct Enrollment {
     preferred_endpoints: Vec<Address>,
     /// Used to enroll again if the cluster no longer recognizes this agent.
     attestation: Option<Attestation>,
-    /// A join token for this agent's name, which may still be unused.
+    /// A join token issued for this agent's name. If it is still unused, the agent can enroll again with it.
     join_token: Option<JoinToken>,
     cache: Arc<Cache>,
-    /// Held while the agent runs, because the cluster could not distinguish two agents that share a directory.
+    /// The lock on the data directory, held while the agent runs. Two agents that shared the directory would look like
+    /// one to the cluster.
     _lock: File,
 }
 
@@ -91,7 +92,8 @@ impl Enrollment {
         }
     }
 
-    /// Stores a new key before it is used, so that a crash cannot lose a key that the cluster has enrolled.
+    /// Replaces the agent's private key. The new key is written to disk before it is used, so that a crash cannot lose
+    /// a key that the cluster has enrolled.
     async fn replace_key(&self) -> Result<(), AgentError> {
         let signer = self.dir.replace_key(&Protection::DangerousUnencrypted)?;
         let identity = Identity::self_signed(&signer, &self.profile.name, clock::now())?;
@@ -181,8 +183,8 @@ pub(crate) async fn enroll(config: &Config, join_token: Option<JoinToken>) -> Re
     Ok(Enrollment { dir, credentials, profile, preferred_endpoints, attestation, join_token, cache, _lock: lock })
 }
 
-/// Returns whether the cluster may have refused the agent's key, for example because another key has replaced it. An
-/// enrolled key never gets this error, so it is safe to generate a new one.
+/// Returns whether the cluster may have refused to enroll the agent's key, for example because the agent has since
+/// enrolled with another key. The currently enrolled key never gets this error, so it is safe to generate a new key.
 fn is_key_refused(error: &AgentError) -> bool {
     matches!(error, AgentError::Cluster(error) if error.reason() == Some(Reason::PreconditionFailed))
 }
@@ -193,7 +195,7 @@ enum JoinMethod<'a> {
     Attestation(&'a Attestation),
 }
 
-/// Returns a temporary profile for an agent that learns its name from attestation.
+/// Returns a temporary client profile, for use until attestation tells the agent its name.
 fn provisional_profile(attestation: &Attestation, endpoints: &[Address]) -> Profile {
     Profile {
         name: format!("attestors/{}", attestation.attestor),
@@ -290,7 +292,8 @@ async fn redeem(client: &Client, token: &JoinToken, name: &str) -> Result<(), Ag
     match client.agents().redeem_token(request).await {
         Ok(agent) if agent.name == name => Ok(()),
         Ok(agent) => Err(AgentError::NameMismatch { expected: name.to_owned(), actual: agent.name }),
-        // After a crash between enrolling and saving the profile, the token is used up but our key is enrolled.
+        // If the agent crashed between enrolling and saving its profile, the join token is used up but its key is
+        // already enrolled.
         Err(error) if error.reason() == Some(Reason::TokenRejected) && is_enrolled_as(client, name).await => Ok(()),
         Err(error) if error.reason() == Some(Reason::TokenRejected) => {
             Err(AgentError::TokenRejected { name: name.to_owned() })

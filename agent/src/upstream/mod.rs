@@ -47,7 +47,7 @@ impl std::fmt::Debug for IssuedJwt {
 pub struct BundleProgress {
     /// The sequence number of the bundle that has been delivered.
     pub sequence: u64,
-    /// Whether all SVIDs signed by the bundle's tainted authorities have been replaced.
+    /// Whether all SVIDs signed by the bundle's tainted (possibly compromised) authorities have been replaced.
     pub replaced: bool,
 }
 

@@ -1,4 +1,5 @@
-//! The state that the cluster sends to an agent: its registration entries, indexed by selector, and what it trusts.
+//! The state that the cluster sends to an agent: the agent's registration entries, indexed by selector, and its bundles
+//! and revocations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,8 @@ pub struct Registration {
     pub spec: EntrySpec,
 }
 
-/// An entry together with values for its template variables. All processes of a workload share its SVIDs.
+/// A registration entry together with values for its template variables. All processes that match the entry with the
+/// same values are one workload and share its SVIDs.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Workload {
     /// The entry's resource name, `namespaces/{ns}/entries/{entry}`.
@@ -35,7 +37,8 @@ pub struct Snapshot {
     registrations: Vec<Arc<Registration>>,
     /// Indexes into `registrations`, by entry name.
     by_name: BTreeMap<Arc<str>, usize>,
-    /// Indexes into `registrations`, by exact selector. Each entry is listed under its least common one.
+    /// Indexes into `registrations`, by exact (variable-free) selector. Each entry is listed only under its least
+    /// common exact selector.
     by_selector: BTreeMap<Selector, Vec<usize>>,
     /// Indexes of the entries that have no exact selector.
     unindexed: Vec<usize>,
@@ -95,8 +98,8 @@ impl Snapshot {
         indexes.into_iter().filter_map(|index| self.registrations.get(index).map(Arc::as_ref))
     }
 
-    /// Returns the current identity of `workload`, or `None` if its entry was deleted, its values no longer fit the
-    /// entry, or the identity is quarantined.
+    /// Returns the current identity of `workload`. Returns `None` if its registration entry was deleted, its variable
+    /// values no longer fit that entry, or its SPIFFE ID is quarantined.
     pub(crate) fn identity(&self, workload: &Workload) -> Option<Identity> {
         let entry = self.by_name.get(&workload.entry).and_then(|index| self.registrations.get(*index))?;
         let identity = entry.spec.identity(&workload.values).ok();

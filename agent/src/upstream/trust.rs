@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ca::{Bundle, Bundles, RevocationSet};
 use types::{NamespaceName, SpiffeId, TrustDomain};
 
-/// The bundle of the local trust domain, and its tainted subset.
+/// The bundle of the local trust domain, and the subset of its authorities that are tainted (possibly compromised).
 #[derive(Clone, Debug)]
 pub struct Trust {
     bundle: Bundle,
@@ -48,7 +48,8 @@ impl Trust {
 pub struct TrustPolicy {
     /// Quarantined identities and revoked SVIDs.
     pub revocations: RevocationSet,
-    /// The namespace of each revocation that this agent cannot parse, or `None` if that is unknown too.
+    /// One item for each revocation that this agent cannot parse: the revocation's namespace, or `None` if the
+    /// namespace cannot be parsed either.
     pub unparsed_revocations: Vec<Option<NamespaceName>>,
     /// The bundles of other trust domains, by name. A workload receives those that its entries federate with.
     pub federated: BTreeMap<TrustDomain, Bundle>,

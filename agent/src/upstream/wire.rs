@@ -1,11 +1,11 @@
 //! Converts the cluster's protobuf messages to the agent's types.
 //!
-//! An entry that cannot be parsed, for example because it uses a selector from a later version, is skipped with a
-//! warning. Ignoring only the selector would make the entry match too many processes.
+//! A registration entry that cannot be parsed, for example because it uses a selector from a later Chancery version, is
+//! skipped with a warning. Ignoring only the selector would make the entry match too many processes.
 //!
-//! A revocation that cannot be parsed is recorded, and the agent then neither validates nor reuses JWT-SVIDs of its
-//! namespace. X.509-SVIDs that the agent already has are served until their renewal, which the cluster can refuse.
-//! Rejecting the whole snapshot would also block every later revocation.
+//! A revocation that cannot be parsed does not fail the snapshot, because that would also block every later revocation.
+//! Instead, the agent stops validating and reusing the JWT-SVIDs of that revocation's namespace. It serves the
+//! X.509-SVIDs that it already has until their renewal, which the cluster can refuse.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -175,7 +175,8 @@ fn parse_entry(entry: wire::Entry) -> Result<Registration, Refusal> {
     let ttl = entry.svid_ttl.and_then(|ttl| to_millis(ttl.seconds, ttl.nanos));
     let spec = EntrySpec {
         spiffe_id: Template::parse(&entry.spiffe_id)?,
-        // The cluster sends only entries that this agent may serve, so the parent is irrelevant here.
+        // The cluster sends only registration entries that this agent may serve, so the entry's parent agent is
+        // irrelevant here.
         parent: Parent::AnyAgent,
         selectors: entry.selectors.iter().map(|text| Pattern::parse(text)).collect::<Result<_, _>>()?,
         svid_ttl: ttl.unwrap_or(SVID_TTL_DEFAULT),

@@ -1,8 +1,9 @@
 //! The revocation journal: a signed hash chain with one line for each revocation that a restore must not undo
 //! (docs/spec/revocation-journal.md).
 //!
-//! This module encodes and verifies lines. It performs no I/O and does not sign. It distinguishes a torn tail, which is
-//! an interrupted write that was never acknowledged, from corruption, which makes the affected lines untrusted.
+//! This module encodes and verifies lines. It performs no I/O and does not sign. It distinguishes two kinds of damage.
+//! A torn tail is an incomplete last line, left by an interrupted write that was never acknowledged. Anything else is
+//! corruption, which makes the affected lines untrusted.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -23,7 +24,8 @@ pub enum JournalEvent {
     Start(Vec<u8>),
     /// A restore started this generation.
     Generation(Generation),
-    /// Events before this log entry may be missing, because the state had pruned them or never contained them.
+    /// Events before this line's Raft log index may be missing from the journal, because the replicated state had
+    /// pruned them or never contained them.
     Gap,
     /// Key versions were destroyed.
     Destroyed {
@@ -134,14 +136,14 @@ pub enum JournalEvent {
         /// Whether the namespace's key has already been destroyed.
         destroyed: bool,
     },
-    /// A namespace requires an additional selector of its workloads.
+    /// A selector was added to those that a namespace requires all of its workloads to match.
     SelectorRequired {
         /// The namespace's name.
         namespace: NamespaceName,
         /// The required selector.
         selector: String,
     },
-    /// A namespace no longer allows a certificate or token profile to be issued.
+    /// A namespace no longer allows the issuance of one profile (kind of certificate or JWT).
     ProfileDenied {
         /// The namespace's name.
         namespace: NamespaceName,
@@ -154,10 +156,11 @@ pub enum JournalEvent {
         namespace: NamespaceName,
         /// The affected SVIDs: `spiffe://…`, which may contain {variables}, or `serial:…`.
         svids: String,
-        /// Only SVIDs issued up to this sequence are affected. `None` means all of them.
+        /// Only SVIDs signed at or before this cluster sequence (`types::Sequence`) are affected. `None` means all of
+        /// them.
         upto: Option<u64>,
     },
-    /// Marks the journal as complete up to this log entry.
+    /// Marks the journal as complete up to this line's Raft log index.
     Mark,
 }
 
@@ -170,7 +173,7 @@ pub struct JournalLine {
     pub previous: [u8; 32],
     /// The cluster that wrote the line.
     pub cluster: ClusterId,
-    /// The generation in which the event happened.
+    /// The cluster generation in which the event happened. Each restore starts a new generation.
     pub generation: Generation,
     /// Raft log index of the event within that generation.
     pub index: u64,
@@ -187,10 +190,10 @@ pub struct JournalPosition {
     pub next_line: u64,
     /// Hash of the last line, which the next line must reference.
     pub previous: [u8; 32],
-    /// Generation and log index of the last line.
+    /// Cluster generation and Raft log index of the last line.
     pub last: (Generation, u64),
-    /// Generation and log index of the last mark. The journal is complete up to there; later lines may be a partial
-    /// write.
+    /// Cluster generation and Raft log index of the last `Mark` line. The journal is complete up to that line; later
+    /// lines may be from an interrupted write.
     pub last_mark: (Generation, u64),
     /// Total size of all complete lines, in bytes.
     pub bytes: u64,
@@ -360,7 +363,7 @@ pub fn salvage_journal(
 /// Verifies a journal incrementally, so that a writer need not reread it from the start before each append.
 #[derive(Clone, Debug)]
 pub struct JournalReader {
-    /// The cluster's key and ID, taken from the first line.
+    /// The cluster key and the cluster ID, taken from the first line.
     key: Option<(Vec<u8>, ClusterId)>,
     end: JournalPosition,
     expected: Option<SpkiHash>,

@@ -106,7 +106,8 @@ fn torn_tail_is_not_corruption() {
             "truncated at {cut}"
         );
     }
-    // A file truncated between lines still verifies. Detecting that requires knowing where it should end.
+    // A file truncated between lines still verifies. Detecting the truncation requires knowing where the file should
+    // end.
     assert_eq!(verify_journal(&bytes[..last_line], None).expect("consistent").lines.len(), all - 1);
     assert_eq!(verify_journal(b"", None), Err(JournalError::Empty));
     assert_eq!(verify_journal(b"half a line", None), Err(JournalError::Empty));

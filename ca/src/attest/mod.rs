@@ -16,7 +16,7 @@ pub use x509::{MachineRoots, proof_bytes};
 
 use crate::{Template, TemplateValues};
 
-/// Verified attributes of a candidate, by name. An attribute can have several values.
+/// Verified attributes of a candidate (an agent that wants to enroll), by name. An attribute can have several values.
 type Attributes = BTreeMap<String, BTreeSet<String>>;
 
 /// Verifies one kind of evidence.
@@ -72,8 +72,8 @@ pub enum TrustSource {
 pub struct Attestor {
     /// The issuer or roots that the evidence must come from.
     pub trust_source: TrustSource,
-    /// Conditions that a candidate must all meet, such as `sub=system:serviceaccount:chancery:agent` or
-    /// `kubernetes.io/node/uid={node}`.
+    /// The conditions for enrollment. An agent must meet all of them. Examples:
+    /// `sub=system:serviceaccount:chancery:agent`, `kubernetes.io/node/uid={node}`.
     pub conditions: Vec<String>,
     /// Template for the agent's name, with at most one variable, such as `k8s-{node}`.
     pub agent: Template,
@@ -86,7 +86,8 @@ pub struct Attestor {
 pub struct AttestedAgent {
     /// The name assigned to the agent.
     pub agent: AgentName,
-    /// The values bound to the variables in the conditions. Entries can select on them, as in `node:zone:eu-1`.
+    /// The values bound to the variables in the conditions. Registration entries can select on them, as in
+    /// `node:zone:eu-1`.
     pub values: TemplateValues,
 }
 

@@ -18,7 +18,8 @@ use crate::{Authority, CaError, jwt};
 pub struct Bundle {
     /// The trust domain that the bundle belongs to.
     pub trust_domain: TrustDomain,
-    /// Increases with every change of the content, including across leader changes and restores.
+    /// The bundle's sequence number. It increases with every change of the content, including across leader changes and
+    /// restores.
     pub sequence: u64,
     /// How long a consumer may wait before it refreshes the bundle.
     pub refresh_hint: Millis,

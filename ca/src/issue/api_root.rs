@@ -72,7 +72,8 @@ impl<'a> ApiRootIssuer<'a> {
     }
 }
 
-/// The subject contains part of the key identifier, so that two roots in one CA file have different names.
+/// Returns the certificate parameters of an API root. The subject contains part of the key identifier, so that two
+/// roots in one CA file have different names.
 fn root_params(key: &RcgenKey<&P256Signer>) -> CertificateParams {
     let suffix: String = key.key_identifier().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
     let mut params = CertificateParams::default();

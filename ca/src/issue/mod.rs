@@ -65,7 +65,8 @@ pub struct IssuedCertificate {
 pub struct SvidSigningRequest<'a> {
     /// The workload's identity.
     pub identity: &'a Identity,
-    /// The names that the entry's namespace currently owns. The grant may have shrunk since the entry was created.
+    /// The names that the registration entry's namespace currently owns. It may own fewer now than when the entry was
+    /// created.
     pub grant: NamespaceGrant<'a>,
     /// The workload's public key.
     pub key: &'a RequestedKey,
@@ -75,8 +76,8 @@ pub struct SvidSigningRequest<'a> {
     pub now: Time,
 }
 
-/// A request to issue a node's server certificate. Third-party clients verify its chain and name, whereas Chancery
-/// clients pin the key.
+/// A request to issue a node's server certificate. Third-party clients verify the certificate's chain and name, whereas
+/// Chancery clients pin the node's key.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeSigningRequest<'a> {
     /// The node, which becomes the common name.
@@ -296,8 +297,8 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
         Ok(IssuedCertificate { certificate, serial, not_before, not_after })
     }
 
-    /// Returns the validity period. By invariant 8, it is capped by the requested TTL, by a sixth of an authority's
-    /// lifetime and by the issuer's expiry.
+    /// Returns the validity period. It is limited by the requested TTL, by `SVID_TTL_MAX` (a sixth of an authority's
+    /// lifetime) and by the issuer's expiry (invariant 8).
     fn validity(&self, now: Time, ttl: Millis) -> (Time, Time) {
         let lifetime = ttl.min(SVID_TTL_MAX);
         (
@@ -355,8 +356,8 @@ pub fn server_id(trust_domain: &TrustDomain) -> Result<SpiffeId, CaError> {
     trust_domain.workload("/chancery/server").map_err(|error| CaError::Encode(error.to_string()))
 }
 
-/// Builds an authority's subject name. The serialNumber attribute makes it unique, because path building looks up
-/// issuers by name and can pick the wrong one among equal names.
+/// Builds an authority's subject name, which the serialNumber attribute makes unique. Path building looks up issuers by
+/// name, and can pick the wrong one if two have the same name.
 pub(crate) fn authority_name(node: NodeId, key_identifier: &[u8]) -> DistinguishedName {
     let key_id: String = key_identifier.iter().map(|byte| format!("{byte:02x}")).collect();
     let mut name = DistinguishedName::new();

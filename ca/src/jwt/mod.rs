@@ -199,7 +199,8 @@ impl HeaderRules {
     fn allows_type(self, typ: &str) -> bool {
         match self {
             Self::JwtSvid => typ == "JWT" || typ == "JOSE",
-            // These report an event about the subject and are not credentials (RFC 8417 §4).
+            // Reject logout tokens and security event tokens: they report an event about the subject and are not
+            // credentials (RFC 8417 §4).
             Self::Oidc => {
                 !matches!(typ.to_ascii_lowercase().trim_start_matches("application/"), "logout+jwt" | "secevent+jwt")
             }

@@ -71,8 +71,8 @@ pub(crate) struct ExpectedSvid<'a> {
     pub(crate) grant: NamespaceGrant<'a>,
     pub(crate) issuer: &'a ParsedCertificate,
     pub(crate) now: Time,
-    /// Whether to verify the signature too. That is a third of the cost of issuing an SVID, so it is normally left to
-    /// the recipient (ADR 0017).
+    /// Whether to verify the signature too. Verification is a third of the cost of issuing an SVID, so it is normally
+    /// left to the recipient (ADR 0017).
     pub(crate) verify_signature: bool,
 }
 

@@ -20,8 +20,8 @@ use crate::{Authority, AuthorityState, Step};
 /// A rotation action that is due now.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DueAction {
-    /// The voter has no standby authority. It must generate a key, store it encrypted on its disk and propose the
-    /// certificate.
+    /// The voter has no standby authority, that is, none in the `Generated` or `Published` state. The voter must
+    /// generate a key, store it encrypted on its disk and propose the certificate.
     Generate(NodeId),
     /// The authority with this key hash must make this transition.
     Step(SpkiHash, Step),
@@ -30,9 +30,11 @@ pub enum DueAction {
 /// An agent that may hold unexpired SVIDs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SvidHolder {
-    /// The highest bundle sequence that the agent has pushed to every attached stream, or zero if none.
+    /// The sequence number of the latest bundle that the agent has pushed to all of its open workload streams, or zero
+    /// if none.
     pub acknowledged: u64,
-    /// The highest bundle sequence for which the agent has reported replacing all SVIDs from tainted authorities.
+    /// The sequence number of the latest bundle for which the agent has reported replacing all SVIDs signed by tainted
+    /// authorities.
     pub replaced: u64,
     /// When the last SVID issued to the agent expires, or [`Time::NEVER`] if unknown.
     pub svids_expire: Time,
@@ -43,20 +45,20 @@ pub struct SvidHolder {
 pub struct RotationContext<'a> {
     /// The current voters. Each has its own authority.
     pub voters: &'a BTreeSet<NodeId>,
-    /// Every agent that may hold unexpired SVIDs. Omitting one causes premature activation, whereas an extra one only
-    /// delays it.
+    /// Every agent that may hold unexpired SVIDs. Omitting an agent can activate a new authority too early, whereas
+    /// listing an extra one only delays the activation.
     pub holders: &'a [SvidHolder],
-    /// The largest TTL that an unexpired SVID can have: the maximum over all entries, or
-    /// [`types::limits::SVID_TTL_DEFAULT`] if there are none. After an entry's TTL is lowered, the old value still
-    /// applies for the length of the old TTL.
+    /// The largest TTL that an unexpired SVID can have: the maximum over all registration entries, or
+    /// [`types::limits::SVID_TTL_DEFAULT`] if there are none. When an entry's TTL is lowered, its old TTL still counts
+    /// until SVIDs issued with it have expired.
     pub svid_ttl_max: Millis,
     /// How often federated trust domains fetch the bundle, or zero if there are none. While another authority is
     /// active, a new root must be in the bundle for three of these intervals before it signs.
     pub federation_refresh_interval: Millis,
 }
 
-/// Returns all actions that are due, in the order in which to propose them. Activations precede the drains that depend
-/// on them.
+/// Returns all actions that are due, in the order in which to propose them. A successor is activated before its
+/// predecessor is drained (stops signing).
 #[must_use]
 pub fn due_actions(now: Time, authorities: &[Authority], context: RotationContext<'_>) -> Vec<DueAction> {
     use AuthorityState as S;
@@ -84,12 +86,15 @@ pub fn due_actions(now: Time, authorities: &[Authority], context: RotationContex
 /// Checks that an authority may start signing (invariant 8). `apply` repeats this check for every proposed activation.
 ///
 /// A voter's first authority is activated as soon as its root has propagated. Later ones also wait for their
-/// predecessor's active period to end. A root has propagated if no agent can hold an SVID, or if it has been in the
-/// bundle for the largest TTL in use and every agent that may hold an unexpired SVID has acknowledged it.
+/// predecessor's active period to end. A root has propagated in either of these cases:
 ///
-/// If no authority is active, because the previous ones were tainted or lost, the acknowledgments alone suffice. After
-/// [`EMERGENCY_ACK_TIMEOUT`] they are not required either, because one unresponsive agent would otherwise let SVIDs
-/// expire everywhere (ADR 0014).
+/// - No agent can hold an SVID.
+/// - The root has been in the bundle for the largest TTL in use, and every agent that may hold an unexpired SVID has
+///   acknowledged it.
+///
+/// If no authority is active, because the previous ones were tainted or lost, the agents' acknowledgments alone
+/// suffice. After [`EMERGENCY_ACK_TIMEOUT`] in that state, the authority is activated even without them, because one
+/// unresponsive agent would otherwise let SVIDs expire everywhere (ADR 0014).
 ///
 /// # Errors
 /// Returns `PreconditionFailed` with a description of what the authority is waiting for.
@@ -117,8 +122,9 @@ pub fn check_activation(
             authority.key
         ));
     }
-    // Even without agents, the predecessor has signed the bundle endpoint's SVID. A trust domain that has not fetched the
-    // new root before the switch can no longer authenticate the endpoint to fetch it.
+    // Wait for federated trust domains even if there are no agents, because the bundle endpoint's own SVID also
+    // switches to the new authority. A trust domain that has not fetched the new root by then can no longer
+    // authenticate the endpoint to fetch it.
     let fetched_at = published.after(fetch_delay(context));
     let has_predecessor =
         node_has_authority(authorities, authority.node, |other| other.state == AuthorityState::Active);
@@ -153,12 +159,15 @@ pub fn check_activation(
 
 /// Checks that an SVID may be issued to an agent.
 ///
-/// Once a root has been in the bundle for `svid_ttl_max`, an agent is refused until it acknowledges that root. Its last
-/// SVID therefore expires, so it can delay an activation by at most one TTL and never block it. An agent acknowledges a
-/// bundle after pushing it to every attached stream, so an agent without streams acknowledges immediately.
+/// Once a root has been in the bundle for `svid_ttl_max`, an agent gets no more SVIDs until it acknowledges that root.
+/// The SVIDs of an unresponsive agent therefore expire, so the agent can delay a new authority's activation by at most
+/// one TTL.
+///
+/// An agent acknowledges a bundle after pushing it to all of its open workload streams, so an agent without streams
+/// acknowledges immediately.
 ///
 /// # Errors
-/// Returns `PreconditionFailed` with the sequence that the agent must acknowledge.
+/// Returns `PreconditionFailed` with the bundle sequence number that the agent must acknowledge.
 pub fn check_holder<'a>(
     now: Time,
     acknowledged: u64,
@@ -183,8 +192,9 @@ pub fn check_holder<'a>(
 
 /// Returns true if the authority is waiting for this agent.
 ///
-/// A published authority waits for the agent to acknowledge its root, and a tainted one waits for the agent to replace
-/// its SVIDs. The wait for an unresponsive agent ends when that agent's last SVID expires.
+/// A published authority waits for the agent to acknowledge a bundle with the new root. A tainted authority waits for
+/// the agent to replace the SVIDs that the authority signed. The wait for an unresponsive agent ends when that agent's
+/// last SVID expires.
 #[must_use]
 pub fn is_awaited(holder: &SvidHolder, authority: &Authority, now: Time, context: RotationContext<'_>) -> bool {
     match authority.state {
@@ -205,8 +215,8 @@ fn active_period_end(authority: &Authority) -> Time {
 
 /// Returns true if an active authority must stop signing.
 ///
-/// Normally it hands over to its successor. If an unresponsive agent delays the successor, it stays active so that the
-/// voter can still sign, but never past its signing deadline.
+/// Normally it stops when its successor is ready. If an unresponsive agent delays the successor, the current authority
+/// stays active so that the voter can still sign, but never past its signing deadline.
 fn must_drain(now: Time, authority: &Authority, authorities: &[Authority], context: RotationContext<'_>) -> bool {
     let is_successor = |other: &Authority| {
         let is_ready = check_activation(now, other, authorities, context).is_ok();
@@ -223,8 +233,9 @@ fn trusted_until(authority: &Authority) -> Time {
     authority.deactivated.unwrap_or(Time::EPOCH).after(AUTHORITY_DRAIN_PERIOD).min(authority.not_after)
 }
 
-/// Returns true if all SVIDs of a tainted authority have been replaced: every agent has reported so, or the largest TTL
-/// in use has passed. Removing the root earlier would cut off all workloads that still use those SVIDs.
+/// Returns true if all SVIDs of a tainted authority have been replaced: every agent has reported replacing them, or the
+/// largest TTL in use has passed. Removing the root from the bundle earlier would break authentication for all
+/// workloads that still use those SVIDs.
 fn is_replaced(authority: &Authority, now: Time, context: RotationContext<'_>) -> bool {
     let svids_expire =
         authority.deactivated.unwrap_or(Time::EPOCH).after(context.svid_ttl_max).min(trusted_until(authority));
@@ -259,8 +270,9 @@ fn no_svid_can_exist(now: Time, authorities: &[Authority], context: RotationCont
         || context.holders.iter().all(|holder| now >= svids_expire_by(holder, published, context))
 }
 
-/// Returns an upper bound on the expiry of the agent's SVIDs. An unresponsive agent gets no SVIDs once the root has
-/// propagated ([`check_holder`]), so its SVIDs expire at most one TTL later, even if their expiry is unknown.
+/// Returns an upper bound on the expiry of the agent's SVIDs. Once the new root has propagated, an agent that has not
+/// acknowledged it gets no more SVIDs ([`check_holder`]). Its SVIDs therefore expire at most one TTL later, even if
+/// their exact expiry is unknown.
 fn svids_expire_by(holder: &SvidHolder, published: Time, context: RotationContext<'_>) -> Time {
     holder.svids_expire.min(propagation_time(published, context).after(context.svid_ttl_max))
 }

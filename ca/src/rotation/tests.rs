@@ -304,7 +304,8 @@ impl Model {
             DueAction::Step(key, step) => {
                 let index = self.authorities.iter().position(|a| a.key == key).expect("authority exists");
                 match step {
-                    // Two publications can be due when only one fits. `apply` repeats this check too.
+                    // Two authorities can be due for publication when the bundle has room for only one. `apply` makes
+                    // the same check.
                     Step::Publish if check_bundle_capacity(&self.authorities).is_err() => return,
                     Step::Retire if self.authorities[index].state == AuthorityState::Tainted => {
                         self.assert_svids_replaced(index)
@@ -319,7 +320,8 @@ impl Model {
         }
     }
 
-    /// Asserts invariant 8: every agent that could be shown an SVID from this authority has its root.
+    /// Asserts invariant 8: every agent whose workloads could be presented with an SVID from this authority has the
+    /// authority's root.
     fn assert_root_propagated(&self, index: usize) {
         let deactivated = self.authorities.iter().filter_map(|record| record.deactivated).max().unwrap_or(NOW);
         let since = deactivated.max(self.authorities[index].published.expect("authority is published"));

@@ -136,8 +136,8 @@ impl ServerCertVerifier for SpiffeVerifier {
 
 impl ClientCertVerifier for SpiffeVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Send no hints: roots change while the listener runs, and the list would reveal the authorities to
-        // unauthenticated clients.
+        // Send no CA names in the certificate request: roots change while the listener runs, and the list would reveal
+        // the authorities to unauthenticated clients.
         &[]
     }
 

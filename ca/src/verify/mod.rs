@@ -105,7 +105,8 @@ fn check_path(
     let anchors = bundles.anchors(trust_domain).ok_or_else(|| PeerRefusal::UnknownTrustDomain(trust_domain.clone()))?;
     let leaf = EndEntityCert::try_from(leaf).map_err(|error| PeerRefusal::Malformed(error.to_string()))?;
     let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(now.as_unix_seconds()));
-    // `check_leaf` has checked both TLS purposes. webpki requires one to be named.
+    // webpki requires one extended key usage to check. Either would do, because `check_leaf` has already checked both
+    // TLS purposes.
     let client_auth = KeyUsage::client_auth();
     let check_signers = |path: &VerifiedPath<'_>| check_intermediates(path, trust_domain);
     leaf.verify_for_usage(

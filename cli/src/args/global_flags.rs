@@ -1,7 +1,7 @@
-//! Lists the global flags that each command uses. Passing any other one is a usage error, so no flag is silently
-//! ignored.
+//! Lists the global flags that each command uses. Passing any other global flag is a usage error, so no flag is
+//! silently ignored.
 //!
-//! Values from environment variables are not checked: they are set once for many different commands.
+//! Values from environment variables are not checked, because users set them once for many different commands.
 
 use std::ffi::OsString;
 
@@ -24,8 +24,9 @@ const LOCAL_READ: Flags = &["after", "show-index"];
 /// For a read that is linearizable unless `--stale` is given.
 const READ: Flags = &["stale", "after", "show-index"];
 
-/// Commands and their global flags. The longest name that is a prefix of the command wins. A name that ends with a flag
-/// matches only when that flag is given.
+/// The global flags that each command accepts. A rule for `ca` also covers subcommands such as `ca root`, and the
+/// longest matching name wins. A name that ends with a flag, such as `backup list --dir`, matches only when that flag
+/// is given.
 const RULES: &[(&[&str], &[Flags])] = &[
     (&["server", "dev-workload", "completions", "man", "svid"], &[]),
     (&["dev", "version"], &[OUTPUT]),
@@ -64,7 +65,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     ),
     (&["entry watch", "ca issue"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["role", "operator enroll --role", "attestor set"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
-    // Commands on the cluster, and those whose scope another flag sets.
+    // These take no `--namespace`: they apply to the whole cluster, or another argument sets their scope.
     (
         &["namespace", "federation", "approval", "ca", "ca root prepare", "ca root activate", "ca root set-names"],
         &[CONNECT, OUTPUT, CHANGE],

@@ -185,8 +185,8 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
     let view = AttestorView::from(stored);
     context.print_as(&view, &format!("set {}", view.name))?;
     let trust = client.trust_document();
-    // Print the advertised addresses, not those of `--addr`, which may be reachable only from this machine (through a
-    // tunnel).
+    // Print the nodes' advertised addresses. The addresses in `--addr` may be reachable only from this machine, for
+    // example through a tunnel.
     let addresses: Vec<String> = trust.statement().nodes.iter().map(|node| node.api_address.to_string()).collect();
     note(&format!(
         "on each machine, run: chancery agent run --attestor {} --cluster {} --cluster-key {} --addr {} {evidence_flags}",

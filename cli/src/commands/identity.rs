@@ -162,9 +162,11 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
     Ok(())
 }
 
-/// Prints a note if no entry can produce this identity. After a typo, the intended identity would still be trusted.
+/// Prints a note if no registration entry can produce this SPIFFE ID. The ID may be mistyped, in which case the
+/// identity that the user meant is still trusted.
 async fn warn_if_unregistered(spiffe_id: &str, context: &Context) {
-    // Match the ID with its variables replaced by wildcards, and also all entries that have variables of their own.
+    // List the entries whose SPIFFE ID matches this one, treating its variables as wildcards. Also list every entry
+    // whose own SPIFFE ID has variables.
     let literals = spiffe_id.split('{').map(|segment| segment.split_once('}').map_or(segment, |(_, rest)| rest));
     let filter = format!("spiffe_id = \"{}\" OR spiffe_id:\"{{\"", literals.collect::<Vec<_>>().join("*"));
     // The command has already succeeded, so skip the note if the entries cannot be listed.

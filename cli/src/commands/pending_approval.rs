@@ -1,7 +1,7 @@
 //! Keeps the randomly generated part of a request while the request waits for approval.
 //!
-//! An approval is for one exact request. A command that generates shares or wraps a key would send a different one each
-//! time, so it saves what it generated and sends that again when it is repeated.
+//! An approval covers one exact request, but a command that generates shares or wraps a key would build a different
+//! request on each run. Such a command saves what it generated, and reuses it when the user repeats the command.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,8 @@
-//! Connects to every node of the cluster, for commands that are only complete if they reach all of them.
+//! Connects to every node of the cluster, for commands whose result is incomplete unless all nodes are reached.
 //!
-//! `--addr` may name fewer addresses than there are nodes, and a forwarded port differs from the address that a node
-//! advertises. So each address is asked which node it leads to, and the nodes that were not found are reported.
+//! Addresses alone do not identify nodes: `--addr` may list only some of them, and a forwarded port differs from the
+//! address that a node advertises. This module therefore asks the node at each address for its ID, and reports the
+//! nodes that it did not find.
 
 use std::collections::BTreeMap;
 

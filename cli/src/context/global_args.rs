@@ -39,7 +39,7 @@ pub(crate) struct GlobalArgs {
     /// Allow reads from a node's local state without contacting the leader; the maximum staleness is printed to stderr
     #[arg(long, global = true, env = "CHANCERY_STALE")]
     pub(crate) stale: bool,
-    /// Read from a state that includes the change at this index (see `--show-index`)
+    /// Read from a state that includes the change at this log index (see `--show-index`)
     #[arg(long, global = true, value_name = "INDEX")]
     pub(crate) after: Option<IndexToken>,
     /// Print to stderr the log index of a change, or the index that a read observed

@@ -178,7 +178,7 @@ impl Context {
     }
 
     /// Refreshes the cached trust document if it is out of date. The next command needs the current node list, because
-    /// the nodes in the old one may all have been replaced.
+    /// all nodes in the cached list may have been replaced.
     pub(crate) async fn update_trust_cache(&self) {
         let Some(client) = self.client.get().filter(|client| client.is_trust_outdated()) else { return };
         // The command has already finished, so ignore a failure. The next command tries again.

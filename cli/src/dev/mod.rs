@@ -49,7 +49,7 @@ pub(crate) struct DevArgs {
     /// Keep the temporary directory on exit
     #[arg(long, conflicts_with = "data_dir")]
     keep: bool,
-    /// Exit after the tour, with code 0 only if no step failed
+    /// Exit after the tour; the exit code is 0 only if no step failed
     #[arg(long)]
     once: bool,
     /// Number of nodes: 1, 3 or 5; with 1, the failover step is skipped [default: 3]

@@ -16,7 +16,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Name of the cluster's audit log, which records changes.
 pub(crate) const CLUSTER_LOG: &str = "cluster";
 
-/// Returns the number of records in the node's copy of the cluster log.
+/// Returns the number of records in the node's copy of the cluster audit log.
 pub(crate) async fn size(node: &Client) -> Result<u64, StepError> {
     let heads = node.audit().get_heads(GetHeadsRequest {}).await?;
     Ok(heads.local.iter().find(|head| head.log == CLUSTER_LOG).map_or(0, |head| head.size))

@@ -46,7 +46,7 @@ pub(crate) fn not_ready_reason(status: &ClusterStatus, count: usize) -> Option<S
     })
 }
 
-/// Returns the reason a node cannot sign certificates yet, or `None` if every node's authority is active.
+/// Returns the reason a node cannot sign certificates yet, or `None` if every node's CA is active.
 pub(crate) fn inactive_authority(status: &ClusterStatus) -> Option<String> {
     let inactive = status.nodes.iter().find(|node| !node.authority_state.eq_ignore_ascii_case("active"))?;
     Some(format!("the authority of node-{} is `{}`", inactive.node, inactive.authority_state))

@@ -21,7 +21,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::process::stdin_closed;
 
-/// Maximum wait for the first SVID. An entry normally reaches the agent within milliseconds.
+/// Maximum wait for the first SVID. A new registration entry normally reaches the agent within milliseconds.
 const SVID_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the peer's message.
 const MESSAGE_BYTES_MAX: u64 = 4_096;

@@ -26,7 +26,8 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Finds the requested format in a command line that failed to parse. `fallback` is the environment's value.
+    /// Finds the requested output format in a command line that failed to parse. `fallback` is the format set in the
+    /// environment, used if the command line has none.
     pub(crate) fn find_in(arguments: &[OsString], fallback: Option<&OsStr>) -> Self {
         let mut words = arguments.iter().filter_map(|word| word.to_str()).take_while(|word| *word != "--");
         let mut name = fallback.and_then(OsStr::to_str);

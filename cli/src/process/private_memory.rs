@@ -10,8 +10,8 @@ use crate::failure::Failure;
 pub(crate) fn protect() -> Result<(), Failure> {
     let failed = |error| Failure::new(Exit::Failed, format!("cannot disable core dumps: {error}"));
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) }).map_err(failed)?;
-    // The limit is ignored when dumps are piped to a program (core(5)), but the dumpable flag is not. Clearing it also
-    // blocks debuggers and `/proc/PID/mem` for all users except root (ptrace(2)).
+    // The kernel ignores the core size limit when dumps are piped to a program (core(5)), so also clear the dumpable
+    // flag. That also blocks debuggers and `/proc/PID/mem` for all users except root (ptrace(2)).
     set_dumpable_behavior(DumpableBehavior::NotDumpable).map_err(failed)
 }
 

@@ -50,7 +50,7 @@ service! {
     mutate quarantine(QuarantineIdentityRequest) -> Revocation = quarantine_identity;
     /// Releases an identity from quarantine.
     mutate release(ReleaseIdentityRequest) -> Revocation = release_identity;
-    /// Revokes the SVIDs issued so far, which forces their replacement.
+    /// Revokes the SVIDs issued so far to a workload identity, which forces their replacement.
     mutate revoke(RevokeSvidsRequest) -> Revocation = revoke_svids;
     /// Lists one page of a namespace's quarantined and revoked identities.
     read list(ListRevocationsRequest) -> ListRevocationsResponse = list_revocations;
@@ -86,9 +86,9 @@ service! {
     mutate revoke(RevokeAgentRequest) -> Agent = revoke_agent;
     /// Deletes an agent's enrollment. The agent may enroll again.
     mutate delete(DeleteAgentRequest) -> DeleteAgentResponse = delete_agent;
-    /// Streams the calling agent's entries and bundle, and sends them again on every change.
+    /// Streams the calling agent's registration entries and trust bundle, and sends them again on every change.
     stream watch(WatchRequest) -> WatchResponse = watch;
-    /// Acknowledges that the calling agent has pushed a bundle to all of its streams.
+    /// Reports that the calling agent has sent a trust bundle to all connected workloads.
     local ack_bundle(AckBundleRequest) -> AckBundleResponse = ack_bundle;
 }
 
@@ -111,19 +111,21 @@ service! {
 }
 
 service! {
-    /// Client for the voters' certificate authorities and the API's TLS roots.
+    /// Client for the voters' certificate authorities, and for the API roots: the CAs that sign the nodes' TLS serving
+    /// certificates.
     Authorities over AuthorityServiceClient, from authorities;
     /// Lists all authorities.
     read list(ListAuthoritiesRequest) -> ListAuthoritiesResponse = list_authorities;
-    /// Rotates every active authority to its successor.
+    /// Starts an early rotation of every active CA. Each keeps signing until its successor can be activated.
     mutate rotate(RotateAuthoritiesRequest) -> RotateAuthoritiesResponse = rotate_authorities;
     /// Taints an authority, marking its key as possibly compromised.
     mutate taint(TaintAuthorityRequest) -> Authority = taint_authority;
-    /// Returns the API roots and the extra API names.
+    /// Returns the CAs that sign the nodes' serving certificates (the API roots), and the extra DNS names and IP
+    /// addresses in those certificates.
     read get_api_tls(GetApiTlsRequest) -> ApiTls = get_api_tls;
     /// Generates the next API root.
     mutate prepare_api_root(PrepareApiRootRequest) -> ApiTls = prepare_api_root;
-    /// Makes the prepared API root the active one.
+    /// Activates the prepared API root, so that it signs the nodes' serving certificates.
     mutate activate_api_root(ActivateApiRootRequest) -> ApiTls = activate_api_root;
     /// Replaces the extra names in every node's serving certificates.
     mutate set_api_names(SetApiNamesRequest) -> ApiTls = set_api_names;

@@ -59,7 +59,7 @@ service! {
     mutate upgrade(UpgradeRequest) -> UpgradeResponse = upgrade;
     /// Sets the duration of node leases.
     mutate set_lease(SetLeaseRequest) -> SetLeaseResponse = set_lease;
-    /// Resets cluster time to the time on most nodes' clocks.
+    /// Moves cluster time back to the median of the nodes' clocks, after incorrect clocks have advanced it.
     mutate reset_time(ResetTimeRequest) -> ResetTimeResponse = reset_time;
     /// Confirms a large jump in cluster time.
     mutate confirm_time(ConfirmTimeRequest) -> ConfirmTimeResponse = confirm_time;
@@ -89,14 +89,14 @@ service! {
     mutate set_peer_unseal(SetPeerUnsealRequest) -> SetPeerUnsealResponse = set_peer_unseal;
     /// Allows a voter to get the root key from another node once.
     mutate approve_unseal(ApproveUnsealRequest) -> ApproveUnsealResponse = approve_unseal;
-    /// Cancels a grant made with `approve_unseal`.
+    /// Cancels the one-time permission to unseal that `approve_unseal` gave a voter.
     mutate cancel_unseal_grant(CancelUnsealGrantRequest) -> CancelUnsealGrantResponse = cancel_unseal_grant;
     /// Returns the active root key's status and what a pending rotation is waiting for.
     read get_root_key(GetRootKeyRequest) -> RootKey = get_root_key;
 }
 
 service! {
-    /// Client for backups. The node that responds creates them.
+    /// Client for backups. Each backup is created by the node that serves the call.
     Backups over BackupServiceClient, from backups;
     /// Creates a backup and streams its content.
     stream create(CreateBackupRequest) -> CreateBackupResponse = create_backup;
@@ -111,7 +111,8 @@ service! {
     mutate create(CreateNamespaceRequest) -> Namespace = create_namespace;
     /// Updates a namespace's settings.
     mutate update(UpdateNamespaceRequest) -> Namespace = update_namespace;
-    /// Releases a namespace from the quarantine that follows a restore.
+    /// Ends the quarantine of a namespace restored from a backup, so that its keys and registration entries can be
+    /// used.
     mutate release(ReleaseNamespaceRequest) -> Namespace = release_namespace;
     /// Disables a namespace and schedules destruction of its key after the waiting period.
     mutate destroy(DestroyNamespaceRequest) -> Namespace = destroy_namespace;
@@ -149,7 +150,8 @@ service! {
 service! {
     /// Client for changes that need the approval of more than one admin.
     Approvals over ApprovalServiceClient, from approvals;
-    /// Requests approval for a change. This is not needed if the caller submits the change directly.
+    /// Requests approval for a change without attempting it. This is optional: attempting a change that needs approval
+    /// also creates the approval request.
     mutate create(CreateApprovalRequest) -> Approval = create_approval;
     /// Approves another operator's request.
     mutate approve(ApproveRequest) -> Approval = approve;

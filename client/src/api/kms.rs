@@ -107,7 +107,8 @@ service! {
     batch batch_generate_macs(BatchGenerateMacsRequest) -> BatchGenerateMacsResponse = batch_generate_macs;
     /// Verifies multiple MACs of one key.
     batch batch_verify_macs(BatchVerifyMacsRequest) -> BatchVerifyMacsResponse = batch_verify_macs;
-    /// Decrypts multiple ciphertexts that were encrypted with the public keys of one key's versions.
+    /// Decrypts multiple ciphertexts of one key. Each may have been encrypted with the public key of a different
+    /// version.
     batch batch_asymmetric_decrypt(BatchAsymmetricDecryptRequest) -> BatchAsymmetricDecryptResponse
         = batch_asymmetric_decrypt;
     /// Generates up to 1,024 random bytes.

@@ -84,8 +84,8 @@ impl Crypto {
     /// Sends `input` and writes the responses to `output` concurrently, because the node stops reading while its
     /// responses are not consumed. Returns the number of bytes sent and received.
     ///
-    /// Failover sends only the first message. The rest are held back until a node accepts the call, so none is lost to
-    /// a node that refuses it.
+    /// Until a node accepts the call, each attempt sends only the first message. The remaining messages are held back,
+    /// so that failing over to another node loses none of them.
     async fn run_stream<Q, A>(
         &self,
         to_request: impl Fn(Vec<u8>) -> Q,

@@ -161,7 +161,7 @@ mod tests {
         let protection = Protection::Encrypted(&passphrase, Params::dangerous_cheapest());
         let text = encode_key(&P256Signer::generate(), &protection).expect("seals");
         let content = pem::parse(text.as_bytes()).expect("PEM").into_contents();
-        // Skip the memory cost: raising it would only make the test slow.
+        // Skip the bytes that hold the Argon2id memory cost: raising the cost would only make the test slow.
         for offset in (0..content.len()).filter(|offset| !matches!(offset, 1..=4)) {
             let mut tampered = content.clone();
             tampered[offset] ^= 1;

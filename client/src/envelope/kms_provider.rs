@@ -32,8 +32,8 @@ impl KmsKeyProvider {
         Self { client, key: String::new() }
     }
 
-    /// Returns the key name after checking that it is in the associated data's namespace. The node binds the data key
-    /// to the key's namespace, so a mismatch would produce a file that can never be decrypted.
+    /// Returns the key name after checking that the key is in the same namespace as `associated_data`. The node binds
+    /// the data key to the key's namespace, so a mismatch would produce a file that can never be decrypted.
     fn checked_key_name(&self, associated_data: &AssociatedData) -> Result<String, Refusal> {
         check_namespace(&self.key, associated_data)?;
         Ok(self.key.clone())

@@ -59,7 +59,7 @@ pub struct AssociatedData {
 pub struct DataKey {
     /// The plaintext key.
     pub plaintext: Secret<32>,
-    /// The encrypted key, which the service can decrypt.
+    /// The encrypted data key, which the service can decrypt.
     pub wrapped: Vec<u8>,
     /// The key version that encrypted the data key.
     pub version: u32,
@@ -194,7 +194,8 @@ fn invalid_ciphertext() -> EnvelopeError {
     Refusal::new(Reason::InvalidCiphertext, "ciphertext or context does not verify").into()
 }
 
-/// Returns the error for server-side streams. Only a node can decrypt them, because their key never leaves it.
+/// Returns the error for a ciphertext from server-side streaming encryption. Only a node can decrypt one, because the
+/// key never leaves the node.
 fn server_stream_error() -> EnvelopeError {
     let message = "this ciphertext was produced by EncryptStream: decrypt it with DecryptStream";
     Refusal::new(Reason::Unimplemented, message).into()

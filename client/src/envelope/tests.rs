@@ -113,7 +113,8 @@ async fn failed_decryption_leaves_output_file_unchanged() {
         for offset in (0..232.min(ciphertext.len())).chain([ciphertext.len() - 1]) {
             let mut tampered = ciphertext.clone();
             tampered[offset] ^= 1;
-            // Flipping this flag bit gives a valid header of another kind, which fails with a different error.
+            // Skip byte 5: flipping its flag bit gives a valid header of another ciphertext kind, which fails with a
+            // different error.
             if offset != 5 {
                 assert_rejected(&tampered, associated_data("acme"), &format!("{len} bytes, byte {offset}")).await;
             }

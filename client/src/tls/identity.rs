@@ -13,7 +13,8 @@ use tokio::sync::watch;
 use types::{Millis, SpkiHash, Time};
 
 /// Validity window of self-signed certificates. Our verifiers ignore these dates, because enrollment expiry is stored
-/// in the cluster state. The window is wide so that third-party tools do not report a long-running process as expired.
+/// in the cluster state. The window is wide so that third-party tools do not report the certificate of a long-running
+/// process as expired.
 const BACKDATE: Millis = Millis::from_days(1);
 const VALIDITY: Millis = Millis::from_days(3_650);
 
@@ -47,8 +48,8 @@ pub(crate) struct Credential {
 #[derive(Debug, Clone)]
 struct HandshakeKey(Arc<P256Signer>);
 
-/// Holds a listener's certificate so that it can be replaced at runtime. The certificate is self-signed until an
-/// authority issues one for the same key.
+/// Holds a listener's certificate so that it can be replaced at runtime. The certificate is self-signed until a CA
+/// issues one for the same key.
 #[derive(Debug)]
 pub struct CertificateSlot(RwLock<Arc<CertifiedKey>>);
 

@@ -32,8 +32,9 @@ pub use server_verifier::{DangerousRecordingVerifier, PinnedServerVerifier};
 /// The only ALPN protocol in use: HTTP/2, for gRPC.
 pub const ALPN: &[u8] = b"h2";
 
-/// Offered after [`ALPN`] by a client that pins node keys, and never selected. It tells a node to present its identity
-/// key even if the operator has supplied a certificate for another key.
+/// An ALPN value that signals that the client pins node keys. The client offers it after [`ALPN`], and the node never
+/// selects it. It makes the node present its own identity key, even if the operator has supplied a certificate for
+/// another key.
 pub const ALPN_PINNED: &[u8] = b"chancery-pinned";
 
 /// Returns a server configuration: TLS 1.3, ALPN `h2`, no session resumption.

@@ -43,9 +43,9 @@ pub enum TrustError {
     /// document.
     #[error("the trust document is older (generation {}, sequence {}) than the one seen before ({}, {})", .offered.0, .offered.1, .seen.0, .seen.1)]
     Outdated {
-        /// Generation and sequence of the rejected document.
+        /// Generation (which increases with each restore) and sequence number of the rejected document.
         offered: (u64, u64),
-        /// Generation and sequence of the last known document.
+        /// Generation (which increases with each restore) and sequence number of the last known document.
         seen: (u64, u64),
     },
     /// The document does not list the server that returned it.

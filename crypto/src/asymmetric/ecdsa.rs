@@ -189,7 +189,8 @@ mod tests {
             let result = scheme.verify(&key, SignatureInput::Message(&message), &signature);
             assert_eq!(result.is_ok(), passes, "{scheme:?} {r}");
             if scheme == SignatureScheme::EcdsaP256 {
-                // The cluster's own keys are verified by a different library, which must agree.
+                // Signatures by the cluster's own keys are verified with a different library, which must give the same
+                // result.
                 assert_eq!(crate::sign::verify_p256_spki(&key, &message, &signature), result, "{r}");
             }
         }

@@ -77,7 +77,8 @@ fn authority(input: &[u8]) {
         rewritten,
         "rewriting is not idempotent"
     );
-    // An empty authority grows from two bytes to three when it is replaced.
+    // An empty `:authority` header grows from two bytes to three when it is replaced, so the output grows by at most
+    // half.
     assert!(rewritten.len() <= bytes.len() + bytes.len() / 2, "output grew by more than the placeholders");
 }
 

@@ -25,8 +25,8 @@ pub(super) const TOKEN: Target = Target::new("ca-attest-token", token, || {
 })
 .tokens(&[b".", b"eyJ", b"e30", b"ImFsZyI6", b"==", b"bm9uZQ"]);
 
-/// JWT claims. The target signs them so that fuzzing reaches the checks after signature verification; a real issuer
-/// also signs tokens for other parties.
+/// JWT claims. The target signs them, so that fuzzing reaches the checks after signature verification. Validly signed
+/// claims can still be hostile, because a real issuer also signs JWTs for other parties.
 pub(super) const CLAIMS: Target = Target::new("ca-attest-claims", claims, || {
     let array_claim = VALID_CLAIMS.replace(r#""3f-9a""#, r#"["a/b",7,true]"#);
     let flattened_claim = VALID_CLAIMS.replace(r#"":{"node":{"uid":"3f-9a"}}"#, r#"/node/uid":"3f-9a""#);

@@ -199,7 +199,8 @@ fn registration(input: &[u8]) {
     for (selector, values) in [("unix:uid:1", vec![]), ("unix:path:/{a}", vec![("a".to_owned(), "x.y".to_owned())])] {
         let spec = EntrySpec::parse(&domain, text, Parent::AnyAgent, &[selector.to_owned()], &[]);
         let Ok(entry) = spec.and_then(|spec| Entry::new(spec, grant, NOW, Revision(1))) else { continue };
-        // Invariant 13: the identity stays in its namespace for any variable value.
+        // Invariant 13: the SPIFFE ID stays in the registration entry's namespace, whatever values the template
+        // variables have.
         if let Ok(identity) = entry.identity(&TemplateValues::new(values.into_iter().collect()).unwrap()) {
             assert!(identity.spiffe_id.is_owned_by(&namespace));
         }

@@ -59,7 +59,7 @@ pub(super) const KEY_FILE: Target = Target::new("client-key-file", key_file, || 
     b"Proc-Type: 4,ENCRYPTED\n\n",
 ]);
 
-/// Addresses, index tokens and socket paths.
+/// Addresses, index tokens (read consistency positions) and socket paths.
 pub(super) const TEXT: Target = Target::new("client-text", parse_text, || {
     text_seeds(&[
         "127.0.0.1:7443",

@@ -122,7 +122,8 @@ fn shares(input: &[u8]) {
     }
 }
 
-/// Every extracted object reads back as itself, and only as its own kind.
+/// Checks that each extracted object parses again to the same bytes, and that a private key never parses as a public
+/// key or a certificate request.
 fn read_pki_file(input: &[u8]) {
     if let Ok(key) = pki_file::private_key(input) {
         let key = key.expose();

@@ -9,10 +9,11 @@ use prost::Message;
 
 use crate::Target;
 
-/// Entry payloads and memberships, as encoded in the log and on the wire.
+/// Raft log entry payloads and memberships, as encoded in the log and on the wire.
 pub(super) const PAYLOAD: Target = Target::new("raft-payload", payload, || {
     let stored_membership = entry::sample_membership();
-    // Skip the log ID (a presence marker and two numbers) to get the membership as a payload encodes it.
+    // The third seed is a membership payload. A payload has no log ID, so skip the stored membership's first three
+    // bytes (a presence marker and two numbers).
     vec![b"\x01".to_vec(), b"\x02order".to_vec(), [b"\x03", &stored_membership[3..]].concat(), stored_membership]
 });
 
@@ -36,8 +37,8 @@ pub(super) const MESSAGE: Target = Target::new("raft-message", message, || {
         .collect()
 });
 
-/// On-disk snapshot, durable watermark and log records. They are unencrypted here so that the fuzzer can mutate all of
-/// their contents.
+/// The on-disk snapshot, log records and durable watermark (the vote and last synced log position). They are
+/// unencrypted here so that the fuzzer can mutate all of their contents.
 pub(super) const FILES: Target = Target::new("raft-files", files, || {
     let path = scratch_file("seed");
     entry::write_snapshot(&path, &entry::sample_membership(), b"a state");

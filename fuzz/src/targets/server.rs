@@ -133,12 +133,13 @@ pub(super) const FILTER: Target = Target::new("server-filter", filter, || {
     ])
 })
 .tokens(&[b" AND ", b" OR ", b"NOT ", b"labels.", b"usage.count_time", b":*", b"!=", b"((((", b"'", b"\\"])
-// The first filter loads the descriptors of all protobuf messages, which stay in memory.
+// Parsing the first filter loads the descriptors of all protobuf messages, which stay in memory.
 .spare_bytes(8 << 20);
 
 fn filter(input: &[u8]) {
     let Some(text) = text(input) else { return };
-    // Extending a long or deeply nested filter could exceed the parser's limits.
+    // Skip the `AND` check below for a long or deeply nested filter, because the combined filter could exceed the
+    // parser's limits.
     let is_deeply_nested = text.matches(['(', '-']).count() + text.matches("NOT").count() > 12;
     if entry::filter(text) && !is_deeply_nested && text.len() <= 150 {
         assert!(entry::filter(&format!("({text}) AND enabled = true")));

@@ -86,7 +86,8 @@ fn recipient_must_be_strong_rsa_key() {
     assert!(with_trailing_data.is_err() || with_trailing_data == Ok(expected));
 }
 
-/// Other tools show the DER key for such a file, so the export must not be wrapped for the appended PEM key.
+/// Other tools show only the DER key of a file that has a PEM key appended, so the export must never be wrapped for the
+/// PEM key.
 #[test]
 fn trailing_pem_cannot_override_der_recipient() {
     let der = &wrapping().1;

@@ -43,8 +43,8 @@ pub struct Key {
     pub waiting_period: Millis,
     /// Usage limits that apply to each version.
     pub usage: UsagePolicy,
-    /// The revision at which the usage policy last changed. Quota granted under an earlier policy must not be consumed
-    /// under this one.
+    /// Raft log index at which the usage policy last changed. Quota granted under an earlier policy must not be
+    /// consumed under this one.
     pub usage_revision: Revision,
     /// Versions up to this number were in use before a restore from backup, so their usage is unknown. If the key has a
     /// usage limit, they are treated as having reached it.
@@ -59,7 +59,7 @@ pub struct Key {
     pub revision: Revision,
 }
 
-/// The time and revision at which a change is applied.
+/// The cluster time and Raft log index at which a change is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChangeStamp {
     /// The current cluster time.
@@ -287,7 +287,8 @@ impl Key {
         Ok(())
     }
 
-    /// Enables or disables the key and returns whether its state changed. The revision is updated only if it did.
+    /// Enables or disables the key and returns whether its state changed. The key's `revision` is updated only if the
+    /// state changed.
     ///
     /// # Errors
     /// Returns `KeyDestroyed` if the key is destroyed, and `PreconditionFailed` when enabling a key that is scheduled
@@ -307,8 +308,9 @@ impl Key {
     /// Skips version numbers after a restore from backup, so that a number allocated after the backup is never reused
     /// with different key material.
     ///
-    /// The next version is the first multiple of [`KEY_VERSION_STEP`] that is at least half a step ahead, plus one step
-    /// for each additional cluster generation since the backup, because those generations also started from this state.
+    /// The next version is the first multiple of [`KEY_VERSION_STEP`] that is at least half a step above
+    /// `last_version`. `generations` counts the restores since the backup, including this one. Each earlier restore
+    /// adds one more step, because it may have allocated version numbers from the same starting state.
     pub fn skip_lost_versions(&mut self, generations: u32, revision: Revision) {
         let lower_bound = self.last_version.saturating_add(KEY_VERSION_STEP / 2);
         let first = lower_bound.checked_next_multiple_of(KEY_VERSION_STEP);
@@ -366,8 +368,8 @@ impl Key {
         Err(Refusal::new(Reason::PreconditionFailed, message))
     }
 
-    /// Grants a block of at least `min_amount` of a version's usage quota. The block is for the exclusive use of one of
-    /// the cluster's `nodes`.
+    /// Grants one node a block (a portion for its exclusive use) of a version's usage quota, of at least `min_amount`.
+    /// `nodes` is the number of nodes that share the quota.
     ///
     /// # Errors
     /// Returns `UsageExhausted` if less than `min_amount` remains under the usage limit, and `PreconditionFailed` if

@@ -198,7 +198,7 @@ fn backup_restore_skips_version_numbers() {
     assert!(key.last_version >= u32::MAX - 9, "version number must not decrease");
 }
 
-/// If one backup is restored twice, the second generation must not reuse version numbers from the first.
+/// If one backup is restored twice, the second restore must not reuse version numbers allocated after the first.
 #[test]
 fn each_generation_gets_distinct_version_numbers() {
     let next = |generations| {
@@ -278,7 +278,7 @@ fn scheduled_destruction_blocks_use_and_is_cancelable() {
     assert_eq!(refusal_reason(version.restore(1, stamp(7_000, 13))), Some(Reason::KeyDestroyed));
 }
 
-/// The destruction may have been canceled after the backup was taken.
+/// A restore restarts the waiting period, because the destruction may have been canceled after the backup was taken.
 #[test]
 fn backup_restore_restarts_waiting_period() {
     let (mut key, mut version) = key(None);

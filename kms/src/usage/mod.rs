@@ -232,10 +232,10 @@ impl UsagePolicy {
         Ok(())
     }
 
-    /// Returns whether usage-based rotation is due. It never is without a rotation threshold.
+    /// Returns whether usage-based rotation is due. Always false if the policy has no rotation threshold.
     ///
-    /// Rotation is due when a threshold is reached, or when the quota left under the hard limit may not fit a
-    /// maximum-size message. Without the second rule, that message would be refused and no rotation would follow.
+    /// Rotation is due when a threshold is reached, or when the quota left under the hard limit may be too small for a
+    /// maximum-size message. Without the second rule, such a message would be refused without triggering a rotation.
     #[must_use]
     pub fn is_rotation_due(&self, used: Usage) -> bool {
         let Usage { uses, bytes } = self.usage_limit.remaining(used);
@@ -263,11 +263,12 @@ impl VersionUsage {
         Self { granted: Usage::default(), since: now, last_grant_time: now, blocks: 0 }
     }
 
-    /// Grants a block of quota to one of the cluster's `nodes`.
+    /// Grants one node a block (a portion for its exclusive use) of quota. `nodes` is the number of nodes that share
+    /// the quota.
     ///
-    /// For each nonzero field of `min_amount`, the block is a share of the remaining quota: at least the requested
-    /// amount, and never more than the hard limit allows. A field with no threshold or limit is granted as `u64::MAX`
-    /// and is not counted.
+    /// Uses and bytes are granted separately. If `min_amount` requests some, the block has a share of the remaining
+    /// quota: at least the requested amount, and never more than the hard limit allows. If uses or bytes have no
+    /// threshold or limit, they are granted as `u64::MAX` and are not counted.
     ///
     /// # Errors
     /// Returns `UsageExhausted` if less than `min_amount` remains under the hard limit.
@@ -277,8 +278,8 @@ impl VersionUsage {
         if remaining.checked_sub(min_amount).is_none() {
             return Err(exhausted(usage_limit, remaining, min_amount));
         }
-        // Rotation may be slightly late, so the share of a rotation threshold is constant. The share of a hard limit
-        // shrinks with the remaining quota.
+        // Under a rotation threshold, blocks have a constant size, because rotation may be slightly late. Under a hard
+        // limit, blocks shrink as the remaining quota does.
         let share = |min_amount: u64, remaining: u64, threshold: Option<u64>, max_block: u64| {
             let base = remaining.min(threshold.unwrap_or(u64::MAX));
             let share = base / USAGE_BLOCK_DIVISOR.saturating_mul(nodes.max(1));
@@ -301,8 +302,8 @@ impl VersionUsage {
     /// Estimates when `limits` will be reached at the average rate so far. If a limit has already been reached, returns
     /// the time of the latest grant.
     ///
-    /// There is no estimate until [`MIN_FORECAST_WINDOW`] has elapsed and more than two blocks per node have been
-    /// granted, because a node receives a block before it consumes any quota.
+    /// There is no estimate until [`MIN_FORECAST_WINDOW`] has elapsed and more than two blocks of quota per node have
+    /// been granted. Earlier estimates would overstate the rate, because quota is granted before it is consumed.
     #[must_use]
     pub fn forecast(&self, limits: &UsageLimits, nodes: u64, now: Time) -> Option<Time> {
         let elapsed = u128::from(now.since(self.since).0);

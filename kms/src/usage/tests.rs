@@ -132,7 +132,8 @@ fn forecast_extrapolates_average_rate() {
     assert_eq!(used.forecast(&uses(1_000), 3, Time(700)), Some(Time(600)), "reached");
 }
 
-/// A node that needs only uses must not also be granted bytes, which would be counted but never consumed.
+/// A node that requests only operations (`uses`) must not also be granted `bytes`, which would be counted but never
+/// consumed.
 #[test]
 fn only_requested_fields_are_granted() {
     let policy = limit_policy(UsageLimits { uses: Some(10_000), bytes: Some(1_000_000) });

@@ -119,8 +119,8 @@ impl<M: Machine> RaftHandle<M> {
         let expires_at = Instant::now() + timeout;
         let status = self.status();
         if status.role == Role::Leader && id == status.node {
-            // Between the two steps this node would be a non-voting leader, from which openraft accepts no further
-            // changes.
+            // Removal takes two steps: demote the voter, then remove the node. In between, this node would be a
+            // non-voting leader, from which openraft accepts no further changes.
             return Err(ChangeError::Refused(format!(
                 "{id} is the leader; transfer leadership to another voter first"
             )));
@@ -145,7 +145,8 @@ impl<M: Machine> RaftHandle<M> {
             return Err(ChangeError::Refused(format!("{to} is not a voter")));
         }
         if to == status.node {
-            // openraft would wait for this node to take over from itself, and reject entries in the meantime.
+            // This node is already the leader. Asking openraft anyway would make it wait for the node to take over from
+            // itself, and reject log entries in the meantime.
             return Ok(());
         }
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|error| ChangeError::Fatal(error.to_string()))?;

@@ -1,8 +1,8 @@
 //! Erasure: removes all data up to a given log entry from a node's disk (docs/spec/destroy.md §2).
 //!
-//! raft-log only removes whole files, so the log file that contains the entry is closed first. Two snapshots are then
-//! taken past the end of that file, which lets the log be purged and the file be removed. The files are not
-//! overwritten, because their contents are encrypted.
+//! The raft-log crate removes only whole files, so the log file that contains the entry is closed first. Two snapshots
+//! are then taken past the end of that file, because the log is purged only up to the older of two snapshots. The purge
+//! removes the file. Files are not overwritten, because their contents are encrypted.
 
 use std::time::Duration;
 

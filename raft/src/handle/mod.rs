@@ -42,7 +42,7 @@ use crate::storage::snapshot::SnapshotStore;
 use crate::system::{DedicatedRuntime, blocking};
 use crate::type_config::{Payload, TypeConfig, log_id_parts};
 
-/// Delay before a leader without a confirmed lease retries a proposal.
+/// Delay before retrying a proposal on a leader whose Raft leader lease is not confirmed by a quorum.
 const LEASE_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Delay before retrying a read index request.
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -151,7 +151,8 @@ impl<M: Machine> RaftHandle<M> {
 
         let (stop, weak_log) = (CancellationToken::new(), log.downgrade());
         let (status, status_receiver) = watch::channel(Arc::new(Status::initial(config.node, Members::default())));
-        // If either task fails, both stop. That closes the status channel, which the owner of this handle watches.
+        // If either the peer server or the maintenance task fails, both stop. That closes the status channel, which the
+        // owner of this handle watches.
         let supervisor = Supervisor::new(stop.clone());
         let peer_server =
             serve(&raft, local_node, &snapshots, &disk_monitor, peer_config, caller_runtime, stop.clone());
@@ -170,7 +171,8 @@ impl<M: Machine> RaftHandle<M> {
             erasure: Arc::clone(&erasure),
             stop: stop.clone(),
         };
-        // It returns when openraft stops, which a shutdown does before it cancels `stop`.
+        // The maintenance task may finish without failing: it returns when openraft stops, and a shutdown stops
+        // openraft before it cancels `stop`.
         let maintenance = tokio::spawn(supervisor.supervise_finite("raft maintenance", maintenance.run()));
         let tasks = tokio::sync::Mutex::new(vec![peer_server, maintenance]);
         Ok(Inner {
@@ -289,8 +291,8 @@ impl<M: Machine> RaftHandle<M> {
             RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => ReadError::NoLeader,
         })?;
         let read = linearizer.read_log_id();
-        // A leader's read index is at or after its own first entry, so that entry's term is the current term (Raft
-        // §6.4).
+        // A leader's read index is at or after the first entry of its term, so the entry at the read index has the
+        // current term (Raft §6.4).
         let (term, index) = (**read.committed_leader_id(), read.index());
         self.await_applied(index, expires_at.saturating_duration_since(Instant::now())).await?;
         Ok(term)
@@ -463,8 +465,8 @@ impl<M: Machine> RaftHandle<M> {
                 Err(RaftError::APIError(error)) => error,
             };
             match error {
-                // Nothing was proposed. This node is still the leader as far as it knows, but was just elected or its
-                // lease has expired.
+                // Nothing was proposed. This node is still the leader as far as it knows, but it was just elected or
+                // its Raft leader lease has expired.
                 ClientWriteError::ForwardToLeader(forward) if forward.reason == ForwardReason::LeaseExpired => {
                     tokio::time::sleep(LEASE_RETRY_INTERVAL).await;
                 }

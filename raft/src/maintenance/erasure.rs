@@ -59,8 +59,11 @@ impl ErasureTracker {
         self.0.send_modify(|progress| progress.closed_file = Some(file));
     }
 
-    /// Returns the index up to which entries are erased once the files freed by a purge to `purged` are removed. This
-    /// is limited to the closed file: later entries may still be in the active file, even if they were purged.
+    /// Returns the index up to which the disk is erased, once the log is purged to `purged` and the freed files are
+    /// removed.
+    ///
+    /// The result covers only the log file that was closed for this erasure. Later entries may still be in the active
+    /// file, even if they were purged.
     pub(crate) fn erasable_index(&self, purged: u64) -> Option<u64> {
         let ErasureProgress { closed_file: closed, erased_index: erased, .. } = *self.0.borrow();
         let file = closed.filter(|file| purged >= file.end_index)?;

@@ -1,8 +1,12 @@
 //! Background maintenance for a Raft node.
 //!
-//! A single task advances the durable watermark, triggers snapshots when the log has grown, purges the log up to the
-//! older of two verified snapshots, checks free disk space and publishes the node's status. It has no effect on the
-//! order of entries.
+//! A single task does the following, none of which affects the order of log entries:
+//!
+//! - Records the synced end of the log in the durable watermark file.
+//! - Triggers snapshots when the log has grown.
+//! - Purges the log up to the older of two verified snapshots.
+//! - Checks free disk space.
+//! - Publishes the node's status.
 
 pub(crate) mod erasure;
 mod leader_transfer;
@@ -48,11 +52,13 @@ pub(crate) struct Maintenance<M: Machine> {
     pub(crate) stop: CancellationToken,
 }
 
-/// After this long, a snapshot no longer requires the log to have grown by half the size of the previous one. This
-/// keeps replay at startup short without saturating the disk with snapshots under load.
+/// Within this time after a snapshot, the next one is due only if the log has also grown by half of that snapshot's
+/// size. Afterward, the configured minimum growth is enough. This keeps replay at startup short without saturating the
+/// disk with snapshots under load.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(60);
-/// Assumed snapshot transfer rate, in bytes per second. The interval is extended for snapshots that take longer to send
-/// at this rate. Otherwise newer snapshots could purge the log that follows a snapshot before its transfer completes.
+/// Assumed snapshot transfer rate, in bytes per second. [`SNAPSHOT_INTERVAL`] is extended for a snapshot that takes
+/// longer than that interval to send. Otherwise the log entries that the receiver needs next could be purged before the
+/// transfer completes.
 const SNAPSHOT_TRANSFER_RATE: u64 = 4 * 1_024 * 1_024;
 
 /// Tracks log growth since the last snapshot, to decide when the next one is due.
@@ -97,7 +103,7 @@ impl<M: Machine> Maintenance<M> {
             };
             tokio::select! {
                 () = self.stop.cancelled() => return self.finish().await,
-                // Raft may be seen to stop before the cancellation arrives.
+                // During shutdown, these channels may close before this task is canceled.
                 changed = server.changed() => if changed.is_err() { return self.finish().await },
                 changed = metrics_changed => if changed.is_err() { return self.finish().await },
                 _ = disk_tick.tick() => self.check_disk(&mut transfer_task).await,
@@ -116,8 +122,8 @@ impl<M: Machine> Maintenance<M> {
         }
     }
 
-    /// Advances the watermark to the end of the log on every exit path, so that a log truncated while the node is down
-    /// is detected.
+    /// Records the end of the log in the durable watermark file, so that a log truncated while the node is down is
+    /// detected. Called on every exit path.
     async fn finish(&self) {
         self.advance_watermark().await;
         self.log.flush_without_sync();
@@ -172,8 +178,8 @@ impl<M: Machine> Maintenance<M> {
         }
     }
 
-    /// Triggers a snapshot if the log has grown enough, or to replace a corrupt one (two are required). `startup_index`
-    /// is the last log index at startup.
+    /// Triggers a snapshot if the log has grown enough, or to replace a corrupt snapshot, because purging the log
+    /// requires two valid ones. `startup_index` is the last log index at startup.
     async fn snapshot_if_due(&self, growth: &mut LogGrowth, startup_index: u64) {
         // Wait for a leader, so that snapshot I/O does not slow down an election after a restart with a long log. Only
         // new commits prove that there is a leader: the one named in the stored vote may be gone.
@@ -205,8 +211,11 @@ impl<M: Machine> Maintenance<M> {
         }
     }
 
-    /// Advances a pending erasure. The first step closes the log file that contains the entries to erase. Once the log
-    /// is purged past the end of that file, the second step waits for its removal and deletes quarantined snapshots.
+    /// Advances a pending erasure by one of two steps:
+    ///
+    /// 1. Close the log file that contains the entries to erase.
+    /// 2. Once the log is purged past the end of that file, delete the snapshots that were set aside as corrupt, and
+    ///    wait for the file to be removed.
     ///
     /// The file is not closed until there is space for another snapshot. Destroyed data is never served, so erasure can
     /// wait.
@@ -255,8 +264,8 @@ impl<M: Machine> Maintenance<M> {
     }
 }
 
-/// Returns whether to take a snapshot now: the log has grown or a corrupt snapshot needs a replacement, and the snapshot
-/// would not use up the remaining disk space. A replacement stays pending until this returns true.
+/// Returns whether to take a snapshot now. That requires a reason (the log has grown, or a corrupt snapshot needs a
+/// replacement) and enough disk space. A request for a replacement stays pending until this returns true.
 async fn begin_snapshot(snapshots: &SnapshotStore, disk_monitor: &DiskMonitor, has_grown: bool) -> bool {
     if !has_grown && !snapshots.needs_replacement() {
         return false;

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use types::NodeId;
 
-/// The addresses at which this node dials its peers. Clones share the same entries.
+/// The addresses at which this node dials its peers. Clones share the same addresses.
 ///
-/// An entry takes precedence over [`Member::address`](crate::Member::address), because the membership cannot be changed
-/// while a quorum is unreachable. Every connection is pinned to the member's key, so a wrong address cannot reach another node.
+/// An address stored here takes precedence over [`Member::address`](crate::Member::address), because the membership
+/// cannot be changed while a quorum is unreachable. Every connection is pinned to the member's key, so a wrong address
+/// cannot reach another node.
 #[derive(Clone, Debug, Default)]
 pub struct PeerAddresses(Arc<Mutex<BTreeMap<NodeId, String>>>);
 
@@ -30,7 +31,7 @@ impl PeerAddresses {
         self.entries().entry(id).or_insert_with(|| default.to_owned()).clone()
     }
 
-    /// Removes the entries of the nodes for which `keep` returns false.
+    /// Removes the addresses of the nodes for which `keep` returns false.
     pub fn retain(&self, keep: impl Fn(NodeId) -> bool) {
         self.entries().retain(|id, _| keep(*id));
     }

@@ -121,7 +121,7 @@ impl Acceptor {
         let spki = certificate.and_then(|certificate| (self.spki_hasher)(certificate)).ok_or_else(|| {
             io::Error::new(io::ErrorKind::PermissionDenied, "the peer presented no valid certificate")
         })?;
-        // The handshake succeeds only with the key of a cluster node.
+        // Protect the connection from eviction. Only a cluster node's key can complete the handshake.
         tls.get_ref().0.slot().protect();
         let closing = Box::pin(self.closing.clone().cancelled_owned());
         let session = self.sessions.register(spki);

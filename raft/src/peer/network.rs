@@ -97,8 +97,8 @@ impl Network {
     pub(super) fn rpc_error(&self, action: RPCTypes, timeout: Duration, status: &Status) -> RPCError<TypeConfig> {
         match status.code() {
             Code::DeadlineExceeded => self.timeout_error(action, timeout).into(),
-            // Transport failures can be `LeaderChanged` as well as `Unavailable`. Back off for refusals too, since they
-            // are unlikely to clear soon.
+            // Treat every other status as unreachable, so that openraft backs off. A transport failure can have several
+            // status codes, and a peer that refused a request is unlikely to accept it soon.
             _ => Unreachable::from_string(format!("{}: {}", self.target, format_status(status))).into(),
         }
     }

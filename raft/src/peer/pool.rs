@@ -93,7 +93,8 @@ impl ConnectionPool {
         let tls = Arc::clone(&self.shared.client_tls);
         let (member, addresses) = (member.clone(), self.shared.addresses.clone());
         let connector = tower::service_fn(move |_| {
-            // Looked up for each connection: openraft keeps its channels while a node moves.
+            // Look up the address for each connection, because openraft keeps using the same channel after a peer's
+            // address changes.
             let address = addresses.get(id).unwrap_or_else(|| member.address.clone());
             let (tls, member) = (Arc::clone(&tls), Member { address, spki: member.spki });
             async move {

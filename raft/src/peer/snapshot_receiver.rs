@@ -92,7 +92,7 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Cancels the current transfer, if any, and waits for the slot.
+    /// Cancels the current transfer, if any, and waits for the lock on the partial snapshot.
     async fn acquire_slot(&self) -> (Slot, CancellationToken) {
         let token = CancellationToken::new();
         let previous = {
@@ -103,7 +103,8 @@ impl SnapshotReceiver {
         (Arc::clone(&self.slot).lock_owned().await, token)
     }
 
-    /// Starts or resumes the given snapshot in the slot, and returns how much of it has been received.
+    /// Starts or resumes receiving the given snapshot under the lock `slot`, and returns how much of it has been
+    /// received.
     async fn prepare(&self, slot: Slot, meta: SnapshotMeta) -> Result<(Slot, ChunkSummary), Status> {
         let snapshots = self.snapshots.clone();
         run_blocking(slot, move |slot| {
@@ -176,7 +177,7 @@ where
     Ok(parts.next().await.transpose()?.and_then(|part| part.part))
 }
 
-/// Runs `work` on a blocking thread, which holds the slot until it is done.
+/// Runs `work` on a blocking thread, which holds the lock on the partial snapshot until `work` is done.
 async fn run_blocking<T: Send + 'static>(
     mut slot: Slot,
     work: impl FnOnce(&mut Slot) -> io::Result<T> + Send + 'static,

@@ -33,8 +33,8 @@ impl From<wire::SnapshotProgress> for ResumePoint {
 /// Channel for outgoing snapshot parts. An error ends the stream.
 pub(super) type PartSender = mpsc::Sender<Result<wire::SnapshotPart, Status>>;
 
-/// Streams a snapshot into `parts`, with backpressure. A read error is sent to the receiver, and a corrupt snapshot is
-/// quarantined.
+/// Streams a snapshot into `parts`, with backpressure. A read error is sent to the receiver, and a corrupt snapshot
+/// file is renamed to `.damaged`.
 pub(super) async fn send(
     snapshots: SnapshotStore,
     file: SnapshotFile,

@@ -26,7 +26,8 @@ pub enum DiskSpace {
     /// All writes are accepted.
     #[default]
     Sufficient,
-    /// A leader accepts only critical entries, and tries to transfer leadership to a node with enough space.
+    /// A leader accepts only the log entries that keep the cluster running (`propose_critical`), and tries to transfer
+    /// leadership to a node with enough space.
     Low,
     /// No entries are accepted. Votes and heartbeats continue.
     Exhausted,

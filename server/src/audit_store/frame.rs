@@ -7,7 +7,8 @@ use types::limits::AUDIT_LEAF_BYTES_MAX;
 const MAGIC: &[u8; 8] = b"CHYAUD01";
 /// Marks the start of a frame. Leaves are ASCII, so they never contain these bytes.
 pub(super) const FRAME_MAGIC: [u8; 2] = [0xc5, 0xa7];
-/// Length of the frame header: magic, leaf length and synced count.
+/// Length of the frame header: the magic, the leaf length, and the number of records that were durable when the frame
+/// was written.
 pub(super) const FRAME_HEADER_BYTES: usize = 2 + 4 + 8;
 /// Length of the chain hash that follows the leaf.
 pub(super) const CHAIN_BYTES: usize = 32;
@@ -139,11 +140,12 @@ pub(super) fn read<'a>(previous: &Chain, bytes: &'a [u8]) -> Option<Frame<'a>> {
     (next_chain(previous, synced, leaf_hash(leaf)) == chain).then_some(Frame { leaf, synced, chain, len })
 }
 
-/// Returns true if `bytes` contains a valid frame that was written when more than `index` records were durable. `bytes`
-/// follows the chain hash `previous` and starts with an invalid frame.
+/// Returns true if a later frame proves that record `index` was durable. Such a frame is valid and was written when
+/// more than `index` records were durable. `bytes` starts with an invalid frame, and `previous` is the chain hash
+/// before it.
 ///
-/// The previous chain hash directly precedes each frame's magic, so a frame can be verified wherever it is found. If
-/// that hash is itself the damaged part, it is recomputed from the first frame.
+/// Each frame directly follows the chain hash that it links to, so it can be verified wherever it is found in `bytes`.
+/// If only the chain hash at the end of the first frame is damaged, it is recomputed from that frame's contents.
 pub(super) fn proves_durable(previous: &Chain, bytes: &[u8], index: u64) -> bool {
     let is_proof = |frame: Frame<'_>| frame.synced > index;
     let has_proof = bytes.windows(CHAIN_BYTES + FRAME_MAGIC.len()).enumerate().any(|(at, window)| {

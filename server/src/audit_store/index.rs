@@ -23,7 +23,8 @@ pub(super) struct Index {
 struct IndexState {
     /// `None` if the database is not open. Searches then scan the logs.
     db: Option<sled::Db>,
-    /// Incremented on each rebuild. Each generation has its own directory, because sled releases its file lock late.
+    /// Incremented each time the index is rebuilt. Each rebuild uses a new directory, because sled does not release its
+    /// file lock immediately.
     generation: u64,
     /// For each log, the number of leading blocks that were checked against the log or indexed since startup.
     verified_blocks: BTreeMap<LogName, u64>,

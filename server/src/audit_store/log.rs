@@ -34,7 +34,8 @@ pub(super) struct Log {
     writer: Thread,
 }
 
-/// Counts a certificate or JWT issuance as in progress. It is dropped when the issuance has been recorded or abandoned.
+/// Counts a certificate or JWT issuance as in progress. Drop the guard once the issuance has been recorded or
+/// abandoned.
 #[must_use = "the issuance is counted only while the guard is held"]
 #[derive(Debug)]
 pub struct IssuanceGuard(Arc<AtomicU32>);

@@ -84,9 +84,11 @@ struct Shared {
 impl AuditStore {
     /// Opens or creates the store in `dir`. Blocks while the newest segments are read.
     ///
-    /// `committed` holds the latest heads in Raft for the cluster log and this node's log. Each log must contain its
-    /// head, except that the cluster log may lag, because replay or peers supply its missing leaves. `reserve_bytes` of
-    /// disk space are reserved for records in case the disk fills up; production uses
+    /// `committed` holds the latest heads committed to Raft for the cluster log and this node's log. Each log must
+    /// contain all the records that its committed head covers. Only the cluster log may be shorter, because Raft replay
+    /// or peers supply its missing leaves.
+    ///
+    /// `reserve_bytes` of disk space are reserved for records in case the disk fills up; production uses
     /// [`types::limits::AUDIT_RESERVE_BYTES`].
     ///
     /// # Errors
@@ -155,8 +157,8 @@ impl AuditStore {
         self.shared.node
     }
 
-    /// Returns the remaining bytes of the disk reserve. At 0, a full disk stops the node from responding and it gives
-    /// up its lease.
+    /// Returns the remaining bytes of the disk reserve. If none remain and the disk is full, the node stops serving
+    /// requests and gives up its node lease.
     #[must_use]
     pub fn reserve_left_bytes(&self) -> u64 {
         self.shared.reserve.remaining_bytes()
@@ -292,8 +294,9 @@ impl AuditStore {
 
 /// An audit store in which only the cluster log is open.
 ///
-/// The cluster log needs no committed head at startup, because replay recreates any missing leaves at its end. It can
-/// therefore be read while Raft restores the state, which holds the committed head of the node's own log.
+/// Opening the node's own log needs its committed head, which is known only after Raft has restored the state. The
+/// cluster log needs no committed head, because Raft replay recreates any leaves missing at its end. It can therefore
+/// be read while Raft is still restoring the state.
 pub struct PartialAuditStore {
     dir: PathBuf,
     node: LogName,
@@ -394,9 +397,10 @@ fn open_log(
 /// Capacity of the indexer's queue. Messages that do not fit are dropped, and the indexer reads those blocks itself.
 const INDEXER_QUEUE_CAPACITY: usize = 16;
 
-/// Returns a sync callback that notifies the indexer when a block is complete, with the block's summary if the events
-/// are available. Most syncs complete no block, and a needless thread wake-up costs a request more than its encryption
-/// does.
+/// Returns a callback to run after each sync. When a block of records is complete, it notifies the indexer, and
+/// includes the block's summary if the events are available.
+///
+/// Other syncs do not wake the indexer, because a thread wake-up costs a request more than its encryption does.
 fn indexer_notifier(
     indexer_tx: &SyncSender<IndexerMessage>,
     log: LogName,

@@ -20,7 +20,8 @@ pub(super) struct RecoveredLog {
     pub(super) truncated_bytes: u64,
 }
 
-/// Opens or creates a log, which must contain the head `committed`. Only the cluster log may end before that head.
+/// Opens or creates a log, which must contain all the records that the head `committed` covers. Only the cluster log
+/// may be shorter.
 pub(super) fn recover(disk: &dyn Disk, dir: &Path, committed: &Head) -> Result<RecoveredLog, OpenError> {
     let log = committed.log;
     let files = LogFiles::list(dir, log)?;
@@ -36,8 +37,8 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path, committed: &Head) -> Result<R
         let reason = "earlier segment files are missing";
         return Err(OpenError::Damaged { log, index: 0, file: first.path.clone(), reason });
     }
-    // Skip closed segments before the committed head: the next segment's header covers them, and `verify` checks them
-    // in full. For a log that may end before its committed head, skip all closed segments.
+    // Skip closed segments that end before the committed head. The next segment's header summarizes them, and `verify`
+    // checks them in full. For the cluster log, which may be shorter than its committed head, skip all closed segments.
     let trusted_size = if is_only_copy(log) { committed.size } else { committed.size.max(last.first) };
     let from = segments.partition_point(|segment| segment.first <= trusted_size).saturating_sub(1);
     let mut scan = Scanner { committed, dir, tail: None };
@@ -128,8 +129,8 @@ impl Scanner<'_> {
     }
 }
 
-/// Returns true if this node has the only reliable copy of the log. Cluster log leaves can be replayed or fetched from
-/// any node, so the state may be ahead of them. A node's own log has no guaranteed second copy.
+/// Returns true if this node has the only reliable copy of the log, which is the case for its own log. The cluster log
+/// may lag behind the replicated state, because its leaves can be replayed or fetched from any node.
 const fn is_only_copy(log: LogName) -> bool {
     matches!(log, LogName::Node(_))
 }

@@ -143,8 +143,8 @@ pub(super) fn search<'a>(
         for scan in &mut scans {
             scan.advance(&mut budget)?;
         }
-        // Ordering needs the newest match of every log. If one is unknown, end the page; the token records where to
-        // resume.
+        // Results are ordered across logs, which needs the newest match of each log. If the scan budget ran out before
+        // one was found, end the page. The page token records where to resume.
         if scans.iter().any(LogScan::is_incomplete) {
             break;
         }

@@ -22,15 +22,17 @@ use super::recover::{RecoveredLog, create_segment};
 use super::reserve::Reserve;
 use crate::common::wake_batch;
 
-/// After a batch with at least this many urgent jobs, the writer pauses to let the next batch grow. Syncs and thread
-/// wake-ups cost CPU time, which a busy node lacks. With fewer jobs the pause only adds latency: at 16 calls in flight
-/// it reduced throughput by 4%.
+/// After a batch with at least this many urgent jobs (those other than issuance records), the writer pauses to let the
+/// next batch grow. Larger batches save syncs and thread wake-ups, which cost CPU time on a busy node. With fewer jobs
+/// the pause only adds latency: at 16 calls in flight it reduced throughput by 4%.
 const BUSY_BATCH_JOBS: u32 = 32;
 /// Length of the pause after a busy batch. It is small compared with the latency at that load.
 const BUSY_BATCH_PAUSE: Duration = Duration::from_micros(100);
-/// How long an issuance record waits for others: the delay per other issuance in progress, and the maximum delay. Any
-/// other record ends the wait and shares the sync. Without this, the syncs of a mass renewal would take disk time from
-/// encryption (ADR 0019).
+/// How long the writer delays the sync of an issuance record to batch it with others: the delay per other issuance in
+/// progress, and the maximum delay.
+///
+/// Any other kind of record ends the wait and shares the sync. Without the delay, the syncs of a mass renewal would
+/// take disk time from encryption requests (ADR 0019).
 const ISSUANCE_DELAY: (Duration, Duration) = (Duration::from_micros(25), Duration::from_micros(2_500));
 
 /// Tells a caller that its records are durable, with the index of the first.
@@ -45,7 +47,8 @@ pub(super) enum Job {
 }
 
 impl Job {
-    /// Returns true unless the job is an issuance record. Agents renew ahead of time, so those can wait.
+    /// Returns true unless the job is an issuance record. Issuance records can wait, because agents renew SVIDs before
+    /// they expire.
     pub(super) fn is_urgent(&self) -> bool {
         !matches!(self, Self::Event(event, _) if event.action.is_issuance())
     }
@@ -293,8 +296,8 @@ impl Writer {
             }
             Err(error) => {
                 tracing::warn!(log = %self.log, %error, "cannot create the next audit log segment; continuing with the current one");
-                // The new segment may already have been renamed into place. It would conflict with records appended to
-                // the current one.
+                // Remove the new segment file in case it was already renamed into place. It would conflict with further
+                // records appended to the current segment.
                 let path = super::files::segment_path(&self.files.dir, self.tail.frontier.size());
                 match std::fs::remove_file(&path) {
                     Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -318,7 +321,7 @@ impl Writer {
     }
 }
 
-/// Waits for a job; none when every sender is gone. `waker` unparks this thread.
+/// Waits for a job. Returns `None` once all senders are dropped. `waker` must unpark this thread.
 fn next_job(jobs: &mut mpsc::Receiver<Job>, waker: &Waker) -> Option<Job> {
     loop {
         match jobs.poll_recv(&mut Context::from_waker(waker)) {

@@ -28,7 +28,7 @@ pub(crate) struct NewGeneration {
     pub(crate) record: Option<Vec<u8>>,
 }
 
-/// Applies the entry that starts the next generation.
+/// Applies to `state` the log entry that starts the next cluster generation.
 pub(crate) fn start_generation(mut state: State, params: GenerationParams) -> Result<NewGeneration, BackupError> {
     let GenerationParams { latest_generation, backup, info, compromised, quarantine, replayed_revocations, now } =
         params;

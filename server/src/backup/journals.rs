@@ -75,7 +75,8 @@ fn journal_error(path: &Path, source: JournalError) -> BackupError {
     BackupError::Journal { path: path.to_owned(), source }
 }
 
-/// Rejects an implausible clock. Cluster time continues from it, and anything that expires as a result stays expired.
+/// Rejects a machine clock that is too far from the cluster's last known time. After the restore, cluster time
+/// continues from this clock, and anything that expires as a result stays expired.
 ///
 /// # Errors
 /// Returns [`BackupError::Clock`], stating whether the clock is ahead or behind.

@@ -341,7 +341,7 @@ fn rejects_other_cluster_and_wrong_backup_key() {
     let (cluster, other) = (TestCluster::new(), TestCluster::new());
     let bytes = other.backup(|_| {});
     assert!(matches!(cluster.verify(&bytes), Err(BackupError::OtherCluster { .. })));
-    // A forger knows the recipient and signs with its own key, while the manifest names ours.
+    // A forger encrypts to our recipient and signs with its own key, while the manifest names our cluster key.
     let forged = cluster.backup(|parts| parts.signer = P256Signer::generate());
     assert!(matches!(cluster.verify(&forged), Err(BackupError::Damaged(_))));
     let (_dir, path) = write_temp_file(&cluster.backup(|_| {}));

@@ -50,7 +50,8 @@ mod tests {
         fn exit(&self, _: &Id) {}
     }
 
-    /// Joining and sealing use this too, and their errors were logged as failures to unseal.
+    /// Regression test: `log_internal` used to log every error as a failure to unseal, including errors from joining
+    /// and sealing.
     #[test]
     fn log_names_only_the_error() {
         let capture = Arc::new(Capture::default());

@@ -75,7 +75,7 @@ pub(crate) const fn code(reason: Reason) -> Code {
 /// Returns how long a client should wait before retrying, or `None` if there is no suggested delay.
 pub(crate) const fn retry_after(reason: Reason) -> Option<Duration> {
     match reason {
-        // A short delay is enough, because the retry itself waits if necessary.
+        // A short delay is enough, because the node waits while handling the retry if it needs to.
         Reason::Conflict | Reason::PropagationPending | Reason::ChecksumMismatch => Some(Duration::from_millis(50)),
         // Slightly longer than a leadership transfer takes.
         Reason::DiskFull | Reason::JournalPending => Some(Duration::from_secs(1)),

@@ -38,10 +38,10 @@ pub(crate) struct Metrics {
     pub state_hash_mismatched: Gauge<i64, AtomicI64>,
     /// When the active API root expires, in Unix seconds.
     pub api_root_expiry: Gauge<i64, AtomicI64>,
-    /// Scheduled backups that succeeded, and those that failed.
+    /// Number of scheduled backups that succeeded. `backups_failed` counts the others.
     pub backups: Counter<u64, AtomicU64>,
     pub backups_failed: Counter<u64, AtomicU64>,
-    /// 1 while the revocation journal cannot be written, and the number of failed writes.
+    /// 1 while the revocation journal cannot be written, otherwise 0. `journal_failures` counts the failed writes.
     pub journal_behind: Gauge<i64, AtomicI64>,
     pub journal_failures: Counter<u64, AtomicU64>,
     /// Number of keys that are overdue for rotation.
@@ -64,12 +64,13 @@ pub(crate) struct UsageCounters {
 }
 
 impl UsageCounters {
-    /// Counts a quota block granted to this node.
+    /// Counts a quota block (a share of a key version's usage limit) granted to this node.
     pub(crate) fn leased(&self) {
         self.leased.inc();
     }
 
-    /// Counts a use that was refused because the usage limit was reached or no quota block was available.
+    /// Counts a key use that was refused because the usage limit was reached or this node could not get more usage
+    /// quota.
     pub(crate) fn refused(&self) {
         self.refused.inc();
     }

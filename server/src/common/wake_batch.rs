@@ -64,7 +64,7 @@ mod tests {
 
     use super::*;
 
-    /// A timeout that a thread which has been woken never reaches.
+    /// A timeout long enough that it expires only if the thread is never woken.
     const LONG_TIMEOUT: Duration = Duration::from_secs(20);
     const SHORT_TIMEOUT: Duration = Duration::from_millis(5);
 

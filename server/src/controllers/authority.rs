@@ -1,5 +1,5 @@
-//! Rotates the certificate authorities. Each voter publishes its own, and the leader activates, drains and retires
-//! them.
+//! Rotates the certificate authorities. Each voter publishes its own. The leader activates them, later stops them from
+//! signing (drain), and finally removes them from the bundle (retire).
 
 use ca::{Authority, AuthorityState, Serial};
 use crypto::sign::P256Signer;
@@ -38,7 +38,8 @@ pub(super) async fn advance_authorities(unsealed: &UnsealedNode, state: &State) 
             ca::Step::Activate => AuthorityStep::Activate,
             ca::Step::Drain => AuthorityStep::Drain,
             ca::Step::Retire => AuthorityStep::Retire,
-            // Each voter publishes its own authorities, and only operators taint them.
+            // The leader proposes no other step: each voter publishes its own authorities, and only operators mark them
+            // as compromised (taint).
             _ => continue,
         };
         let command = Command::Authority(AuthorityCommand::Advance { authority, step });

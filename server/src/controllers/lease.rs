@@ -50,8 +50,8 @@ impl LeaseRenewal {
     }
 }
 
-/// Clears the previous, longer lease length from the state once no node can hold such a lease. Later leaders then
-/// need not allow for it.
+/// Clears the previous, longer node lease duration from the state once all leases of that duration have expired. Later
+/// leaders then need not assume that a node holds one.
 pub(super) async fn settle_lease(unsealed: &UnsealedNode) {
     let Some(revision) = unsealed.lease_to_settle().await else { return };
     let command = Command::Cluster(ClusterCommand::SettleLease { revision });

@@ -71,7 +71,8 @@ pub(crate) fn start(
     tasks.spawn("attestor key refresh", issuer_keys::run(node(), unsealed()));
     tasks.spawn("membership", membership::run(node(), unsealed()));
 
-    // These end, and thereby stop the node, if a component with its own threads fails.
+    // Each of these tasks watches a component that has its own threads. If the component fails, the task ends, which
+    // stops the node.
     let raft = tasks.raft.clone();
     tasks.spawn("raft", async move { raft.stopped().await });
     tasks.spawn("audit threads", audit_threads::run(unsealed()));

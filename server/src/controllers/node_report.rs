@@ -15,7 +15,7 @@ pub(super) struct NodeReporter {
 }
 
 impl NodeReporter {
-    /// Reports this node's clock and anchors its audit head, once a second.
+    /// Once a second, commits a node report with this node's clock and the head of its audit log.
     pub(super) async fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode) {
         let now = ClockReading::now();
         let interval = limits::NODE_REPORT_INTERVAL.to_std();

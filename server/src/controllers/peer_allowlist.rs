@@ -1,8 +1,8 @@
 //! Maintains the keys that the peer port accepts: those of Raft members, discovered peers, and admitted nodes that are
 //! not yet members.
 //!
-//! This is a separate task because the node loop waits for responses from peers, which can in turn depend on
-//! these pins.
+//! This is separate from the node loop, which waits for responses from peers. Those responses may not arrive until the
+//! accepted keys are updated.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -7,8 +7,8 @@ use crate::node::unsealed::UnsealedNode;
 /// Maximum number of registration entries pruned per tick. Agents and keys each have the same limit.
 const PRUNED_PER_TICK: usize = 64;
 
-/// Removes registration entries that expired a while ago, agents that have been inactive for months, and the
-/// remains of keys that were destroyed long ago.
+/// Removes registration entries that expired a while ago, agents that have been inactive for months, and the tombstones
+/// of keys that were destroyed long ago.
 pub(super) async fn prune(unsealed: &UnsealedNode, state: &State) {
     let entries = state.entries_due(state.time()).take(PRUNED_PER_TICK);
     let entries = entries.map(|(namespace, name)| {

@@ -51,7 +51,7 @@ impl RemovalCheck {
             self.last_removal_check = Some(now);
         }
         if (removed && !is_voter) || (should_check && is_removed_per_peers(node, unsealed).await) {
-            // Use a new task, because decommissioning waits for this one.
+            // Use a new task, because decommissioning waits for the current task to end.
             let task_node = Arc::clone(node);
             node.spawn_finite("decommission", async move { task_node.lifecycle.decommission(&task_node).await });
             return true;

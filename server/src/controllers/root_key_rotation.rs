@@ -45,7 +45,7 @@ struct RotationProgress {
     generated: Option<Arc<Root>>,
     /// The ID of a staged key that no node could supply, and when that was first noticed.
     missing_since: Option<(RootId, Instant)>,
-    /// The active epoch, and the last log index at the time this node had switched to it.
+    /// The active root key epoch, and the last Raft log index just after this node switched to that key.
     switch_log_index: Option<(u32, u64)>,
     last_snapshot_failure: Option<Instant>,
 }
@@ -87,14 +87,16 @@ impl RootKeyRotator {
             }
             Some(staged) => {
                 let stored = self.store_and_confirm(&staged, progress).await;
-                // Do this even if the key could not be obtained, because the leader then generates another.
+                // Run the leader's steps even if the staged key could not be obtained, because the leader then
+                // generates another key.
                 if self.unsealed.is_leader() {
                     self.advance_as_leader(&state, &staged, progress).await?;
                 }
                 stored
             }
         };
-        // Do this during a rotation too, because the staged key may be waiting for an old key's slot.
+        // Discard old keys during a rotation too. A node holds a limited number of root keys, so it may have no room
+        // for the staged key until then.
         self.discard_old_keys(&state, progress).await?;
         result
     }
@@ -102,7 +104,7 @@ impl RootKeyRotator {
     /// Switches all local encryption to the active root key. Seals the node if it does not have that key.
     async fn switch_to_active_key(&self, state: &StateView) -> Result<(), Refusal> {
         let Some((epoch, id)) = state.root_keys().and_then(|row| Some((row.epoch, row.id?))) else { return Ok(()) };
-        // A node that is catching up sees past root keys as active.
+        // While this node catches up, its state may name an earlier root key as active. Do not switch back to it.
         if epoch < self.unsealed.seals.read(crate::keystore::seal::SealRecord::active_epoch).await {
             return Ok(());
         }
@@ -112,7 +114,7 @@ impl RootKeyRotator {
                 "sealing this node because the seal that unsealed it does not contain the active root key {epoch}; \
                  unseal it with the new shares"
             );
-            // Use a new task, because sealing waits for this one.
+            // Use a new task, because sealing waits for the current task to end.
             let node = Arc::clone(&self.node);
             self.node.spawn_finite("seal", async move {
                 if let Err(refusal) = node.lifecycle.seal(&node).await {
@@ -135,7 +137,8 @@ impl RootKeyRotator {
             return Ok(());
         };
         self.unsealed.seals.unstage().await.map_err(internal)?;
-        // A different key with the same epoch may have become active while this node was behind.
+        // Remove the epoch from memory only if it is newer than the active one. A different key with the same epoch may
+        // have become active while this node was behind.
         if epoch > state.root_epoch() {
             self.unsealed.keyring.remove_root_key(epoch);
             self.unsealed.storage_cipher.remove_epoch(epoch);

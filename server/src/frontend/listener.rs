@@ -37,7 +37,7 @@ pub(crate) struct ApiConnection {
     pub certificates: Arc<PeerCertificates>,
     /// Hash of the leaf's public key, computed once per connection. The key's owner is looked up for each request.
     pub spki: Option<SpkiHash>,
-    /// The connection's slot in the listener's limiter.
+    /// The connection's place under the listener's connection limit.
     pub slot: ConnectionSlot,
 }
 

@@ -50,7 +50,7 @@ pub(crate) fn admin_incoming(
     Ok(futures::stream::unfold((listener, limiter), move |(listener, limiter)| async move {
         let (stream, _) = accept_with_retry(limiter.name(), || listener.accept()).await;
         let stream = limiter.admit(owner, stream).await;
-        // The file mode has authenticated the client.
+        // Protect the connection from eviction. The socket's file mode has already authenticated the client.
         stream.slot().protect();
         Some((Ok(stream), (listener, limiter)))
     }))

@@ -1,8 +1,9 @@
 //! Storage for the private keys of this node's authorities.
 //!
 //! Each authority has one key for certificates and one for JWTs. The keys are generated on this node, stored encrypted
-//! on its disk, and never written to the Raft log. They survive a restart. If the disk is lost, the cluster drains the
-//! affected authorities. The replicated state alone decides when an authority may sign.
+//! on its disk, and never written to the Raft log. They survive a restart. If the disk is lost, the affected
+//! authorities stop signing but stay in the bundle until their SVIDs expire. The replicated state alone decides when an
+//! authority may sign.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! A cache of unwrapped keys in locked memory. A key is added on first use, and wiped when the entry that destroys it
-//! is applied.
+//! A cache of unwrapped keys in locked memory. A key is added on first use, and wiped when the log entry that destroys
+//! it is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,7 +72,8 @@ impl KeyCache {
         is_live
     }
 
-    /// Wipes the keys of destroyed namespaces, and all versions of the keys for which `in_namespaces` returns true.
+    /// Wipes the namespace keys of the destroyed namespaces `names`. Also wipes all cached versions of each key for
+    /// which `in_namespaces` returns true.
     pub(crate) fn wipe_namespaces(&self, names: &BTreeSet<NamespaceName>, in_namespaces: impl Fn(&KeyId) -> bool) {
         if names.is_empty() {
             return;

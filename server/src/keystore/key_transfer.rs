@@ -104,8 +104,8 @@ pub(crate) struct StagedKeyTransfer<'a> {
 }
 
 impl StagedKeyTransfer<'_> {
-    /// Returns a proof that the requester has the active root key. The identity key is stored unencrypted on disk, so
-    /// it must not be enough to obtain the next root key.
+    /// Returns a proof that the requester has the active root key. A node's identity key must not be enough to obtain
+    /// the next root key, because the identity key is stored unencrypted on disk.
     pub(crate) fn proof(&self, active: &Root) -> [u8; 32] {
         crypto::mac::hmac_sha256(proof_key(active).expose(), &[&self.message()])
     }

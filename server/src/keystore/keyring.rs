@@ -28,7 +28,8 @@ pub(crate) struct Keyring {
     /// The HMAC key for pseudonyms of sensitive values in audit records. Derived on first use.
     pseudonym_key: OnceLock<Secret<32>>,
     key_cache: Arc<KeyCache>,
-    /// Held during a slow key generation. Contains the last generated key if its caller was canceled.
+    /// Held while generating a key with a slow algorithm, such as RSA. Contains the last generated key if the request
+    /// for it was canceled.
     generation_lock: Arc<tokio::sync::Mutex<Option<UnclaimedMaterial>>>,
     /// Limits the number of running and queued slow key generations.
     generation_permits: Semaphore,
@@ -36,7 +37,8 @@ pub(crate) struct Keyring {
     cpu_permits: Arc<Semaphore>,
 }
 
-/// Generated material whose caller was canceled. The next request for the same algorithm gets it immediately.
+/// Key material that was generated for a request that was then canceled. The next request for the same algorithm gets
+/// it immediately.
 struct UnclaimedMaterial(Algorithm, Arc<NewMaterial>);
 
 /// A root key, with the derived key that every peer call needs.
@@ -114,7 +116,8 @@ impl Keyring {
     /// Returns the root key of an epoch without checking its ID.
     ///
     /// # Errors
-    /// Returns [`Reason::Internal`] if this node lacks the key because the seal that unsealed it does not contain it.
+    /// Returns [`Reason::Internal`] if this node lacks that root key, because the seal used to unseal the node does not
+    /// contain the key.
     pub(crate) fn root(&self, number: u32) -> Result<Arc<Root>, Refusal> {
         self.epoch(number).map(|epoch| Arc::clone(&epoch.root))
     }
@@ -200,8 +203,8 @@ impl Keyring {
     /// the material.
     ///
     /// # Errors
-    /// Fails if the namespace key cannot be unwrapped. Returns `Stale` if a slow algorithm has no pregenerated
-    /// material.
+    /// Fails if the namespace key cannot be unwrapped. Returns [`Reason::Conflict`] if the algorithm is slow to
+    /// generate and `pregenerated` is `None`.
     pub(crate) fn wrap_material(
         &self,
         kek: WrappedKek<'_>,

@@ -1,8 +1,11 @@
 //! Seals, and the key material that an unsealed node holds in memory.
 //!
-//! A `seal` protects the `root_key` on disk, and `key_transfer` encrypts it for a peer. All other keys depend on it:
-//! `keyring` wraps and unwraps the keys in the state, with `key_cache` holding those in use, `storage_cipher` encrypts
-//! the Raft files, and `ca_keys` and `api_root` hold the keys that sign certificates.
+//! A `seal` protects the `root_key` on disk, and `key_transfer` encrypts the root key for a peer. All other keys depend
+//! on the root key:
+//!
+//! - `keyring` wraps and unwraps the keys in the state, and `key_cache` holds those in use.
+//! - `storage_cipher` encrypts the Raft files.
+//! - `ca_keys` and `api_root` hold the keys that sign certificates.
 
 pub(crate) mod api_root;
 pub(crate) mod ca_keys;

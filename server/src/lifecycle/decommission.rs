@@ -1,7 +1,7 @@
 //! Decommissioning: the permanent removal of a node (docs/spec/membership.md).
 //!
-//! The node stops serving at the leader's request, learns that it was removed, and shuts down. A removed voter stays in
-//! Raft until it loses its vote, because committing its removal may need that vote.
+//! The node stops serving at the leader's request, learns that it was removed, and shuts down. A removed voter keeps
+//! running Raft until it is no longer a voter, because committing its removal may need its vote.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,11 +18,12 @@ use crate::node::{Node, Phase};
 
 /// Maximum time to wait for in-flight requests to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A retired node resumes serving if it is not removed within this time, for example because the leader failed.
+/// A node that stopped serving in order to be removed resumes if it is not removed within this time, for example
+/// because the leader failed.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Stops accepting requests, waits for those in flight, and anchors the end of the audit log. Returns the size of the
-/// audit log.
+/// Stops accepting requests, waits for those in flight, and commits the final head of this node's audit log to Raft.
+/// Returns the size of the audit log.
 ///
 /// # Errors
 /// Fails if the final node report is not committed.
@@ -35,7 +36,7 @@ pub(crate) async fn retire(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Re
         tracing::warn!("requests are still in flight while this node retires; their audit records may not be anchored");
     }
     node.in_flight_requests.reopen();
-    // Return the lease and stop renewing it, so that fences do not wait for this node.
+    // Return the node lease and stop renewing it, so that revocations do not wait for this node to apply them.
     node.retired.store(true, Ordering::Relaxed);
     unsealed.suspend_lease().await;
     let report = build_node_report(node, unsealed);

@@ -42,7 +42,7 @@ pub(crate) async fn init_cluster(node: &Arc<Node>, mut request: InitRequest) -> 
         return Err(Refusal::new(Reason::AlreadyInitialized, "this node already belongs to a cluster"));
     }
     if node.data_dir.join("audit").exists() {
-        // The audit directory is created only after node.json has been written.
+        // The audit directory is created only after node.json has been written, so node.json must have been lost.
         let text = "this data directory was used by a cluster, but its node.json is missing: restore the file, or use an empty directory";
         return Err(Refusal::new(Reason::AlreadyInitialized, text));
     }

@@ -155,7 +155,7 @@ async fn fetch_from_any_peer(
     while started.elapsed() < JOIN_TIMEOUT {
         for (id, member) in members.all.iter().filter(|(id, _)| **id != membership.node()) {
             match fetch_from_peer(node, membership, *id, member).await {
-                // Another node may have the Shamir seal that this one lacks.
+                // This node needs the Shamir seal's parameters, but the peer has no Shamir seal. Try the other peers.
                 Ok(ReceivedRootKey { quorum: None, .. }) if membership.seal == Some(SealKind::Shamir) => {
                     let text = "no node with a shamir seal could be reached: start and unseal one, then retry";
                     last_error = Refusal::new(Reason::NoQuorum, text);

@@ -35,8 +35,7 @@ const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// such call at a time.
 ///
 /// # Errors
-/// Returns `ENCRYPTED_SEGMENT_BYTES` on a sealed node, `UNSEAL_FAILED` if the secret matches no seal, or the refusal
-/// from `apply`.
+/// Returns `SEALED` on a sealed node, `UNSEAL_FAILED` if the secret matches no seal, or the refusal from `apply`.
 pub(crate) async fn recover(
     node: &Arc<Node>,
     mut request: RecoverOperatorRequest,
@@ -62,7 +61,7 @@ pub(crate) async fn recover(
 
 /// The reason why operator recovery failed.
 enum RecoveryError {
-    /// The entry was applied, so an audit record already exists.
+    /// The log entry was applied, so an audit record already exists.
     Audited(Refusal),
     /// The request failed before an entry was applied, and still needs an audit record.
     Unaudited(Refusal),
@@ -138,7 +137,7 @@ async fn verify_seal_secret(
     let matches_active = decrypted.roots.iter().filter(|root| root.epoch == active.epoch);
     let mut matches_active =
         matches_active.map(|root| crypto::constant_time::eq(root.dangerous_bytes(), active.dangerous_bytes()));
-    // A replaced seal may still yield an earlier root key.
+    // Require the active root key. A seal that has been replaced may still decrypt an earlier one.
     if matches_active.next() != Some(true) {
         return Err(seal_refusal(&SealError::UnsealFailed));
     }

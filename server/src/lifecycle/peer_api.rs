@@ -92,7 +92,8 @@ impl PeerService {
         let state = unsealed.fresh_state().await?;
         let admitted = state.node(peer_id).map(|node| node.admitted).ok_or_else(unknown_peer)?;
         let recent = state.time() < admitted.after(ROOT_KEY_RELEASE_WINDOW);
-        // A node that has reported already received the root key, and must not get it again this way.
+        // A node that has committed a node report already has the root key, and must not get it again through this
+        // call.
         let has_reported = state.report(peer_id).is_some();
         let mut event = Event::allowed(clock::now(), Principal::Node(peer_id), Action::Unseal);
         event.resource = Text::sanitize(&format!("nodes/{}", peer_id.0));
@@ -113,7 +114,8 @@ impl PeerService {
             })
             .await;
         if active != root.epoch {
-            // This node's Shamir seal still belongs to the previous root key.
+            // This node has not finished switching root keys, so its Shamir seal parameters still belong to the
+            // previous root key.
             let text = "this node is activating a new root key: try again in a moment";
             return Err(Refusal::new(Reason::NoQuorum, text));
         }
@@ -219,7 +221,7 @@ impl PeerService {
             | Command::Usage(UsageCommand::Lease { node, .. })
             | Command::Usage(UsageCommand::Count { node, .. })
             | Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node }) => Some(*node),
-            // The node has the root key, so we trust its claim that its seal was verified.
+            // The calling node has the root key, so we trust its claim that it verified the operator's seal secret.
             Command::Operator(OperatorCommand::Recover { seal_proof: opened, .. }) => Some(opened.node),
             _ => None,
         };

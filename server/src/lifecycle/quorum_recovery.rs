@@ -55,9 +55,9 @@ pub struct RecoverOptions {
     pub up_to_date: bool,
     /// The operator confirms that the clock is right, although it is far from the cluster time.
     pub trusts_clock: bool,
-    /// The lost nodes may be compromised: their authorities are tainted.
+    /// Whether the lost nodes may be compromised. If so, their CA keys are marked as compromised (tainted).
     pub compromised: bool,
-    /// The latest generation that has existed, if that is later than this node's.
+    /// The latest cluster generation known to have existed, if it is later than the one in this node's state.
     pub latest_generation: Generation,
 }
 
@@ -79,9 +79,9 @@ pub struct RecoverOutcome {
 /// Recovers the cluster from a stopped node. Must run on a blocking thread of a runtime.
 ///
 /// # Errors
-/// Fails if the node is running, it cannot be unsealed, its seal is not approved, a quorum is still running, or its
-/// files are damaged. The node is then unchanged, unless the error came after the commit, in which case its next start
-/// completes the recovery.
+/// Fails if the node is running, it cannot be unsealed, its seal type is not approved, a quorum is still running, or
+/// its files are damaged. The node is then unchanged, unless the new files were already committed in the staging
+/// directory. In that case, the node's next start completes the recovery.
 pub fn recover(options: RecoverOptions) -> Result<RecoverOutcome, BackupError> {
     let path = &options.config.data_dir;
     if !belongs_to_a_cluster(path) {

@@ -382,7 +382,8 @@ pub(crate) fn create_staging_dir(temporary: &Path) -> Result<DataDir, BackupErro
     Ok(dir)
 }
 
-/// Makes a newly created data directory durable. The parent of one that already existed may be unreadable.
+/// Syncs the parent directory, so that a newly created data directory is durable. Ignores errors, because the parent of
+/// an existing data directory may be unreadable.
 fn sync_parent(data: &Path) {
     let _ = sync(parent(data));
 }

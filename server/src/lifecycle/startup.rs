@@ -1,5 +1,5 @@
-//! Starts an unsealed node from its root keys: restores Raft, verifies the audit log against its anchored head, and
-//! spawns the background tasks.
+//! Starts an unsealed node from its root keys: restores Raft, verifies the audit log against the head committed to
+//! Raft, and spawns the background tasks.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ pub(crate) enum StartupError {
     /// Raft failed to start.
     #[error(transparent)]
     Raft(#[from] raft::OpenError),
-    /// The audit log cannot be read or does not match its anchored head.
+    /// The audit log cannot be read or does not match the head committed to Raft.
     #[error(transparent)]
     Audit(#[from] crate::audit_store::OpenError),
     /// The node's authority keys cannot be loaded.
@@ -110,10 +110,11 @@ pub(crate) async fn start_raft(
 }
 
 impl StartedRaft {
-    /// Verifies the audit log against its anchored head, spawns the background tasks, and returns the unsealed node.
+    /// Verifies the audit log against the head committed to Raft, spawns the background tasks, and returns the unsealed
+    /// node.
     ///
     /// # Errors
-    /// Fails if the audit log is shorter than its anchored head, the active root key is missing, or the CA keys cannot
+    /// Fails if the audit log is shorter than its committed head, the active root key is missing, or the CA keys cannot
     /// be loaded.
     pub(crate) async fn finish(
         self,
@@ -212,7 +213,7 @@ pub(crate) async fn begin_audit(node: &Arc<Node>, id: NodeId) -> Result<audit_st
     Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&audit_dir, id, reserve)).await?)
 }
 
-/// Finishes opening the audit store, which must contain every record that the local state has anchored.
+/// Finishes opening the audit store, which must contain every record covered by the committed head in the local state.
 async fn finish_audit(
     partial: audit_store::PartialAuditStore,
     raft: &RaftHandle<StateMachine>,
@@ -247,7 +248,8 @@ fn peering(
         .max_decoding_message_size(2 * limits::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(2 * limits::MESSAGE_BYTES_MAX);
     let (identity, pins) = (node.identity.clone(), node.pins.clone());
-    // Each peer gets a configuration that pins its key. If building the fallback succeeds, building those will too.
+    // Each peer gets a TLS configuration that pins its key. `fallback` accepts no key and should never be needed: if it
+    // can be built, so can the per-peer configurations.
     let fallback = Arc::new(tls::client_config(&identity, PinnedServerVerifier::new(PinSet::new([])))?);
     let client_tls = move |_: NodeId, service: &raft::Member| {
         let pinned = PinnedServerVerifier::new(PinSet::new([service.spki]));

@@ -102,7 +102,8 @@ async fn complete_unseal(
     match start_unsealed(node, membership, roots, source).await {
         Ok(unsealed) => {
             node.disable_peer_unseal();
-            // Peer unseal is disabled while the marker exists, so one of the node's own seals was used.
+            // Clear the marker that an operator sealed this node. Peer unseal is disabled while the marker exists, so
+            // the node was unsealed with one of its own seals.
             manual_seal::unmark(&node.data_dir);
             crate::node::trust_document::remove_stored(&node.data_dir);
             node.set_phase(Phase::Unsealed(unsealed));
@@ -184,8 +185,8 @@ async fn start_unsealed(
 
 /// Refuses to unseal a node that has lost its Raft log and durable watermark.
 ///
-/// A voter would have forgotten its votes, and a learner the entries that the leader counts as replicated. The voter
-/// list is written as soon as Raft runs, so a node that has never run Raft passes this check.
+/// A voter would have forgotten its votes. A learner would have lost log entries that the leader counts as replicated.
+/// A node that has never run Raft passes this check, because `members.json` lists voters only once Raft has run.
 fn check_raft_log_present(node: &Node, membership: &Membership) -> Result<(), Refusal> {
     let members = read_members(&node.data_dir).map_err(log_internal)?;
     if members.voters.is_empty() || node.data_dir.join("raft.witness").exists() {

@@ -24,8 +24,8 @@ impl AuthnFailureCounter {
         self.increment((action, source.map(|source| source.ip()), None));
     }
 
-    /// Counts a refused request that proved only a node's identity key. Returns whether it is the first such request
-    /// since the last flush.
+    /// Counts a refused request that was authenticated only by a node's identity key, without a root key proof. Returns
+    /// whether it is the first such request since the last flush.
     pub(crate) fn count_node(&self, action: Action, source: SocketAddr, node_id: NodeId) -> bool {
         self.increment((action, Some(source.ip()), Some(node_id))) == 1
     }

@@ -69,7 +69,8 @@ impl PreparedBackup {
         wait_for_audit_log(unsealed, &state).await?;
         let task_core = Arc::clone(unsealed);
         let task = tokio::task::spawn_blocking(move || BackupInputs::collect(&task_core, &state, &recipients, permit));
-        // A journal that ends before the backup cannot show what was revoked after it, so write a checkpoint now.
+        // A journal that ends before the backup cannot show what was revoked after the backup. Write a mark now, to
+        // record that the journal is complete up to this point.
         if let Err(refusal) = unsealed.sync_journal(MarkPolicy::Always).await {
             tracing::warn!(%refusal, "the revocation journal may end before this backup");
         }

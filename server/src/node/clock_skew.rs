@@ -16,12 +16,13 @@ use types::{Millis, NodeId, Reason, Refusal, Time};
 use crate::common::clock;
 use crate::node::lease::ClockReading;
 
-/// Allowance for the age of reported clock values: one report interval, and another for the entry to be applied here.
+/// How old another node's reported time can normally be: one report interval, plus another for the report's log entry
+/// to be applied on this node.
 const REPORT_AGE_ALLOWANCE: Millis = Millis(2 * NODE_REPORT_INTERVAL.0);
 /// A node that has not reported for this long is considered offline, and its clock is ignored.
 const PEER_REPORT_AGE_MAX: Millis = Millis::from_secs(10);
-/// Maximum age of this node's own last report for a comparison. An older one means that nothing is being committed or
-/// that our clock just jumped, and then the other reports look old too.
+/// Clocks are compared only if this node's own last report is at most this old. An older report means that nothing is
+/// being committed or that our clock just jumped. In both cases, the other nodes' reports would look old too.
 const OWN_REPORT_AGE_MAX: Millis = Millis(2 * REPORT_AGE_ALLOWANCE.0);
 /// Minimum number of clocks for a median. With only two, there is no way to tell which is right.
 const CLOCKS_MIN: usize = 3;
@@ -54,8 +55,8 @@ impl ClockMonitor {
     }
 
     fn compare(&self, own: Option<Time>, others: Vec<Time>, cluster_time: Time, now: Time) -> Option<i64> {
-        // A node that just started has not reported its clock yet. With too few clocks for a median, it need not wait
-        // for that.
+        // A node that just started has not reported its clock yet. If there are too few clocks for a median, it need
+        // not wait for its own report.
         let skip_own_report = self.is_unknown() && others.len() + 1 < CLOCKS_MIN;
         if !skip_own_report && own.is_none_or(|own| now.since(own) > OWN_REPORT_AGE_MAX) {
             return None;
@@ -119,8 +120,8 @@ fn wall_minus_boot_ms() -> i64 {
     millis(now.wall).saturating_sub(millis(now.boot))
 }
 
-/// Returns how far `own` is ahead of the median of all clocks. With too few clocks, returns how far it is behind
-/// `cluster_time`, as a negative number.
+/// Returns how many milliseconds `own` is ahead of the median of all clocks. With too few clocks for a median, returns
+/// a negative number if `own` is behind `cluster_time`, and zero otherwise.
 fn skew_ms(own: Time, others: Vec<Time>, cluster_time: Time) -> i64 {
     let to_i64 = |length: Millis| i64::try_from(length.0).unwrap_or(i64::MAX);
     let mut clocks = others;

@@ -35,7 +35,7 @@ pub(crate) struct RevocationJournal {
 #[derive(Debug)]
 struct ActiveJournal {
     path: PathBuf,
-    /// The lock moves to the writing thread, so at most one thread hangs on a dead mount.
+    /// The writing thread holds the lock until it finishes, so at most one thread hangs on an unresponsive mount.
     file: Arc<tokio::sync::Mutex<JournalFile>>,
     failure: Mutex<Option<JournalFailure>>,
     /// Log index of the last line.

@@ -19,7 +19,7 @@ use types::{Action, KeyId, Reason, Refusal, Time};
 use crate::common::resource_name;
 use crate::node::unsealed::UnsealedNode;
 
-/// How often to check whether the audit head has been anchored while a caller waits.
+/// While a caller waits, how often to check whether the audit log head has been committed to Raft.
 const ANCHOR_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time to wait for a node to report its pending activity.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(4);
@@ -38,7 +38,7 @@ pub(crate) struct ActivityTracker {
 struct Counts {
     /// The tally that receives new records.
     current: Option<Tally>,
-    /// A finished tally, waiting for the audit head that covers its records to be anchored.
+    /// A finished tally, waiting until an audit log head that covers its records is committed to Raft.
     finished: Option<Tally>,
 }
 
@@ -57,7 +57,7 @@ struct Tally {
 enum NextStep {
     /// Report this tally to the cluster.
     Report(Tally),
-    /// Wait until more of the audit log is anchored or the next report is due.
+    /// Wait until a later audit log head is committed to Raft or the next activity report is due.
     Wait,
     /// Read the audit log up to this record index.
     Read(u64),
@@ -68,7 +68,7 @@ impl Tally {
         Self { from: at, upto: at, through: Time::EPOCH, uses: BTreeMap::new() }
     }
 
-    /// Adds the next record. Returns false if its uses would not fit in one log entry.
+    /// Adds the key uses of the next audit record. Returns false if they would not fit in one Raft log entry.
     fn add(&mut self, event: &Event) -> bool {
         let uses = version_uses(event);
         if self.uses.len().saturating_add(uses.len()) > USAGE_REPORT_VERSIONS_MAX {
@@ -97,8 +97,8 @@ impl ActivityTracker {
         }
     }
 
-    /// Returns the next step, given that `counted` records have been reported and `anchored` records are anchored. The
-    /// current tally is finished only if `due` is true.
+    /// Returns the next reporting step. The key uses of the first `counted` audit records have been reported, and the
+    /// head committed to Raft covers the first `anchored` records. The current tally is finished only if `due` is true.
     fn next_step(&self, counted: u64, anchored: u64, due: bool) -> NextStep {
         if counted >= anchored {
             return NextStep::Wait;
@@ -208,8 +208,8 @@ pub(crate) async fn run(unsealed: Arc<UnsealedNode>) {
     }
 }
 
-/// Reports the activity of every request that this node has served so far. Takes about a second, because the audit head
-/// must be anchored first.
+/// Reports the key activity of every request that this node has served so far. Takes about a second, because the audit
+/// log head must be committed to Raft first.
 ///
 /// # Errors
 /// Fails if the report is refused or times out, for example without a quorum.
@@ -246,7 +246,7 @@ pub(crate) async fn flush_all_nodes(unsealed: &UnsealedNode) {
     }
 }
 
-/// Proposes one entry for each tally that is ready. Returns whether anything was reported.
+/// Proposes one log entry for each tally that is ready. Returns whether anything was reported.
 async fn report_pending(unsealed: &UnsealedNode, mut due: bool) -> Result<bool, Refusal> {
     let _guard = unsealed.activity.report_lock.lock().await;
     let mut reported = false;

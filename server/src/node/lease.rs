@@ -40,10 +40,10 @@ enum LeaseState {
     None,
     /// The node holds `grant`, measured from `start`.
     Granted { start: ClockReading, grant: LeaseGrant },
-    /// The node is being decommissioned and accepts no lease until it resumes. The leader may have been told that it
-    /// holds none.
+    /// The node is being decommissioned and accepts no lease until it resumes. It may already have told the leader that
+    /// it holds no lease.
     Suspended,
-    /// The node never accepts a lease again. The leader may have been told that it holds none.
+    /// The node never accepts a lease again. It may already have told the leader that it holds no lease.
     Relinquished,
 }
 
@@ -68,8 +68,8 @@ impl ClockReading {
 }
 
 impl Lease {
-    /// Installs a lease from the leader. It is measured from `requested_at`, read before the request was sent, and the
-    /// node must have caught up since that time.
+    /// Installs a lease from the leader. The lease starts at `requested_at`, which must be read before the request is
+    /// sent. The node must have caught up with the leader's log since then.
     pub(crate) fn renew(&self, requested_at: ClockReading, grant: LeaseGrant, _: CaughtUp) {
         let mut state = self.state.lock();
         if !matches!(*state, LeaseState::Suspended | LeaseState::Relinquished) {

@@ -126,7 +126,8 @@ pub(crate) struct Node {
     phase: RwLock<Phase>,
     /// In-flight requests that will write to this node's own audit log.
     pub(crate) in_flight_requests: TaskTracker,
-    /// True while the node is about to be removed. It has returned its lease and does not request another.
+    /// True while the node is about to be removed. The node has returned its serving lease and does not request
+    /// another.
     pub(crate) retired: AtomicBool,
     /// Canceled while the node is draining.
     drain_token: Mutex<CancellationToken>,
@@ -271,7 +272,8 @@ impl Node {
         }
         // Requests about this node itself are served even while it is draining.
         let is_about_this_node = matches!(action, Action::GetClusterStatus | Action::DrainNode | Action::Seal);
-        // An admin who drains every node must not thereby prevent their own suspension and removal.
+        // Calls that suspend or revoke an operator are served too, so that an admin cannot prevent their own removal by
+        // draining every node.
         let restricts_admin =
             matches!(action, Action::SuspendOperator | Action::RevokeOperator | Action::GetApproval | Action::Approve);
         if !is_about_this_node && !restricts_admin {
@@ -289,11 +291,12 @@ impl Node {
         unsealed.check_alive()?;
         self.check_not_removed(&unsealed)?;
         self.check_not_draining()?;
-        // Check before the lease. A node that cannot write audit records drops its lease, and the cause is more useful
-        // than the effect.
+        // Check the audit log before the lease. A node that cannot write audit records also drops its lease, and the
+        // audit error is the more useful one to report.
         unsealed.check_audit_writable()?;
         unsealed.lease.check(ClockReading::now())?;
-        // Use the later time, because the cluster's estimate lags for a few seconds when all clocks jump forward.
+        // Use the later of the estimated cluster clock and the system clock. The estimate lags for a few seconds when
+        // all clocks jump forward.
         self.certificates.check_verifiable(
             &unsealed.state(),
             unsealed.clock_monitor.corrected_now().max(crate::common::clock::now()),
@@ -335,7 +338,8 @@ impl Node {
         self.drain_token().is_cancelled()
     }
 
-    /// Returns a token that is canceled when the node starts draining. Streams use it to end.
+    /// Returns a cancellation token that is canceled when the node starts draining. Open streams end when it is
+    /// canceled.
     pub(crate) fn drain_token(&self) -> CancellationToken {
         self.drain_token.lock().clone()
     }

@@ -143,8 +143,8 @@ impl PeerDiscovery {
         known
     }
 
-    /// Returns a peer's candidate addresses: the one in use, the one in the state, and the one that another node
-    /// reported.
+    /// Returns a peer's candidate addresses: the address in use, the address in the replicated state, and the address
+    /// that another node reported.
     fn candidate_addresses(&self, id: NodeId) -> BTreeSet<String> {
         let recorded = self.unsealed.state().node(id).map(|node| node.info.peer_address.clone());
         let reported = self.unsealed.discovered_peers.lock().latest.get(id).map(|member| member.address.clone());

@@ -20,7 +20,7 @@ pub(crate) trait Lifecycle: Debug + Send + Sync {
     /// Unseals the node. If `input` is a share that does not reach the threshold, the node keeps it and stays sealed.
     async fn unseal(&self, node: &Arc<Node>, input: UnsealInput, principal: Principal) -> Result<(), Refusal>;
 
-    /// Seals the node. This waits for the tasks of the unsealed node, so they must not await it.
+    /// Seals the node. Sealing waits for the unsealed node's background tasks, so those tasks must not await this call.
     async fn seal(&self, node: &Arc<Node>) -> Result<(), Refusal>;
 
     /// Enrolls an admin for a caller that proves it can unseal this node.

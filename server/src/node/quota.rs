@@ -1,8 +1,8 @@
 //! This node's quota for keys with usage limits (`docs/spec/usage.md`).
 //!
-//! The cluster grants quota to each node in blocks, and every use of such a key consumes some. The next block is
-//! prefetched when the current one is half used, so most requests do not wait. Quota that is left when the node stops
-//! is lost.
+//! The cluster grants quota to each node in blocks. A block is a number of uses and bytes of one key version, and every
+//! use of that version consumes part of it. The next block is prefetched when the current one is half used, so most
+//! requests do not wait. Quota that is left when the node stops is lost.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -39,14 +39,15 @@ pub(crate) struct LimitedVersion<'a> {
 pub(crate) enum Consumed {
     /// The local quota was sufficient.
     Immediately,
-    /// The call waited for a block, so checks made before it may be outdated.
+    /// The call waited for a quota block, so checks that the caller made before the call may be outdated.
     AfterWaiting,
 }
 
 /// The reason why quota could not be consumed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum QuotaError {
-    /// Refused based on the given state. In a newer state, the key may have a new version or different limits.
+    /// The request was refused based on the caller's copy of the state. In a newer state, the key may have a new
+    /// version or different limits.
     MaybeStale(Refusal),
     /// Any other failure.
     Refused(Refusal),
@@ -56,7 +57,7 @@ pub(crate) enum QuotaError {
 #[derive(Debug)]
 pub(crate) struct QuotaCache {
     slots: Mutex<QuotaSlots>,
-    /// The fetch queue. Each slot is queued at most once, which limits its length.
+    /// The queue of block fetches. Each key version is queued at most once, which bounds the queue's length.
     fetch_queue: mpsc::UnboundedSender<FetchRequest>,
     counters: UsageCounters,
 }
@@ -90,8 +91,8 @@ struct QuotaSlot {
 
 #[derive(Debug, Default)]
 struct Block {
-    /// The revision of the usage limits under which the quota was granted. It is invalid under any other revision,
-    /// because the limit may have been lowered.
+    /// The revision of the key's usage limits under which the quota was granted. The quota is invalid under any other
+    /// revision, because the limit may have been lowered.
     limits_revision: Revision,
     remaining: Usage,
     /// The size of the most recently granted block.
@@ -149,8 +150,10 @@ impl Block {
         TakeResult::EnoughNeedsPrefetch
     }
 
-    /// Returns the minimum amount to request. If callers are waiting, this is only their shortfall, because anything
-    /// more could get the request refused. Otherwise it is one unit of each dimension that is more than half used.
+    /// Returns the minimum amount of quota to request.
+    ///
+    /// If callers are waiting, the amount is exactly their shortfall, because a larger request could be refused.
+    /// Otherwise it is one use if less than half of the last block's uses remain, and likewise one byte.
     fn amount_to_request(&self) -> Usage {
         if self.shortfall != Usage::default() {
             return self.shortfall;
@@ -266,8 +269,8 @@ impl QuotaCache {
                 }
                 TakeResult::Outdated => return Err(outdated()),
                 TakeResult::ShortNeedsFetch => {
-                    // Granted quota is never returned, so if the local state shows the limit as exhausted, refuse
-                    // without proposing an entry.
+                    // Granted quota is never returned, so a limit that is exhausted in the local state is really
+                    // exhausted. In that case, refuse without proposing a log entry.
                     let recent_refusal = slot.block().recent_refusal(amount);
                     let refused = recent_refusal.map(QuotaError::Refused).or_else(|| {
                         let refusal =
@@ -493,8 +496,8 @@ mod tests {
         assert_eq!(block.remaining, Usage::default());
     }
 
-    /// One dimension may be permanently exhausted. That must neither block the other dimension nor trigger a fetch on
-    /// every use.
+    /// Either the use limit or the byte limit may be permanently exhausted. That must neither block the other limit nor
+    /// trigger a fetch on every use.
     #[test]
     fn only_shortfall_is_requested_and_refusals_back_off() {
         let mut block = Block::default();

@@ -3,7 +3,8 @@
 //! All decisions are made by `State::apply`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Read};
+use std::io;
+use std::io::Read;
 use std::sync::Arc;
 
 use raft::{Machine, Members};
@@ -185,8 +186,8 @@ impl Machine for StateMachine {
         }
     }
 
-    /// Waits until all audit leaves covered by the snapshot are durable, then writes it. A snapshot allows the log to
-    /// be purged, after which replay can no longer recreate those leaves.
+    /// Writes the snapshot once all audit leaves that it covers are durable. A snapshot allows the Raft log to be
+    /// purged, after which replay can no longer recreate those leaves.
     fn write_snapshot(applied: &AppliedState, out: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         let needed = applied.state.cluster_audit_head().size;
         let mut durable_leaves = applied.durable_leaves.clone();
@@ -202,8 +203,8 @@ impl Machine for StateMachine {
         self.state = state::read_snapshot(input).map_err(io::Error::other)?;
         self.hashes = HashMonitor::default();
         self.hashes.record(&self.state);
-        // A snapshot skips entries, so wipe the keys that they destroyed. The state drops a destruction only after this
-        // node has erased it, so none is missed.
+        // Installing a snapshot skips log entries, so wipe the cached keys that those entries destroyed. None is
+        // missed: a `Destruction` row is removed only after this node has reported its erasure.
         for (_, destruction) in self.state.destructions() {
             self.key_cache.wipe(destruction.key, &destruction.versions);
         }
@@ -253,7 +254,7 @@ mod tests {
         let mut payload = codec::encode(&known);
         machine.apply(7, &payload);
         assert!(machine.check().is_ok(), "the entry was refused, but decoded");
-        // The command is the last field, and this one is encoded as only its name.
+        // The payload ends with the command's name, so changing the last byte produces an unknown command.
         *payload.last_mut().expect("payload is not empty") = b'X';
         let reply = decode_reply(&machine.apply(8, &payload));
         assert_eq!(reply.map_err(|refusal| refusal.reason), Err(Reason::Internal));

@@ -57,7 +57,7 @@ pub(crate) fn hello_response(node: &Node) -> wire::HelloResponse {
 
 /// Builds this node's report: its clock, audit log head, API address and supported features.
 pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> NodeReport {
-    // Read the clock first, so that the head covers every request served up to that time.
+    // Read the clock first, so that the audit log head covers every request served up to that time.
     let (clock, head) = (clock::now(), unsealed.audit_head());
     NodeReport {
         node: unsealed.node,

@@ -62,7 +62,8 @@ pub(crate) struct UnsealedNode {
     pub keyring: Arc<Keyring>,
     /// The lease that allows this node to serve and sign.
     pub lease: Lease,
-    /// The leases of other nodes, tracked while this node is the leader.
+    /// The leases of other nodes, tracked while this node is the leader. A revocation is acknowledged only once each
+    /// lease holder has applied it or its lease has expired.
     pub(crate) fences: LeaseTracker,
     /// The private keys of this node's authorities.
     pub ca_keys: CaKeyStore,
@@ -148,7 +149,7 @@ impl std::ops::Deref for StateView {
     }
 }
 
-/// Proof that this node has applied every entry that was acknowledged before it asked.
+/// Proof that this node has applied every log entry that was acknowledged before the catch-up started.
 ///
 /// Starting a lease requires this proof, because a node that was offline could otherwise use a key that has since been
 /// disabled. Only [`UnsealedNode::catch_up`] and [`UnsealedNode::confirm_leader_caught_up`] create it.
@@ -358,7 +359,8 @@ impl UnsealedNode {
         let mut request = tonic::Request::new(ProposeRequest { command, idempotency_key: request });
         request.set_timeout(limits::CALL_TIMEOUT.to_std());
         let response = leader.propose(request).await.map_err(|_| ProposalError::NotLeader)?.into_inner();
-        // The response does not include the leader's term. Only fences need it, and this command has none.
+        // The response does not include the leader's term. The term is needed only to wait for a revocation to reach
+        // all nodes (a fence), and this command revokes nothing.
         Ok(AppliedEntry { reply: decode_reply(&response.reply), index: response.index, term: 0 })
     }
 
@@ -396,8 +398,8 @@ impl UnsealedNode {
         self.return_lease(grant_id).await;
     }
 
-    /// Tells the leader that this node no longer holds a lease, so that fences do not wait for it. The lease must
-    /// already have been dropped locally.
+    /// Tells the leader that this node no longer holds a lease, so that revocations need not wait for this node. The
+    /// lease must already have been dropped locally.
     async fn return_lease(&self, grant_id: GrantId) {
         let Ok(mut leader) = self.leader_client() else { return };
         if self.is_leader() {
@@ -409,7 +411,7 @@ impl UnsealedNode {
             lease_grant: grant_id.number,
             ..RenewLeaseRequest::default()
         };
-        // Best effort. If the message is lost, fences wait for the lease to expire.
+        // Best effort. If the message is lost, revocations wait for the lease to expire.
         let result = tokio::time::timeout(LEASE_RETURN_TIMEOUT, leader.renew_lease(request)).await;
         tracing::debug!(?result, "returned the lease to the leader");
     }
@@ -439,7 +441,8 @@ impl UnsealedNode {
         if tokio::time::timeout(TASK_SHUTDOWN_TIMEOUT, self.tasks.wait()).await.is_err() {
             tracing::error!("a background task did not stop in time; closing without it");
         }
-        // Requests that still hold this instance must not write to the audit log after the next unseal has reopened it.
+        // Close the audit log explicitly. Requests that still hold this `UnsealedNode` must not write to the log after
+        // the next unseal has reopened it.
         let audit = self.audit.clone();
         if tokio::task::spawn_blocking(move || audit.close()).await.is_err() {
             tracing::error!("failed to close the audit log");

@@ -126,15 +126,17 @@ pub(crate) fn authenticate(state: &StateView, credentials: &Credentials) -> Resu
     let svid = credentials.certificates.svid(now, state.bundle_sequence(), || untainted_roots(state));
     let VerifiedSvid { id, serial } = svid.ok_or_else(rejected)?;
     state.check_svid(&id, serial.as_ref()).map_err(|_| rejected())?;
-    // A workload may have roles outside its namespace. They must stop working when the namespace is closed.
+    // A workload may have roles outside its own namespace. Reject it once that namespace is destroyed or scheduled for
+    // destruction, so that those roles stop working too.
     if id.namespace().is_some_and(|namespace| state.check_not_closed(&namespace).is_err()) {
         return Err(rejected());
     }
     Ok(Caller::new(Principal::Workload(id), spki, credentials))
 }
 
-/// Returns the roots that are not tainted. A tainted root stays in the bundle until workloads have moved off it, but
-/// the API rejects it immediately, because an attacker with its key could impersonate any workload.
+/// Returns the roots that are not tainted, that is, not marked as compromised. A tainted root stays in the bundle until
+/// workloads have replaced their SVIDs. The API rejects it immediately, because an attacker with its key could
+/// impersonate any workload.
 fn untainted_roots(state: &StateView) -> Bundles {
     let untainted = state.authorities().filter(|authority| authority.state != AuthorityState::Tainted);
     Bundles::new(

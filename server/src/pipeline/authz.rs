@@ -75,7 +75,8 @@ fn check_not_suspended(state: &StateView, principal: &Principal, action: Action)
     Err(Refusal::new(Reason::PermissionDenied, text))
 }
 
-/// Returns the scope to name when a call that creates or lists objects is denied, where "not found" would mislead.
+/// Returns the scope to name in the error when a create or list call is denied. For these calls, "not found" would be
+/// misleading.
 ///
 /// Such a denial depends only on the caller's roles, so it does not reveal whether the object or namespace exists.
 fn scope_to_report(action: Action, target: &Target) -> Option<String> {

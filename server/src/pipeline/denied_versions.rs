@@ -1,7 +1,8 @@
 //! Tracks key versions that a request needed but was not allowed to use.
 //!
-//! They are added to the request's audit record, from which key activity is counted (`docs/spec/activity.md`). The code
-//! that adds a version is responsible for checking that the data was really produced with it.
+//! These versions are added to the request's audit record, from which key activity is counted
+//! (`docs/spec/activity.md`). Code that adds a version must first check that the request's input, such as a ciphertext,
+//! was really produced with that version.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +24,8 @@ impl DeniedVersions {
         *sum = sum.saturating_add(count);
     }
 
-    /// Adds the denied versions to the audit detail of a request about `target`. Any other key is recorded as the
-    /// destination of a re-encryption.
+    /// Adds the denied versions to the audit detail of a request about `target`. A key other than `target` is recorded
+    /// as the destination of a re-encryption.
     pub(crate) fn add_to_detail(&self, target: Option<&Target>, detail: Detail) -> Detail {
         let denied = self.0.lock();
         let target_key = || target.and_then(|target| target.key().ok());

@@ -24,7 +24,7 @@ const INDEX_MASK: u64 = (1 << 40) - 1;
 pub(crate) struct ReadOptions {
     /// If true, this node's applied state is acceptable as long as the node holds a lease.
     pub stale: bool,
-    /// An index token that the state must have reached.
+    /// The log position that this node must have applied before the read, as an index token from an earlier response.
     pub min_index: Option<u64>,
 }
 
@@ -74,8 +74,8 @@ pub(crate) fn set_index_header(headers: &mut HeaderMap, state: &State, index: u6
     headers.insert(const { HeaderName::from_static(TRUST_SEQUENCE_HEADER) }, state.trust_sequence().into());
 }
 
-/// Adds the maximum age of the state to the response to a stale read. This is the age of the lease, because a node
-/// catches up before each lease.
+/// Sets the header that tells the caller of a stale read how old the state can be. The value is the age of this node's
+/// lease, because a node catches up with the leader before each lease starts.
 pub(crate) fn set_age_header(headers: &mut HeaderMap, unsealed: &UnsealedNode) {
     if let Some(age) = unsealed.lease.age(ClockReading::now()) {
         headers.insert(

@@ -46,8 +46,8 @@ pub(crate) struct MutationContext<'a> {
 }
 
 impl MutationContext<'_> {
-    /// Returns `command` if `etag` matches the resource that it changes. `apply` repeats the comparison, because the
-    /// preconditions contain the same revision.
+    /// Returns `command` if `etag` matches the resource that the command changes. `apply` repeats this check, because
+    /// the resource's revision is also one of the proposal's preconditions.
     ///
     /// # Errors
     /// Fails like [`check_etag`].
@@ -231,8 +231,10 @@ pub(crate) async fn execute_on_leader<M: Mutation>(
     }
 }
 
-/// Builds the response to a mutation. Adds an index token for reading the change from any node, unless nothing was
-/// changed. Also flags a revocation that no revocation journal has recorded.
+/// Builds the response to a mutation and sets its headers.
+///
+/// If something changed, an index token lets the caller read the change from any node. If `unjournaled` is true,
+/// another header warns that no revocation journal has recorded the revocation.
 fn mutation_response<A>(unsealed: &UnsealedNode, message: A, index: u64, unjournaled: bool) -> Response<A> {
     let mut response = Response::new(message);
     if unjournaled {
@@ -266,7 +268,7 @@ pub(crate) fn ensure_request_id<M: Mutation>(message: &mut M) {
 }
 
 /// Forwards a mutation and the caller's certificates to the leader, then waits until the change is applied locally.
-/// Returns the response, the log index, and whether a revocation went unjournaled.
+/// Returns the response, the log index, and whether the change is a revocation that no revocation journal has recorded.
 async fn forward<M: Mutation>(
     unsealed: &UnsealedNode,
     message: &M,
@@ -374,7 +376,8 @@ pub(crate) async fn execute<M: Mutation>(
 enum Outcome<A> {
     /// `apply` executed or refused the change, and wrote the audit record.
     Applied(Result<A, Refusal>, u64),
-    /// The request failed outside `apply`: nothing was proposed, or the change is still waiting for its fence.
+    /// The request failed outside `apply`. Either nothing was proposed, or the change was committed but some node may
+    /// still serve the earlier state (the fence is pending).
     Refused(Refusal),
     /// The request is a retry. Nothing was proposed, and the response comes from the idempotency record.
     Replayed(Result<A, Refusal>, u64),
@@ -482,8 +485,9 @@ async fn propose_with_retries<M: Mutation>(
 }
 
 impl<M: Mutation> Authenticated<M> {
-    /// Returns the stored outcome if this request is a retry. Waits for the original change's fence first, so that a
-    /// retry cannot be acknowledged early, even by a different leader.
+    /// Returns the stored outcome if this request is a retry. If the original change revoked access, first waits until
+    /// no node can serve the earlier state (the fence). A retry therefore cannot be acknowledged early, even by a
+    /// different leader.
     async fn replay_if_duplicate(&self, unsealed: &UnsealedNode, target: &Target) -> Option<Outcome<M::Output>> {
         let (fence, outcome) = self.stored_outcome(unsealed, target)?;
         Some(match fence {
@@ -494,11 +498,11 @@ impl<M: Mutation> Authenticated<M> {
         })
     }
 
-    /// Looks up this request's idempotency record in the local state. Returns the index of the fence to wait for, if
-    /// any, and the stored outcome.
+    /// Looks up this request's idempotency record in the local state. Returns the log index of the change if it revoked
+    /// access and so needs a fence, and the stored outcome.
     ///
-    /// Must run before anything is generated or compared, so that the changes of the first attempt do not make the
-    /// retry fail.
+    /// Must run before IDs are generated or etags are compared. Otherwise the first attempt's own changes would make
+    /// the retry fail.
     fn stored_outcome(&self, unsealed: &UnsealedNode, target: &Target) -> Option<(Option<u64>, Outcome<M::Output>)> {
         if self.message.validate_only() {
             return None;

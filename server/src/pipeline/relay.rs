@@ -23,8 +23,8 @@ use crate::node::unsealed::UnsealedNode;
 
 /// Timeout for one node's response.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(3);
-/// If a node has not responded after this delay, the query is also sent to the next one. A hung leader still appears to
-/// be the leader for longer than clients wait.
+/// If a node has not responded after this delay, the query is also sent to the next node. Without this, clients would
+/// time out before the cluster noticed that its leader is hung.
 const HEDGE_DELAY: Duration = Duration::from_millis(300);
 
 /// A query that is relayed to a node that can serve it.

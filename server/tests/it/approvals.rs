@@ -182,8 +182,8 @@ async fn approval_covers_only_requested_min_rotation_period() {
     let (alice, signer) = enroll_admin(&cluster, &root, "alice").await;
     let empty_rules = root.approvals().get_rules(wire::GetApprovalRulesRequest {}).await.expect("reads");
     require_one_approval(&root).await;
-    // An update based on having read no rules fails if another admin has set rules since, and creates no approval
-    // request.
+    // Alice's update carries the etag from before any rules existed. It fails because another admin has set rules
+    // since, and it creates no approval request.
     let rules =
         Some(wire::ApprovalRules { thresholds: [("govern".to_owned(), 1)].into(), enabled: true, ..empty_rules });
     let outdated = alice.approvals().set_rules(wire::SetApprovalRulesRequest { rules, ..Default::default() }).await;

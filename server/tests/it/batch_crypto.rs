@@ -110,7 +110,8 @@ async fn batch_items_match_single_calls_and_share_record() {
     let mut outcomes: Vec<Result<kms::DecryptResponse, Refusal>> = Vec::new();
     for (n, (result, item)) in results.into_iter().zip(items).enumerate() {
         let result = result.into_result();
-        // Item 40 belongs to another key, which a single `Decrypt` call would have looked up.
+        // Skip item 40, whose ciphertext belongs to another key. The batch rejects it, but a single `Decrypt` call
+        // would look up that key.
         if n != 40 {
             let (parent, kms::DecryptItem { ciphertext, context, .. }) = (PARENT.into(), item);
             let single = kms::DecryptRequest { parent, ciphertext, context, ..Default::default() };
@@ -272,8 +273,8 @@ async fn remaining_quota_goes_to_first_items() {
     cluster.stop_all().await;
 }
 
-/// A batch larger than the remaining quota must not stall on a key whose unused quota keeps it from becoming due for
-/// rotation.
+/// A key can have too little quota left for a whole batch, yet too much to be due for rotation. Batches must use up
+/// that remainder, so that the key rotates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn batches_trigger_rotation_at_usage_limit() {
     let cluster = Cluster::form(3).await;

@@ -85,8 +85,8 @@ async fn drain_completes_and_is_audited_after_disconnect() {
             status().await.nodes.iter().any(|node| node.node == drain.node && node.draining)
         })
         .await;
-        // Only this node serves its audit log, and it redirects callers until the drain is undone. Undo repeatedly,
-        // because each abandoned drain call keeps running.
+        // Only the drained node serves its own audit log, and it redirects callers until the drain is undone. Undo
+        // repeatedly, because a drain call whose caller timed out keeps running and may drain the node again.
         let node_client = cluster.client_with_cached_trust(leader).await;
         wait_until("the audit record of the drain", Duration::from_secs(20), || async {
             let undo = wire::DrainNodeRequest { undo: true, ..drain };
@@ -142,8 +142,8 @@ async fn schedule_rotates_once_per_period() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn nodes_join_when_leader_is_not_founder() {
     let mut cluster = Cluster::form(1).await;
-    // Write more entries than fit in one message, so that the second message reaches a node that knows only the
-    // founding node.
+    // Write more log entries than fit in one Raft message. A joining node then receives the second message while its
+    // log lists only the founding node.
     create_keys(&cluster.client().await, "before", 400).await;
     cluster.add_node(SealKind::File).await;
     cluster.wait_for_voters(&cluster.client().await, 2).await;

@@ -174,8 +174,8 @@ pub(crate) async fn start_web_server_at(address: &str, svid: Workload, document:
     port
 }
 
-/// The server's CA is trusted, but its certificate is for another host. Each later relationship triggers another
-/// polling pass, which must not retry the first one.
+/// The bundle endpoint's CA is trusted, but its certificate is for another host, so the fetch fails. Adding more
+/// relationships triggers more polling passes, which must not retry the failed fetch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn p54_p56_wrong_host_certificate_fails_without_immediate_retry() {
     let dir = tempfile::tempdir().expect("create temp dir");

@@ -117,7 +117,8 @@ async fn alias_update_waits_for_unreachable_node() {
     let to_green = kms::UpdateAliasRequest { name: CURRENT.into(), key: green.name.clone(), ..Default::default() };
     let pending = raw.update_alias(to_green).await.expect_err("propagation should still be pending");
     assert_eq!(pending.code(), tonic::Code::DeadlineExceeded, "{pending}");
-    // The update is committed even so. Changes that only add something do not wait for the fence.
+    // The update is committed although it was not acknowledged. Creating an alias revokes nothing, so it does not wait
+    // for the unreachable node.
     let response = client.crypto().encrypt(encrypt_request(CURRENT)).await.expect("encrypts");
     assert_eq!(key_id(&response.ciphertext), green.key_id);
     let another = kms::CreateAliasRequest {

@@ -168,7 +168,7 @@ async fn retried_import_creates_one_version() {
         ..next.clone()
     };
     assert_eq!(reason(client.keys().import_version(rewrapped).await), Err(Some(Reason::RequestIdReused)));
-    // A retry succeeds even if the import could no longer be executed.
+    // A retry succeeds even after the wrapping key is disabled, when a new import would fail.
     client
         .keys()
         .disable(kms::DisableKeyRequest { name: WRAPPING_KEY.into(), ..Default::default() })

@@ -81,7 +81,7 @@ async fn restarted_voter_is_unsealed_by_peers_when_enabled() {
     wait_unsealed(&cluster, restarted).await;
     let status = cluster.client().await.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
     assert!(status.peer_unseal_enabled);
-    // A crashed leader is checked by a leader that was elected after the crash.
+    // If the leader itself crashes, its unseal request is checked by the newly elected leader.
     let leader = cluster.leader().await;
     cluster.kill(leader).await;
     cluster.start_after_kill(leader).await;

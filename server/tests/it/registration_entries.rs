@@ -339,8 +339,8 @@ async fn tainted_authority_stops_signing_and_is_removed() {
     }
     acknowledge(watch.bundle.sequence, true).await;
 
-    // The standby authority signs as soon as every agent has its root, even though it has been in the bundle for less
-    // than an hour.
+    // The standby authority signs as soon as every agent has acknowledged its root, even though that root has been in
+    // the bundle for less than an hour.
     let csr = ::ca::certificate_request(&P256Signer::generate()).expect("build CSR");
     let issue_request = || ca::IssueX509SvidRequest {
         entry: "namespaces/default/entries/web".to_owned(),

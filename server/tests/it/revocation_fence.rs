@@ -180,8 +180,8 @@ async fn new_leader_waits_for_leases_of_predecessor() {
     raw_disable(&cluster, leader, &request).await.expect("disables");
     cluster.kill(leader).await;
     let killed_at = Instant::now();
-    // The request was already acknowledged, but the successor cannot know that, or what the old leader may still be
-    // serving.
+    // The old leader already acknowledged the request. Its successor cannot know that, or whether the old leader is
+    // still serving, so the retry must wait.
     let survivor = (leader + 1) % 3;
     let mut pending = 0;
     loop {

@@ -233,8 +233,8 @@ async fn agents_receive_revocations_and_federated_bundles() {
     assert!(next_trust_update(&mut updates).await.federated_bundles.is_empty());
 }
 
-/// Bans an agent while its signing requests are queued. The sequence in each serial number shows whether it was signed
-/// at or after the ban.
+/// Bans an agent while its signing requests are queued. Each SVID's serial number contains the log position at which it
+/// was signed, which must be before the ban.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn ban_rejects_queued_signing_requests() {
     let nodes = Cluster::form(1).await;
@@ -278,8 +278,8 @@ async fn banned_agent_receives_final_empty_snapshot() {
     assert_eq!(updates.next().await.map(drop).map_err(|error| error.reason()), Err(Some(Reason::CredentialRejected)));
 }
 
-/// Anyone with a machine's attestation evidence can replace its agent. That must not immediately remove the identities
-/// of the machine's workloads.
+/// Anyone with a machine's attestation evidence can replace its agent. The replaced agent must therefore not be told to
+/// drop its workloads' SVIDs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn replaced_agent_is_rejected_without_final_snapshot() {
     let nodes = Cluster::form(1).await;

@@ -170,8 +170,8 @@ async fn lowered_limit_applies_on_every_node_once_acknowledged() {
     for node in &clients {
         assert_eq!(reason(encrypt(node, &name).await), Err(Some(Reason::UsageExhausted)));
     }
-    // Raise the limit, use it on other nodes, then lower it to its earlier value. A block allocated under that earlier
-    // value must not become valid again.
+    // Raise the limit, use the key on other nodes, then lower the limit to its original value. Quota that was granted
+    // under the original limit must not become valid again.
     set_limit(&client, &name, "usage_limit.uses", 20_000).await.expect("raises");
     encrypt(&clients[2], &name).await.expect("node should get a block of several hundred uses");
     set_limit(&client, &name, "usage_limit.uses", 40_000).await.expect("raises");
@@ -263,8 +263,8 @@ async fn byte_limit_counts_input_bytes() {
     let signing_key = create_key(&client, limited("signer", kms::Algorithm::EcdsaP256Sha256)).await;
     let mac_key = create_key(&client, limited("maker", kms::Algorithm::HmacSha256)).await;
     let encryption_key = create_key(&client, limited("sealer", kms::Algorithm::Aes256Gcm)).await;
-    // Quota is allocated in blocks of an eighth of the remainder, so the test measures usage by what still fits under
-    // the limit.
+    // Nodes get quota in blocks of an eighth of what remains, so the cluster's count is not the exact usage. The test
+    // instead measures how much still fits under the limit.
     let consume = async |name: &str, bytes: usize| {
         let message = vec![7; bytes];
         let (name, plaintext) = (name.to_owned(), message.clone());

@@ -96,9 +96,11 @@ impl State {
         }
     }
 
-    /// Appends the result's record to the cluster audit log (`docs/spec/audit.md` §1). Nothing is recorded for a
-    /// node's accepted reports about its own audit log, for failed preconditions (the request is authorized and
-    /// proposed again), or before the cluster is initialized.
+    /// Appends the result's record to the cluster audit log (`docs/spec/audit.md` §1). No record is written:
+    ///
+    /// - for a node's accepted reports about its own audit log;
+    /// - for failed preconditions, because the request is authorized and proposed again;
+    /// - before the cluster is initialized.
     fn append_audit_record(
         &mut self,
         proposal: &Proposal,

@@ -82,7 +82,8 @@ fn find_approval(
         && let Principal::Operator(name) = &binding.principal
         && state.operator(name).is_none_or(|row| row.revision > approval_id)
     {
-        // The approvals were given for the operator that had this name at the time.
+        // The approvals were given for the operator that had this name when they were requested. The name may now
+        // belong to someone else.
         let message = format!(
             "`{name}` was enrolled or re-enrolled after approvals/{} was requested: delete that request and create a new one",
             approval_id.0

@@ -24,7 +24,7 @@ pub enum Comparison {
     Equal,
     /// The hashes differ.
     Different {
-        /// The first index at which they were seen to differ.
+        /// The first log index at which the two hashes were seen to differ.
         since: u64,
     },
 }

@@ -68,10 +68,10 @@ pub struct Agent {
     pub acknowledged: u64,
     /// Sequence number of the latest bundle for which the agent has replaced all SVIDs from tainted authorities.
     pub tainted_replaced: u64,
-    /// When the agent last advanced either sequence number, or enrolled.
+    /// When the agent last advanced `acknowledged` or `tainted_replaced`, or when it enrolled.
     pub last_seen: Time,
     /// How the agent was attested, or `None` if it used a join token.
     pub admission: Option<Admission>,
-    /// The entry that last changed the agent's status. Acknowledgments do not count.
+    /// Index of the log entry that last changed the agent's status. Bundle acknowledgments do not update it.
     pub revision: Revision,
 }

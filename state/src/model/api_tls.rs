@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use types::{SpkiHash, Time};
 
-/// A change to the API root or the extra API names, with which clients that have a CA file verify the API.
+/// A change to the API root CA or the extra API host names. Clients that use a CA file verify the API against these.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ApiTlsCommand {
     /// Stores the cluster's first API root. The leader proposes it.
@@ -18,7 +18,7 @@ pub enum ApiTlsCommand {
     SetNames(Vec<String>),
 }
 
-/// How clients with a CA file verify the API.
+/// The root CAs and extra host names against which clients with a CA file verify the API.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ApiTls {
     /// Signs the nodes' serving certificates.

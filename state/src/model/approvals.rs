@@ -29,7 +29,8 @@ pub enum ApprovalCommand {
     Delete {
         /// Index of the entry that requested the approval.
         approval: Revision,
-        /// The RPC that deletes it: `DeleteApproval`, or the approved RPC itself if that makes no other state change.
+        /// The RPC that deletes the approval request. This is `DeleteApproval`, or the approved RPC itself if consuming
+        /// the approval is its only state change, as with a key export.
         action: Action,
     },
     /// Sets how many approvals each kind of change requires.
@@ -39,7 +40,7 @@ pub enum ApprovalCommand {
     },
 }
 
-/// The changes that need other admins' approval. Without this row, an admin may do everything that the role allows.
+/// The rules that say which changes need other admins' approval. If this row is absent, no change needs approval.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ApprovalRules {
     /// Required number of approvals per kind of change. Kinds that are not listed are denied.
@@ -61,7 +62,8 @@ pub struct PendingChange {
     pub requester: Principal,
     /// Cluster time of the request.
     pub requested_at: Time,
-    /// The leader's clock at the time of the request. It keeps running while cluster time is stalled.
+    /// The leader's clock at the time of the request. Expiry is also checked against the leader's clock, which keeps
+    /// running while cluster time is stalled.
     pub leader_time: Time,
     /// The approvers' signatures.
     pub signatures: BTreeMap<OperatorName, Signature>,

@@ -103,7 +103,8 @@ pub struct Cluster {
     pub spki: Vec<u8>,
     /// The cluster key, wrapped under the root key.
     pub key_wrapped: Vec<u8>,
-    /// Increases with each restore. It forms the high bits of every sequence number.
+    /// The cluster's generation, which increases with each restore from backup. It forms the high bits of every
+    /// sequence number, such as the bundle's.
     pub generation: Generation,
     /// When the cluster was initialized.
     pub created: Time,
@@ -116,17 +117,18 @@ pub struct Progress {
     pub index: u64,
     /// Cluster time, against which all deadlines are checked.
     pub time: Time,
-    /// Last change to operators, agents, nodes or cluster-wide role bindings.
+    /// Log index of the last change to operators, agents, nodes or cluster-wide role bindings.
     pub global_revision: Revision,
     /// Last change to the bundle.
     pub bundle_revision: Revision,
-    /// Last change to the trust document's contents: nodes or bundle.
+    /// Log index of the last change to the trust document's contents: the nodes or the bundle.
     pub trust_revision: Revision,
     /// The last assigned node ID. IDs are never reused.
     pub last_node: NodeId,
     /// Frontier (right edge) of the cluster audit log's Merkle tree.
     pub audit: audit::Frontier,
-    /// Largest SVID TTL of changed or deleted entries, and the time until which SVIDs with that TTL may be valid.
+    /// Largest SVID TTL among registration entries that were changed or deleted, and the time until which SVIDs with
+    /// that TTL may be valid.
     pub previous_svid_ttl: Option<(Millis, Time)>,
     /// A clock jump that a majority of nodes has not accepted yet.
     pub pending_jump: Option<PendingClockJump>,
@@ -140,15 +142,15 @@ pub struct Progress {
 /// A jump of cluster time that a majority of nodes has not accepted yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct PendingClockJump {
-    /// Cluster time before the first excessive step.
+    /// Cluster time before the first step that exceeded `CLOCK_JUMP_MAX`.
     pub from: Time,
-    /// Cluster time after the last excessive step.
+    /// Cluster time after the last step that exceeded `CLOCK_JUMP_MAX`.
     pub to: Time,
     /// How long a majority of nodes has agreed with cluster time since then.
     pub agreed_for: Millis,
 }
 
-/// The span that cluster time covered in excessive steps.
+/// A forward jump of cluster time: one or more steps that each exceeded `CLOCK_JUMP_MAX`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClockJump {
     /// Cluster time before the first step.

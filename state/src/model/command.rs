@@ -27,8 +27,8 @@ pub struct Entry {
 pub struct Proposal {
     /// The principal that requested the change.
     pub actor: Principal,
-    /// The leader's clock. Deadlines use cluster time; those that must also pass while cluster time is stalled use this
-    /// too.
+    /// The leader's clock when it built the proposal. Deadlines are checked against cluster time. Those that must
+    /// expire even while cluster time is stalled are also checked against this clock.
     pub at: Time,
     /// The caller's request ID and a hash of the request. `None` for commands that nodes propose on their own.
     pub request: Option<IdempotencyKey>,
@@ -127,9 +127,9 @@ pub enum Reply {
     Agent(AgentName),
     /// A block of usage quota was leased.
     Usage {
-        /// Size of the block. A dimension without a limit has the maximum value.
+        /// The granted quota, in uses and bytes. If uses or bytes are unlimited, that field has the maximum value.
         block: kms::Usage,
-        /// Revision of the key's usage limits under which the block was leased.
+        /// Revision of the key's usage limits under which the quota was granted.
         limits_revision: Revision,
     },
     /// An approval request, identified by the index of the entry that created it.

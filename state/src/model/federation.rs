@@ -49,7 +49,7 @@ pub struct Federation {
     pub document: String,
     /// Cluster time at which the bundle last changed.
     pub changed: Time,
-    /// The entry that last set the relationship. Fetched bundles do not count.
+    /// Index of the log entry that last set the relationship. Storing a fetched bundle does not update it.
     pub revision: Revision,
     /// Why the last fetch from the endpoint failed, if it did.
     pub fetch_error: Option<String>,

@@ -18,7 +18,8 @@ pub struct JournalRow {
 /// A change that restoring an older backup must not undo.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum RevokedItem {
-    /// Key versions were destroyed. The same entry's `Destruction` row lists them, as long as it exists.
+    /// Key versions were destroyed. The `Destruction` row of the same log entry lists the versions until that row is
+    /// removed.
     KeyDestroyed {
         /// Namespace of the key.
         namespace: NamespaceName,
@@ -83,11 +84,12 @@ pub enum RevokedItem {
     ProfileDenied(NamespaceName, Profile),
 }
 
-/// The earlier generations that this state descends from, and how far its journal rows are incomplete.
+/// The earlier generations that this state descends from (each restore starts a new one), and the log index up to which
+/// journal rows may be missing.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct GenerationHistory {
-    /// Each earlier generation with its last entry in the backup, in ascending order.
+    /// Each earlier generation, with the index of its last log entry in the backup, in ascending order.
     pub previous: Vec<(Generation, Revision)>,
-    /// Some [`JournalRow`]s up to this entry are missing.
+    /// Some [`JournalRow`]s up to this log index are missing.
     pub incomplete_through: Revision,
 }

@@ -109,8 +109,8 @@ pub enum KeyCommand {
     },
 }
 
-/// Records what one entry destroyed and which nodes held it, for the erasure receipt. It is removed with the key's
-/// tombstone.
+/// Records what one log entry destroyed and which nodes held that material, for the erasure receipt. This row is
+/// removed together with the key's tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Destruction {
     /// ID of the key or namespace.
@@ -123,11 +123,12 @@ pub struct Destruction {
     pub urgent: bool,
     /// The nodes that had the wrapped material on disk.
     pub nodes: Vec<NodeId>,
-    /// Epoch of the root key that was active at the time. No old copy of the material is protected by a newer one.
+    /// Epoch of the root key that was active at the time of the destruction. Any remaining copy of the material is
+    /// protected by this root key or an older one.
     pub root_epoch: u32,
 }
 
-/// A node's report that it has erased its disk up to an entry.
+/// A node's report that it has erased its log and snapshot data up to a given log index.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ErasureReport {
     /// Cluster time of the report.

@@ -109,8 +109,8 @@ pub struct NodeReport {
     pub state_hash: Option<StateHash>,
 }
 
-/// A removed node that may still hold a lease. Every leader accounts for it until one records that the lease has
-/// expired.
+/// A removed node that may still hold a lease. Every leader treats the node as a lease holder until some leader records
+/// that the lease has expired.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RemovedNode {
     /// When the node was removed.
@@ -141,9 +141,10 @@ pub struct Report {
     pub clock: Time,
     /// Cluster time after the report.
     pub at: Time,
-    /// The earlier of the leader's and the node's clock, or cluster time if that was later.
+    /// When the node was last seen: the earlier of the leader's clock and the node's clock, but never before cluster
+    /// time.
     pub last_seen: Time,
-    /// Number of leaves in the node's audit log that this row commits.
+    /// Number of leaves in the node's audit log at the time of the report.
     pub audit_size: u64,
     /// RFC 6962 root hash of those leaves.
     pub audit_root: [u8; 32],

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use types::{NodeId, Principal, Revision, Time};
 
-/// A change to peer unseal, or a key transfer under it.
+/// A change to the peer unseal setting or its grants, or a transfer of the root key to a peer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PeerUnsealCommand {
     /// Enables or disables peer unseal, in which nodes unseal each other (docs/spec/seal.md).
@@ -36,7 +36,7 @@ pub struct KeyTransfer {
     pub leader: NodeId,
     /// Address that the request came from.
     pub address: String,
-    /// Whether that is the node's registered address, and a sealed node with this ID responds there.
+    /// Whether `address` is the node's registered address, and a sealed node with this ID responds there.
     pub address_verified: bool,
 }
 

@@ -18,7 +18,8 @@ pub enum RootKeyCommand {
     },
     /// Cancels the root key rotation in progress.
     CancelRotation,
-    /// Records that the leader generated the new root key, or replaced one that no node had confirmed.
+    /// Records that the leader generated the new root key. It may replace an earlier staged key that no node has
+    /// confirmed.
     Stage {
         /// Epoch of the new root key.
         epoch: u32,

@@ -34,9 +34,10 @@ pub(crate) struct Indexes {
     pub(crate) version_destructions: OrdSet<(Time, KeyId, u32)>,
     /// Key versions scheduled for destruction, ordered by key.
     pub(crate) version_destructions_by_key: OrdSet<(KeyId, u32)>,
-    /// Versions after the first that are not destroyed. Most keys have only one version, and so take no space here.
+    /// Key versions other than version 1 that are not destroyed. Most keys have only one version, and so take no space
+    /// here.
     pub(crate) later_versions: OrdSet<(KeyId, u32)>,
-    /// The entries that destroyed material of each key.
+    /// For each key, the log entries that destroyed any of its material.
     pub(crate) receipts: OrdSet<(KeyId, Revision)>,
     /// Namespaces scheduled for destruction, ordered by due time.
     pub(crate) namespace_destructions: OrdSet<(Time, NamespaceName)>,
@@ -48,7 +49,8 @@ pub(crate) struct Indexes {
     pub(crate) alias_counts: OrdMap<NamespaceName, u64>,
     /// Join tokens, ordered by expiry.
     pub(crate) token_expiries: OrdSet<(Time, TokenId)>,
-    /// Entries ordered by parent: those of named agents first, then those that every agent of the namespace delivers.
+    /// Registration entries ordered by parent: first those whose parent is a named agent, then those that every agent
+    /// of the namespace delivers.
     pub(crate) entries_by_parent: OrdSet<(Parent, NamespaceName, EntryName)>,
     /// Agents with the `deliverer` role, by scope.
     pub(crate) deliverers: OrdSet<(Scope, AgentName)>,

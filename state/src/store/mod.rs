@@ -49,20 +49,21 @@ pub struct State {
     /// The idempotency table. Request IDs start with a timestamp, so the oldest records come first across all
     /// principals.
     idempotency_records: Table<(RequestId, Principal), IdempotencyRecord>,
-    /// A request ID at or below its principal's horizon is refused, unless it has an idempotency record.
+    /// Each principal's horizon: its highest request ID that was evicted from the idempotency table. An ID at or below
+    /// the horizon is refused, unless it still has an idempotency record.
     horizons: Table<Principal, RequestId>,
     /// Empty in version 1.
     version: Table<(), Version>,
     settings: Table<(), Settings>,
     quarantines: Table<NamespaceName, Quarantine>,
-    /// Keyed by the entry that destroyed the material.
+    /// Keyed by the index of the log entry that destroyed the material.
     destructions: Table<Revision, Destruction>,
     /// Keyed by node and last erased entry.
     erasures: Table<(NodeId, Revision), ErasureReport>,
     removed_nodes: Table<NodeId, RemovedNode>,
     /// Empty until the first root key rotation starts.
     root_keys: Table<(), RootKeys>,
-    /// Keyed by entry and position within that entry.
+    /// Keyed by log index, then by the row's position among the rows of that log entry.
     journal_rows: Table<(Revision, u32), JournalRow>,
     /// Empty until the first restore.
     generation_history: Table<(), GenerationHistory>,
@@ -78,7 +79,7 @@ pub struct State {
     activity_cursors: Table<NodeId, ActivityCursor>,
     /// Empty while usage data is complete since the cluster was initialized.
     activity_coverage: Table<(), ActivityCoverage>,
-    /// Keyed by the entry that requested the approval.
+    /// Keyed by the index of the log entry that requested the approval.
     approvals: Table<Revision, PendingChange>,
     /// Empty while approvals are disabled.
     approval_rules: Table<(), ApprovalRules>,

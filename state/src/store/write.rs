@@ -118,8 +118,10 @@ impl State {
         self.keys.put(row_key, row);
     }
 
-    /// Removes a key's tombstone, after all its versions were removed. A key that was destroyed with its namespace is
-    /// marked destroyed first. That takes it out of all indexes except `key_ids` and `destroyed_keys`.
+    /// Removes a key's tombstone, after all its versions were removed.
+    ///
+    /// A key that was destroyed with its namespace is not marked destroyed yet, so this function marks it first.
+    /// Marking removes the key from all indexes except `key_ids` and `destroyed_keys`.
     pub(crate) fn remove_key(&mut self, namespace: &NamespaceName, name: &KeyName, at: ChangeStamp) {
         let row_key = (namespace.clone(), name.clone());
         let Some(mut key) = self.keys.get(&row_key).cloned() else { return };
@@ -131,7 +133,8 @@ impl State {
         self.indexes.destroyed_keys.remove(&(at.now, id));
     }
 
-    /// Stores a version's leased usage. The key may be added later ([`State::take_keys`]).
+    /// Stores the usage quota granted for a key version. While a snapshot is being read, the key's own row may be added
+    /// later ([`State::take_keys`]).
     pub(crate) fn put_usage(&mut self, version: VersionKey, row: kms::VersionUsage) {
         self.usages.put(version, row);
         self.index_usage(version);

@@ -9,8 +9,8 @@ use types::{Millis, NamespaceName, Principal, Reason, Refusal, SpkiHash, Time};
 
 use crate::store::State;
 
-/// How far a deadline may exceed its limit. Cluster time lags up to one report behind the clock that computed the
-/// deadline, and clocks are slightly skewed.
+/// Tolerance added to the maximum TTL when a deadline is validated. Cluster time can lag the clock that computed the
+/// deadline by one node report interval, and clocks are slightly skewed.
 pub(crate) const CLOCK_SLACK: Millis = Millis::from_secs(300);
 
 /// Maximum length of `host:port`: a DNS name, a colon and five digits.

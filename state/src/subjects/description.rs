@@ -68,7 +68,8 @@ impl<'a> Target<'a> {
         Self { namespace: Some(namespace), ..self }
     }
 
-    /// Adds the precondition that this revision has not changed since authorization. Etags are compared with it too.
+    /// Adds the precondition that the resource's revision, which `lookup` returns, has not changed since authorization.
+    /// Etags are compared with the same revision.
     pub(crate) fn with_revision(self, lookup: impl Fn(&State) -> Option<Revision> + 'a) -> Self {
         Self { revision: Box::new(lookup), ..self }
     }
@@ -88,7 +89,7 @@ impl<'a> Target<'a> {
 pub(crate) enum Actor<'a> {
     /// An operator or workload, with the preconditions of an authorization decision.
     Caller,
-    /// A [`Caller`](Self::Caller), or this node.
+    /// A [`Caller`](Self::Caller), or the node with the given ID.
     CallerOrNode(NodeId),
     /// A [`Caller`](Self::Caller), or any node.
     CallerOrAnyNode,

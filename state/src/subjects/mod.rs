@@ -1,8 +1,9 @@
-//! The rules of each subject: what its commands do, and the queries on its rows.
+//! The rules of each subject (keys, namespaces, seals and so on): what its commands do, and the queries on its rows.
 //!
 //! A subject has two exhaustive functions over its commands. `describe` classifies a command for the engine, and
-//! `apply` calls its handler. A handler does all its checks before it writes. It may assume that the entry is not a
-//! retry, that the actor may propose it, and that its preconditions hold and its approvals are present.
+//! `apply` calls its handler. A handler does all its checks before it writes. It may assume that the log entry is not a
+//! retry, that the actor may propose the command, that the preconditions hold, and that the required approvals are
+//! present.
 //!
 //! Queries are methods of `State`, and perform no authorization. Those named `*_due` return work for the leader, which
 //! proposes each result as an ordinary command; the handlers refuse duplicates.
@@ -29,8 +30,8 @@ use self::seal::{peer_unseal, root_keys};
 use crate::model::Command;
 
 impl Command {
-    /// Whether the command may revoke access, so that a node that has not applied it could allow too much. The leader
-    /// acknowledges such a command only after a fence, when no node can serve the earlier state anymore
+    /// Whether the command may revoke access. A node that has not applied such a command could still allow that access,
+    /// so the leader delays its response until no node can serve the earlier state. This wait is the fence
     /// (`docs/spec/lease.md` §2).
     #[must_use]
     pub fn requires_fence(&self) -> bool {

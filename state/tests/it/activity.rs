@@ -118,7 +118,7 @@ fn retiring_recently_used_version_requires_force() {
         let mut cluster = cluster_with_key();
         report_audit_size(&mut cluster, INIT_TIME, 1);
         count_uses(&mut cluster, 0, 1, &[one_decryption(INIT_TIME)]).expect("counted");
-        // A clock jump of more than an hour is pending, but idle time is still measured against it.
+        // This report causes a pending clock jump. Idle time is still measured against the new cluster time.
         let later = INIT_TIME.after(Millis::from_days(6));
         report_audit_size(&mut cluster, later, 1);
         let (raised, destroyed) = (raise_min_version(&mut cluster, force), disable_and_destroy(&mut cluster, force));
@@ -147,7 +147,8 @@ fn unused_version_can_be_retired_immediately() {
     disable_and_destroy(&mut cluster, false).expect("version was never used");
 }
 
-/// An offline node may have used the version until its lease expired. That is unknown until the node returns.
+/// An offline node may have used the key version until its node lease expired. The cluster cannot know until the node
+/// returns.
 #[test]
 fn idle_time_excludes_uncounted_audit_records() {
     let mut cluster = cluster_with_key();
@@ -195,7 +196,7 @@ fn destroying_key_requires_all_versions_idle() {
     cluster.execute(destroy(true)).expect("force should override the check");
 }
 
-/// Otherwise one mistyped name would cause an outage for a tenant.
+/// Without this rule, one mistyped namespace name would cause an outage for a tenant.
 #[test]
 fn destroying_recently_used_namespace_requires_force() {
     let mut cluster = cluster_with_key();

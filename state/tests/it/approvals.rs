@@ -360,7 +360,8 @@ fn single_admin_cannot_create_another_admin() {
             allowed_namespaces: Vec::new(),
         })
     };
-    // A new node receives the root key, and with it an admin could be recovered on that host.
+    // A node join token needs approval: the new node receives the root key, so an attacker could run admin recovery on
+    // that host.
     assert_eq!(refusal_reason(fixture.cluster.execute(token(JoinKind::Node))), Some(Reason::ApprovalRequired));
     let agent = JoinKind::Agent(types::AgentName::parse("web-1").expect("valid name"));
     fixture.cluster.execute(token(agent)).expect("agent tokens need no approval");

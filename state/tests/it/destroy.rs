@@ -256,7 +256,7 @@ fn tombstone_is_removed_after_erasure_and_retention() {
     assert!(cluster.state.key(&ns(), &orders()).is_some_and(|key| key.check_usable().is_ok()));
 }
 
-/// The removed node's disk may keep the key forever, and the cluster cannot find out.
+/// The removed node's disk may keep the key material forever, and the node will never report its erasure.
 #[test]
 fn removed_node_does_not_block_tombstone_removal() {
     let mut cluster = cluster_with_key();
@@ -385,8 +385,8 @@ fn only_urgent_erasure_is_due_immediately() {
 
 #[test]
 fn compromised_node_removal_is_audited() {
-    // Authorities need certificates, so `tests/sim` checks the taint. This test checks only the reply and the audit
-    // record.
+    // Authorities need certificates, so `tests/sim` checks that the node's authorities are tainted (marked as
+    // compromised). This test checks only the reply and the audit record.
     let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2);
     let report = NodeReport {
@@ -412,7 +412,8 @@ fn compromised_node_removal_is_audited() {
     assert!(leaf.contains("compromised"), "{leaf}");
 }
 
-/// Later root key rotations do not change the key under which an old copy is wrapped.
+/// An old copy of destroyed material stays wrapped under the root key that was active at the destruction, even after
+/// later rotations.
 #[test]
 fn receipt_records_root_epoch_at_destruction() {
     let mut cluster = cluster_with_key();

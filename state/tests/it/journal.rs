@@ -143,7 +143,7 @@ fn apply_later_revocations(cluster: &mut Cluster) {
     cluster.execute(AgentCommand::Revoke { name: edge(), ban: true }).expect("revoked");
 }
 
-/// Builds the journal that a writer would produce from `state`, with a final mark at index `upto`.
+/// Builds the revocation journal that a node would write from `state`, ending with a `Mark` record at log index `upto`.
 fn build_journal(state: &State, upto: u64) -> VerifiedJournal {
     let mut records: Vec<_> = state.pending_journal_records((Generation::NONE, 0)).into_iter().collect();
     let marker =
@@ -172,7 +172,7 @@ fn reconcile(backup: &State, journal: VerifiedJournal) -> state::ReconciledBacku
     backup.reconcile_with_journals(&[(journal, None)]).expect("journal belongs to this cluster")
 }
 
-/// Opens the next generation on the reconciled state.
+/// Completes the restore by starting the next cluster generation from the backup with its journal applied.
 fn open_next_generation(reconciled: state::ReconciledBackup, spki: u8) -> Cluster {
     let generation = reconciled.state.next_generation(reconciled.latest_generation).expect("generation is in range");
     let info = NodeInfo {
@@ -225,7 +225,7 @@ fn journal_replays_destructions_and_revocations() {
     assert_eq!((replayed.replayed_count, replayed.quarantine), (0, None));
 }
 
-/// Covers a journal that is started after the tombstone was removed, or that was months behind.
+/// Covers a journal that starts, or catches up after months, only after the destroyed key's tombstone was removed.
 #[test]
 fn journal_covers_keys_with_removed_tombstones() {
     let mut cluster = populated_cluster();
@@ -384,7 +384,7 @@ fn replaced_keys_stay_revoked_after_restore() {
     let state = reconcile(&backup, build_journal(&cluster.state, cluster.index)).state;
     assert!(state.is_spki_revoked(&BOB) && state.principal_by_spki(&BOB, INIT_TIME).is_err(), "revoked key");
     assert!(state.is_spki_revoked(&EDGE) && state.principal_by_spki(&EDGE, INIT_TIME).is_err(), "replaced key");
-    // Replacing a key does not ban the agent. It can join again with a token and a new key.
+    // Replacing an agent's key does not ban the agent. The agent can join again with a join token and a new key.
     let mut cluster = open_next_generation(reconcile(&backup, build_journal(&cluster.state, cluster.index)), 0xee);
     enroll_agent(&mut cluster, edge(), SpkiHash([0xe2; 32]));
     assert!(cluster.state.principal_by_spki(&SpkiHash([0xe2; 32]), INIT_TIME).is_ok());
@@ -394,8 +394,8 @@ fn replaced_keys_stay_revoked_after_restore() {
 fn replayed_destructions_use_new_generation_indexes() {
     let mut cluster = populated_cluster();
     let backup = cluster.state.clone();
-    // Make the lost generation's log long, so that its destructions have higher indexes than the new generation has
-    // reached.
+    // Lengthen the log before the restore, so that its destructions have higher log indexes than the restored cluster
+    // has reached.
     for _ in 0..50 {
         cluster.execute(set_dns_suffixes(&["a.example", "b.example"])).expect("updated");
     }
@@ -413,11 +413,11 @@ fn replayed_destructions_use_new_generation_indexes() {
     }
     destroyed_keys.sort();
     assert_eq!(destroyed_keys, [KeyId([1; 16]), KeyId([2; 16])], "each destroyed key should have its own row");
-    // The due erasure must refer to an index that exists, or it could never complete.
+    // The due erasure must refer to a log index that the restored cluster has reached, or it could never complete.
     let node = restored.state.nodes().next().expect("cluster has a node").0;
     let due = restored.state.erasure_due(node, Time::NEVER).expect("an erasure is due");
     assert!(due.0 <= restored.index);
-    // A destruction at an index that the lost generation also used must not overwrite the replayed one.
+    // A new destruction must not overwrite one replayed from the journal, even if both have the same log index.
     for number in 0x80.. {
         let (count, name) = (restored.state.destructions().count(), format!("k{number}"));
         create(&mut restored, &name, number);
@@ -585,17 +585,18 @@ fn journal_continues_across_generations() {
         pending.iter().all(|(generation, _)| *generation == 2)
             && pending.iter().all(|(_, fact)| *fact != JournalEvent::Gap)
     );
-    // A journal that fell behind before the backup receives the missing records under their original generation.
+    // A journal that ends before the backup's index receives the missing records, each with the cluster generation in
+    // which it was created.
     let behind = facts(&restored.state, (Generation::FIRST, backup.index() - 1));
     assert!(matches!(behind.first(), Some((1, JournalEvent::Disabled { .. }))), "{behind:?}");
-    // A journal started in the new generation also covers the lost one, because the replayed records are part of the
-    // state.
+    // A journal started after the restore also covers the previous cluster generation, because the replayed records are
+    // part of the state.
     let fresh = reconcile(&backup, build_journal(&restored.state, restored.index));
     assert_eq!(fresh.quarantine, None);
     assert!(fresh.state.is_spki_revoked(&BOB) && fresh.state.is_spki_revoked(&EDGE));
 
-    // A generation that started in quarantine has no records of the previous one, so its journal does not cover that
-    // generation.
+    // A cluster restored without a journal starts in quarantine and has no records of the previous generation. Its own
+    // journal therefore does not cover that generation.
     let quarantined =
         open_next_generation(backup.reconcile_with_journals(&[]).expect("reconcile without a journal"), 0xef);
     assert_eq!(quarantined.state.quarantines().count(), 1);

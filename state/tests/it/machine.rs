@@ -128,7 +128,7 @@ fn retried_rotation_creates_one_version() {
         Some(Reason::RequestIdReused)
     );
     assert_eq!(cluster.state.key(&default_ns(), &key("a")).map(|key| key.last_version), Some(2));
-    // Refusals are stored too, so the retry is refused even though it could now succeed.
+    // The idempotency table stores refusals too, so the retry is refused even though it could now succeed.
     let early = request_id(INIT_TIME, 2);
     assert_eq!(
         refusal_reason(cluster.execute_with_id(early, 1, rotate("b", 1, RotationCause::Operator))),

@@ -219,7 +219,7 @@ fn leader_clock_applies_when_cluster_time_stalls() {
         Some(Reason::PermissionDenied),
         "offline for an hour by the leader's clock"
     );
-    // A node that reports in the meantime counts as online, regardless of cluster time.
+    // A node that sends a report while cluster time is stalled counts as recently online by the leader's clock.
     let mut send_report = |node_clock: Time, leader_clock: Time| {
         let report = NodeReport { node: NodeId(2), ..node_report(node_clock) };
         let request = proposal(Principal::Node(NodeId(2)), Command::Node(NodeCommand::Report(report)));

@@ -1,4 +1,4 @@
-//! Tests of admin recovery: a seal enrolls a new admin without changing existing operators.
+//! Tests of admin recovery: a caller with access to a seal enrolls a new admin without changing existing operators.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use state::{
@@ -168,7 +168,7 @@ fn recovery_mark_spreads_to_new_admins() {
             "{marked} must not be able to clear a recovery mark"
         );
     }
-    // Renewing an existing admin does not mark that admin.
+    // When a recovered admin renews an existing admin, the existing admin is not marked as recovered.
     execute_as(&mut cluster, "rescue", enroll("root", 5)).expect("should succeed");
     assert_eq!(cluster.state.recovery(&name("root")), None);
     cluster.execute(enroll("friend", 81)).expect("renewal by an unmarked admin");
@@ -200,7 +200,7 @@ fn recovery_mark_stays_until_another_admin_renews() {
     let expires = INIT_TIME.after(Millis::from_days(60));
     let renewal = Command::Operator(OperatorCommand::Enroll { name: name("rescue"), spki: KEY, expires });
     assert!(cluster.state.recovery(&name("rescue")).is_some());
-    // A recovered admin cannot clear its own mark.
+    // A recovered admin cannot clear its own recovery mark by renewing itself.
     execute_as(&mut cluster, "rescue", renewal.clone()).expect("should succeed");
     assert!(cluster.state.recovery(&name("rescue")).is_some());
     cluster.execute(renewal).expect("should succeed");

@@ -1,5 +1,5 @@
-//! Tests of restoring a cluster from a backup. Nodes and tokens of the lost generation are invalid, no ID or version
-//! number is reused, and a quarantined namespace is unusable until it is released.
+//! Tests of restoring a cluster from a backup. Nodes and join tokens from before the restore are invalid, no ID or
+//! version number is reused, and a quarantined namespace is unusable until it is released.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use crate::common::{Cluster, INIT_TIME, proposal, request_id};
@@ -163,13 +163,13 @@ fn version_numbers_are_not_reused_after_restore() {
         "existing primary version should stay in use"
     );
     assert_eq!(rotate(&mut cluster, KEY_VERSION_STEP - 1), Ok(Reply::Version(KEY_VERSION_STEP)));
-    // The lost generation kept rotating after the backup.
+    // The original cluster kept rotating the key after the backup was taken.
     for last in 2..100 {
         assert_eq!(rotate(&mut lost, last), Ok(Reply::Version(last + 1)));
     }
 }
 
-/// A backup is restored, the resulting generation is lost too, and the same backup is restored again.
+/// A backup is restored, the restored cluster is lost too, and the same backup is restored again.
 #[test]
 fn two_restores_of_one_backup_use_disjoint_numbers() {
     let mut first = populated_cluster();

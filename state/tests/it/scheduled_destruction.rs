@@ -308,8 +308,8 @@ fn waiting_period_starts_at_later_clock() {
     );
 }
 
-/// A backup may show the key as disabled while the version is still enabled, so the version needs its own journal
-/// record.
+/// The whole key is disabled but the version is not. Scheduling the version's destruction must therefore write its own
+/// revocation journal record.
 #[test]
 fn scheduling_enabled_version_is_journaled() {
     let mut cluster = cluster_with_key();

@@ -70,7 +70,8 @@ fn collect(package: &'static str, dir: &Path, definitions: &mut Definitions) {
             let derives = attributes(attrs, "derive");
             if derives.contains("Serialize") && derives.contains("Deserialize") {
                 let serde = attributes(attrs, "serde");
-                // A type that is converted for storage does not store its own fields.
+                // A type with `serde(try_from)` is stored as another type, so its own fields are not part of the
+                // format.
                 if serde.contains("try_from") {
                     lines.clear();
                 }

@@ -140,7 +140,8 @@ fn one_hour_or_single_node_is_no_jump() {
     assert_eq!(rotate(&mut single_node), Ok(Reply::Version(2)));
 }
 
-/// Agreement time accumulates over many reports, so a second jump cannot satisfy it.
+/// Each node report adds only a limited time to the agreement period, so a second clock jump cannot complete that
+/// period.
 #[test]
 fn second_jump_does_not_count_as_agreement() {
     let mut cluster = three_node_cluster();
@@ -170,7 +171,7 @@ fn time_reset_rewinds_and_invalidates_preconditions() {
     let correct_time = INIT_TIME.after(MINUTE);
     report_all_clocks(&mut cluster, correct_time);
     let before = cluster.state.global_revision();
-    // The request ID has the correct time, which is two days old in cluster time.
+    // The request ID has the true time, so it appears two days old in cluster time. The reset must still be accepted.
     assert_eq!(
         cluster.execute_with_id(request_id(correct_time, 1), 1, Command::Cluster(ClusterCommand::ResetTime)),
         Ok(Reply::Done)
@@ -190,7 +191,8 @@ fn pruned_requests_stay_refused_after_time_reset() {
     cluster.execute_with_id(id, 1, command.clone()).expect("execute request");
     let far_ahead = INIT_TIME.after(Millis::from_days(2));
     report_all_clocks(&mut cluster, far_ahead);
-    // No records are pruned while the jump is pending. They are pruned once a majority of wrong clocks has agreed.
+    // No idempotency records are pruned while the clock jump is pending. Pruning resumes once a majority of the wrong
+    // clocks has agreed for long enough.
     cluster.execute_with_id(request_id(far_ahead, 2), 2, command.clone()).expect("execute request");
     assert!(
         cluster.state.idempotency_record(&crate::common::root(), id).is_some(),
@@ -252,8 +254,8 @@ fn longer_previous_lease_applies_until_settled() {
     assert_eq!(refusal_reason(by_operator), Some(Reason::PermissionDenied));
 }
 
-/// Regression test: an obsolete standby authority kept its slot during a pending clock jump, so a cluster that had been
-/// off for a month issued nothing for ten minutes (`chaos run --only away`).
+/// Regression test: during a pending clock jump, an obsolete standby authority blocked its node from publishing a new
+/// one. A cluster that had been off for a month issued nothing for ten minutes (`chaos run --only away`).
 #[test]
 fn obsolete_standby_is_replaced_during_clock_jump() {
     let mut cluster = three_node_cluster();

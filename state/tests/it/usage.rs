@@ -1,4 +1,4 @@
-//! Tests of key usage: leasing blocks of uses, usage limits, and count-based rotation.
+//! Tests of key usage: leasing usage quota to nodes in blocks, usage limits, and count-based rotation.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use crate::common::{Cluster, INIT_TIME, proposal, root};
@@ -75,7 +75,7 @@ fn granted(cluster: &Cluster, version: u32) -> Option<Usage> {
 fn leases_never_exceed_usage_limit() {
     let mut cluster = cluster_with_key(UsagePolicy { usage_limit: uses(10_000), ..UsagePolicy::default() });
     let mut leased = 0;
-    // With one node, each block is an eighth of the remainder, down to single uses.
+    // With one node, each leased block is an eighth of the remaining quota, and at least one use.
     let refused = loop {
         match lease(&mut cluster, 1, 1) {
             Ok(block) => leased += block,

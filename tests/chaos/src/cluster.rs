@@ -84,8 +84,8 @@ impl Cluster {
         }
         let size = nodes.len();
         wait_until("every node to become a voter", async || count_voters(&first_node.all).await == size).await?;
-        // Wait before adding workloads, as an operator would. Until the first workload exists, an authority can
-        // activate without waiting for the bundle to propagate.
+        // Wait for the authorities before adding workloads, as an operator would. Once a workload exists, an authority
+        // cannot activate until the bundle has propagated.
         wait_until("every node to have an active authority", async || {
             count_active_authorities(&first_node.all).await == size
         })

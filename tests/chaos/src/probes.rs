@@ -25,7 +25,7 @@ use types::Time;
 use crate::BoxError;
 use crate::cluster::{ClusterClients, now, wait_until};
 
-/// Interval between two calls of one probe. The timeout below is generous so that a busy machine does not cause errors.
+/// Interval between two calls of one probe. `PROBE_TIMEOUT` is generous so that a busy machine does not cause errors.
 const PROBE_INTERVAL: Duration = Duration::from_millis(25);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PLAINTEXT: &[u8] = b"attack at dawn";
@@ -190,8 +190,8 @@ impl Probes {
 
 /// Acknowledges the bundle named in a refusal, if any, and returns the refusal.
 ///
-/// An agent must acknowledge that it pushed a bundle to its workloads before it gets more SVIDs. The probe agent has no
-/// workloads, so it acknowledges on demand.
+/// A node issues no more SVIDs to an agent until the agent acknowledges that it pushed the bundle to its workloads. The
+/// probe agent has no workloads, so it acknowledges on demand.
 async fn ack_bundle_if_required(mut agents: AgentServiceClient<Channel>, refusal: Status) -> Status {
     let required_sequence =
         refusal.message().split_once("push bundle ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());

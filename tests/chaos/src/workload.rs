@@ -436,8 +436,8 @@ impl WorkloadClient {
             Some(Reason::NotFound) => Outcome::NotFound,
             Some(Reason::KeyDisabled) => Outcome::Disabled,
             Some(Reason::AlreadyExists) => Outcome::AlreadyExists,
-            // Conflicts and pending propagation to an unreachable node are valid responses, not client errors, but they
-            // do not reveal the key's state.
+            // A conflict, or a change still propagating to an unreachable node, is a valid response and not a client
+            // error. It does not reveal the key's state, so the outcome is unknown.
             Some(Reason::Conflict | Reason::PreconditionFailed | Reason::PropagationPending) => Outcome::Unknown,
             _ => {
                 self.state.client_errors.fetch_add(1, Ordering::Relaxed);

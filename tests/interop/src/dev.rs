@@ -188,7 +188,7 @@ impl Drop for DevCluster {
     }
 }
 
-/// Starts a node or an agent that exits when this process does, at the latest.
+/// Starts a node or an agent. It exits when its stdin closes, so it cannot outlive this process.
 fn start(command: &mut Command) -> Child {
     let command = command.args(["--until-stdin-closes", "--log-level", "error"]);
     command.stdin(Stdio::piped()).spawn().expect("failed to start chancery")

@@ -8,7 +8,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::dev::DevCluster;
 use crate::openssl::KillOnDrop;
 
-/// Checks that the program keeps its files when its entry is deleted, and gets new ones when the entry is recreated.
+/// Checks that the program keeps its SVID files when its registration entry is deleted, and gets new ones when the
+/// entry is recreated.
 pub fn check_renewal_retries(dev: &DevCluster) {
     create_entry(dev);
     // The entry reaches the agent with a short delay, and the command waits for it.

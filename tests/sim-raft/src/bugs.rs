@@ -22,8 +22,8 @@ pub(crate) enum InjectedBug {
     StaleReads,
     /// A revocation is acknowledged as soon as it is committed, while other nodes may still serve the old state.
     FenceTooEarly,
-    /// The leader ignores a node's applied index until that node has had a lease, so a node that joins after a fence
-    /// never gets one.
+    /// The leader ignores a node's applied index until that node has had a lease. A node that joins after a revocation
+    /// then never appears caught up, and never gets a lease.
     NewNodeIgnored,
     /// One replica applies some entries differently.
     Diverge,

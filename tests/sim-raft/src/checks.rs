@@ -190,7 +190,8 @@ impl SafetyChecker {
         if !memberships.any(|membership| membership.groups.iter().all(has_majority)) {
             return Err(format!("{node} applied entry {index} of term {term}, which is durable only on {holders:?}"));
         }
-        // Every leader of a later term must have had the entry when elected. Only the newest one can still be checked.
+        // Every leader of a later term must have had the log entry when it was elected. Only the most recent leader can
+        // still be checked.
         self.leaders
             .range(term + 1..)
             .next_back()

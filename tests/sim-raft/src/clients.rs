@@ -72,7 +72,8 @@ impl Client {
         }
     }
 
-    /// Enrolls an operator and revokes it, which leaves a fence in the leader's lease table.
+    /// Enrolls an operator and revokes it. The leader then grants leases only to nodes that have applied the
+    /// revocation.
     pub(crate) async fn revoke_new_operator(&mut self) {
         let before = self.next_operator;
         while self.next_operator == before {

@@ -100,12 +100,13 @@ impl LeaseManager {
             GrantId { term: request.current_grant.0, number: request.current_grant.1 },
             request.remaining,
         );
-        // Only a node that is not in the table has an expired lease at time zero.
+        // With time zero, `is_expired` is true only for a node that is not in the lease table.
         let ignored = self.bug == Some(InjectedBug::NewNodeIgnored) && table.is_expired(request.node, Duration::ZERO);
         if !ignored {
             table.record_applied(request.node, request.applied);
         }
-        // The table alone decides, as in the server. A more lenient condition here would hide the table's bugs.
+        // As in the server, only the lease table decides whether the node has caught up. A more lenient condition here
+        // would hide the table's bugs.
         if !table.is_applied(request.node, table.fenced_index()) {
             return SimResponse::Unknown;
         }
@@ -113,8 +114,8 @@ impl LeaseManager {
         SimResponse::Granted(LEASE_DURATION, (name.term, name.number))
     }
 
-    /// Waits until no node can serve a state from before `index`, and returns `false` on timeout. `since` is the term
-    /// in which the entry was proposed, if known.
+    /// Waits until no node can serve a state from before log index `index`, and returns `false` on timeout. `since` is
+    /// the Raft term in which that entry was proposed, if known.
     pub(crate) async fn fence(&self, index: u64, since: Option<u64>) -> bool {
         if self.bug == Some(InjectedBug::FenceTooEarly) {
             return true;
@@ -170,8 +171,8 @@ impl LeaseManager {
         true
     }
 
-    /// Returns the nodes that a fence at `index` still waits for. Without a lease table it returns this node, so that
-    /// the fence keeps waiting.
+    /// Returns the nodes that may still serve a state from before `index`. If there is no lease table, returns this
+    /// node, so that `fence` keeps waiting.
     fn pending_nodes(&self, index: u64) -> BTreeMap<NodeId, Duration> {
         let now = self.clock.boot_time();
         let pending = self.lock().table.as_ref().map(|table| table.blocking_nodes(index, now));

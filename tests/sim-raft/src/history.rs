@@ -1,9 +1,11 @@
 //! Records client requests and responses, and checks that they are linearizable.
 //!
-//! A key's version is a counter: each rotation takes the next number, and reads see the latest one. The numbers
-//! therefore define the order, and a history is linearizable exactly if they never contradict real time: no response is
-//! lower than an earlier one, no response shows a version that had not been requested yet, and each request has one
-//! number.
+//! A key's version is a counter: each rotation takes the next number, and reads see the latest one. Version numbers
+//! therefore define the order of operations, and a history is linearizable exactly if:
+//!
+//! - No response shows a lower version than an earlier response.
+//! - No response shows a version that had not been requested yet.
+//! - Each rotation request has one version number.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

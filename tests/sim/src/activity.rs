@@ -93,7 +93,8 @@ fn check_idle(state: &State, key: &KeyId, affected: impl Fn(u32) -> bool) -> Res
     Ok(())
 }
 
-/// Generates a `CountUses` command. Occasionally it overlaps an earlier count or covers uncommitted audit records.
+/// Generates a `UsageCommand::Count` command. Occasionally its range of audit records overlaps one that was already
+/// counted, or includes uncommitted records.
 pub(crate) fn count_uses_command(rng: &mut Rng, view: &State) -> Option<Command> {
     let nodes: Vec<NodeId> = view.reports().map(|(node, _)| node).collect();
     let node = *nodes.get(rng.index(nodes.len()))?;

@@ -143,8 +143,8 @@ impl Model {
         let key = (entry.proposal.actor.clone(), request.id);
         if let Some((body, reply)) = self.responses.get(&key) {
             let reason = outcome.reply.as_ref().err().map(|refusal| refusal.reason);
-            // An ID that is a day older than the highest cluster time may have been pruned. It is then refused and
-            // never executed again.
+            // The idempotency record may have been pruned if the request ID is a day older than the highest cluster
+            // time so far. The request is then refused and never executed again.
             if reason == Some(Reason::RequestIdExpired) {
                 let outdated = request.id.time().after(REQUEST_ID_PAST_MAX) <= self.max_time;
                 ensure!(outdated, "idempotency record expired too early");
@@ -350,7 +350,8 @@ impl Model {
         Ok(())
     }
 
-    /// Checks `ConfirmTime` and `ResetTime`. Both invalidate pending preconditions, which may depend on a wrong time.
+    /// Checks `ConfirmTime` and `ResetTime`. Both invalidate the preconditions of in-flight proposals, which may have
+    /// been authorized at a wrong time.
     fn apply_time_change(&mut self, command: &Command, before: &State, after: &State) -> CheckResult {
         if let Command::Cluster(ClusterCommand::ConfirmTime { to }) = command {
             let matches_jump = before.unconfirmed_clock_jump().is_some_and(|jump| jump.to == *to);
@@ -480,8 +481,8 @@ impl Model {
         self.global_revision = index;
     }
 
-    /// Grants an agent the deliverer role in the given namespaces. An agent with no roles and no namespaces gets
-    /// `default`.
+    /// Grants an agent the deliverer role in `namespaces`. If that list is empty and the agent has no roles yet, grants
+    /// the role in `default`.
     fn grant_deliverer_roles(&mut self, agent: &AgentName, namespaces: &[NamespaceName], index: u64) {
         let principal = Principal::Agent(agent.clone());
         let existing = self.bindings.iter().any(|existing| existing.principal == principal);
@@ -581,7 +582,8 @@ fn check_join_retry(before: &State, info: &NodeInfo, outcome: &Outcome, after: &
     Ok(())
 }
 
-/// Checks that a command without a fence removes no access.
+/// Checks that a command removes no access unless it requires a fence (a wait until no node can serve the earlier
+/// state).
 fn check_no_access_removed(before: &State, after: &State, command: &Command) -> CheckResult {
     if matches!(command, Command::Node(NodeCommand::Report(_))) {
         return Ok(());
@@ -594,7 +596,8 @@ fn check_no_access_removed(before: &State, after: &State, command: &Command) -> 
         ensure!(!lost, "operator {name} lost access without a fence");
     }
     for (name, agent) in before.agents(None, usize::MAX).items {
-        // An agent that joins with a new key replaces its old key without a fence. See docs/spec/lease.md.
+        // When an agent joins with a new key, its old key is replaced without waiting for all nodes (no fence). See
+        // docs/spec/lease.md.
         let still_active = after.agent(name).is_some_and(|row| row.revoked.is_none());
         ensure!(agent.revoked.is_some() || still_active, "agent {name} was banned without a fence");
     }
@@ -625,7 +628,7 @@ fn check_no_access_removed(before: &State, after: &State, command: &Command) -> 
     Ok(())
 }
 
-/// Checks that a taint takes effect immediately and that a node's reported audit log never shrinks.
+/// Checks that tainting an authority deactivates it immediately, and that a node's reported audit log never shrinks.
 fn check_taint_or_report(command: &Command, before: &State, after: &State) -> CheckResult {
     match command {
         Command::Authority(AuthorityCommand::Taint { authority, .. }) => {

@@ -1,5 +1,6 @@
-//! Checks of SVID revocation. An SVID signed before a revocation is never trusted again, an SVID signed after it is
-//! trusted, and no command invalidates an SVID without a fence.
+//! Checks of SVID revocation. An SVID signed before a revocation is never trusted again, and an SVID signed after it is
+//! trusted. Any command that invalidates an SVID must require a fence, which waits until no node can serve the earlier
+//! state.
 
 use ca::{RevocationTarget, Serial};
 use state::{RevocationAction, RevocationCommand, State};
@@ -33,7 +34,7 @@ pub(crate) fn check_revocation(change: &RevocationCommand, before: &State, after
     Ok(())
 }
 
-/// Checks that a command without a fence leaves trusted SVIDs trusted.
+/// Checks that trusted SVIDs stay trusted after a command for which `requires_fence` is false.
 pub(crate) fn check_svids_still_trusted(before: &State, after: &State) -> CheckResult {
     for (namespace, _) in before.namespaces() {
         let Ok(id) = SpiffeId::parse(&format!("spiffe://{TRUST_DOMAIN}/ns/{namespace}/api")) else { continue };

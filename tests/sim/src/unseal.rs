@@ -21,7 +21,8 @@ struct UnsealGrant {
     granted_by: Principal,
 }
 
-/// Time of a node's last report: cluster time, and the earlier of the leader's clock and the node's clock.
+/// The time of a node's last report. `at` is cluster time, and `clock` is the earlier of the leader's clock and the
+/// node's clock.
 #[derive(Clone, Copy, Debug)]
 struct LastReport {
     at: Time,
@@ -157,7 +158,7 @@ impl UnsealModel {
         matches!(actor, Principal::Operator(name) if self.recovered_admins.contains(name))
     }
 
-    /// Compares the model with the state. The state may only lack grants that have expired.
+    /// Compares the model with the state. An unseal grant may be missing from the state only if it has expired.
     fn compare(&self, after: &State) -> CheckResult {
         let row = after.peer_unseal();
         let has_grant = |node: &NodeId| row.is_some_and(|row| row.grants.contains_key(node));

@@ -123,7 +123,8 @@ impl World {
         Ok(self.stats)
     }
 
-    /// Generates `steps` proposals and returns a short log of them, with a few entries for every shape of audit record.
+    /// Generates `steps` proposals and returns a short log of some of them. It keeps a few entries for each combination
+    /// of action, outcome and detail fields in the audit record.
     #[must_use]
     pub fn varied_log(mut self, steps: usize) -> Vec<Entry> {
         let (mut state, mut log, mut counts) = (State::new(), Vec::new(), BTreeMap::new());

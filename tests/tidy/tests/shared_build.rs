@@ -1,11 +1,12 @@
-//! Checks that the README's two commands, the cargo alias and the tests, share their compiled dependencies.
+//! Checks that the README's two commands (the cargo alias and the test run) share their compiled dependencies.
 
 #![expect(clippy::unwrap_used, reason = "test helpers")]
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// Only the CLI's log filter uses these with other features, so a difference rebuilds the CLI and nothing below it.
+/// Packages whose features may differ between the two builds. Only the CLI's log filter needs other features of them,
+/// so a difference rebuilds the CLI but none of the crates that it depends on.
 const EXEMPT: [&str; 2] = ["regex-automata ", "regex-syntax "];
 
 #[test]

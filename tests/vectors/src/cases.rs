@@ -281,8 +281,8 @@ fn wrapping_salt() -> [u8; 32] {
     [0x5a; 32]
 }
 
-/// Returns the salt of a vector. `unary` uses the salt of the specification's worked example; the others hash their
-/// name.
+/// Returns the salt of a vector. The vector named `unary` uses the salt of the specification's worked example; the
+/// others use the SHA-256 of their name.
 fn salt(name: &str) -> [u8; 32] {
     match name {
         "unary" => std::array::from_fn(|i| 0x80 + u8::try_from(i).expect("small")),

@@ -84,7 +84,7 @@ fn kms_rejects_all_invalid_vectors() {
     assert_eq!(set.refused.len(), 21);
 }
 
-/// A client must reject these before it asks the service to decrypt the data key.
+/// A client must reject invalid envelope headers before it asks the service to decrypt the data key.
 #[test]
 fn header_parsing_rejects_invalid_envelopes() {
     let set = load_vectors();

@@ -1,5 +1,5 @@
-//! The user who owns delivered files. Entries are matched as if a process of this user with an unknown executable had
-//! called.
+//! The user who owns delivered files. Registration entries are matched as if the caller were a process of this user
+//! with an unknown executable.
 
 use std::collections::BTreeSet;
 use std::ffi::CString;

@@ -2,8 +2,8 @@
 //! keystore.
 //!
 //! Each file is replaced atomically, and the program is notified after all files are written. The files contain only
-//! what any process of the same user could fetch itself, so entries that select more about a process than its user and
-//! groups do not match. See `docs/spec/workload-api.md`.
+//! SVIDs that any process of the same user could fetch itself. A registration entry therefore does not match if it
+//! requires more of a process than its user and groups. See `docs/spec/workload-api.md`.
 
 mod account;
 mod reload;
@@ -38,7 +38,8 @@ const BUNDLE_FILE: &str = "bundle.pem";
 const IDENTITY_FILE: &str = "identity.pem";
 const BUNDLE_MAP_FILE: &str = "bundles.json";
 const KEYSTORE_FILE: &str = "identity.p12";
-/// Marker file that exists from the first write until the program has been notified. It survives a crash of the agent.
+/// Marker file that means the program still needs to reload. It is created before the first file of an update is
+/// written and removed after the program is notified, so a pending reload survives a crash of the agent.
 const RELOAD_MARKER_FILE: &str = ".owed";
 /// Prefix of temporary files. One left behind by a crash may contain a private key.
 const TEMP_FILE_PREFIX: &str = ".new-";
@@ -161,7 +162,8 @@ impl FileWriter {
         })
     }
 
-    /// Replaces the files that are out of date. A reload is pending from the first write on, even if later writes fail.
+    /// Replaces the files that are out of date. Writing the first file marks a reload as pending, even if a later write
+    /// fails.
     fn write(&self, content: FileSet) -> Result<(), String> {
         let describe = |error: io::Error| format!("`{}`: {error}", self.delivery.directory.display());
         safe_fs::ensure_dir_strict(&self.delivery.directory).map_err(describe)?;
@@ -180,7 +182,7 @@ impl FileWriter {
         }
     }
 
-    /// Returns whether the file already has the right owner and content. The program's user owns it and may have
+    /// Returns whether the file already has the right owner and content. The program's user owns the file and may have
     /// modified it.
     fn is_up_to_date(&self, name: &str, content: &[u8]) -> bool {
         let read = || {
@@ -250,7 +252,8 @@ pub(crate) async fn run_delivery(context: WorkloadContext, writer: FileWriter) {
     let mut backoff = Backoff::new();
     loop {
         let latest = tokio::select! {
-            // The files were not written in time, so the bundle is acknowledged without this subscriber.
+            // The files were not written in time, so the agent stopped waiting for them before acknowledging the
+            // bundle. Subscribe again.
             () = subscription.evicted() => {
                 subscription = context.subscribers.subscribe();
                 views.reset();

@@ -70,8 +70,8 @@ impl ReloadAction {
 /// Sends `signal` to the process in `pid_file`. Returns `false` if the program is not running; it will read its files
 /// when it starts.
 ///
-/// Only the owner of the file may be able to write it, and the owner must be root, the agent's user or the process's
-/// user. This stops a user from making the agent signal a process that they could not signal themselves.
+/// The pid file must be writable only by its owner, who must be root, the agent's user or the process's user. This
+/// stops a user from making the agent signal a process that they could not signal themselves.
 fn send_signal(signal: Signal, pid_file: &Path) -> Result<bool, String> {
     let describe = |reason: &dyn std::fmt::Display| format!("`{}`: {reason}", pid_file.display());
     let file = match safe_fs::open_regular_file(pid_file) {

@@ -1,5 +1,5 @@
-//! Tells the connection limiter which connections are in use. A workload's stream can be silent for hours, so traffic
-//! alone does not show that.
+//! Tells the connection limiter which connections have a call in progress. Traffic alone does not show this, because a
+//! workload's stream can be silent for hours.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -26,8 +26,9 @@ pub(crate) struct ConnectionInfo {
 #[derive(Clone, Debug)]
 pub(crate) struct TrackCallsLayer;
 
-/// Protects a connection from eviction at its first call, suspends its idle timeout during each call, and passes the
-/// [`Peer`] to the handler as a request extension.
+/// A service wrapper that tracks the calls on a connection. The first call protects the connection from eviction by the
+/// connection limiter, and every call suspends its idle timeout. Also passes the [`Peer`] to the handler as a request
+/// extension.
 #[derive(Clone, Debug)]
 pub(crate) struct TrackCalls<S>(S);
 

@@ -1,11 +1,14 @@
 //! Replaces the `:authority` of every request with a placeholder that the HTTP/2 library accepts.
 //!
-//! On a Unix socket, grpc-java sends the socket path as the authority, and C-core clients (grpcio) send it percent-encoded.
-//! The `http` crate rejects both, and the stream is reset before any service sees it. The agent never reads the authority.
+//! On a Unix socket, grpc-java sends the socket path as the authority, and C-core clients (grpcio) send it
+//! percent-encoded. The `http` crate rejects both, and the stream is reset before any service sees it. The agent never
+//! reads the authority.
 //!
-//! HPACK state stays valid without decoding anything. Table entries are indexed from the newest, and the placeholder is no
-//! longer than any non-empty value, so the library's table keeps every entry that the client's table keeps (RFC 7541 §4.4).
-//! Only fields in the HEADERS frame that name `:authority` by its static index or by a literal are replaced.
+//! The rewrite keeps the HPACK dynamic table valid without decoding it. Table entries are indexed from the newest, so
+//! indexes do not shift. The placeholder is at most as long as any non-empty value, so the library never evicts a table
+//! entry that the client still has (RFC 7541 §4.4).
+//!
+//! A field is replaced only if it is in the HEADERS frame and names `:authority` by its static index or by a literal.
 
 use std::io;
 use std::ops::Range;
@@ -88,7 +91,8 @@ fn rewrite_payload(payload: &[u8], flags: u8) -> Vec<u8> {
     let padding = if padded == 1 { payload.first().copied().map_or(0, usize::from) } else { 0 };
     let end = payload.len().saturating_sub(padding);
     let mut values = Vec::new();
-    // The rest of a block that cannot be parsed, or that continues in another frame, is left to the library.
+    // If the field block cannot be parsed or continues in another frame, pass the rest of it to the HTTP/2 library
+    // unchanged.
     let _ = find_authorities(payload.get(..end).unwrap_or_default(), padded + priority, &mut values);
     let (mut rewritten, mut copied) = (Vec::with_capacity(payload.len()), 0);
     for value in values {

@@ -1,7 +1,7 @@
 //! The Unix socket that workloads connect to.
 //!
-//! The socket is open to every uid, never replaces that of a running agent, and is removed on shutdown. A connection is
-//! closed if its peer process cannot be identified.
+//! The socket is open to every uid and is removed on shutdown. Binding never replaces the socket of a running agent. A
+//! connection is closed if its peer process cannot be identified.
 
 pub(crate) mod call_tracking;
 pub(crate) mod h2_authority_fix;

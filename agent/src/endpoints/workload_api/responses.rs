@@ -53,7 +53,8 @@ impl ResponseBuilder for X509SvidBuilder {
                 SvidStatus::Pending => return Ok(BuildResult::Pending),
                 SvidStatus::Failed(error) => failure = Some(error),
                 SvidStatus::Ready(svid) | SvidStatus::Replacing(svid) => {
-                    // Non-empty hints must be unique (Workload API §5.2.1), so only the oldest entry keeps a duplicate.
+                    // Non-empty hints must be unique (Workload API §5.2.1). If several entries have the same hint, only
+                    // the oldest keeps it.
                     let hint = &entry_match.entry.spec.hint;
                     let hint = if hints.insert(hint) { hint.clone() } else { String::new() };
                     let svid = x509_svid(svid, &bundle, hint);

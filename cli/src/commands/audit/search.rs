@@ -66,7 +66,7 @@ struct NodeCursor {
 impl NodeCursor {
     /// Fetches pages until a record is buffered or the results end.
     ///
-    /// A short or empty page may still have a successor, because each call scans a limited number of records.
+    /// More pages may follow a short or empty page, because each call scans a limited number of records.
     async fn fill(&mut self) -> Result<(), Error> {
         while self.records.is_empty() && !self.exhausted {
             let page = self.client.audit().search(self.request.clone()).await?;

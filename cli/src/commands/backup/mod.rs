@@ -72,9 +72,11 @@ pub(crate) enum BackupCommand {
     /// Restore a lost cluster from a backup, by creating the data directory of its first node
     ///
     /// Starts a new generation of the same cluster with this node only; other nodes join as new nodes. The directory
-    /// must be absent or empty, and is left that way if the restore fails. Anything destroyed or revoked after the
-    /// backup comes back, unless a revocation journal records it. Without a journal that is newer than the backup,
-    /// every namespace is quarantined until it is released.
+    /// must be absent or empty, and is left that way if the restore fails.
+    ///
+    /// Anything destroyed or revoked after the backup comes back, unless a revocation journal records it. Without a
+    /// journal that is newer than the backup, every namespace is quarantined: its keys cannot be used and no SVIDs are
+    /// issued until `namespace release`.
     Restore(Box<RestoreArgs>),
 }
 

@@ -27,7 +27,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "FILE")]
     backup: PathBuf,
     /// Revocation journal to replay, so that anything destroyed or revoked after the backup stays that way; repeat for
-    /// every surviving journal. Nothing is quarantined if the journals are complete
+    /// every surviving journal. No namespace is quarantined if the journals are complete
     #[arg(long, value_name = "FILE")]
     journal: Vec<PathBuf>,
     /// Accept this machine's clock even if it is behind the backup or far ahead of it
@@ -41,11 +41,12 @@ pub(crate) struct RestoreArgs {
     node: NodeArgs,
     #[command(flatten)]
     shares: ShareArgs,
-    /// Treat the old nodes as compromised: taint their authorities instead of draining them
+    /// Treat the old nodes as compromised: taint their authorities, so that the SVIDs they signed are replaced instead
+    /// of trusted until they expire
     #[arg(long)]
     compromised: bool,
-    /// The cluster's latest generation, if it was restored or recovered after this backup [default: the latest seen by
-    /// the local credentials]
+    /// The cluster's latest generation number, which each restore or recovery increases; needed if one happened after
+    /// this backup [default: the latest seen by the local credentials]
     #[arg(long, value_name = "N", default_value_t = 0)]
     latest_generation: u64,
 }
@@ -62,7 +63,7 @@ struct RestoredView {
     namespaces_quarantined: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     quarantine_reason: Option<&'static str>,
-    /// Number of revocations replayed from the journals, which the backup would otherwise have undone.
+    /// Number of revocations replayed from the journals. Restoring the backup alone would have undone them.
     revocations_replayed: u64,
     #[serde(skip)]
     journal_count: usize,
@@ -120,8 +121,8 @@ impl Show for RestoredView {
     }
 }
 
-/// Returns the latest generation of the cluster that the local credentials have seen, or 0. The client would reject a
-/// restored cluster that reused that number.
+/// Returns the latest cluster generation that the local credentials have seen, or 0. The client would reject a restored
+/// cluster that reused this generation number.
 fn last_seen_generation(context: &Context, cluster_key: Option<types::SpkiHash>) -> u64 {
     let credentials_dir = context.credentials_dir().ok().and_then(|path| CredentialsDir::open(&path).ok());
     let document = credentials_dir

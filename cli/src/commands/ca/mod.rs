@@ -178,8 +178,8 @@ async fn list_authorities(authorities: &Authorities) -> Result<Vec<Authority>, F
 async fn rotate(authorities: &Authorities, wait: WaitArgs, context: &Context) -> Result<(), Failure> {
     let request = RotateAuthoritiesRequest { validate_only: context.dry_run(), ..Default::default() };
     let outgoing = authorities.rotate(request).await?.authorities;
-    // An authority stays active until its node's next authority can take over. The blocking reason is reported on the
-    // successor.
+    // An authority stays active until its node's next authority can take over. The reason for the delay is in the next
+    // authority's `blocked_reason`.
     let pending_reason = |current: &Authority, candidates: &[Authority]| {
         let next =
             candidates.iter().find(|other| other.node == current.node && other.state() == AuthorityState::Published);
@@ -202,7 +202,8 @@ async fn taint(
         select_authorities(list_authorities(authorities).await?, selector)?
             .into_iter()
             .partition(|candidate| candidate.state() == AuthorityState::Tainted);
-    // If a match is already tainted, this is a repeated command. Do not taint the authority that replaced it.
+    // If a selected authority is already tainted, the user is repeating the command. Do not also taint the authority
+    // that replaced it.
     let (to_taint, mut tainted) = match (already_tainted.is_empty(), force) {
         (true, _) => (others, Vec::new()),
         (false, true) => (already_tainted, Vec::new()),

@@ -41,15 +41,15 @@ pub(crate) enum ClusterCommand {
         /// Node to remove, for example node-3
         #[arg(value_name = "NODE", value_parser = parse_node_id)]
         node: NodeId,
-        /// Remove the node even if it is unreachable (the end of its audit log stays unknown), or if less than a
-        /// majority of voters would be up without it
+        /// Remove the node even if it is unreachable, or if less than a majority of voters would be up without it. The
+        /// end of an unreachable node's audit log stays unknown
         #[arg(long)]
         force: bool,
-        /// Treat the node's keys as compromised: taint its authority, which leaves the bundle once every certificate it
-        /// signed has been replaced
+        /// Treat the node's keys as compromised: taint its authority, which is removed from the bundle once every
+        /// certificate it signed has been replaced
         ///
         /// This does not change the cluster's keys, which the node held in memory while it was unsealed. Rotate and
-        /// destroy the keys that it could read (docs/threat-model.md).
+        /// destroy the keys that the node could read (docs/threat-model.md).
         #[arg(long)]
         compromised: bool,
     },
@@ -80,7 +80,7 @@ pub(crate) enum ClusterCommand {
     /// Show or set how long a node may serve without contact with the leader
     #[command(subcommand)]
     Lease(settings::LeaseCommand),
-    /// Reset cluster time to the majority of the nodes' clocks, after clocks ran ahead
+    /// Reset cluster time to the time on a majority of the nodes' clocks; use this after clocks ran ahead
     ResetTime,
     /// Confirm that a jump in cluster time of more than an hour was correct
     ///

@@ -58,7 +58,8 @@ pub(crate) async fn transfer_leader(node: Option<NodeId>, context: &Context) -> 
     let client = context.client().await?;
     let from = match node {
         Some(_) => 0,
-        // With no target, send the current leader, so that a retry does not transfer leadership a second time.
+        // If no new leader is named, send the current leader as `expected_leader`, so that a retry does not transfer
+        // leadership a second time.
         None => client.cluster().status(GetStatusRequest {}).await?.leader,
     };
     let request = TransferLeaderRequest {
@@ -83,7 +84,8 @@ pub(crate) async fn drain(node: NodeId, undo: bool, context: &Context) -> Result
 struct RemovedView {
     node: NodeName,
     state: &'static str,
-    /// True if some node has not confirmed the removal, so the removed node may still hold a lease.
+    /// True if some node has not confirmed the removal. The removed node may then keep serving requests until its lease
+    /// from the leader expires.
     propagation_pending: bool,
 }
 

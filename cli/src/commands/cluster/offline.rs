@@ -42,11 +42,12 @@ pub(crate) struct RecoverArgs {
     /// Revocation journal of a lost node, to be replayed; may be repeated
     #[arg(long, value_name = "FILE")]
     journal: Vec<PathBuf>,
-    /// Do not quarantine the namespaces. Use this only if the node was connected until the others were lost: otherwise
-    /// it may have missed a disabled key or a revoked operator
+    /// Do not quarantine the namespaces. Use this only if this node was in contact with the other nodes until they were
+    /// lost: otherwise it may not know that a key was disabled or an operator revoked
     #[arg(long)]
     no_quarantine: bool,
-    /// Treat the lost nodes as compromised: taint the old authorities instead of draining them
+    /// Treat the lost nodes as compromised: taint the old authorities, so that the SVIDs they signed are replaced
+    /// instead of trusted until they expire
     #[arg(long)]
     compromised: bool,
     /// Accept this machine's clock even if it is behind the node's log or far ahead of it

@@ -20,10 +20,11 @@ use crate::output::fields::{json_duration, rfc3339, table_duration, table_time};
 pub(crate) enum LeaseCommand {
     /// Show how long a node may serve without contact with the leader
     Show,
-    /// Set the lease duration; raise it before an expected outage if stale state is preferable to downtime
+    /// Set how long a node may serve without contact with the leader; raise it before an expected outage if stale state
+    /// is preferable to downtime
     ///
-    /// Disabling or revoking then waits up to this long for an unreachable node. A node that is already partitioned
-    /// keeps its current lease.
+    /// A command that disables or revokes something waits up to this long for an unreachable node. A node that is
+    /// already partitioned keeps its current lease.
     Set {
         /// Lease duration, from 5s to 24h; a new cluster uses 30s
         #[arg(value_name = "DURATION", value_parser = parse_duration)]

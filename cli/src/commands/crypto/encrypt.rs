@@ -92,7 +92,8 @@ pub(crate) async fn run(args: EncryptArgs, context: &Context) -> Result<(), Fail
 }
 
 impl IoArgs {
-    /// Opens the input and returns it with its size, if known. Fails first if the output file must not be replaced.
+    /// Opens the input and returns it with its size, if known. Before that, fails if the output path exists and must
+    /// not be replaced.
     pub(crate) async fn open_input(&self) -> Result<(Box<dyn AsyncRead + Unpin + Send>, Option<u64>), Failure> {
         if let Some(output) = &self.output {
             private_file::check_replaceable(output)?;
@@ -114,7 +115,8 @@ impl IoArgs {
         error.into()
     }
 
-    /// Writes a complete result to the output file, or to stdout in the table format.
+    /// Writes `data` to the output file. Without an output file, writes it to stdout if the output format is `table`,
+    /// and does nothing for JSON and YAML.
     pub(crate) fn write(&self, context: &Context, data: &[u8]) -> Result<(), Failure> {
         match (&self.output, context.format()) {
             (Some(path), _) => Ok(private_file::write(path, data)?),
@@ -123,7 +125,8 @@ impl IoArgs {
         }
     }
 
-    /// Encodes `data` if it belongs in the JSON or YAML output, because there is no output file.
+    /// Returns `data` in base64 if it must be embedded in the JSON or YAML output, which is the case when there is no
+    /// output file.
     pub(crate) fn inline_base64(&self, context: &Context, data: &[u8]) -> Option<String> {
         (self.output.is_none() && context.format() != Format::Table).then(|| STANDARD.encode(data))
     }

@@ -1,5 +1,5 @@
-//! `chancery rewrap`: re-encrypts a unary ciphertext with a newer version or another key. Envelope files are not
-//! supported.
+//! `chancery rewrap`: re-encrypts a unary ciphertext (the result of a single `Encrypt` call) with a newer key version
+//! or another key. Envelope files are not supported.
 
 use chancery_client::proto::kms::v1::ReEncryptRequest;
 use clap::Args;

@@ -22,7 +22,7 @@ pub(crate) struct ApplyArgs {
     /// Manifest in YAML or JSON, or - for stdin; see docs/operate/identities.md for the format
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// Delete entries of the same owner that are no longer in the file
+    /// Delete entries that have the file's `owner` but are no longer in the file
     #[arg(long)]
     prune: bool,
 }

@@ -22,10 +22,10 @@ pub(crate) struct PruneArgs {
     older_than: Millis,
 }
 
-/// Deletes orphaned entries.
+/// Deletes orphaned registration entries, which no agent serves.
 ///
-/// Each delete includes the entry's etag, so it fails if the entry was changed since, for example moved to another
-/// agent. An agent that joins concurrently is treated as if it had joined after the prune.
+/// Each delete includes the entry's etag, so the delete fails if the entry changed after it was listed, for example by
+/// moving to another agent. An agent that joins concurrently is treated as if it had joined after the prune.
 pub(super) async fn run(args: PruneArgs, context: &Context) -> Result<(), Failure> {
     let orphans = orphans(fetch_entries(&FilterArgs::default(), context).await?, now().before(args.older_than));
     let steps: Vec<Step> = orphans.iter().cloned().map(Step::delete).collect();

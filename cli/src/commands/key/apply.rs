@@ -28,7 +28,7 @@ pub(crate) struct ApplyArgs {
     /// Manifest in YAML or JSON, or - for stdin; see docs/operate/keys.md for the format
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// Disable keys of the same owner that are no longer in the file, and schedule their destruction
+    /// Disable keys that have the file's `owner` but are no longer in the file, and schedule their destruction
     #[arg(long)]
     prune: bool,
     /// Prune keys or raise min_version even if an affected version was used in the last 7 days (see `chancery key
@@ -103,8 +103,8 @@ async fn execute_step(keys: &Keys, step: &Step, validate_only: bool, force: bool
 async fn validate_retire(keys: &Keys, key: &Key, force: bool) -> Result<Key, Error> {
     let result = keys.destroy(DestroyKeyRequest { validate_only: true, ..destroy_request(key, force) }).await;
     match result.as_ref().err().and_then(Error::reason) {
-        // The key is still enabled, but `retire` disables it first. The server checks for recent use before this
-        // precondition.
+        // Ignore the error that the key is still enabled, because `retire` disables it first. This cannot hide a recent
+        // use of the key, which the server checks earlier.
         Some(Reason::PreconditionFailed) if key.enabled && !key.deletion_protection => Ok(key.clone()),
         Some(Reason::ApprovalRequired) => Ok(key.clone()),
         _ => result,
@@ -141,8 +141,8 @@ async fn request_approvals(client: &Client, steps: &[Step], force: bool) -> Resu
     Err(Failure::new(Exit::Conflict, message).hint("repeat the command once it is approved"))
 }
 
-/// Disables a key, provided that its etag still matches, and schedules its destruction. Re-enables the key if that
-/// fails.
+/// Disables a key, provided that its etag still matches, and schedules its destruction. Re-enables the key if the
+/// destruction cannot be scheduled.
 async fn retire(keys: &Keys, key: &Key, force: bool) -> Result<Key, Error> {
     let (name, etag) = (key.name.clone(), key.etag.clone());
     keys.disable(DisableKeyRequest { name: name.clone(), etag, ..DisableKeyRequest::default() }).await?;

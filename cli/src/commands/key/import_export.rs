@@ -246,8 +246,8 @@ fn check_wrapping_key(key: &PublicKey, name: &str) -> Result<(), Failure> {
 
 /// Extracts the key from a file and determines its format.
 ///
-/// Without `--format`, PEM, DER and JWK files are recognized and sent with an explicit format. HMAC keys may have any
-/// length, so the node would otherwise accept such a file as a raw secret.
+/// Without `--format`, PEM, DER and JWK files are recognized and sent with an explicit format. Otherwise the node could
+/// mistake the whole file for a raw HMAC key, which may have any length.
 fn read_key(file: &PkiFile, format: Option<ImportFormat>, wrapped: bool) -> Result<(SecretBytes, KeyFormat), Failure> {
     let text = pki_file::to_utf8(file.bytes());
     let format = match format {

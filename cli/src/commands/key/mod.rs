@@ -105,8 +105,8 @@ pub(crate) struct CreateArgs {
     /// Rotate automatically at this interval, for example 90d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     rotation_period: Option<Millis>,
-    /// Rotate up to this much earlier, by a different amount for each version, so that keys created together do not
-    /// rotate together
+    /// Rotate up to this much earlier than the rotation period, by a different amount for each version, so that keys
+    /// created together do not rotate together
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "rotation_period")]
     rotation_jitter: Option<Millis>,
     #[command(flatten)]
@@ -177,7 +177,8 @@ pub(crate) struct DestroyArgs {
     /// Erase the key material from all nodes' disks immediately after destruction, instead of within 24 hours
     #[arg(long)]
     erase_now: bool,
-    /// Destroy even if it was, or may have been, used in the last 7 days (see `chancery key rewrap-status`)
+    /// Destroy even if the key or version was, or may have been, used in the last 7 days (see `chancery key
+    /// rewrap-status`)
     #[arg(long)]
     force: bool,
 }

@@ -18,7 +18,7 @@ use crate::input::values::{format_minute, from_wire_time, parse_duration, short_
 use crate::output::fields::{or_dash, rfc3339};
 use crate::output::{List, Row, Table};
 
-/// Shorter idle times are not shown, because the usage counts lag by several seconds.
+/// Minimum idle time to display. Shorter ones are unreliable, because the usage counts lag by several seconds.
 const IDLE_DISPLAY_MIN: Millis = Millis::from_secs(60);
 /// Maximum number of keys whose versions are fetched concurrently.
 const CONCURRENT_KEYS_MAX: usize = 16;

@@ -188,8 +188,8 @@ impl KeyView {
         self.forecast.as_ref().map_or_else(|| "-".to_owned(), ForecastView::summary)
     }
 
-    /// Formats the primary version's usage. This is an upper bound, because it includes quota that nodes have leased
-    /// but not used.
+    /// Formats the usage of the primary key version. This is an upper bound, because nodes reserve uses in advance, and
+    /// reserved uses count even if they never happen.
     fn usage_summary(&self) -> String {
         let Some(usage) = &self.wire.usage else { return "-".to_owned() };
         let usage_limit = self.wire.usage_limit.unwrap_or_default();
@@ -241,7 +241,8 @@ impl LimitsView {
     }
 }
 
-/// Output view of the quota leased to nodes for a version, which is an upper bound on its actual usage.
+/// Output view of a key version's usage. It counts the uses that nodes have reserved in advance, so it is an upper
+/// bound on actual usage.
 #[derive(Serialize, Debug)]
 pub(crate) struct UsageView {
     /// `None` if uses are not counted because no limit applies.

@@ -115,7 +115,7 @@ pub(crate) struct CreateArgs {
     /// repeated
     #[arg(long = "selector", value_name = "SELECTOR")]
     selectors: Vec<String>,
-    /// Deny issuance with this profile in the namespace; may be repeated
+    /// Deny issuance of this profile (kind of certificate or JWT) in the namespace; may be repeated
     #[arg(long = "deny-profile", value_name = "PROFILE", value_parser = profile_parser())]
     denied_profiles: Vec<String>,
 }
@@ -157,7 +157,8 @@ pub(crate) struct NamespaceChangeArgs {
     /// Remove this required selector; may be repeated
     #[arg(long = "remove-selector", value_name = "SELECTOR")]
     removed_selectors: Vec<String>,
-    /// Deny issuance with this profile; credentials already issued stay valid until they expire; may be repeated
+    /// Deny issuance of this profile (kind of certificate or JWT); credentials already issued stay valid until they
+    /// expire; may be repeated
     #[arg(long = "deny-profile", value_name = "PROFILE", value_parser = profile_parser())]
     denied_profiles: Vec<String>,
     /// Allow a denied profile again; may be repeated

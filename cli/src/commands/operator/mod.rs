@@ -54,9 +54,10 @@ pub(crate) enum OperatorCommand {
         /// Short name, or operators/NAME
         operator: String,
     },
-    /// Block an operator for 72 hours; it keeps its key and roles
+    /// Block an operator for 72 hours; the operator keeps its key and roles
     ///
-    /// The first suspension needs no approval, so use it when an admin's key may be stolen. Then revoke the operator.
+    /// An admin's first suspension needs no approval from other admins. If an admin's key may be stolen, suspend the
+    /// admin first and then revoke it.
     Suspend {
         /// Short name, or operators/NAME
         operator: String,
@@ -251,8 +252,8 @@ async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
 
 /// Returns the operator if it is already enrolled with this key and only the role grant remains.
 ///
-/// An approval of the grant is tied to the enrollment that existed when it was given, so enrolling again would
-/// invalidate it.
+/// The caller must then skip enrollment: an approval of the role grant is valid only for the enrollment that existed
+/// when it was given.
 async fn find_existing_enrollment(
     client: &Client,
     request: &EnrollOperatorRequest,

@@ -47,8 +47,8 @@ pub(crate) enum SealCommand {
     Delete(DeleteArgs),
     /// Let a restarted voter get the root key from the leader automatically; off by default
     ///
-    /// When this is on, a node's disk that is brought back online at the node's address within an hour unseals
-    /// automatically, even if an attacker controls it. Nodes with a seal that unseals automatically do not need this.
+    /// When this is on, anyone who has a node's disk, including an attacker, can unseal it by starting it at the node's
+    /// address within an hour of the node going offline. Nodes with a seal that unseals automatically do not need this.
     #[command(subcommand)]
     PeerUnseal(peer_unseal::PeerUnsealCommand),
     /// Allow a sealed voter to get the root key from the leader once within the next hour
@@ -146,7 +146,7 @@ impl Row for NodeSealView {
         };
         let node = self.node.map_or_else(|| "-".to_owned(), |node| node.to_string());
         let seals: Vec<String> = self.slots.iter().map(SlotView::text).collect();
-        // A node without a seal yet reports its configured seal type.
+        // A node that has no seal yet reports its configured seal type instead.
         let seals = if seals.is_empty() { self.seal_type.clone() } else { seals.join(", ") };
         table.row([self.address.clone(), node, state, seals]);
     }
@@ -196,8 +196,8 @@ async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
     {
         let status = match node.status().await {
             Ok(status) if status.sealed => status,
-            // A sealed node does serve this call, so the client failed earlier: it could not fetch a newer trust
-            // document.
+            // A sealed node does answer status requests. This error therefore comes from an earlier step: the client
+            // could not fetch a newer trust document.
             Err(Error::AllSealed { .. }) => {
                 let error = Some(UNVERIFIED_NODE_ERROR.to_owned());
                 rows.push(NodeSealView { error, ..NodeSealView::new(node.name(), Err(Error::AllSealed { nodes: 1 })) });
@@ -208,8 +208,9 @@ async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
                 continue;
             }
         };
-        // Always send a secret that was given as a file, because a node without a seal yet may not know its seal type.
-        // If the node has both kinds of seal, prefer the passphrase unless `--share-file` was given.
+        // Always send a passphrase or share that was given as a file, because a node that has no seal yet may not know
+        // its seal type. If the node has both a passphrase seal and a Shamir seal, prefer the passphrase unless
+        // `--share-file` was given.
         let has_seal = |kind: &str| status.seal_type.split(", ").any(|seal_type| seal_type == kind);
         let use_passphrase =
             args.seal_passphrase_file.is_some() || (args.share_file.is_none() && has_seal("passphrase"));
@@ -221,7 +222,8 @@ async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
             let secret = passphrase::read_existing(args.share_file.as_deref(), "seal share: ");
             share = Some(secret.map_err(|reason| Failure::new(Exit::Denied, reason))?);
         }
-        // Send only the secret that this node's seals use. The other one may have been read for an earlier node.
+        // Send only the secret (passphrase or share) that this node's seals use. The other secret may have been read
+        // for an earlier node.
         let passphrase_bytes = passphrase
             .as_ref()
             .filter(|_| use_passphrase)
@@ -276,8 +278,8 @@ pub(crate) fn print_results(context: &Context, rows: Vec<NodeSealView>) -> Resul
     Err(Failure::new(exit, format!("the command failed on {} of {total} nodes", exits.len())))
 }
 
-/// Returns `Unavailable` if any node failed with it, since a retry may help, or else the first exit code. Returns
-/// `None` if no node failed.
+/// Combines the exit codes of the failed nodes: `Unavailable` if any node has that code, since a retry may help, and
+/// otherwise the first code. Returns `None` if no node failed.
 fn combined_exit(failed: &[Exit]) -> Option<Exit> {
     failed.iter().find(|exit| **exit == Exit::Unavailable).or(failed.first()).copied()
 }

@@ -198,8 +198,8 @@ pub(crate) async fn fetch_status(client: &Client) -> Option<RootKeyView> {
     client.seal().get_root_key(GetRootKeyRequest {}).await.ok().map(RootKeyView::from)
 }
 
-/// Generates shares in `dir` and returns the seal's public parameters. Reuses the shares in `dir` if they are waiting
-/// for approval. A dry run writes nothing.
+/// Generates Shamir shares in `dir` and returns the seal's public parameters. Reuses the shares already in `dir` if
+/// their request is waiting for approval. A dry run writes nothing.
 pub(crate) fn generate_shares(
     dir: &Path,
     cluster: ClusterId,
@@ -249,7 +249,7 @@ pub(crate) fn write_shares(dir: &Path, texts: &[SecretBytes]) -> Result<(), Fail
     Ok(())
 }
 
-/// Waits until the staged root key is active, and reports which nodes the rotation is waiting for.
+/// Waits until the new root key is active, and reports which nodes the rotation is waiting for.
 async fn wait_until_active(
     client: &Client,
     root_key: RootKey,

@@ -21,7 +21,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::note;
 
-/// In-memory file system for the SVID files, used if it exists and `XDG_RUNTIME_DIR` does not.
+/// In-memory file system for the SVID files. Used if it exists and `XDG_RUNTIME_DIR` is not available.
 const SHM_DIR: &str = "/dev/shm";
 /// A shell reports termination by a signal as this value plus the signal number.
 const SIGNAL_EXIT_BASE: i32 = 128;

@@ -1,5 +1,5 @@
-//! Step 13: reads every audit log and verifies it locally, against each node's tree heads and the heads committed to
-//! Raft.
+//! Step 13: reads every audit log and verifies it locally against Merkle tree heads: those that each node reports, and
+//! those committed to Raft.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use super::super::wait::{PollResult, poll_until};
 use super::KEY;
 use super::failover::format_thousands;
 
-/// Maximum wait for heads to be committed to Raft, which happens about a second after their records are written.
+/// Maximum wait for audit tree heads to be committed to Raft. A head is committed about a second after the records that
+/// it covers are written.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
@@ -28,8 +29,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     for node in &cluster.nodes {
         let client = cluster.node_client(node)?;
         for log in local_heads(&client).await?.into_iter().map(|head| head.log) {
-            // Every node has the cluster log. Reading it once is enough, because all nodes' heads are checked against
-            // it.
+            // Every node has a copy of the cluster-wide audit log. Reading one copy is enough, because it is checked
+            // against the tree heads of all nodes.
             if verified.contains(&log) {
                 continue;
             }
@@ -45,7 +46,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     Ok(StepOutcome::Passed(format!("{} records, {logs} logs verified, {gaps} gaps", format_thousands(count))))
 }
 
-/// Waits until each node's log has a committed head, then returns the local and committed heads of all nodes.
+/// Waits until each node's audit log has a tree head committed to Raft, then returns the local and committed tree heads
+/// of all nodes.
 async fn collect_heads(cluster: &mut DevCluster) -> Result<Vec<Head>, StepError> {
     poll_until(COMMIT_TIMEOUT, async || {
         cluster.check_running()?;

@@ -200,8 +200,9 @@ async fn wait_for_authorities(cluster: &mut DevCluster) -> Result<(), StepError>
 
 /// Starts the agent and waits until it is enrolled.
 ///
-/// The first run waits for the authorities first. While there is no agent, no SVID exists, so an authority becomes
-/// active immediately. Afterward, a new authority must wait for its root to propagate (ADR 0004).
+/// Before enrolling the agent, this waits for every node's CA to become active. Until an agent is enrolled, no SVID
+/// exists, so a new CA becomes active immediately. After that, a new CA must wait for its root certificate to propagate
+/// (ADR 0004).
 async fn enroll_agent(cluster: &mut DevCluster) -> Result<(), StepError> {
     let is_enrolled = CredentialsDir::create(cluster.layout.path(DevPrincipal::Agent.dir_name()))?.profile()?.is_some();
     let file = if is_enrolled {

@@ -20,8 +20,8 @@ pub(crate) async fn run(cluster: &mut DevCluster, file: Option<&Path>) -> Result
     let input = tokio::fs::File::open(&path).await.map_err(StepError::io(&path))?;
     let encrypted = encrypt_to_file(&keys, &binding, input, &ciphertext_path, |_| {}).await?;
     StepError::ensure(encrypted.bytes == bytes, || format!("{} of {bytes} bytes were encrypted", encrypted.bytes))?;
-    // The rewrap step needs a ciphertext that fits in one request. A larger file is encrypted in segments under a data
-    // key, so encrypt its prefix separately.
+    // The rewrap step needs a ciphertext that fits in one request. A file too large for that is encrypted in segments
+    // under a data key, so also encrypt just the start of the file for that step.
     let unary_ciphertext = match bytes <= UNARY_PLAINTEXT_BYTES_MAX as u64 {
         true => std::fs::read(&ciphertext_path).map_err(StepError::io(&ciphertext_path))?,
         false => keys.encrypt(&prefix, &binding).await?.0,

@@ -131,7 +131,7 @@ async fn check_version_exists(cluster: &DevCluster, acknowledged: u32) -> Result
     })
 }
 
-/// Waits until the restarted node has applied every entry that was committed when this function was called.
+/// Waits until the restarted node has applied every Raft log entry that was committed when this function was called.
 async fn wait_for_catch_up(cluster: &mut DevCluster, index: usize) -> Result<(), StepError> {
     let committed = wait_for_status(cluster).await?.commit_index;
     poll_until(FAILOVER_TIMEOUT, async || {

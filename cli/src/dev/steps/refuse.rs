@@ -1,7 +1,7 @@
 //! Step 10: checks that an unregistered process of the same user gets no SVID.
 //!
-//! On a reused cluster, the user may have added an entry that matches all their processes. The step is then skipped. It
-//! still fails if the process gets the identity of a tour workload.
+//! On a reused cluster, the user may have added a registration entry that matches all their processes. In that case the
+//! step is skipped, unless the process gets the SPIFFE ID of a tour workload, which is always a failure.
 
 use types::Reason;
 

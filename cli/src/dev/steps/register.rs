@@ -68,7 +68,7 @@ fn copy_with_name(binary: &Path, copy: &Path, name: &str) -> Result<[u8; 32], St
     file_sha256(copy)
 }
 
-/// Creates the workload's entry, or updates one left by an older build. Returns true if anything changed.
+/// Creates the workload's registration entry, or updates one left by an older build. Returns true if anything changed.
 async fn register(cluster: &DevCluster, name: &str, selectors: Vec<String>) -> Result<bool, StepError> {
     let entries = cluster.client()?.entries();
     let full_name = format!("{PARENT}/entries/{name}");

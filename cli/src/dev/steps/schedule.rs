@@ -14,7 +14,8 @@ use super::super::wait::{PollResult, poll_until};
 use super::{KEY, ROTATION_PERIOD_SECS};
 use crate::input::values::from_wire_time;
 
-/// Maximum delay of a rotation. Cluster time follows the nodes' clock reports, which arrive once a second.
+/// Maximum time by which a scheduled rotation may be late. The schedule uses cluster time, which advances as the nodes
+/// report their clocks, once a second.
 const ROTATION_DELAY_MAX: Duration = Duration::from_secs(8);
 /// How long to watch for a duplicate rotation, which would follow the first immediately.
 const DUPLICATE_WINDOW: Duration = Duration::from_secs(1);

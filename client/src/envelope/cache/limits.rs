@@ -29,8 +29,10 @@ impl CacheLimits {
     /// Largest `capacity`. Both caches together then use 64 KiB of locked memory, the lowest common limit for
     /// unprivileged processes.
     pub const MAX_CAPACITY: usize = 1_000;
-    /// Largest `max_age`, so that a disabled key stays usable for at most a day. Nodes cannot see the use of cached
-    /// data keys, so this is far below the week after which a version counts as idle ([`types::limits::IDLE_PERIOD`]).
+    /// Largest `max_age`, so that cached data keys keep working for at most a day after their KMS key is disabled.
+    ///
+    /// Nodes cannot see the use of cached data keys, so this must stay far below the week after which a key version
+    /// counts as idle ([`types::limits::IDLE_PERIOD`]).
     pub const MAX_AGE: Duration = Duration::from_secs(24 * 60 * 60);
     /// Largest `max_messages`. Among this many messages, 256-bit salts collide with probability 2^-193.
     pub const MAX_MESSAGES: u64 = 1 << 32;

@@ -39,7 +39,8 @@ struct Inner<V> {
 
 struct CacheEntry<V> {
     value: Arc<V>,
-    /// Taken before the load started, because the value may not reflect anything the node decided after that.
+    /// When the load started. The value's age counts from here, because the value may not reflect later changes on the
+    /// node.
     requested_at: Duration,
     last_used: u64,
 }
@@ -70,8 +71,8 @@ impl<V: Send + Sync + 'static> LruCache<V> {
                 Lookup::Loading(load) => load,
             };
             let value = pending.await.map_err(|error| error.duplicate())?;
-            // Waiters use the value regardless of its age. Otherwise a load slower than `max_age` would be repeated
-            // forever.
+            // Callers that waited for this load use the value regardless of its age. Otherwise a load slower than
+            // `max_age` would be repeated forever.
             if let Some(output) = try_use(&value) {
                 return Ok(output);
             }

@@ -144,7 +144,8 @@ async fn concurrent_callers_share_one_request() {
     assert_eq!(service.calls().0, 2, "errors are not cached");
 }
 
-/// Fifty callers wait for a data key that allows ten messages. The rest load further keys, one at a time.
+/// Fifty callers wait for a data key that allows ten messages. The other forty must load further data keys, one at a
+/// time.
 #[tokio::test]
 async fn waiters_get_next_key_after_exhaustion() {
     let service = FakeService::new(AMPLE_PERMITS);

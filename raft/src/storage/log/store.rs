@@ -35,8 +35,8 @@ struct Shared {
     sync_tracker: SyncTracker,
     local_node: LocalNode,
     cipher: Arc<dyn RecordCipher>,
-    /// Must be declared after `log`. Fields are dropped in order, so once this is dropped, the directory lock has been
-    /// released.
+    /// Must be declared after `log`. Fields are dropped in order, so the log has released its directory lock by the
+    /// time this field is dropped.
     open_token: Arc<()>,
 }
 
@@ -121,7 +121,8 @@ impl LogStore {
 
     /// Closes the active log file.
     pub(crate) async fn close_file(&self) -> io::Result<ClosedLogFile> {
-        // Read the last index first, so that this entry is in the file we close or in an earlier one.
+        // Read the last index before closing the file, so that the entry at that index is in the closed file or an
+        // earlier one.
         let covered_index = self.last_index();
         let active_file = wal::active_file(&self.log());
         let store = self.clone();
@@ -184,7 +185,8 @@ impl LogStore {
 
     /// Advances the durable watermark to the highest synced position. Blocks, but does no I/O if nothing has changed.
     pub(crate) fn advance_watermark(&self) -> io::Result<()> {
-        // Read `highest` under the watermark lock, which a truncation holds while it lowers both values.
+        // Read `highest` under the watermark lock. A truncation holds that lock while it lowers both `highest` and the
+        // watermark.
         self.update_watermark(|watermark| {
             watermark.synced = watermark.synced.max(self.shared.sync_tracker.0.lock().highest)
         })
@@ -341,8 +343,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let stored_vote = StoredVote(*vote);
         self.sync(|log| log.save_vote(stored_vote).map(drop)).await?;
-        // Update the watermark after the log, so that it is never ahead, and before responding, so that a lost vote is
-        // always detected.
+        // Update the watermark after the log, so that the watermark is never ahead of the log. Do so before responding,
+        // so that a lost vote is always detected.
         let store = self.clone();
         blocking(move || store.update_watermark(|watermark| watermark.vote = Some(stored_vote))).await
     }

@@ -74,8 +74,8 @@ pub(crate) struct SnapshotReader {
     done: bool,
 }
 
-/// Returns the term and next index that every record of the snapshot is bound to. The next index is 0 only if no entry
-/// was applied.
+/// Returns the position that every record of the snapshot is bound to: the term of the last applied log entry, and that
+/// entry's index plus one. The second value is 0 only if no entry was applied.
 pub(crate) fn aad_position(meta: &SnapshotMeta) -> [u64; 2] {
     meta.last_log_id.as_ref().map_or([0, 0], |id| {
         let (term, index) = log_id_parts(id);

@@ -117,7 +117,7 @@ fn expected(query: &Query) -> Vec<Record> {
                 && query.from.is_none_or(|from| event.at.0 >= from.0)
                 && query.until.is_none_or(|until| event.at.0 < until.0)
                 && query.outcome.is_none_or(|kind| kind.as_str() == event.outcome.as_str())
-                // Identify these events by their numbers, which follow from their timestamps.
+                // Select the events that have this context by event number, which is derived from the timestamp.
                 && query.context.is_none_or(|_| [4, 13].contains(&(event.at.0 / 10 % 40)))
         })
         .collect();

@@ -11,15 +11,16 @@ use crypto::sign::P256Signer;
 use state::{PendingJournalRecord, State};
 use types::{Generation, Millis, SpkiHash, Time};
 
-/// How often a mark is written even without revocations. Until the next mark, a new backup is newer than the journal.
+/// How often a mark is written even without revocations. A mark is a line that states up to which log entry the journal
+/// is complete. The journal does not cover a backup that is newer than its last mark.
 const MARK_INTERVAL: Millis = Millis::from_hours(1);
 
-/// When to write a mark even though there are no new facts.
+/// When to write a mark (a line that states how far the journal is complete) even though there are no new revocations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum MarkPolicy {
     /// Only write a mark after new facts.
     WithFacts,
-    /// Also write one if the last line is older than the mark interval.
+    /// Also write a mark if the last line is older than the mark interval.
     WhenOld,
     /// Always bring the mark up to the current log index.
     Always,
@@ -52,8 +53,8 @@ pub(crate) struct JournalFile {
     /// True if the file's contents may never reach the disk even if the next sync succeeds. This is the case after a
     /// failed sync, and is assumed at startup because a sync may have failed in the previous process.
     unsynced: bool,
-    /// The log index up to which there were more revocations than the state retains. The journal records that gap, but
-    /// not its contents.
+    /// The log index up to which revocations may be missing, because the state dropped them before they were written.
+    /// The journal records that there is a gap, but not which revocations are missing.
     incomplete_through: u64,
 }
 
@@ -103,9 +104,9 @@ impl JournalFile {
             return Err(JournalWriteError::NewerGeneration { path: self.path.clone(), found, own });
         }
         if verified.reader.end().last > applied {
-            // Another node shares the file and has applied more entries. This node will catch up and write then. A
-            // waiting request must fail until that happens, because later marks do not prove that this node's entries
-            // are recorded.
+            // Another node shares the file and has applied more log entries, so this node writes only after it has
+            // caught up. Until then, a request that waits for the journal must fail: the other node's marks do not
+            // prove that this node's revocations are recorded.
             let path = self.path.clone();
             let ahead = JournalWriteError::Ahead { path, found: verified.reader.end().last.1, own: applied.1 };
             return if mark == MarkPolicy::WhenOld { Ok(verified.reader.end()) } else { Err(ahead) };
@@ -232,7 +233,8 @@ fn encode_lines(
         });
     }
     for PendingJournalRecord { generation, index, at, fact } in facts {
-        // A fact that is rewritten after a torn write must not have an earlier position than the last line.
+        // When a revocation is written again after a torn write, its generation and log index must not be lower than
+        // those of the last line.
         let (generation, index) = (generation, index).max(end.last);
         let line =
             JournalLine { number: end.next_line, previous: end.previous, cluster, generation, index, at, event: fact };

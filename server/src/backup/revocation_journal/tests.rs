@@ -124,8 +124,8 @@ fn append_fails_when_journal_is_ahead() {
     cluster.revoke();
     cluster.revoke();
     let end = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append_to should succeed");
-    // The node's disks were rolled back and it continues from there. Its new revocation is below the mark but is not in
-    // the journal.
+    // The node's disks were rolled back and it continues from there. Its new revocation has a lower log index than the
+    // journal's last mark, but is not in the journal.
     rolled_back.revoke();
     assert!(rolled_back.state.index() < cluster.state.index());
     for file in [&mut file, &mut JournalFile::new(path.clone())] {
@@ -153,7 +153,8 @@ fn torn_write_is_rewritten() {
     cluster.revoke();
     let after = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append_to should succeed").bytes;
     let complete = std::fs::read(&path).expect("reads");
-    // Also truncate at line boundaries: the second fact of an entry must not be assumed to be written.
+    // Also truncate at line boundaries. One log entry produces two lines, and the first must not be taken as proof that
+    // the second was written.
     let lines = complete.iter().enumerate().filter(|(_, byte)| **byte == b'\n').map(|(at, _)| at as u64 + 1);
     let cuts = lines.filter(|at| *at > before && *at < after).chain((before + 1..after).step_by(97));
     for cut in cuts {

@@ -159,7 +159,8 @@ pub struct Config {
     pub log_level: String,
     /// The log format.
     pub log_format: LogFormat,
-    /// Joins the cluster as a learner. This is only a flag, because it applies once, when the join token is redeemed.
+    /// Joins the cluster as a learner. It can be set only on the command line, because it applies once, when the join
+    /// token is redeemed.
     pub join_as_learner: bool,
     /// The newest state machine version that this node advertises. Tests override it to simulate another build.
     pub state_version: u32,

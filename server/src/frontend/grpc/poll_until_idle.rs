@@ -60,8 +60,8 @@ mod tests {
 
     use super::*;
 
-    /// Polls a future that wakes itself `wakes` times. Returns the number of inner polls, whether the task was woken
-    /// immediately, and whether it was woken after a later wake-up.
+    /// Polls a future that wakes itself `wakes` times. Returns the number of inner polls, whether the outer task was
+    /// woken during the poll, and whether it has been woken once the future's waker is called afterward.
     fn poll_once(wakes: usize) -> (usize, bool, bool) {
         let (task, mut polls, mut saved_waker) = (Arc::new(WakeFlag::default()), 0, None);
         let future = poll_until_idle(|cx| {

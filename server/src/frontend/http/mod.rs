@@ -79,8 +79,8 @@ async fn guard_against_browsers(request: Request, next: Next) -> Response {
     response
 }
 
-/// Browsers send `Origin` with every method but GET and HEAD, and `Sec-Fetch-Site: none` only if the user entered the
-/// address. Pages cannot remove either header.
+/// Returns whether a web page caused the request. Browsers send `Origin` with every method but GET and HEAD, and
+/// `Sec-Fetch-Site: none` only if the user entered the address. Pages cannot remove either header.
 fn is_from_web_page(headers: &HeaderMap) -> bool {
     headers.contains_key(ORIGIN) || headers.get("sec-fetch-site").is_some_and(|site| site != "none")
 }

@@ -103,7 +103,8 @@ impl Route {
         fields
     }
 
-    /// Returns the path in OpenAPI syntax, and its parameters. Each is named after the collection before it.
+    /// Returns the path in OpenAPI syntax, and its parameters. Each parameter is named after the collection that
+    /// precedes it in the path.
     pub(super) fn openapi_path(&self) -> (String, Vec<String>) {
         let (mut path, mut parameters, mut collection) = (String::new(), Vec::new(), "");
         for segment in &self.segments {

@@ -37,7 +37,7 @@ impl FileSeal {
         Ok(Self { recipient: Hex(recipient) })
     }
 
-    /// Deletes the key file. Call this once no slot uses it.
+    /// Deletes the key file. Call this once no seal in `seal.json` uses it.
     pub(super) fn delete_key(dir: &DataDir) -> Result<(), SealError> {
         Ok(dir.remove(KEY_FILE)?)
     }
@@ -52,7 +52,8 @@ impl Seal for FileSeal {
         self.recipient.0
     }
 
-    /// Applies only if no input is given, because any input is meant for another seal.
+    /// Reads the private key from the key file. Returns `None` if the caller supplied a secret, because that is meant
+    /// for another seal type.
     fn private_key(
         &self,
         context: SealContext<'_>,

@@ -67,7 +67,7 @@ pub(crate) enum SealError {
     /// Removing the last seal would make the node impossible to unseal.
     #[error("cannot drop the node's last seal: first add another with `chancery seal add`")]
     LastSlot,
-    /// The slot number has never been used on this node.
+    /// This node has never had a seal with this slot number.
     #[error("this node has no seal {0}: list its seals with `chancery seal status`")]
     NoSlot(u32),
     /// A node can have only one file seal.

@@ -41,7 +41,8 @@ impl Seal for Pkcs11Seal {
         self.recipient.0
     }
 
-    /// Applies only if no input is given. The seal needs just the HSM and the node's PIN file.
+    /// Unwraps the private key, using only the HSM and the node's PIN file. Returns `None` if the caller supplied a
+    /// secret, because that is meant for another seal type.
     fn private_key(
         &self,
         context: SealContext<'_>,

@@ -1,7 +1,8 @@
 //! The leader side of peer unseal: sends the root keys to a voter that restarted recently.
 //!
 //! This module checks what only the leader can observe: the connection, and which node responds at the voter's address.
-//! `apply` checks the replicated conditions, in an entry that is committed before the keys are sent.
+//! `apply` checks the conditions that depend on the replicated state. It does so for a log entry that is committed
+//! before the keys are sent.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -66,7 +67,8 @@ async fn try_release(
         return Err(Refusal::new(Reason::PreconditionFailed, "peer unseal is off in this cluster"));
     }
     check_single_connection(peer)?;
-    // Validate the request before proposing the entry, which uses up an approval.
+    // Validate the request before proposing the log entry, because that entry uses up an operator's one-time `seal
+    // approve` grant.
     let roots = encrypt_root_keys(unsealed, to, request)?;
     let at_home = is_at_registered_address(node, unsealed, &state, to, peer).await?;
     let address = peer.address.ip().to_string();
@@ -80,7 +82,8 @@ async fn try_release(
     Ok(UnsealPeerResponse { roots })
 }
 
-/// Encrypts the requested root keys for the voter. They must not be sent until the entry is committed.
+/// Encrypts the requested root keys for the voter. They must not be sent until the log entry that records the transfer
+/// is committed.
 fn encrypt_root_keys(
     unsealed: &UnsealedNode,
     to: NodeId,

@@ -27,7 +27,8 @@ const FENCE_WAIT_TIMEOUT: Duration = Duration::from_millis(1_500);
 const AWAIT_APPLIED_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delay before polling a node again.
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Time limit for confirming leadership and, during a renewal, for the requesting node to apply the fenced entries.
+/// Time limit for confirming leadership. During a lease renewal, it also limits the wait for the requesting node to
+/// apply all log entries that revoke access.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The leader's view of the leases of all other nodes.
@@ -47,10 +48,11 @@ pub(crate) struct LeaseGrant {
     pub id: GrantId,
 }
 
-/// Specifies which leader's lease table may decide that a fence is complete.
+/// Specifies which leaders may decide from their lease table that a fence is complete, meaning that no node can serve
+/// the earlier state.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum FenceTerm {
-    /// The leader of the given term, in which the entry was proposed, or of a later term.
+    /// The leader of the given term or a later one. The given term is the one in which the log entry was proposed.
     AtLeast(u64),
     /// A leader that a quorum confirms now. Used when the entry's term is unknown.
     Confirmed,
@@ -102,7 +104,8 @@ impl UnsealedNode {
         if self.lease_table_term() >= Some(min_term) {
             return Ok(());
         }
-        // After confirmation, our state includes every lease setting under which a lease was ever granted.
+        // Once leadership is confirmed, our state includes every lease duration setting that an earlier leader could
+        // have used for a grant.
         let term = self.confirm_leadership(deadline).await?;
         let elected = ClockReading::now().boot;
         let state = self.state();
@@ -118,11 +121,10 @@ impl UnsealedNode {
         Ok(())
     }
 
-    /// Grants a lease to `node` once it has applied all fenced entries.
+    /// Grants a lease to `node` once it has applied all fenced log entries, which are those that revoke access.
     ///
     /// # Errors
-    /// Fails if no quorum confirms this leader, or if the node was removed or does not apply the fenced entries in
-    /// time.
+    /// Fails if no quorum confirms this leader, or if the node was removed or does not apply those entries in time.
     pub(crate) async fn grant_lease(&self, node: NodeId, request: &RenewLeaseRequest) -> Result<LeaseGrant, Refusal> {
         let received = ClockReading::now().boot;
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
@@ -140,12 +142,13 @@ impl UnsealedNode {
             return Err(Refusal::new(Reason::PropagationPending, text));
         }
         let mut table = self.fences.table();
-        // Check under the lock, so that a node removed in the meantime cannot get a lease that the fence for its
-        // removal missed.
+        // Check for removal under the lease table lock. Otherwise a node removed in the meantime could get a lease that
+        // the fence for its removal does not wait for.
         if self.state().node(node).is_none() {
             return Err(Refusal::new(Reason::Removed, "this node was removed from the cluster"));
         }
-        // Read under the lock, so that no long lease is granted after `lease_to_settle` has found that none is held.
+        // Read the lease duration under the lease table lock. Otherwise a lease of the previous, longer duration could
+        // be granted after `lease_to_settle` has found that none remains.
         let length = self.state().settings().lease.to_std();
         let table = table.as_mut().filter(|table| table.term() == term).ok_or_else(crate::node::unsealed::no_leader)?;
         Ok(LeaseGrant { length, id: table.grants(node, received, length) })
@@ -157,8 +160,8 @@ impl UnsealedNode {
         self.with_leases(|table| table.record_remaining(node, now, held_grant_id(request), Duration::ZERO));
     }
 
-    /// Returns the settings revision to settle, if the lease length was reduced and no node can still hold a longer
-    /// lease.
+    /// Returns the revision of the cluster settings if the lease duration was reduced and no node can still hold a
+    /// longer lease. The leader can then clear the previous duration from the state.
     pub(crate) async fn lease_to_settle(&self) -> Option<Revision> {
         self.state().settings().previous_lease?;
         let term = self.current_table_term().await?;
@@ -305,7 +308,8 @@ fn propagation_pending(blocking_nodes: &BTreeMap<NodeId, Duration>) -> Refusal {
     Refusal::new(Reason::PropagationPending, text)
 }
 
-/// Builds the error for a committed change whose fence this node cannot evaluate. Another leader may be able to.
+/// Builds the error for a committed change when this node cannot confirm that it has reached every node. Another leader
+/// may be able to confirm that.
 fn propagation_unconfirmed(error: &raft::ReadError) -> ProposalError {
     if matches!(error, raft::ReadError::NoLeader) {
         return ProposalError::NotLeader;

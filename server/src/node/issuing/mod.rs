@@ -42,8 +42,8 @@ pub(crate) struct Signers {
     rate_limiter: Arc<RateLimiter>,
     /// Signs while the node serves other traffic, which takes precedence.
     low_priority: Arc<WorkerPool>,
-    /// Signs when there is no other traffic, so that signing does not yield to unauthenticated floods or other
-    /// processes. This is a separate pool because a thread cannot lower its nice value again.
+    /// Signs when the node serves no other traffic. Normal priority keeps unauthenticated floods and other processes
+    /// from starving signing. This is a separate pool because a low-priority thread cannot raise its priority again.
     normal_priority: Arc<WorkerPool>,
 }
 
@@ -97,7 +97,8 @@ impl Signers {
         Ok(signers)
     }
 
-    /// Records that the node has served a call. Refused calls are not reported, so they cannot throttle signing.
+    /// Records that the node has served a call. Any call other than an issuance throttles signing. Refused calls are
+    /// not recorded here, so they cannot throttle it.
     pub(crate) fn record_served(&self, action: Action) {
         if !action.is_issuance() {
             self.rate_limiter.record_other_traffic(Instant::now());
@@ -161,8 +162,8 @@ impl WorkerPool {
         while let Some((batch, next_start)) = self.next_batch() {
             let mut completions = Vec::with_capacity(batch.len());
             for request in batch {
-                // The OS lets even a low-priority thread finish its time slice, so yield between signatures. Do so only
-                // while ahead of schedule, because on a busy machine a thread that yields hardly runs.
+                // The OS lets even a low-priority thread finish its time slice, so yield between signatures. Yield only
+                // until the next batch is due, because on a busy machine a thread that yields gets almost no CPU time.
                 if !completions.is_empty() && Instant::now() < next_start {
                     std::thread::yield_now();
                 }

@@ -7,7 +7,7 @@ use types::limits::ISSUANCE_RATE_PER_CORE;
 
 /// How long signing stays throttled after the last other call.
 const THROTTLE_WINDOW: Duration = Duration::from_secs(1);
-/// Maximum scheduling delay that a thread may catch up on.
+/// If a batch starts late, later batches may start sooner to make up for at most this much of the delay.
 const CATCH_UP_MAX: Duration = Duration::from_millis(2);
 
 /// Schedules signing batches.

@@ -145,8 +145,9 @@ impl SubjectAltNames {
     }
 }
 
-/// Returns true if no CA can sign because the next one is waiting for agents, as after a restore. No node can obtain an
-/// SVID then, and the nodes must stay in the load balancer so that the agents can reach them.
+/// Returns true if no CA is active and a published CA is waiting for agents to acknowledge its root, as after a
+/// restore. No node can obtain an SVID then, but the nodes must stay in the load balancer so that the agents can reach
+/// them.
 fn is_waiting_for_agents(state: &State) -> bool {
     let is_waiting = |ca: &Authority| {
         ca.state == AuthorityState::Published

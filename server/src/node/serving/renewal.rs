@@ -15,12 +15,13 @@ use crate::node::Node;
 use crate::node::serving::{Certificate, SubjectAltNames, node_svid, validity};
 use crate::node::unsealed::UnsealedNode;
 
-/// How often the certificates are compared with the cluster state. Short, because a tainted CA can leave the bundle
-/// within a second.
+/// How often the certificates are compared with the cluster state. The interval is short because a tainted
+/// (compromised) CA can leave the trust bundle within a second.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// While renewal fails, the interval grows to this.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// A failure is logged once it has lasted this long, and again at this interval. Short ones are normal during startup.
+/// A renewal failure is logged once it has lasted this long, and again at this interval. Brief failures are normal
+/// during startup.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Renews each certificate at half of its lifetime, and when its names or its issuer change.
@@ -69,7 +70,8 @@ impl CertificateRenewer {
             self.unsealed.propose_own(Command::ApiTls(ApiTlsCommand::Initialize(root))).await?;
         }
         let state = self.unsealed.state();
-        // The names come from the state, which learns a changed address from this node's next report.
+        // The certificate's names come from the replicated state. If our API address has changed, wait until our next
+        // node report has updated it there.
         if state.node(self.unsealed.node).is_none_or(|row| row.info.api_address != self.node.api_address) {
             return Ok(());
         }

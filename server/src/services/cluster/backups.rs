@@ -32,7 +32,8 @@ const MAX_BUFFERED_CHUNKS: usize = 4;
 
 impl Query for wire::CreateBackupRequest {
     const ACTION: Action = Action::CreateBackup;
-    // A backup matters most on a surviving node that has no quorum and thus no lease. The backup is encrypted.
+    // Read local state, because a backup matters most on a surviving node that has no quorum and thus no lease. This is
+    // safe because the backup is encrypted.
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
     type Output = MessageStream<wire::CreateBackupResponse>;

@@ -21,7 +21,8 @@ impl CustomRequest for wire::InitRequest {
             return Err(Refusal::new(Reason::PermissionDenied, text));
         }
         let node = Arc::clone(node);
-        // A partial bootstrap would leave Raft running without a node that owns it.
+        // Finish even if the caller disconnects. An interrupted `init` would leave Raft running with nothing to stop
+        // it.
         run_to_completion(async move { node.lifecycle.init(&node, self).await }).await.map(Response::new)
     }
 }

@@ -25,7 +25,7 @@ impl RelayedQuery for wire::TransferLeaderRequest {
 
 impl Query for wire::TransferLeaderRequest {
     const ACTION: Action = Action::TransferLeader;
-    /// Local, because the request is relayed to the leader, whose state is current.
+    /// Local state is enough, because the request is relayed to the leader, whose state is current.
     const CONSISTENCY: Consistency = Consistency::Local;
     const REQUIRES_LEASE: bool = false;
     type Output = wire::TransferLeaderResponse;

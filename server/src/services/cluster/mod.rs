@@ -295,7 +295,8 @@ fn check_health<'a>(hello: Option<&'a member::HelloResponse>, signing: &[u64]) -
     if !hello.ready {
         return Err(&hello.not_ready_reason);
     }
-    // Not part of `Node::check_ready`: it depends on other nodes, and a new CA may wait for agents, which must reach the cluster.
+    // This check is not in `Node::check_ready`, because it depends on other nodes. Also, a new CA may be waiting for
+    // agents, and they can reach only nodes that report ready.
     if !hello.signers.iter().any(|signer| signing.contains(signer)) {
         return Err(
             "this node cannot issue certificates, because no reachable voter can sign: see `chancery ca status`",

@@ -295,7 +295,7 @@ async fn re_encrypt(
     let (key, source_key) = (kms::key_name(&to_ns, &to_key), kms::key_name(ns, source));
     let mut shared_detail = Detail::new().text("to", &key);
     if let Some(alias) = destination.alias() {
-        // A batch may also name its source by an alias, which then occupies the `alias` audit field.
+        // If the source key was also named by an alias, that alias already uses the `alias` audit field.
         let name = if context.target.alias().is_some() { "to_alias" } else { "alias" };
         shared_detail = shared_detail.text(name, alias.as_str());
     }

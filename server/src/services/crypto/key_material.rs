@@ -41,8 +41,8 @@ impl<'a> MaterialCache<'a> {
         versions.entry(version).or_insert_with(|| material(context, namespace, key, version)).clone()
     }
 
-    /// Like [`Self::get`], for the version that a ciphertext or MAC claims to come from. If the version is not usable
-    /// and `is_authentic` confirms the claim, records the denied use for the audit record.
+    /// Like [`Self::get`], for the key version that a ciphertext or MAC names. If that version is not usable and
+    /// `is_authentic` confirms that it produced the input, adds a denied use to the audit record.
     pub(crate) fn get_for_input(
         &mut self,
         version: u32,
@@ -55,8 +55,8 @@ impl<'a> MaterialCache<'a> {
         })
     }
 
-    /// Returns the material of a denied version that has not been destroyed. Use it only to check whether the caller's
-    /// input is authentic, and never return the result to the caller.
+    /// Returns the material of a denied version that has not been destroyed. Use the material only to check whether the
+    /// client's input is authentic. Never return data computed with it to the client.
     pub(crate) fn denied_material(&self, version: u32, refusal: &Refusal) -> Option<Arc<KeyMaterial>> {
         let Self { context, namespace: ns, key, .. } = *self;
         let (key, row) = denied_version(context, (ns, key), version, refusal)?;
@@ -106,8 +106,10 @@ fn unwrap_material(
 /// Returns the key and version if `refusal` means that the version is not usable.
 ///
 /// The caller should verify the input against this version before recording a denied use. Otherwise any user of the key
-/// could make any version appear to be needed. A destroyed version has no material to verify against, so its use is
-/// recorded here and `None` is returned; such a record blocks nothing.
+/// could forge input to make a version look in use, which blocks its destruction.
+///
+/// A destroyed version has no material to verify against, and no destruction left to block. For such a version, this
+/// function records the denied use itself and returns `None`.
 pub(crate) fn denied_version<'a>(
     context: &'a QueryContext<'_>,
     (ns, name): (&NamespaceName, &KeyName),

@@ -108,8 +108,8 @@ pub(crate) async fn consume_exact<'a>(
     })
 }
 
-/// Records `times` denied attempts to encrypt or sign with an unusable version. There is no ciphertext or signature to
-/// verify, so the authorized caller is trusted.
+/// Records `times` denied attempts to encrypt or sign with an unusable key version. Unlike a decryption, these have no
+/// input to verify, so every attempt by an authorized caller counts.
 fn record_denied_use(context: &QueryContext<'_>, key_use: KeyUse<'_>, times: usize, refusal: &Refusal) {
     let KeyUse { action, key: (namespace, name), version, .. } = key_use;
     let key = context.state.key(namespace, name).filter(|key| key.algorithm.purpose() == required_purpose(action));

@@ -148,7 +148,8 @@ pub(crate) async fn run_key_operation<I: Send + 'static, T: Send + 'static>(
         |(version, results): (u32, T)| require_version(&current, ns, key, version).map(|_| (version, results));
     let results: ItemResults<_> = results.into_iter().map(|item| item.and_then(recheck_version)).collect();
     if results.iter().any(Result::is_ok) && find_key(&current.state, ns, key)?.usage_revision != usage_revision {
-        // The use may have been counted against an outdated usage limit, or not counted at all.
+        // The key's usage limits changed during the operation, so the use may have been counted against the old limit,
+        // or not counted at all.
         return Err(quota::changed());
     }
     Ok(results)
@@ -164,8 +165,8 @@ async fn run_blocking<I: Send + 'static, T: Send + 'static>(
 ) -> Result<(u32, T), Refusal> {
     let permit = context.unsealed.keyring.acquire_cpu_permit().await?;
     let usable = materials.get(version);
-    // Only decryption can show whether a ciphertext belongs to a denied version, and it takes the same time either way.
-    // A denied version is never used to sign or export.
+    // Decrypt even with a denied key version, because only that shows whether the ciphertext belongs to it. Decryption
+    // takes the same time whether or not it succeeds. A denied version is never used to sign or export.
     let denied_material =
         usable.as_ref().err().filter(|_| is_decrypt).and_then(|refusal| materials.denied_material(version, refusal));
     let material = match denied_material {

@@ -180,10 +180,10 @@ impl StreamSession {
         Ok(())
     }
 
-    /// Consumes byte quota for data to encrypt. The stream's single use was counted when it started.
+    /// Consumes byte quota for data to encrypt. The stream counts as one use, which was consumed when it started.
     ///
-    /// Consumes at most the maximum unary plaintext size at a time, because a key with that much quota left is not yet
-    /// due for rotation.
+    /// Quota is consumed in pieces no larger than the maximum unary plaintext. A larger request could be refused while
+    /// the key still has too much quota left to be due for rotation.
     async fn consume_quota(&self, data: &[u8]) -> Result<(), Refusal> {
         if self.action != Action::EncryptStream {
             return Ok(());

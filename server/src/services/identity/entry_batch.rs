@@ -55,7 +55,8 @@ impl Mutation for wire::BatchWriteEntriesRequest {
     ) -> Result<wire::BatchWriteEntriesResponse, Refusal> {
         let updated = self.updates.iter().map(|change| change.response(context, reply));
         let created = self.creates.iter().map(|change| change.response(context, reply));
-        // By the time of a retry, some entries may have been deleted or may have grown.
+        // Limit the response size. If this is a retry, some registration entries may have grown or been deleted since
+        // the first attempt.
         let mut remaining_bytes = limits::LIST_PAGE_BYTES;
         let fits = |entry: &wire::Entry| {
             let left = remaining_bytes.checked_sub(entry.encoded_len());

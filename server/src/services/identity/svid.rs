@@ -84,7 +84,8 @@ impl Query for wire::IssueX509SvidRequest {
             let state = recheck_before_signing(&unsealed, &caller, Self::ACTION, &target)?;
             let issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::X509Svid)?;
             let IssuableIdentity { identity, serial, .. } = &issuable;
-            // Checked again here: a template may expand to a node's name, and a node may have joined since.
+            // Check for reserved names again at issuance. A template may expand to a node's host name, and a node may
+            // have joined since the registration entry was written.
             state.check_not_reserved(identity.dns_names.iter().map(DnsName::as_str))?;
             let (grant, key) = (issuable.grant(), &RequestedKey::from_csr(&self.csr)?);
             let issued = with_issuer(&unsealed, &state, |issuer, now| {
@@ -220,7 +221,8 @@ fn check_issuable(
     let (ns, entry_name) = resource_name::entry(full_name)?;
     let now = effective_time(state);
     if let Principal::Agent(agent) = &caller.principal {
-        // An agent that has not pushed the newest bundle would serve SVIDs that its peers cannot verify.
+        // An agent that has not pushed the newest bundle to its workloads would serve SVIDs that those workloads cannot
+        // verify.
         state.check_agent_bundle(agent, now)?;
     }
     let entry = super::entries::find_entry(state, &ns, &entry_name)?;

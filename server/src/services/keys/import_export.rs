@@ -112,7 +112,7 @@ fn create_request(request: &wire::ImportKeyRequest) -> Result<&wire::CreateKeyRe
     }
 }
 
-/// Replaces a wrapped key, which can be imported again by replaying it, with its SHA-256.
+/// Replaces a wrapped key with its SHA-256 digest, because the wrapped key itself could be replayed in another import.
 fn replace_with_digest(material: &mut wire::WrappedKey) {
     material.wrapped_key = crypto::hash::sha256(&material.wrapped_key).to_vec();
 }

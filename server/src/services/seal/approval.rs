@@ -16,9 +16,10 @@ use crate::pipeline::target::Target;
 use crate::pipeline::{approval, query};
 use crate::services::macros::request_fields;
 
-/// Consumes the approval for a seal change if the rules require one, or requests it from the other admins.
+/// Consumes the approval for a seal change if the rules require one. If the change is not approved yet, requests
+/// approval from the other admins.
 ///
-/// A repeated request ID consumes nothing, so one approval covers adding the same seal to every node. See
+/// A repeated request ID consumes no further approval, so one approval covers adding the same seal to every node. See
 /// [`check_still_valid`] for when the approval stops being reusable.
 pub(crate) async fn require<M: Mutation>(context: &query::QueryContext<'_>, request: M) -> Result<(), Refusal> {
     if context.state.approval_rules().is_none() {

@@ -46,7 +46,8 @@ impl CustomRequest for wire::UnsealRequest {
             (crypto::SecretBytes::from_vec(self.passphrase), crypto::SecretBytes::from_vec(self.share.into_bytes()));
         let secret = if share.is_empty() { UnsealInput::Passphrase(passphrase) } else { UnsealInput::Share(share) };
         let node = Arc::clone(node);
-        // A partial unseal would hold the log open without serving.
+        // Finish even if the caller disconnects. An interrupted unseal would keep the Raft log open without serving
+        // requests.
         run_to_completion(async move {
             let _permit = permit;
             node.lifecycle.unseal(&node, secret, principal).await?;
@@ -111,8 +112,8 @@ impl CustomRequest for wire::DeleteSealRequest {
     }
 }
 
-/// Available only on the admin socket. Recovery must require both host access and a seal, and remote access would allow
-/// guessing.
+/// Available only on the admin socket. Recovery must require both access to the host and the seal's secret. Remote
+/// access would also let an attacker guess that secret.
 impl CustomRequest for wire::RecoverOperatorRequest {
     const NAME: &'static str = Action::RecoverOperator.as_str();
     type Output = wire::RecoverOperatorResponse;
@@ -142,8 +143,8 @@ impl CustomRequest for wire::RecoverOperatorRequest {
     }
 }
 
-/// Serves a query in its own task, so that it completes even if the caller disconnects. Otherwise a seal could remain
-/// on disk without an audit record, or after the node considers it removed.
+/// Serves a query in its own task, so that it completes even if the caller disconnects. An interrupted call could leave
+/// a new seal on disk without an audit record, or leave a seal on disk that the node considers dropped.
 async fn serve_to_completion<Q: Query<Output: 'static> + 'static>(
     node: &Arc<Node>,
     context: RequestContext,

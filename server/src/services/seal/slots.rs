@@ -77,7 +77,7 @@ impl Query for wire::DeleteSealRequest {
         let detail = mark_dry_run(Detail::new().count("slot", self.slot.into()), self.validate_only);
         let node = addressed_node(context.unsealed, self.node)?;
         let remaining = context.unsealed.seals.preview_drop(self.slot).await.map_err(|error| seal_refusal(&error))?;
-        // Slot numbers differ between nodes, so the approval names this node.
+        // A seal's slot number differs between nodes, so the approval must name this node.
         approval::require(context, Self { node, ..self.clone() }).await?;
         if self.validate_only {
             return Ok((seal_status_with(context.node, Some(&remaining)), detail));
@@ -89,7 +89,7 @@ impl Query for wire::DeleteSealRequest {
     }
 }
 
-/// Returns this node's number, after checking that the request names either this node or none (0).
+/// Returns this node's ID, after checking that `requested` is either that ID or 0 (unspecified).
 pub(crate) fn addressed_node(unsealed: &UnsealedNode, requested: u64) -> Result<u64, Refusal> {
     let node = unsealed.node.0;
     if requested != 0 && requested != node {
@@ -99,7 +99,8 @@ pub(crate) fn addressed_node(unsealed: &UnsealedNode, requested: u64) -> Result<
     Ok(node)
 }
 
-/// Records the node's seal types in the replicated state, which decides what joining nodes and recovery may use.
+/// Records this node's seal types in the replicated state. The recorded types determine which seals a joining node or
+/// an admin recovery may use.
 async fn record_seal_kinds(context: &query::QueryContext<'_>) -> Result<(), Refusal> {
     // Held so that two concurrent changes cannot be recorded in the wrong order.
     let _guard = context.node.phase_lock.lock().await;

@@ -1,8 +1,8 @@
 //! The idempotency table: a retry with the same request ID gets the same result and makes no second change (AIP-155;
 //! `docs/spec/state.md` §4).
 
-use types::limits::{REQUEST_ID_FUTURE_MAX, REQUEST_ID_PAST_MAX, REQUEST_IDS_MAX};
 use types::{Principal, Reason, Refusal, RequestId};
+use types::limits::{REQUEST_IDS_MAX, REQUEST_ID_FUTURE_MAX, REQUEST_ID_PAST_MAX};
 
 use crate::model::{ApprovalCommand, ClusterCommand, Command, IdempotencyKey, IdempotencyRecord, Proposal, Reply};
 use crate::store::State;
@@ -47,7 +47,8 @@ pub(crate) fn lookup(state: &State, proposal: &Proposal) -> Lookup {
         return Lookup::Refused(Refusal::new(Reason::RequestIdReused, message));
     }
     let at_or_below_horizon = state.request_horizon(&proposal.actor).is_some_and(|horizon| id <= horizon)
-        // This only matters after cluster time was reset; otherwise the age check covers it.
+        // Refuse IDs that may have been pruned. This matters only after cluster time was reset; otherwise the age check
+        // refuses them.
         || state.progress().max_pruned_request_id.is_some_and(|pruned| id <= pruned);
     // There is no cluster time to compare with before the first entry.
     let too_early = state.is_initialized() && id.time() > state.time().after(REQUEST_ID_FUTURE_MAX);
@@ -59,8 +60,8 @@ pub(crate) fn lookup(state: &State, proposal: &Proposal) -> Lookup {
     Lookup::New
 }
 
-/// Whether the command is needed to reset cluster time. These must work while cluster time is days ahead and every new
-/// ID looks expired. Repeating them is harmless.
+/// Whether the command is needed to reset cluster time. Such commands must work while cluster time is days ahead, when
+/// every new request ID looks expired. Executing them twice is harmless.
 const fn is_needed_for_time_reset(command: &Command) -> bool {
     matches!(
         command,

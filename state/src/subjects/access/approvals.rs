@@ -22,10 +22,12 @@ pub(crate) fn describe(command: &ApprovalCommand) -> Description<'_> {
         ApprovalCommand::Approve { approval: id, .. } => {
             Description::new(Action::Approve, request(id), Actor::Caller, Approval::Never, Impact::NONE)
         }
-        // Needs no fence, because approvals are checked in log entries, which are ordered after this one.
+        // Need not wait for all nodes to apply this (no fence), because approvals are checked when a later log entry is
+        // applied.
         ApprovalCommand::Delete { approval: id, action } => {
             let target = request(id).with_revision(move |state| state.approval(*id).map(|_| *id));
-            // An approved operation that changes no other state, such as an export, runs after this entry.
+            // For an operation that changes no other state, such as an export, this log entry consumes the approval.
+            // The operation runs afterward.
             let approval = ApprovalKind::for_action(*action).map_or(Approval::Never, Approval::Always);
             Description::new(*action, target, Actor::Caller, approval, Impact::NONE)
         }
@@ -242,7 +244,8 @@ fn delete(ctx: &mut ApplyContext<'_>, approval_id: Revision, action: Action) -> 
         return refuse(Reason::PermissionDenied, message);
     }
     if action == Action::DeleteSeal {
-        // Ends the reuse of an earlier `AddSeal` approval, which could otherwise bring the dropped seal back.
+        // Bumping the global revision invalidates earlier `AddSeal` approvals. Otherwise one could be reused to bring
+        // the dropped seal back.
         ctx.bump_global_revision();
     }
     ctx.state.remove_approval(approval_id);

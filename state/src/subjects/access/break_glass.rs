@@ -45,7 +45,7 @@ pub(crate) fn recover(
     );
     ctx.audit_count("root_epoch", u64::from(root_epoch));
     if root_epoch != ctx.state.root_epoch() {
-        // The seal credentials may be the ones that the rotation just replaced.
+        // The presented passphrase or shares may be the ones that a root key rotation just replaced.
         let message = format!("root key {root_epoch} is no longer active: present the seal credentials again");
         return refuse(Reason::PreconditionFailed, message);
     }

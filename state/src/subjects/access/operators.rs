@@ -234,12 +234,13 @@ fn target(name: &OperatorName) -> Target<'_> {
     Target::named(format!("operators/{name}")).with_revision(move |state| state.operator(name).map(|row| row.revision))
 }
 
-/// Whether an enrollment changes an admin's key or term. The holder of a new or revived key could approve changes in
+/// Whether an enrollment changes an admin's key or expiry. The holder of a new or revived key could approve changes in
 /// that admin's name.
 fn changes_admin_credential(ctx: &ApprovalContext<'_>, name: &OperatorName, spki: SpkiHash, expires: Time) -> bool {
     let row = ctx.state.operator(name);
     let same_key = ctx.has_valid_credential(name) && row.is_some_and(|row| row.spki == spki);
-    // An earlier expiry removes an approver, and a later one extends a term that the others agreed to.
+    // An earlier expiry would remove an approver, and a later one would extend access beyond what the other admins
+    // agreed to. Admins may shorten their own enrollment.
     let keeps_term = row.is_some_and(|row| expires == row.expires || (expires < row.expires && ctx.is_actor(name)));
     ctx.state.is_admin(name) && !(same_key && keeps_term)
 }

@@ -9,8 +9,8 @@ use types::{Generation, Revision, Time};
 use crate::model::{GenerationHistory, JournalRow, RevokedItem};
 use crate::store::State;
 
-/// A key's highest version is journaled whenever it is a multiple of this. It is less than the number of versions that
-/// a restore skips.
+/// A key's highest version number is written to the revocation journal whenever it is a multiple of this interval. The
+/// interval is less than the number of versions that a restore skips.
 pub(crate) const VERSION_JOURNAL_INTERVAL: u32 = KEY_VERSION_STEP / 4;
 
 /// A record that has not been written to a revocation journal yet.
@@ -27,8 +27,8 @@ pub struct PendingJournalRecord {
 }
 
 impl State {
-    /// Returns the records missing from a journal whose last mark is `end`, in log order. The cost is proportional to
-    /// the number of records returned.
+    /// Returns the records missing from a journal that is complete up to `end`, a generation and log index, in log
+    /// order. The cost is proportional to the number of records returned.
     #[must_use]
     pub fn pending_journal_records(&self, end: (Generation, u64)) -> Vec<PendingJournalRecord> {
         let (current, history, covered) = (self.generation(), self.generation_history(), self.journaled_through(end));
@@ -68,13 +68,14 @@ impl State {
         self.generation_history_table().get(&()).cloned().unwrap_or_default()
     }
 
-    /// Returns the last entry of this state that is covered by a journal ending at the given position.
+    /// Returns the index of this state's last log entry that a journal covers, given the generation and log index at
+    /// which the journal ends.
     fn journaled_through(&self, (generation, index): (Generation, u64)) -> Revision {
         if generation == self.generation() {
             return Revision(index);
         }
-        // An ancestor generation's entries after the backup are not part of this state. A journal of an unrelated
-        // generation may cover nothing.
+        // A journal of an earlier generation covers this state only up to the backup that was restored. A journal of an
+        // unrelated generation is assumed to cover nothing.
         let ancestor = self
             .generation_history()
             .previous

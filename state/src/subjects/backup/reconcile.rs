@@ -60,8 +60,8 @@ impl State {
     }
 }
 
-/// Returns `None` if some journal covers everything after the backup. Otherwise returns the lowest-ordered quarantine
-/// reason among the journals.
+/// Returns `None` if some journal covers everything after the backup. Otherwise each journal yields a quarantine
+/// reason, and this returns the one that sorts first.
 fn quarantine(
     journals: &[(VerifiedJournal, Option<JournalError>)],
     backup_end: (Generation, u64),
@@ -91,7 +91,8 @@ impl Reconciler {
     /// Applies one journal record under a new log index, because the lost generation's indexes are meaningless here.
     fn replay(&mut self, line: &JournalLine) {
         let at = ChangeStamp { now: line.at, revision: Revision(self.state.index().saturating_add(1)) };
-        // Reversible records from before the end of the backup are skipped: the backup knows whether they were undone.
+        // Records of reversible changes, such as disabling a key, are skipped if they predate the end of the backup.
+        // The backup already shows whether they were undone.
         let is_after_backup = (line.generation, line.index) > self.backup_end;
         let state = &mut self.state;
         let change = match &line.event {
@@ -199,7 +200,8 @@ impl State {
 
     fn replay_last_version(&mut self, id: &KeyId, last: u32, revision: Revision) -> Option<RevokedItem> {
         let (namespace, name, mut key) = self.clone_key_by_id(id)?;
-        // Up to one interval of versions may have been created since the record was written.
+        // Up to `VERSION_JOURNAL_INTERVAL` more key versions may have been created since the journal record was
+        // written.
         let min_last_version = last.saturating_add(VERSION_JOURNAL_INTERVAL);
         if key.last_version >= min_last_version {
             return None;
@@ -255,7 +257,8 @@ impl State {
         Some(RevokedItem::NamespaceClosed { name: name.clone(), destroyed: true })
     }
 
-    /// The original deadline is unknown. The restore later restarts the full waiting period.
+    /// Replays a namespace's destruction or scheduled destruction. The original deadline is unknown, so the restore
+    /// later restarts the full waiting period.
     fn replay_namespace_closure(&mut self, name: &NamespaceName, id: &KeyId, at: ChangeStamp) -> Option<RevokedItem> {
         let row =
             self.namespace(name).filter(|row| row.id == *id && row.lifecycle == NamespaceLifecycle::Active)?.clone();

@@ -14,8 +14,9 @@ use crate::subjects::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::subjects::identity::authorities::{self, DeactivationReason};
 use crate::subjects::seal::{peer_unseal, root_keys};
 
-/// Starts a new generation, as the first entry after the backup. Removes the lost generation's nodes and join tokens,
-/// deactivates its authorities, and skips every number that it may already have assigned.
+/// Starts a new generation, as the first log entry after the backup. Removes the lost generation's nodes and join
+/// tokens, and deactivates its authorities. Skips the node IDs and key version numbers that the lost generation may
+/// have assigned after the backup.
 pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -> HandlerResult {
     let NewGeneration { generation, backup_hash, info, compromised, quarantine, replayed_count } = new;
     let Some(cluster) = ctx.state.cluster().cloned() else {
@@ -28,7 +29,8 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     }
     checks::address("peer", &info.peer_address)?;
     checks::address("API", &info.api_address)?;
-    // This backup may have been restored before. Each of those lost generations used its own range of numbers.
+    // This backup may have been restored before. Each earlier restore used its own range of node IDs and key version
+    // numbers, so skip one range per generation.
     let generations = generation.get().saturating_sub(cluster.generation.get());
     let node = next_node_id(ctx, generations)?;
     checks::spki_available(ctx.state, &info.spki, &Principal::Node(node))?;

@@ -69,10 +69,10 @@ pub(crate) fn reset_time(ctx: &mut ApplyContext<'_>) -> HandlerResult {
 }
 
 /// Returns the cluster time after `node` reports `clock`, and the pending clock jump, if any. Cluster time advances to
-/// the lower median of the nodes' latest reports, if that is later.
+/// the lower median of the nodes' latest reported clocks, if that is later.
 ///
-/// With an even number of nodes, the lower median lets half of them hold time back but not push it forward. Nodes that
-/// have not reported yet are ignored, because they would hold time at zero.
+/// With an even number of nodes, using the lower median means that half of the nodes can delay cluster time but cannot
+/// advance it. Nodes that have not reported yet are ignored, because they would keep cluster time at zero.
 pub(crate) fn time_after_report(state: &State, node: NodeId, clock: Time) -> (Time, Option<PendingClockJump>) {
     let others = state.report_table().iter().filter(|(id, _)| **id != node).map(|(_, report)| report.clock);
     let clocks: Vec<Time> = others.chain([clock]).collect();
@@ -88,10 +88,11 @@ pub(crate) fn lower_median(mut clocks: Vec<Time>) -> Time {
     clocks.get(middle).copied().unwrap_or_default()
 }
 
-/// Returns the clock jump that is still pending after this report. A step larger than `CLOCK_JUMP_MAX` stays pending
-/// until a majority of nodes has agreed with cluster time for `CLOCK_AGREEMENT_PERIOD`. Each report counts for at most
-/// `CLOCK_AGREEMENT_TOLERANCE`, so a second jump cannot shorten the wait. A single-node cluster never has a pending
-/// jump.
+/// Returns the clock jump that is still pending after this node report. A single-node cluster never has one.
+///
+/// A step larger than `CLOCK_JUMP_MAX` stays pending until a majority of nodes has agreed with cluster time for
+/// `CLOCK_AGREEMENT_PERIOD`. Each report adds at most `CLOCK_AGREEMENT_TOLERANCE` to the agreed time, so a second jump
+/// cannot shorten the wait.
 fn pending_jump(state: &State, clocks: &[Time], before: Time, now: Time) -> Option<PendingClockJump> {
     let node_count = state.node_table().len();
     let step = now.since(before);

@@ -28,7 +28,8 @@ pub(crate) fn describe(command: &JoinTokenCommand) -> Description<'_> {
             };
             Description::new(Action::CreateJoinToken, Target::join_token(id), Actor::Caller, approval, Impact::GROWS)
         }
-        // Needs no fence, because a redemption is a log entry too and is ordered after this one.
+        // Need not wait for all nodes to apply this (no fence), because a token is checked when the later log entry
+        // that redeems it is applied.
         JoinTokenCommand::Revoke { id } => {
             let target = Target::join_token(id);
             Description::new(Action::RevokeJoinToken, target, Actor::Caller, Approval::Never, Impact::NONE)

@@ -44,8 +44,8 @@ pub(crate) fn set_lease(ctx: &mut ApplyContext<'_>, duration: Millis) -> Handler
     Ok(Reply::Done)
 }
 
-/// Clears the previous, longer lease duration. The leader proposes this once its lease table holds no longer lease.
-/// `revision` identifies the settings that it checked.
+/// Clears the previous, longer lease duration. The leader proposes this once every lease granted with that duration has
+/// expired. `revision` identifies the settings that the leader checked.
 pub(crate) fn settle_lease(ctx: &mut ApplyContext<'_>, revision: Revision) -> HandlerResult {
     let old = ctx.state.settings();
     if old.revision != revision || old.previous_lease.is_none() {

@@ -32,7 +32,8 @@ pub(crate) fn describe(command: &ClusterCommand) -> Description<'_> {
             let target = Target::cluster().with_revision(|state| state.version_row().get(&()).map(|row| row.revision));
             Description::new(Action::UpgradeCluster, target, Actor::Caller, Approval::Never, Impact::NONE)
         }
-        // Fences allow for the longer lease and for any clock, so lease and time changes need none themselves.
+        // Lease and time changes need no fence (a wait until no node serves the old state). Other fences already allow
+        // for the longer lease duration, whatever the clocks show.
         ClusterCommand::SetLease { .. } => {
             let target = Target::cluster().with_revision(|state| Some(state.settings().revision));
             Description::new(Action::SetLease, target, Actor::Caller, Approval::Never, Impact::NONE)

@@ -33,8 +33,8 @@ pub(crate) fn describe(command: &NodeCommand) -> Description<'_> {
         NodeCommand::Promote { node } => {
             Description::new(Action::PromoteNode, target(*node), Actor::Caller, Approval::Never, Impact::NONE)
         }
-        // The leader removes a replaced node by itself. The replacement's join token was approved, and `remove` checks
-        // that the replacement was admitted.
+        // When the leader removes a replaced node, it needs no approval. The replacement's join token was already
+        // approved, and `remove` checks that the replacement was admitted.
         NodeCommand::Remove { node, .. } => {
             let approval = Approval::when(ApprovalKind::RemoveNode, |ctx| !matches!(ctx.actor, Principal::Node(_)));
             Description::new(Action::RemoveNode, target(*node), Actor::CallerOrAnyNode, approval, Impact::REVOKES)
@@ -99,9 +99,9 @@ impl State {
 
 /// Redeems a join token and admits a node under the next node ID.
 ///
-/// A node that crashed before storing its ID retries with the admitted key and an already redeemed token. It gets the
-/// same ID as long as it has never reported. A node that has reported had a Raft log. If it lost that log, it also lost
-/// its votes and must rejoin with a new key.
+/// A node that crashed before storing its ID retries with the same key and the already redeemed token. It gets the same
+/// ID, provided that it has never sent a node report. A node that has sent one had a Raft log. If it lost that log, it
+/// also lost its votes and must rejoin with a new key.
 pub(crate) fn redeem(
     ctx: &mut ApplyContext<'_>,
     id: &TokenId,
@@ -227,7 +227,8 @@ pub(crate) fn report(ctx: &mut ApplyContext<'_>, report: &NodeReport) -> Handler
     let committed = Report {
         clock: *clock,
         at,
-        // Both clocks would have to be fast for an absence to look shorter than it was.
+        // Use the earlier of the two clocks, so that one fast clock cannot make the node seem more recently seen than
+        // it was.
         last_seen: at.max(ctx.leader_time.min(*clock)),
         audit_size: *audit_size,
         audit_root: *audit_root,
@@ -300,7 +301,8 @@ pub(crate) fn remove(
 
     let all_uses_counted = audit_complete && ctx.state.next_uncounted_record(node) >= committed_size;
     if !all_uses_counted {
-        // Some of the node's key uses were never counted, and it can serve more until its lease expires.
+        // Some of the node's key uses were never counted, and it can serve more requests until its lease expires. Usage
+        // data is therefore complete only from that expiry on.
         let since = ctx.now.after(ctx.state.longest_lease()).max(ctx.state.uses_complete_since());
         ctx.state.put_activity_coverage(ActivityCoverage { since });
     }

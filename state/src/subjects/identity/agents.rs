@@ -16,7 +16,8 @@ use crate::subjects::page::{Page, page, range_after};
 
 pub(crate) fn describe(command: &AgentCommand) -> Description<'_> {
     match command {
-        // This replaces the agent's key without a fence. To cut off a key reliably, ban the agent.
+        // This replaces the agent's key without waiting for all nodes to apply the change (no fence). To revoke a key
+        // reliably, ban the agent.
         AgentCommand::RedeemToken { token, .. } => {
             let target = Target::join_token(token);
             Description::new(Action::RedeemAgentToken, target, Actor::Joiner, Approval::Never, Impact::GROWS)
@@ -50,9 +51,12 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AgentCommand) -> Handl
 }
 
 impl State {
-    /// Returns the agents that are due for removal. A silent agent is due only if it missed a bundle, which shows that
-    /// the cluster itself was running. An evicted agent is due once all its SVIDs have expired, and a banned agent
-    /// never is. Returns nothing during a pending clock jump.
+    /// Returns the agents that are due for removal, or nothing during a pending clock jump.
+    ///
+    /// - An inactive agent is due only if it also failed to acknowledge a bundle, which shows that the cluster itself
+    ///   was running.
+    /// - An evicted agent is due once all its SVIDs have expired.
+    /// - A banned agent is never due.
     pub fn agents_due(&self, now: Time) -> impl Iterator<Item = (&AgentName, &Agent)> {
         let held = self.pending_clock_jump().is_some();
         let announced = |held: &&Authority| held.published.is_some_and(|at| at.after(AGENT_ACK_TIMEOUT) <= now);
@@ -127,7 +131,7 @@ pub(crate) fn enroll(
         expires,
         revoked: None,
         banned: false,
-        // An agent that kept its key has also kept its bundle.
+        // An agent that re-enrolls with the same key still has its bundle, so keep its acknowledgments.
         acknowledged: same_key.as_ref().map_or(0, |same_key| same_key.acknowledged),
         tainted_replaced: same_key.as_ref().map_or(0, |same_key| same_key.tainted_replaced),
         last_seen: ctx.now,
@@ -154,7 +158,7 @@ fn revoke(ctx: &mut ApplyContext<'_>, name: &AgentName, ban: bool) -> HandlerRes
     } else {
         ctx.add_to_journal(RevokedItem::AgentEvicted(name.clone(), row.spki));
     }
-    // An older join token would let the old machine rejoin.
+    // Remove the agent's unused join tokens, which would let the old machine rejoin.
     let admits = |kind: &JoinKind| matches!(kind, JoinKind::Agent(admitted) if admitted == name);
     let tokens = ctx.state.token_table().iter().filter(|(_, token)| admits(&token.kind)).map(|(id, _)| *id);
     for token in tokens.collect::<Vec<_>>() {
@@ -196,7 +200,8 @@ fn acknowledge(ctx: &mut ApplyContext<'_>, name: &AgentName, sequence: u64, tain
         let message = format!("bundle {sequence} does not exist yet: the latest is {}", ctx.state.bundle_sequence());
         return refuse(Reason::InvalidArgument, message);
     }
-    // An agent that joined with a token cannot re-attest, so each new acknowledgment extends its enrollment.
+    // An agent that joined with a join token cannot re-attest, so each new bundle acknowledgment extends its
+    // enrollment.
     let expires =
         if row.admission.is_none() { row.expires.max(ctx.now.after(ENROLLMENT_TTL_MAX)) } else { row.expires };
     // An outdated acknowledgment is accepted, but never lowers the stored sequence numbers.

@@ -15,7 +15,7 @@ use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
 
 pub(crate) fn describe(command: &ApiTlsCommand) -> Description<'_> {
-    // Serving certificates grant no access, so none of these revokes any.
+    // Serving certificates grant no access, so none of these commands revokes access.
     let (action, actor, approval, impact) = match command {
         ApiTlsCommand::Initialize(_) => (Action::PrepareApiRoot, Actor::AnyNode, Approval::Never, Impact::NONE),
         ApiTlsCommand::Prepare(_) => (Action::PrepareApiRoot, Actor::Caller, Approval::Never, Impact::NONE),

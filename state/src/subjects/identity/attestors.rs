@@ -17,7 +17,7 @@ use crate::subjects::description::{Actor, Approval, Description, Impact, Target}
 use crate::subjects::page::{Page, page, range_after};
 
 pub(crate) fn describe(command: &AttestorCommand) -> Description<'_> {
-    // None of these needs a fence, because only the leader admits agents.
+    // None of these commands has to wait for all nodes to apply it (no fence), because only the leader admits agents.
     let (action, name, actor, impact) = match command {
         AttestorCommand::Set { name, .. } => (Action::SetAttestor, name, Actor::Caller, Impact::GROWS),
         AttestorCommand::Delete { name } => (Action::DeleteAttestor, name, Actor::Caller, Impact::NONE),
@@ -155,7 +155,7 @@ fn admit(
     checks::spki_available(ctx.state, &spki, &principal)?;
     // An evicted agent is treated as new.
     let is_new = match ctx.state.agent(agent).filter(|old| old.banned || old.revoked.is_none()) {
-        // The name has roles from an unused join token.
+        // No such agent is enrolled, but the name already has roles from an unused join token, so it is taken.
         None if ctx.state.bindings_of(&principal).next().is_some() => return name_taken(agent, name),
         None => {
             checks::capacity("agents", ctx.state.agent_table().len(), AGENTS_MAX)?;

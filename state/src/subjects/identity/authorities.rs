@@ -25,7 +25,8 @@ pub(crate) fn describe(command: &AuthorityCommand) -> Description<'_> {
             let target = Target::node(*node);
             Description::new(Action::AdvanceAuthority, target, Actor::Node(*node), Approval::Never, Impact::NONE)
         }
-        // No step needs a fence: no caller is waiting, and each node also checks its own authority against its own clock.
+        // These steps do not wait for all nodes to apply them (no fence). No caller is waiting for the result, and each
+        // node also checks its own authority against its own clock.
         AuthorityCommand::Advance {
             authority,
             step: AuthorityStep::Activate | AuthorityStep::Drain | AuthorityStep::Retire,
@@ -104,8 +105,8 @@ fn publish(
     if ctx.state.authorities().any(reuses_key) {
         return refuse(Reason::AlreadyExists, format!("authority `{}` was already published", authority.key));
     }
-    // A published authority that is too old to sign does not block a new one. It is retired when that is due, but not
-    // during a pending clock jump.
+    // A published authority that is past its signing deadline does not block a new one. The old authority may still be
+    // listed, because none is retired during a pending clock jump.
     let is_standby = |other: &Authority| {
         other.node == node && other.state == AuthorityState::Published && ctx.now < other.signing_deadline()
     };

@@ -85,8 +85,8 @@ impl State {
         )
     }
 
-    /// Returns every agent that may hold an unexpired SVID. Issuance is not recorded in the state, so this includes all
-    /// valid agents, and evicted or expired agents for the maximum SVID lifetime.
+    /// Returns every agent that may hold an unexpired SVID. Issuance is not recorded in the state, so the list includes
+    /// all valid agents. An evicted or expired agent stays in the list for the maximum SVID lifetime.
     fn svid_holders(&self, now: Time) -> Vec<SvidHolder> {
         let svid_holders = self.agent_table().iter().map(|(_, agent)| to_holder(agent, now));
         svid_holders.filter(|candidate| now < candidate.svids_expire).collect()

@@ -16,7 +16,8 @@ use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
 use crate::subjects::page::{Page, lower_bound, page};
 
-/// Audit detail fields across which the summary of a batch is split. Together with three counts, they fill a record.
+/// Audit detail fields across which the summary of a batch is split. With the three count fields, they use all the
+/// detail fields that an audit record allows.
 const CHANGE_FIELDS: [&str; ENTRY_BATCH_AUDIT_BYTES_MAX / AUDIT_TEXT_BYTES_MAX] = [
     "changes",
     "changes_02",
@@ -71,7 +72,7 @@ pub(crate) fn describe(command: &EntryCommand) -> Description<'_> {
             Approval::Never,
             Impact::GROWS,
         ),
-        // The previous identity may no longer be issued.
+        // An update revokes access, because the registration entry's previous identity must no longer be issued.
         EntryCommand::Update { namespace, name, .. } => {
             let target = target(namespace, name);
             Description::new(Action::UpdateEntry, target, Actor::Caller, Approval::Never, Impact::REVOKES_AND_GROWS)
@@ -110,9 +111,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &EntryCommand) -> Handl
 }
 
 impl State {
-    /// Records the SVID TTL of an entry that is being changed or deleted. Its SVIDs outlive it, so authority rotation
-    /// must allow for this TTL until the last of them expires. Only the largest TTL and the latest expiry are stored,
-    /// which can only delay a rotation.
+    /// Records the SVID TTL of a registration entry that is being changed or deleted. SVIDs already issued for it stay
+    /// valid, so authority rotation must allow for this TTL until they expire. Only the largest TTL and the latest
+    /// expiry are stored, which at worst delays a rotation.
     pub(crate) fn record_previous_ttl(&mut self, now: Time, ttl: Millis) {
         let until = now.after(ttl);
         let previous = self.progress().previous_svid_ttl.filter(|(_, until)| now < *until);
@@ -215,7 +216,8 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         ctx.state.check_not_reserved(&body.dns_names)?;
         check_federation(ctx.state, body, None)?;
         check_expiry(ctx.now, body.expires)?;
-        // The leader's clock, because agents order a workload's identities by it and cluster time moves in steps.
+        // Use the leader's clock as the creation time. Agents order a workload's identities by creation time, and
+        // cluster time advances in steps that are too coarse for that.
         ca::Entry::new(parse(&scope, body)?, scope.grant(namespace), ctx.leader_time, ctx.revision)?
     };
     write(ctx, namespace, name, entry);
@@ -286,8 +288,8 @@ fn check_parent(ctx: &ApplyContext<'_>, namespace: &NamespaceName, parent: &Pare
     refuse(Reason::OutsideNamespace, message)
 }
 
-/// Checks that newly added trust domains are federated. An entry may keep one whose relationship was deleted, and gets
-/// its bundle again if the relationship is recreated.
+/// Checks that each trust domain newly added to a registration entry has a federation relationship. An entry may keep a
+/// trust domain whose relationship was deleted, and gets that bundle again if the relationship is recreated.
 fn check_federation(state: &State, body: &EntryBody, old: Option<&EntrySpec>) -> Result<(), Refusal> {
     let is_known = |other: &&TrustDomain| {
         state.federation(other).is_some() || old.is_some_and(|old| old.federates_with.contains(*other))
@@ -330,8 +332,8 @@ fn target<'a>(namespace: &'a NamespaceName, name: &'a EntryName) -> Target<'a> {
         .with_revision(move |state| state.entry(namespace, name).map(ca::Entry::revision))
 }
 
-/// Returns the highest revision among the entries that a batch names. It changes when any of them is created or
-/// updated. A deletion may not change it, but the handler then fails to find that entry.
+/// Returns the highest revision among the registration entries that a batch names. The result changes when any of them
+/// is created or updated. Deleting one may leave the result unchanged, but the handler then fails to find that entry.
 fn batch_revision(state: &State, batch: &EntryBatch) -> Option<Revision> {
     let names = batch.names().into_iter().flatten();
     names.filter_map(|name| state.entry(&batch.namespace, name)).map(ca::Entry::revision).max()

@@ -14,7 +14,8 @@ use crate::subjects::description::{Actor, Approval, Description, Impact, Target}
 use crate::subjects::page::{Page, page, range_after};
 
 pub(crate) fn describe(command: &FederationCommand) -> Description<'_> {
-    // None of these needs a fence, because nodes do not serve workloads of other trust domains.
+    // None of these commands has to wait for all nodes to apply it (no fence), because nodes do not serve workloads of
+    // other trust domains.
     let (action, trust_domain, actor, impact) = match command {
         FederationCommand::Set { trust_domain, .. } => {
             (Action::SetRelationship, trust_domain, Actor::Caller, Impact::GROWS)

@@ -30,7 +30,8 @@ pub(crate) fn describe(command: &RevocationCommand) -> Description<'_> {
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> HandlerResult {
     let RevocationCommand { namespace, target, action, reason } = command;
     check(ctx, command)?;
-    // An SVID with this entry's sequence or a later one is signed by a node that has applied the entry.
+    // Revoke only SVIDs with a lower sequence number than this log entry's. Any other SVID was signed by a node that
+    // had already applied the entry.
     let last_sequence = ctx.state.sequence_at(ctx.revision).saturating_sub(1);
     let (max_sequence, expires) = match action {
         RevocationAction::Quarantine => (None, None),
@@ -41,7 +42,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> 
     remove_expired(ctx, namespace);
     let (since, actor, revision) = (ctx.now, ctx.actor.clone(), ctx.revision);
     let by_admin = match action {
-        // A released row keeps counting against the same limit: the admins' or the entry-admins'.
+        // Admins and entry-admins have separate limits on revocations. A released quarantine keeps counting against the
+        // same limit as before.
         RevocationAction::ReleaseQuarantine => {
             ctx.state.revocations(namespace).any(|(existing, row)| existing == target && row.by_admin)
         }
@@ -127,9 +129,11 @@ impl State {
         revocations.any(|(target, row)| row.max_sequence.is_none() && target.covers(None, id, None))
     }
 
-    /// Whether the SVID was issued to an agent before that agent was banned. A serial number contains only four bytes
-    /// of the agent's key hash, and an attacker could search for a key with another agent's prefix. SVIDs issued after
-    /// the ban are therefore not affected.
+    /// Whether the SVID was issued to an agent before that agent was banned.
+    ///
+    /// A serial number identifies the agent by only four bytes of its key hash, so an attacker could generate a key
+    /// that matches another agent's four bytes. To limit the harm of such a collision, a ban does not affect SVIDs
+    /// issued after it.
     fn is_from_banned_agent(&self, serial: &Serial) -> bool {
         let [a, b, c, d] = serial.agent();
         let mut first = [0; 32];

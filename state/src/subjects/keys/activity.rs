@@ -49,7 +49,8 @@ impl State {
     fn counted_through(&self, node: NodeId, row: &Node) -> Time {
         let (next_record, counted) =
             (self.next_uncounted_record(node), self.activity_cursor_table().get(&node).map(|counted| counted.through));
-        // If the reported head is fully counted, so is every request that the node served before that report.
+        // If key uses are counted up to the audit log size in the node's latest report, then every request that the
+        // node served before that report is counted.
         let counted_report = self.report(node).filter(|report| report.audit_size <= next_record);
         counted_report.map(|report| report.clock.min(report.at)).max(counted).unwrap_or(row.admitted)
     }
@@ -111,8 +112,8 @@ impl State {
     }
 }
 
-/// Adds the uses in the next range of a node's audit log. The start of the range distinguishes new records from a
-/// duplicate.
+/// Adds the key uses in records `start..end` of a node's audit log. `start` must be the first uncounted record, so a
+/// duplicate proposal is refused.
 pub(crate) fn count_uses(
     ctx: &mut ApplyContext<'_>,
     node: NodeId,

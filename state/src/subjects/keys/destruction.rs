@@ -55,8 +55,8 @@ impl<'a> DestructionTarget<'a> {
     fn schedule(mut self, ctx: &mut ApplyContext<'_>, scheduled: ScheduledDestruction) {
         let at = at(ctx);
         if let Some((number, mut row)) = self.version {
-            // The key may be disabled while the version is still enabled. The journal has no record for the version
-            // then.
+            // Journal the version as disabled if it is still enabled. That can happen when only the key was disabled,
+            // and the journal then has no record for the version.
             if row.state == VersionState::Enabled {
                 ctx.add_to_journal(RevokedItem::KeyDisabled { key: self.key.id, version: Some(number) });
             }
@@ -133,9 +133,10 @@ impl State {
         let versions = versions.map(|(_, id, number)| (id, Some(*number)));
         let keys = keys.chain(versions).filter_map(move |(id, version)| {
             let (namespace, name, key) = self.key_by_id(id)?;
-            // Deletion protection or a quarantine added since then blocks the destruction.
+            // Deletion protection or a restore quarantine blocks the destruction, even if it was added after
+            // scheduling.
             let is_blocked = key.deletion_protection || self.quarantine(namespace).is_some();
-            // Destroying the whole key also destroys its versions.
+            // Skip a version if the whole key is due too, because destroying the key also destroys its versions.
             let with_key =
                 version.is_some() && key.scheduled_destruction.is_some_and(|scheduled| scheduled.is_due(now));
             (!is_blocked && !with_key).then_some(DestructionDue::Key { namespace, name, version })
@@ -143,7 +144,8 @@ impl State {
         let namespaces =
             indexes.namespace_destructions.iter().take_while(move |(due, _)| time_is_reliable && *due <= now);
         let namespaces = namespaces.map(|(_, name)| name).filter(|name| {
-            // As above. One protected key blocks the whole namespace.
+            // A restore quarantine, or deletion protection on any one key, blocks the destruction of the whole
+            // namespace.
             indexes.key_count(name).protected == 0 && self.quarantine(name).is_none()
         });
         keys.chain(namespaces.map(DestructionDue::Namespace))
@@ -156,7 +158,8 @@ impl State {
         let is_removable = move |destroyed: Option<(Time, Revision)>| {
             time_is_reliable && destroyed.is_some_and(|destroyed| self.is_tombstone_removable(destroyed, now))
         };
-        // Stop at the first key that is not due. Keys that a node has yet to erase were destroyed later than the rest.
+        // Stop at the first tombstone that is not removable. Keys are ordered by destruction time and nodes erase them
+        // in that order, so no later tombstone is removable either.
         let keys = self.indexes().destroyed_keys.iter().filter_map(|(_, id)| self.key_by_id(id));
         let keys = keys.take_while(move |(namespace, _, key)| is_removable(self.key_destruction(namespace, key)));
         let namespaces = self.indexes().key_counts.keys();
@@ -195,7 +198,8 @@ pub(crate) fn destroy(
 ) -> HandlerResult {
     let versions = version.map_or(1..=u32::MAX, |only| only..=only);
     let target = match DestructionTarget::find(ctx, namespace, name, version) {
-        // Report a version in use first, so that the caller does not have to disable it to find out.
+        // If the version is still in use, report that first, so that the caller does not have to disable the version to
+        // find out.
         Err(refusal) if refusal.reason == Reason::PreconditionFailed => {
             let key = find_key(ctx, namespace, name)?;
             check_not_in_use(ctx, (name, &key), versions, force)

@@ -27,7 +27,8 @@ pub struct ErasureReceipt<'a> {
 pub enum ErasureStatus {
     /// The node has erased the material.
     Done {
-        /// The last erased entry, at or after the one that destroyed the material.
+        /// The log index up to which the node has erased its disk. It is at or after the log entry that destroyed the
+        /// material.
         through: Revision,
         /// Cluster time of the node's report.
         at: Time,
@@ -77,18 +78,20 @@ impl State {
         self.namespace(name)?.lifecycle.destruction().and_then(|(_, destroyed_by)| self.receipt(destroyed_by))
     }
 
-    /// Returns the last entry that a node has erased from its disk, or `None` if it has not reported an erasure.
+    /// Returns the log index up to which a node has erased its disk, or `None` if it has not reported an erasure.
     #[must_use]
     pub fn erased_through(&self, node: NodeId) -> Option<Revision> {
         self.erasure_reports(node).next_back().map(|(through, _)| through)
     }
 
-    /// Returns the entry up to which a node must erase its disk now. This is the newest destruction, provided that some
-    /// unerased destruction is urgent or has waited long enough.
+    /// Returns the log index up to which a node must erase its disk now, if any. Erasure is due once a destruction that
+    /// the node has not erased is urgent or older than `ERASURE_DELAY`. The index is then that of the newest
+    /// destruction.
     #[must_use]
     pub fn erasure_due(&self, node: NodeId, now: Time) -> Option<Revision> {
         let from = Revision(self.erased_through(node).map_or(0, |through| through.0.saturating_add(1)));
-        // Ignore rows beyond the last applied index: they are on no disk, and the log does not reach them.
+        // Ignore destruction rows above the last applied index. No such log entries exist, so there is nothing to
+        // erase.
         let last = Revision(self.index());
         let mut pending = self.destruction_table().range(from..).filter(|(revision, _)| **revision <= last);
         let due = |destruction: &Destruction| destruction.urgent || now >= destruction.at.after(ERASURE_DELAY);
@@ -133,7 +136,8 @@ pub(crate) fn begin_receipt(ctx: &mut ApplyContext<'_>, key: types::KeyId, versi
     ctx.state.put_destruction(ctx.revision, row);
 }
 
-/// Records a node's erasure report. A receipt uses the first report at or after its entry, so reports must increase.
+/// Records that a node has erased its disk up to log index `through`, which must be higher than in its previous report.
+/// A receipt uses the first report that covers its destruction.
 pub(crate) fn report_erasure(ctx: &mut ApplyContext<'_>, node: NodeId, through: Revision) -> HandlerResult {
     if ctx.state.node(node).is_none() {
         return Err(Refusal::not_found("node", &node));

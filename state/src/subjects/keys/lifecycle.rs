@@ -162,8 +162,8 @@ pub(crate) fn add_pre_active(
     Ok(Reply::Version(number))
 }
 
-/// Refuses imported material for a key that the cluster generated. A key's origin is that of its first version, whose
-/// row outlives its destruction.
+/// Refuses imported material for a key that the cluster generated. A key's origin is that of version 1, whose row is
+/// kept even after that version is destroyed.
 fn check_origin(ctx: &ApplyContext<'_>, name: &KeyName, key: &Key, material: &WrappedMaterial) -> Result<(), Refusal> {
     let is_imported = |origin: Origin| matches!(origin, Origin::Imported { .. });
     if !is_imported(material.origin) || ctx.state.key_version(&key.id, 1).is_some_and(|first| is_imported(first.origin))

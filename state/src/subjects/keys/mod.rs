@@ -29,7 +29,7 @@ pub(crate) fn describe(command: &KeyCommand) -> Description<'_> {
         }
         KeyCommand::Update { namespace, name, change } => {
             let revokes_access = change.may_restrict_use();
-            // Deletion protection must be available on a full disk.
+            // Changing deletion protection does not count as growing the state, so that it works on a full disk.
             let grows_state = !revokes_access && change.deletion_protection.is_none();
             let impact = Impact { revokes_access, grows_state };
             Description::new(Action::UpdateKey, target(namespace, name, None), Actor::Caller, Approval::Never, impact)
@@ -148,7 +148,7 @@ impl State {
         self.key_table().len() as u64
     }
 
-    /// Returns the number of keys that are not destroyed, on their own or with their namespace.
+    /// Returns the number of live keys: the key is not destroyed, and neither is its namespace.
     pub(crate) fn live_key_count(&self) -> u64 {
         self.undestroyed_namespaces().map(|(name, _)| self.indexes().key_count(name).all).sum()
     }
@@ -213,7 +213,8 @@ fn resource_name(namespace: &NamespaceName, name: &KeyName, version: Option<u32>
     format!("namespaces/{namespace}/keys/{name}{version}")
 }
 
-/// Returns the action and approval for new key material. An import has its own action and needs approval.
+/// Returns the action and the approval requirement for new key material. Imported material uses the `import` action and
+/// needs approval; generated material uses `generate` and needs none.
 fn by_origin<'a>(material: &WrappedMaterial, generate: Action, import: Action) -> (Action, Approval<'a>) {
     if matches!(material.origin, Origin::Imported { .. }) {
         (import, Approval::Always(ApprovalKind::Import))

@@ -15,7 +15,8 @@ pub struct RotationDue<'a> {
     pub namespace: &'a NamespaceName,
     /// Key name.
     pub name: &'a KeyName,
-    /// The key's row. `primary` is the version to expect, and `next_version()` the version to wrap new material for.
+    /// The key's row. The rotation command must expect its `primary` version, and wrap the new material for
+    /// `next_version()`.
     pub key: &'a kms::Key,
     /// Whether the schedule or usage triggers the rotation.
     pub cause: RotationCause,
@@ -40,7 +41,8 @@ impl State {
     /// rotations come most overdue first, and are omitted during a pending clock jump.
     pub fn rotations_due(&self, now: Time) -> impl Iterator<Item = RotationDue<'_>> {
         let jump_pending = self.pending_clock_jump().is_some();
-        // Keys in a quarantined or closed namespace are treated as disabled until it is released or restored.
+        // Keys count as disabled until their namespace is released from restore quarantine or its destruction is
+        // canceled.
         let is_usable = |namespace: &NamespaceName| self.check_usable(namespace).is_ok();
         let usage_due = self.indexes().usage_rotations.iter().filter(move |(namespace, _)| is_usable(namespace));
         let usage_due = usage_due.flat_map(|(namespace, keys)| keys.iter().map(move |name| (namespace, name)));

@@ -15,7 +15,8 @@ use crate::subjects::description::{Actor, Approval, Description, Impact, Target}
 
 pub(crate) fn describe(command: &UsageCommand) -> Description<'_> {
     match command {
-        // A full disk affects only keys with usage limits, which become usable again once space is freed.
+        // Leasing quota is refused on a full disk. That affects only keys with usage limits, and only until space is
+        // freed.
         UsageCommand::Lease { node, namespace, name, version, .. } => {
             let target = Target::named(super::resource_name(namespace, name, Some(*version)));
             Description::new(Action::LeaseUsage, target, Actor::Node(*node), Approval::Never, Impact::GROWS)
@@ -56,7 +57,8 @@ impl State {
     }
 }
 
-/// Leases a block of quota. The block is lost if the node misses the reply or stops before using it.
+/// Leases a block of a key version's usage quota to a node. The unused quota is lost if the node misses the reply or
+/// stops.
 pub(crate) fn lease(
     ctx: &mut ApplyContext<'_>,
     node: NodeId,

@@ -29,7 +29,8 @@ pub(crate) fn destroy(
         NamespaceLifecycle::Destroyed { .. } => return Err(already_destroyed(name)),
         NamespaceLifecycle::DestroyScheduled(scheduled) => {
             ctx.audit_text("destroy_due", &scheduled.due.to_rfc3339());
-            // A repeated request keeps the due time, but can make the destruction urgent.
+            // A repeated request keeps the due time, but can mark the destruction urgent, so that nodes do not delay
+            // its erasure.
             if urgent && !scheduled.urgent {
                 let lifecycle = NamespaceLifecycle::DestroyScheduled(ScheduledDestruction { urgent, ..scheduled });
                 put(ctx, name, Namespace { lifecycle, ..row });
@@ -165,9 +166,10 @@ fn check_not_in_use(
     }
 }
 
-/// Describes why the namespace is, or may be, still in use. A namespace can have millions of versions and this blocks
-/// `apply`, so only the namespace's most recent use is looked up. If usage data is incomplete, the whole namespace is
-/// treated as possibly in use.
+/// Describes why the namespace is, or may be, still in use. If usage data is incomplete, the whole namespace is treated
+/// as possibly in use.
+///
+/// Only the namespace's most recent use is looked up, because scanning millions of key versions would block `apply`.
 fn in_use_reason(state: &State, name: &NamespaceName, created: Time) -> Option<String> {
     let keys = state.indexes().key_count(name).all;
     let (through, lagging_node) = state.uses_counted_through().filter(|_| keys > 0)?;

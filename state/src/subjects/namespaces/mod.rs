@@ -117,7 +117,8 @@ impl State {
         self.quarantine_table().iter()
     }
 
-    /// Checks that a namespace's keys and entries may be used. Called before every key use and every issuance.
+    /// Checks that a namespace's keys and registration entries may be used. Called before every key use and every
+    /// issuance.
     ///
     /// # Errors
     /// Returns the errors of [`State::check_not_closed`] and [`State::check_not_quarantined`].

@@ -16,13 +16,14 @@ use crate::subjects::description::{Actor, Approval, Description, Impact, Target}
 enum TransferReason {
     /// This admin granted it.
     Granted(Principal),
-    /// The voter has been offline for only this long.
+    /// The voter was online recently. Contains the time that it has been offline.
     RecentlyOnline(Millis),
 }
 
 pub(crate) fn describe(command: &PeerUnsealCommand) -> Description<'_> {
     let revision = |state: &State| state.peer_unseal().map(|row| row.revision);
-    // None of these needs a fence, because key transfers are log entries too and are ordered after them.
+    // These commands need not wait for every node to apply them (no fence). A root key transfer is itself a log entry,
+    // so it is checked against all earlier commands.
     match command {
         PeerUnsealCommand::SetEnabled { enabled } => {
             let target = Target::cluster().with_revision(revision);
@@ -90,7 +91,7 @@ fn approve(ctx: &mut ApplyContext<'_>, node: NodeId) -> HandlerResult {
     check_enabled(&row)?;
     check_voter(ctx.state, node)?;
     if ctx.state.pending_clock_jump().is_some() {
-        // Cluster time may still move by a day, which would expire the grant immediately.
+        // A pending clock jump may still move cluster time by a day, which would expire the grant immediately.
         let message = "a clock jump is pending, so the grant's expiry would be unreliable: try again once the jump is accepted \
                     (see `chancery cluster status`)";
         return refuse(Reason::PreconditionFailed, message);
@@ -113,9 +114,9 @@ fn cancel(ctx: &mut ApplyContext<'_>, node: NodeId) -> HandlerResult {
     Ok(Reply::Done)
 }
 
-/// Records a key transfer that the leader is about to make. The command carries what the leader observed about the
-/// connection. Everything else is checked here, so that a transfer after peer unseal was disabled, or a second one on
-/// the same grant, is refused under any leader.
+/// Records a root key transfer that the leader is about to make. The command carries what the leader observed about the
+/// connection; all other conditions are checked here. So regardless of which node is leader, a transfer is refused if
+/// peer unseal has been disabled or its grant was already used.
 fn record_transfer(ctx: &mut ApplyContext<'_>, transfer: &KeyTransfer) -> HandlerResult {
     ctx.audit_count("node", transfer.node.0);
     ctx.audit_text("address", &transfer.address);
@@ -171,7 +172,8 @@ fn time_offline(state: &State, node: NodeId, leader_time: Time) -> Option<Millis
     Some(state.time().since(report.at).max(leader_time.since(report.last_seen)))
 }
 
-/// Whether the grant is unexpired by both clocks, and the granting operator's credential is still valid.
+/// Whether the grant is unexpired by both cluster time and the leader's clock, and the granting operator's credential
+/// is still valid.
 fn is_grant_valid(state: &State, grant: &UnsealGrant, leader_time: Time) -> bool {
     let UnsealGrant { expires, granted_at, granted_by } = grant;
     *expires > state.time()
@@ -179,9 +181,11 @@ fn is_grant_valid(state: &State, grant: &UnsealGrant, leader_time: Time) -> bool
         && state.check_credential(granted_by, leader_time).is_ok()
 }
 
-/// Rate-limits transfers per voter. A voter that just received the key is still unsealing, so a second request may be
-/// an impostor's. Uses `leader_time`, because cluster time may stall until the voter is unsealed. A last transfer dated
-/// in the future, after a clock was set back, is ignored.
+/// Rate-limits root key transfers per voter. A voter that just received the key is still unsealing, so a second request
+/// may come from an impostor.
+///
+/// Uses `leader_time`, because cluster time may stall until the voter is unsealed. If the previous transfer is dated in
+/// the future because a clock was set back, the limit does not apply.
 fn check_rate_limit(row: &PeerUnseal, node: NodeId, leader_time: Time) -> Result<(), Refusal> {
     let last = row.last_transfers.get(&node).filter(|last| **last <= leader_time).map(|last| leader_time.since(*last));
     if last.is_some_and(|last| last < PEER_UNSEAL_COOLDOWN) {
@@ -229,7 +233,7 @@ fn remove_grants(ctx: &mut ApplyContext<'_>, matches: impl Fn(NodeId, &UnsealGra
     removed.into_values().collect()
 }
 
-/// Disables peer unseal when a new generation starts. An admin must enable it again after a restore.
+/// Disables peer unseal when a restore starts a new cluster generation. An admin must then enable it again.
 pub(crate) fn reset(ctx: &mut ApplyContext<'_>) {
     if current(ctx).revision != Revision::NONE {
         put(ctx, PeerUnseal::default());

@@ -18,7 +18,7 @@ const QUORUM_BYTES_MAX: usize = 4_096;
 pub(crate) fn describe(command: &RootKeyCommand) -> Description<'_> {
     let rotation = || Target::cluster().with_revision(|state| state.root_keys().map(|row| row.revision));
     let staged = |epoch: &u32| Target::named(format!("root-keys/{epoch}"));
-    // The wrapping key does not affect access, so none of these revokes any.
+    // The root key only wraps other keys, so none of these commands revokes access.
     match command {
         RootKeyCommand::Rotate { .. } => {
             let approval = Approval::Always(ApprovalKind::Rekey);
@@ -124,8 +124,8 @@ fn cancel(ctx: &mut ApplyContext<'_>) -> HandlerResult {
     Ok(Reply::Done)
 }
 
-/// Abandons a rotation left over from a lost generation. Only that generation's nodes had the key, and the holders of
-/// the new shares may since have been told to discard them.
+/// Abandons a root key rotation that was in progress before a restore. Only the nodes of the lost cluster had the
+/// staged key, and the holders of the new Shamir shares may since have been told to discard their shares.
 pub(crate) fn abandon_staged(ctx: &mut ApplyContext<'_>) {
     let row = current(ctx);
     if let Some(staged) = &row.staged {
@@ -134,8 +134,8 @@ pub(crate) fn abandon_staged(ctx: &mut ApplyContext<'_>) {
     }
 }
 
-/// Stages the root key that the leader generated. It may replace an earlier one that was lost with the node that
-/// generated it, so existing confirmations are cleared.
+/// Stages the root key that the leader generated. Existing confirmations are cleared, because this key may replace an
+/// earlier staged key that was lost with the node that generated it.
 fn stage(ctx: &mut ApplyContext<'_>, epoch: u32, id: RootId) -> HandlerResult {
     let (row, staged) = find_staged(ctx, epoch)?;
     if ctx.state.has_staged_root_confirmation() {
@@ -192,7 +192,8 @@ fn activate(
     }
     ctx.state.put_cluster(Cluster { key_wrapped: cluster_key.to_vec(), ..cluster });
     put(ctx, RootKeys { epoch, id: Some(id), since: Some(ctx.now), staged: None, ..row });
-    // A pending namespace creation must fail its preconditions and wrap its key again under the new root key.
+    // Makes an in-flight namespace creation fail its preconditions, so that its key-encryption key is wrapped again
+    // under the new root key.
     ctx.bump_global_revision();
     ctx.audit_text("step", "active");
     ctx.audit_text("root_id", &id.to_hex());

@@ -457,8 +457,8 @@ async fn svid_is_replaced_when_authority_is_removed() {
     assert_eq!(replaced.svids[0].bundle, cluster.bundle().roots_der());
 }
 
-/// The cluster removes a tainted root after the final acknowledgment, so the agent must not send it until every
-/// workload has a new SVID.
+/// The cluster removes a tainted root from the bundle after the agent's final acknowledgment. The agent must not send
+/// that acknowledgment until every workload has a new SVID.
 #[tokio::test]
 async fn tainted_svids_are_replaced_before_final_ack() {
     let cluster = Cluster::new();

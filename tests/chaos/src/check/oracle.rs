@@ -155,7 +155,8 @@ fn find_stale_responses(operations: &[Operation]) -> Vec<Violation> {
     violations
 }
 
-/// Finds uses that started after a disable was acknowledged and that no enable call can explain.
+/// Finds key uses that started after the key's disabling was acknowledged, unless an enable call could have taken
+/// effect in between.
 fn find_uses_while_disabled(operations: &[Operation]) -> Vec<Violation> {
     let calls = |call: Call| operations.iter().filter(move |o| o.call == call && o.may_have_happened());
     let mut violations = Vec::new();

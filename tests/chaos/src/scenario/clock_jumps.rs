@@ -1,7 +1,7 @@
 //! Makes clocks jump on running nodes: first on the leader, then on a majority, then back to the correct time.
 //!
 //! A node whose clock disagrees with the majority must not sign. The majority's clock is trusted, because the cluster
-//! cannot tell it from a correct one, but it alone must not cause a key to be destroyed or rotated.
+//! cannot tell it from a correct one. Even so, a jump of that clock must not by itself destroy or rotate a key.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -49,7 +49,8 @@ pub(super) async fn run(
         harness.wait_for_writes(20).await?;
         let others: Vec<usize> = (1..=nodes / 2).map(|next| (leader + next) % nodes).collect();
         harness.probes.set_majority_offset(offset_secs);
-        // Only wait for decryption: if the majority's clock predates every authority, no node can sign.
+        // Wait only for the decryption probe: if the majority's clock is earlier than every authority's NotBefore, no
+        // node can sign.
         jump(harness, clocks, &others, offset_secs, &[ProbeKind::Decrypt]).await?;
         if offset_secs > 0 {
             wait_until("the clock jump to be reported as pending", async || {

@@ -19,8 +19,11 @@ use super::{ScenarioConfig, clock_jumps};
 /// Clock offsets of the nodes in seconds, repeated if there are more than three nodes.
 const NODE_OFFSETS_SECS: [i64; 3] = [3_600, -3_600, 0];
 const CLIENT_SHIFTS: [&str; 3] = ["+1h", "-1h", "-2d"];
-/// Substrings of the errors with which a node may refuse to sign: its clock is or may be skewed, its authority is not
-/// yet valid by its clock, or a clock that was ahead makes it require a newer bundle of the agent.
+/// Substrings of the errors with which a node may refuse to sign:
+///
+/// - The node's clock is, or may be, skewed.
+/// - The node's authority is not yet valid by the node's clock.
+/// - The node requires the agent to push a newer bundle, because a clock was ahead.
 const EXPECTED_ERRORS: [&str; 4] = [
     "cannot sign because its clock is",
     "the clock was ahead when it was generated",

@@ -144,7 +144,8 @@ async fn run_round(
         cluster.node(*node)?.start()?;
     }
     if !cluster.node(victim)?.is_running()? {
-        // The node refused to start and has done nothing since the backup, so restoring the backup is safe.
+        // The node refused to start, so it has done nothing since its data directory was copied. Restoring that copy is
+        // safe.
         std::fs::remove_dir_all(&dir)?;
         std::fs::rename(&backup, &dir)?;
         cluster.node(victim)?.start()?;
@@ -237,7 +238,8 @@ async fn create_keys(cluster: &Cluster, keys: &mut BTreeMap<String, u32>) -> Res
     Ok(written)
 }
 
-/// Corrupts the newest file that matches `case`, or a random file if it matches all, and returns the path.
+/// Corrupts the newest file that matches `case`, and returns its path. If `case` has no prefix and no suffix, corrupts
+/// a random file.
 fn corrupt_file(dir: &Path, case: CorruptionCase, rng: &mut SeededRng) -> Result<PathBuf, BoxError> {
     let mut files = files_under(dir)?;
     files.retain(|file| {

@@ -26,7 +26,7 @@ use crate::tools::run_command;
 use super::ScenarioConfig;
 use super::harness::node_dir;
 
-/// Number of acknowledged writes between two cuts. Six cuts add up to more than 10,000 writes.
+/// Number of acknowledged writes between two power cuts. Six cuts add up to more than 10,000 writes.
 const WRITES_PER_ROUND: usize = 1_800;
 const WRITERS: usize = 48;
 const IMAGE_BYTES: u64 = 512 << 20;
@@ -236,10 +236,10 @@ impl Writers {
         AckCheckpoint { keys: self.state.acknowledged().keys().cloned().collect(), ciphertexts }
     }
 
-    /// Discards the acknowledgments received since `before` and returns their number.
+    /// Discards the write acknowledgments received since `before` and returns their number.
     ///
-    /// A machine without power acknowledges nothing, but the simulated cut lets an in-flight sync succeed while its
-    /// data is dropped (seen in 2 of 60 cuts with a plain append and `fdatasync`).
+    /// These are unreliable: unlike a real power cut, the simulated one can let an in-flight sync succeed while its
+    /// data is dropped. This was seen in 2 of 60 cuts with a plain append and `fdatasync`.
     fn discard_acks_since(&self, before: &AckCheckpoint) -> usize {
         let mut acknowledged = self.state.acknowledged();
         let count_before = acknowledged.len();

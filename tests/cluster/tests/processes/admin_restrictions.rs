@@ -41,7 +41,8 @@ impl Shell<'_> {
         text
     }
 
-    /// Checks that `line` waits for approval, has `approver` sign it, and repeats it. Returns the signed request.
+    /// Checks that `line` is refused for lack of approval, has `approver` sign the approval request, and runs `line`
+    /// again. Returns the approved request.
     #[track_caller]
     fn with_approval(&self, approver: &Shell<'_>, line: &str) -> Value {
         let refusal = self.fails(line, "APPROVAL_REQUIRED");
@@ -179,7 +180,8 @@ async fn seal_changes_and_node_removal_need_approval() {
     mallory.fails("cluster remove 3", "APPROVAL_REQUIRED");
     root.ok(&learner_command);
 
-    // One approval covers every node, and shares survive until the command is repeated.
+    // One approval adds the seal on every node. The Shamir shares from the first attempt are kept until the command is
+    // repeated.
     mallory.with_approval(&root, "seal add --type shamir --seal-shares-dir @shares");
     assert_eq!(root.ok("seal status").matches("shamir").count(), 3);
     assert_eq!(files_under(&cluster.scratch_dir().join("shares")).len(), 5);
@@ -224,7 +226,8 @@ async fn single_admin_can_suspend_but_not_remove_approver() {
     root.fails("key create z", "suspended");
     assert!(root.ok("operator list").contains("suspended until"));
 
-    // The suspended admins can still stop and remove the attacker together, but do nothing else alone.
+    // Suspended admins can still suspend and remove the attacker together, but a suspended admin can do nothing else
+    // alone.
     root.ok("operator suspend mallory");
     mallory.fails("key create z", "suspended");
     let pending: Value =
@@ -352,7 +355,8 @@ async fn only_admin_releases_admin_quarantine() {
     registrar.ok("identity quarantine web");
     registrar.ok("identity release web");
 
-    // Imposing the quarantine first does not keep it under the entry-admin's control.
+    // Once an admin has also quarantined the identity, the entry-admin cannot release it, even though the entry-admin
+    // quarantined it first.
     registrar.ok("identity quarantine web");
     root.ok("identity quarantine web");
     registrar.fails("identity release web", "only an admin");

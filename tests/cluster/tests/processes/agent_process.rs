@@ -83,7 +83,7 @@ async fn path_selector_survives_executable_replacement() {
     run(&cluster, &["entry", "delete", "first"]);
     workload.wait_for_log("/ns/default/second").await;
 
-    // A new agent process has never seen the original file.
+    // Restart the agent, so that it has never seen the workload's executable from before the replacement.
     drop(agent);
     create_entry(&cluster, "third", &selector);
     run(&cluster, &["entry", "delete", "second"]);

@@ -46,7 +46,7 @@ async fn ready_nodes_verify_against_api_root_and_bundle() {
             })
             .await;
             cli(&cluster, &["ca", "taint", "nodes/1", "--force"]);
-            // Do a linearizable read on each node, so that each has applied the taint.
+            // Do a linearizable read on each node, so that each has applied the `ca taint` command.
             for node in &cluster.nodes {
                 cli(&cluster, &["--addr", node.api_address().as_str(), "key", "list"]);
             }
@@ -77,7 +77,7 @@ async fn api_root_supports_rotation_and_extra_names() {
     handshake(&cluster.nodes[0], &new_root, "127.0.0.1").expect_err("prepared root should not sign before activation");
     assert!(!cluster.cli(&cluster.root, &["ca", "root", "activate", &field(0, "id")]).status.success());
 
-    // The prepared key must survive a root key rotation and a restart.
+    // The key of the prepared API root must survive a rotation of the seal's root key and a restart.
     cli(&cluster, &["seal", "rotate-root-key"]);
     cluster.nodes[0].stop();
     cluster.nodes[0].start(&[]);

@@ -62,8 +62,8 @@ async fn each_request_writes_exactly_one_audit_record() {
             "{message}{prove_output:?}"
         );
     }
-    // In each round, three requests succeed, two are denied and two fail. Two of the seven are mutations; the denied
-    // mutation is recorded in the leader's own log.
+    // In each round, three requests succeed, two are denied and two fail. Two of the seven are mutations. The denied
+    // mutation is recorded in the leader's local audit log.
     let requests = 3 * rounds;
     assert_eq!(counts.outcomes, [3 * requests, 2 * requests, 2 * requests], "allow, deny, fail: {counts:?}");
     assert_eq!(counts.positions.len(), 7 * requests, "each request should have exactly one record");
@@ -199,7 +199,7 @@ async fn send_mixed_requests(client: &Client) {
 struct RecordCounts {
     outcomes: [usize; 3],
     positions: BTreeSet<(String, u64)>,
-    /// One more than the highest record index in the own log of the node that was queried last.
+    /// One more than the highest record index seen in the local audit log of the last node queried.
     node_log_size: u64,
 }
 

@@ -100,7 +100,8 @@ async fn data_directory_opens() {
     std::fs::rename(baseline.dir.path().join("data"), baseline.node.dir()).expect("renames");
     baseline.start().await;
     baseline.assert_intact();
-    // The log contains the state hashes that the earlier build reported, and the node compares them during replay.
+    // The Raft log contains the state hashes that the earlier build reported. During replay, the node compares them
+    // with its own.
     let log = baseline.node.log();
     assert!(!log.contains("state hash mismatch"), "this build applies the baseline's log differently:\n{log}");
 }

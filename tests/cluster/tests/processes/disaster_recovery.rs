@@ -116,7 +116,7 @@ async fn restore_writes_only_inside_data_directory() {
     let (parent, data) = (cluster.path("lib"), cluster.path("lib/chancery"));
     std::fs::create_dir_all(data.join("lost+found")).expect("creates");
     std::fs::set_permissions(&parent, Permissions::from_mode(0o555)).expect("chmod");
-    // Modes do not restrict root, so the test also checks that the parent is not modified.
+    // File permissions do not restrict the root user, so also check that the parent directory is not modified.
     let modified =
         || std::fs::metadata(&parent).map(|metadata| (metadata.mtime(), metadata.mtime_nsec())).expect("exists");
     let before = modified();
@@ -138,7 +138,7 @@ async fn restored_shamir_node_supports_remote_unseal_and_recovery() {
     node.start(&[]);
     unseal_remotely(&cluster, &node, &shares).await;
 
-    // Recovery needs the shares, and they stay valid afterward.
+    // Recovery from one surviving node needs the Shamir shares, and the shares stay valid afterward.
     let token = stdout(&cluster.cli(&["cluster", "token", "create", "--for", "node"]));
     let mut lost_node = cluster.new_node(3);
     lost_node.join(&token);

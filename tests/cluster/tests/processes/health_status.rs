@@ -50,7 +50,7 @@ async fn status_reports_draining_and_down_nodes() {
 async fn status_fails_while_no_ca_can_sign() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     wait_for_status(&cluster, 0, "1 of 1 healthy").await;
-    // The next CA waits for this agent, which never acknowledges a bundle.
+    // Enroll an agent that never acknowledges a bundle, so that the next CA cannot become active.
     let token = create_join_token(&cluster.client().await, Some("edge")).await;
     let agent = cluster.client_as(&Operator::new(&cluster.scratch_dir().join("edge"), "agents/edge"), &[0]).await;
     let request = ca_wire::RedeemTokenRequest { token, ..Default::default() };
@@ -151,7 +151,8 @@ async fn ca_rotation_waits_for_bundle_endpoint_consumers() {
     cluster.nodes[0].stop();
     cluster.nodes[0].start(&["--web-listen", "127.0.0.1:0"]);
     let client = cluster.client().await;
-    // The node report that commits a tree head written after the restart also announces the bundle endpoint.
+    // Wait until an audit tree head written after the restart is committed. The same node report also announces the
+    // bundle endpoint.
     let heads = async || client.audit().get_heads(audit::GetHeadsRequest {}).await.expect("heads");
     let size = |heads: &[audit::TreeHead]| heads.iter().find(|head| head.log == "node-1").map_or(0, |head| head.size);
     let local_size = size(&heads().await.local);

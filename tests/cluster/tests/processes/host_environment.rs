@@ -147,7 +147,7 @@ async fn sighup_reloads_log_level_and_certificates() {
     fs::write(&certificate, "damaged").expect("writes");
     configure("lo ud=!");
     send_sighup();
-    // The certificate warnings appear only if the level is still `info`.
+    // The certificate warnings also show that the invalid log filter left the log level at `info`.
     for reason in ["`lo ud=!` is not a log filter", "cannot use `web.certificate`", "cannot use `tls.certificate`"] {
         let logged = wait_until(reason, async || node.log().contains(reason));
         tokio::time::timeout(RELOAD_TIMEOUT, logged).await.expect(reason);

@@ -115,8 +115,8 @@ fn check_entry_apply(cluster: &Cluster) {
     );
 }
 
-/// Checks that quarantining an identity that matches no entry prints a warning. After a typo, the intended identity
-/// would still be trusted.
+/// Checks that quarantining an identity that matches no registration entry prints a warning. Without it, a typo would
+/// silently leave the intended identity trusted.
 fn check_unmatched_quarantine_warning(cluster: &Cluster) {
     let template = ["entry", "create", "/ns/default/jobs/{job}", "--name", "jobs", "--parent", "agents/-"];
     run_ok(cluster, &[&template[..], &["--selector", "unix:path:/srv/{job}/run"]].concat());

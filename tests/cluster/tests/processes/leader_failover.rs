@@ -15,8 +15,8 @@ use crate::support::{Cluster, ClusterSpec};
 
 /// Number of mutations to interrupt, each slightly later than the previous one.
 pub(crate) const STEPS: u32 = 12;
-/// Number of steps for fenced mutations. It is lower because each must wait until the killed node can no longer serve
-/// requests.
+/// Like `STEPS`, for mutations that revoke access. It is lower because each must wait until the killed node's lease has
+/// expired.
 const FENCED_STEPS: u32 = 4;
 /// Number of uninterrupted rotations used to measure how long a rotation takes.
 const BASELINE_ROTATIONS: u32 = 5;

@@ -59,8 +59,8 @@ async fn hsm_auto_unseals_and_failures_leave_node_sealed() {
     cluster.node_client(1).await.seal().add(add).await.expect("adds");
     cluster.nodes[1].stop();
 
-    // The node tries a wrong PIN only once, because repeated failures lock an HSM. An unseal request makes it read the
-    // PIN file again.
+    // The node tries a wrong PIN only once, because repeated failures lock an HSM. An unseal request makes the node
+    // read the PIN file again.
     std::fs::write(&hsm.pin_file, "0000").expect("writes");
     cluster.nodes[1].start(&[]);
     assert_stays_sealed(&cluster, "cannot log in to the HSM with the PIN").await;
@@ -69,7 +69,8 @@ async fn hsm_auto_unseals_and_failures_leave_node_sealed() {
     wait_until("the node to unseal", async || can_decrypt(&cluster.node_client(1).await, &ciphertext).await).await;
     cluster.nodes[1].stop();
 
-    // Remove the token, then create one with the same label but without the key. The passphrase still unseals the node.
+    // Remove the HSM token, then create one with the same label but without the key. The passphrase still unseals the
+    // node.
     std::fs::rename(&hsm.token_dir, hsm.token_dir.with_extension("away")).expect("moves");
     std::fs::create_dir(&hsm.token_dir).expect("should create the token directory");
     cluster.nodes[1].start(&[]);

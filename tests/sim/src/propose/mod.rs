@@ -118,7 +118,8 @@ fn repeat_proposal(world: &mut World, view: &State) -> Option<Proposal> {
         0 => {}
         1 => {
             if retry.preconditions.is_some() {
-                // A request that is authorized again also wraps its key again.
+                // When a namespace creation is authorized again, its key-encryption key is also wrapped again, under
+                // the current root key.
                 if let Command::Namespace(NamespaceCommand::Create { kek_wrapped, .. }) = &mut retry.command {
                     *kek_wrapped = wrapped_under(view.root_epoch(), world.rng.bytes());
                 }

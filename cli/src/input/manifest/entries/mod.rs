@@ -63,7 +63,7 @@ fn deserialize_expiry<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Opti
 pub(crate) enum Step {
     Create(Box<CreateEntryRequest>),
     Update(Box<UpdateEntryRequest>, Vec<Change>),
-    /// Delete an entry that is no longer declared, or that no agent serves.
+    /// Delete a registration entry that the manifest no longer declares, or that no agent serves.
     Delete(DeleteEntryRequest),
 }
 
@@ -108,8 +108,10 @@ pub(crate) fn plan(
 /// Bytes of punctuation that the audit record adds around each changed entry's name, path and parent.
 const AUDIT_PUNCTUATION_BYTES: usize = 4;
 
-/// Groups the steps, in order, into as few batches as the cluster's limits allow. The size limit applies to the Raft
-/// log encoding; the wire size used here is larger, so the estimate is safe.
+/// Groups the steps, in order, into as few batches as the cluster's limits allow.
+///
+/// The cluster limits the size of a batch as encoded in the Raft log. This function measures the protobuf encoding,
+/// which is larger, so a batch never exceeds that limit.
 pub(crate) fn batches(namespace: &NamespaceName, steps: &[Step]) -> Vec<BatchWriteEntriesRequest> {
     let empty = || BatchWriteEntriesRequest { parent: format!("namespaces/{namespace}"), ..Default::default() };
     let (mut requests, mut batch, mut count, mut bytes, mut audit_bytes) = (Vec::new(), empty(), 0, 0, 0);

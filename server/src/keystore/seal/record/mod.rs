@@ -1,8 +1,8 @@
 //! The contents of `seal.json`: the node's seals, and the root keys encrypted to each of them. It holds no plaintext
 //! secrets.
 //!
-//! Every slot holds each root key. A staged key is stored in the same way, but is not used until the cluster activates
-//! it; only `staged` distinguishes it.
+//! Each seal has a numbered slot, which holds an encrypted copy of each root key. A staged root key is stored in the
+//! same way, but is not used until the cluster activates it. Only the `staged` field marks it as staged.
 
 use std::collections::BTreeSet;
 
@@ -229,7 +229,7 @@ impl SealRecord {
         self.push(parameters, roots, request)
     }
 
-    /// Returns the slot that `request` added, if any.
+    /// Returns the slot number of the seal that `request` added, if any.
     pub(crate) fn added_by(&self, request: [u8; 16]) -> Option<u32> {
         self.slots.iter().find(|slot| slot.request == Some(Hex(request))).map(|slot| slot.id)
     }
@@ -252,9 +252,10 @@ impl SealRecord {
         Ok(Some(self.slots.remove(position).parameters))
     }
 
-    /// Stages a new root key alongside the existing ones. If `quorum` is given, it replaces the Shamir seals once the
-    /// key is active, and the old shares can never decrypt the new key. `current_roots` are the node's current root
-    /// keys.
+    /// Stages a new root key alongside the existing ones, `current_roots`.
+    ///
+    /// If `quorum` is given, it describes a new Shamir seal that replaces the existing Shamir seals once the new root
+    /// key is active. The old shares can never decrypt the new root key.
     ///
     /// # Errors
     /// Fails if the limit on epochs or seals is reached, or a seal's public key is invalid.
@@ -287,7 +288,7 @@ impl SealRecord {
         Ok(())
     }
 
-    /// Activates the staged root key and removes the seals that were replaced with it.
+    /// Activates the staged root key, and removes the old Shamir seals if it was staged with a new one.
     pub(super) fn activate(&mut self) {
         if let Some(StagedRoot { drops, .. }) = self.staged.take() {
             self.slots.retain(|slot| !drops.contains(&slot.id));

@@ -160,8 +160,8 @@ fn rejects_root_key_with_wrong_epoch_or_id() {
     assert!(fixture.unsealed_epochs(SealCredential::ShamirKey(&key)).is_empty(), "wrong epoch");
     fixture.record.slots[0].roots[0].epoch = 1;
     assert_eq!(fixture.unsealed_epochs(SealCredential::ShamirKey(&key)), [1]);
-    // An attacker who can write the file can encrypt another key to the seal's public key, but not one with the same
-    // ID.
+    // An attacker who can write the file can encrypt another root key to the seal's public key, but that root key has a
+    // different ID.
     let recipient = fixture.record.slots[0].parameters.recipient();
     let id = RootId(fixture.record.slots[0].roots[0].id.0);
     let forged = sealed_box::seal(&recipient, &aad(CLUSTER, 1, id), &[9; 32]).expect("seals");

@@ -45,8 +45,8 @@ struct Holder {
 }
 
 impl LeaseTable {
-    /// Creates the table of a new leader, which must assume that every node holds a lease of the `longest` length from
-    /// `elected` on. `elected` may be any time after the election.
+    /// Creates the table of a new leader. The leader must assume that every node holds a lease that starts at `elected`
+    /// and lasts for `longest`. `elected` may be any time after the election.
     pub(crate) fn after_election(
         term: u64,
         elected: Duration,
@@ -67,11 +67,11 @@ impl LeaseTable {
         self.term
     }
 
-    /// Records a node's report that at most `remaining` is left of grant `id`, measured on its own clock before it sent
-    /// the report.
+    /// Records a node's report that its lease grant `id` has at most `remaining` left. The node measured this on its
+    /// own clock before it sent the report.
     ///
-    /// The expiry is shortened only if `id` is the node's newest grant. A node has one lease at a time, so no earlier
-    /// grant can outlast it.
+    /// The expiry is shortened only if `id` is the node's newest grant. A node holds one lease at a time, so it no
+    /// longer uses any earlier grant.
     pub(crate) fn record_remaining(&mut self, node: NodeId, received: Duration, id: GrantId, remaining: Duration) {
         if let Some(holder) = self.holders.get_mut(&node)
             && holder.newest_grant == Some(id)
@@ -98,8 +98,9 @@ impl LeaseTable {
         id
     }
 
-    /// Records that `node` has applied the entry at `index`. A node that joined during this term gets its row here,
-    /// with no lease, because its first lease requires that it has applied the last fence.
+    /// Records that `node` has applied the log entry at `index`. A node that joined during this term is added to the
+    /// table here, with no lease. It needs a row before its first grant, which requires that it has applied the last
+    /// fenced entry.
     pub(crate) fn record_applied(&mut self, node: NodeId, index: u64) {
         let no_lease =
             Holder { expires_at: Duration::ZERO, granted_at: Duration::ZERO, newest_grant: None, applied: 0 };
@@ -122,13 +123,13 @@ impl LeaseTable {
         }
     }
 
-    /// Returns whether `node` can no longer hold a lease. A node without a row got no grant in this term and was not in
-    /// the cluster before it.
+    /// Returns whether `node` can no longer hold a lease. This is true for a node that is not in the table: it joined
+    /// during this term and has not been granted a lease.
     pub(crate) fn is_expired(&self, node: NodeId, now: Duration) -> bool {
         self.holders.get(&node).is_none_or(|holder| holder.expires_at <= now)
     }
 
-    /// Records a fence at `index`. From now on, a node must have applied it to renew its lease.
+    /// Records a fence at `index`. From now on, a node must have applied the log entry at `index` to renew its lease.
     pub(crate) fn fence(&mut self, index: u64) {
         self.fenced_index = self.fenced_index.max(index);
     }

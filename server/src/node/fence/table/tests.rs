@@ -39,7 +39,7 @@ fn node_joining_after_fence_can_get_lease() {
     assert!(!table.is_applied(NodeId(4), table.fenced_index()));
     table.record_applied(NodeId(4), 9);
     assert!(table.is_applied(NodeId(4), table.fenced_index()));
-    // Fences wait for it only after its first grant.
+    // Fences wait for the new node only after it has been granted its first lease.
     assert!(table.is_expired(NodeId(4), at(101)));
     assert!(!table.blocking_nodes(10, at(101)).contains_key(&NodeId(4)));
     table.grants(NodeId(4), at(101), LEASE);
@@ -63,7 +63,7 @@ fn only_report_of_newest_grant_shortens_lease() {
     let second = table.grants(NodeId(2), at(111), LEASE);
     assert!(second > first);
     let remaining = |table: &LeaseTable| table.blocking_nodes(1, at(121)).get(&NodeId(2)).copied();
-    // The node may not have received the second grant yet, and still uses the long one.
+    // The node may not have received the second grant yet, and still uses the first, longer lease.
     table.record_remaining(NodeId(2), at(121), first, at(3_580));
     assert_eq!(remaining(&table), Some(expiry_with_drift(at(101), at(3_600)) - at(121)));
     // Grant IDs of another node or another term are ignored.

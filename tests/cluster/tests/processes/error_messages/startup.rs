@@ -149,7 +149,7 @@ async fn files_from_another_cluster_prevent_startup() {
             "error: seal.json belongs to cluster THEIRS, this data folder to MINE (ALREADY_INITIALIZED)"
         ])
     });
-    // Only the log belongs to this cluster, and the other cluster's root key cannot decrypt it.
+    // After the swap, only the Raft log belongs to this cluster, and the other cluster's root key cannot decrypt it.
     with_swapped_files(&own_dir, &other_dir, &["seal.json", "seal.key", "node.json"], || {
         assert_startup_error(expect![
             "error: `DIR/raft.witness` does not open: the record does not open: it was damaged, moved here from elsewhere, or sealed under another key; the data folder belongs to another node or cluster, or the storage key is not the one it was written under (INTERNAL)"

@@ -32,8 +32,8 @@ pub(super) struct Harness {
     history: Vec<Change>,
     /// For each version, its key's ID and a ciphertext or signature created while the version was primary.
     samples: BTreeMap<Version, (String, Vec<u8>)>,
-    /// Decrypted entries and snapshots of all nodes. They are collected after each change, because erasure would remove
-    /// the evidence of a leak.
+    /// Decrypted Raft entries and snapshots of all nodes. They are collected after each change, because a later erasure
+    /// would remove the evidence of a leak.
     persisted: BTreeSet<Vec<u8>>,
 }
 
@@ -131,8 +131,8 @@ impl Harness {
         self.assert_no_plaintext_secrets();
     }
 
-    /// Asserts that no secret was written in plaintext. Each version's material is unwrapped from the same bytes that
-    /// are then searched, which proves that the search covers the right data.
+    /// Asserts that no secret was written in plaintext. The test finds each version's wrapped material in the same
+    /// bytes that it then searches, which proves that it is searching the right data.
     fn assert_no_plaintext_secrets(&self) {
         let persisted: Vec<&[u8]> = self.persisted.iter().map(Vec::as_slice).collect();
         let (mut scanner, namespace_key) = (SecretScanner::default(), self.disks[0].keys.namespace_key(&persisted));

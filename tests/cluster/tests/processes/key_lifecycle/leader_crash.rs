@@ -65,7 +65,7 @@ impl CrashPoint {
             Self::Applied => change.send(&client).await.is_ok(),
             Self::AppendedThenDiscarded | Self::AppendedThenReelected | Self::Replicated => {
                 nodes.iter().for_each(Node::pause);
-                // The call's deadline also limits the lockstep loop.
+                // The `lockstep` loop has no timeout of its own; the call's deadline ends it.
                 tokio::select! {
                     result = change.send(&client) => result.is_ok(),
                     () = lockstep() => false,

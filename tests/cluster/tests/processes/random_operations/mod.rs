@@ -198,8 +198,10 @@ impl Scenario {
         self.running.insert(node);
     }
 
-    /// Waits until every running node is healthy, and checks that a node serves as soon as it is reported healthy. On a
-    /// busy machine a lease can lapse between the report and the call, so a node fails the test at its third bad report.
+    /// Waits until every running node is healthy, and checks that a node serves as soon as it is reported healthy.
+    ///
+    /// On a busy machine, a node's lease can expire between the status check and the call. The test therefore fails
+    /// only when the same node has failed three such calls.
     async fn check(&self) {
         let (client, started) = (self.client().await, Instant::now());
         let (mut pending, mut failures) = (self.running.clone(), Vec::new());

@@ -1,7 +1,7 @@
 //! An independent reader for a node's Raft files, following docs/spec/raft-files.md. It shares only the cryptographic
 //! primitives with the server.
 //!
-//! The files are encrypted, so searching their raw bytes would miss a secret that an entry contains in plaintext.
+//! The files are encrypted, so the tests must decrypt them to find a secret that was left unwrapped inside a log entry.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

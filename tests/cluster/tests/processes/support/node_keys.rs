@@ -17,7 +17,7 @@ pub(crate) struct NodeKeys {
 }
 
 impl NodeKeys {
-    /// Decrypts the newest root key in the first slot of the `seal.json` in `dir`.
+    /// Decrypts the newest root key that the first seal in `dir`'s `seal.json` protects.
     pub(crate) fn open(dir: &Path, passphrase: &str) -> Self {
         let seal = std::fs::read(dir.join("seal.json")).expect("reads");
         let seal: serde_json::Value = serde_json::from_slice(&seal).expect("JSON");
@@ -147,7 +147,8 @@ fn find_and_unwrap(haystacks: &[&[u8]], key: &[u8], aad: &[u8], lengths: &[usize
             if prefix.iter().filter(|byte| **byte == 0).count() > 4 {
                 continue;
             }
-            // Deduplicate on the entire candidate, because only the prefix of a freed copy may be intact.
+            // Deduplicate on the entire candidate, not its prefix: a copy in freed memory may have the same prefix but
+            // be partly overwritten.
             let max_length = lengths.iter().max().map_or(0, |length| length + wrap::OVERHEAD_BYTES);
             if !tried.insert(&haystack[offset..haystack.len().min(offset + max_length)]) {
                 continue;

@@ -106,7 +106,7 @@ mod tests {
             4 PERMISSION_DENIED
             5 ALREADY_EXISTS
             6 INVALID_ARGUMENT
-            5 STALE
+            5 CONFLICT
             5 PRECONDITION_FAILED
             6 LIMIT_EXCEEDED
             5 REQUEST_ID_REUSED

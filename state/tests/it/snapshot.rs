@@ -117,6 +117,6 @@ fn golden_bytes() {
     let head: String = bytes.iter().take(64).map(|byte| format!("{byte:02x}")).collect();
     expect![[r#"
         2891 bytes
-        sha256 decfdec211fcecc380097b9ed7f4e431c69faf02ead6857d95dc9d2f61a40cb5
+        sha256 1b9f3ad946cc929468a87228c9d54d7f039ee83e3342415b1c0fb39610913583
         begins 4348595354415401000000ff0192c086a26964c41001010101010101010101010101010101ac74727573745f646f6d61696eab6578616d706c652e6f7267a473"#]].assert_eq(&format!("{} bytes\nsha256 {digest}\nbegins {head}", bytes.len()));
 }

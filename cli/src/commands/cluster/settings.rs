@@ -275,11 +275,11 @@ mod tests {
             ..normal
         };
         expect_test::expect![[r#"
-            node lease: 30s (a node that is away may still hold one of 1d)
-            time is held: it went from 1970-01-01T00:00Z to 1970-01-03T00:00Z at once, nothing is rotated by schedule, destroyed or cleaned up until a majority of the clocks has agreed for 10m (1m so far)
-            state time went from 1970-01-01T00:00Z to 1970-01-03T00:00Z in steps of more than an hour: nothing that waits for its destruction is destroyed until `chancery cluster confirm-time`, or `reset-time` if the clocks were wrong
-            operators/eve is admin by seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: `chancery operator revoke` it if nobody knows why; if all do, an admin who is none by a seal enrols it again, `chancery operator enroll`
-            operators/mal is admin by operators/eve, who is one by seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: `chancery operator revoke` it if nobody knows why; if all do, an admin who is none by a seal enrols it again, `chancery operator enroll`"#]]
+            node lease: 30s (an unreachable node may still hold a lease of 1d)
+            clock jump pending: time jumped from 1970-01-01T00:00Z to 1970-01-03T00:00Z; scheduled rotation, destruction and cleanup are paused until a majority of clocks has agreed for 10m (1m so far)
+            cluster time advanced from 1970-01-01T00:00Z to 1970-01-03T00:00Z in steps of more than an hour: scheduled destructions are paused until `chancery cluster confirm-time`, or `reset-time` if the clocks were wrong
+            operators/eve became admin through seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: if this is unexpected, run `chancery operator revoke`; otherwise an admin that was not itself recovered must re-enroll it with `chancery operator enroll`
+            operators/mal became admin through operators/eve, an admin recovered through seal 2 of node-1 (shamir, shares 1, 3) at 1970-01-01T00:00:00Z: if this is unexpected, run `chancery operator revoke`; otherwise an admin that was not itself recovered must re-enroll it with `chancery operator enroll`"#]]
         .assert_eq(&SettingsView::from_status(&degraded).warnings().join("\n"));
     }
 }

@@ -144,9 +144,9 @@ mod tests {
         expect_test::expect![[r#"
             destroyed v1 to v3, v7 at 1970-01-01T00:01Z (log index 41)
               node-1  erased up to log index 44 at 1970-01-01T00:02Z
-              node-2  has it on its disk, wrapped and sealed, until 1970-01-02T00:01Z at the latest
-              node-3  was removed before it had erased it: erase or destroy its disk
-              backups made before 1970-01-01T00:01Z may hold it, wrapped under root key epochs up to 1"#]]
+              node-2  still has the key material on disk, wrapped and encrypted, until 1970-01-02T00:01Z at the latest
+              node-3  was removed before erasing the key material: erase or destroy its disk
+              backups taken before 1970-01-01T00:01Z may contain the key material, wrapped under root key epochs up to 1"#]]
         .assert_eq(ReceiptView::from(&wire).text());
     }
 }

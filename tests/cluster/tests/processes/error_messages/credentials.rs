@@ -151,8 +151,8 @@ async fn roles_do_not_cross_namespaces() {
         get in b: key `orders` was not found, or you may not see it (NOT_FOUND)
         list in b: you have no role that allows KeyService.ListKeys in namespace `b`: `chancery whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
         re-encrypt to b: key `orders` was not found, or you may not see it (NOT_FOUND)
-        rotate in a: you may not do this to key `orders`, ask an admin for a role that allows it (PERMISSION_DENIED)
-        create node join token: you may not do this, ask an admin for a role that allows it (PERMISSION_DENIED)
+        rotate in a: permission denied on key `orders`; ask an admin for a role that allows this action (PERMISSION_DENIED)
+        create node join token: permission denied: ask an admin for a role that allows this operation (PERMISSION_DENIED)
     "#]]
     .assert_eq(&errors.0);
 }

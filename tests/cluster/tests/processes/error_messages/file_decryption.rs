@@ -44,7 +44,7 @@ async fn corrupt_file_produces_no_output() {
     let message = assert_decrypt_fails(&cluster, &dir, &["--context", "tenant=evil"], "wrong context");
     expect![[r#"
         error: ciphertext or context does not verify (INVALID_CIPHERTEXT); nothing was written
-          try: the `--namespace` of its key, and the same `--context` that was given to encrypt
+          try: pass the key's `--namespace` and the same `--context` that was used to encrypt
     "#]]
     .assert_eq(&message);
 

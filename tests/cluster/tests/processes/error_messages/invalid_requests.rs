@@ -56,12 +56,12 @@ async fn invalid_names_and_request_ids_are_rejected() {
         namespaces/default/keys/invoice: key `invoice` was not found, or you may not see it (NOT_FOUND)
         namespaces/nowhere/keys/orders: key `orders` was not found, or you may not see it (NOT_FOUND)
         orders: `orders` is not a resource name of the form namespaces/{namespace}/keys/{key} (INVALID_ARGUMENT)
-        namespaces/default/keys/Orders: `Orders` is not a key name: use 1 to 63 lowercase letters, digits and hyphens, starting with a letter and not ending with a hyphen (INVALID_ARGUMENT)
+        namespaces/default/keys/Orders: invalid key name `Orders`: use 1 to 63 lowercase letters, digits and hyphens, starting with a letter and not ending with a hyphen (INVALID_ARGUMENT)
         namespaces/default/keys/orders/versions/1: `namespaces/default/keys/orders/versions/1` is not a resource name of the form namespaces/{namespace}/keys/{key} (INVALID_ARGUMENT)
-        taken: key `orders` exists already, choose another name (ALREADY_EXISTS)
-        request ID not UUIDv7: `6ba7b810-9dad-41d1-80b4-00c04fd430c8` is not a request id: use a UUID of version 7 (INVALID_ARGUMENT)
-        request ID in the future: request id `03b4a8e9-5c00-7000-8000-000000000000` is too old or from the future, check the clock and use a new one (REQUEST_ID_EXPIRED)
-        request ID reused: request id `ID` was used for another request, use a new one (REQUEST_ID_REUSED)
+        taken: key `orders` already exists: choose another name (ALREADY_EXISTS)
+        request ID not UUIDv7: `6ba7b810-9dad-41d1-80b4-00c04fd430c8` is not a valid request ID: use a version 7 UUID (INVALID_ARGUMENT)
+        request ID in the future: request ID `03b4a8e9-5c00-7000-8000-000000000000` is too old or in the future: check the clock and use a new one (REQUEST_ID_EXPIRED)
+        request ID reused: request ID `ID` was already used for a different request: use a new one (REQUEST_ID_REUSED)
         key not created: key `second` was not found, or you may not see it (NOT_FOUND)
     "#]].assert_eq(&errors.0);
 }
@@ -106,22 +106,22 @@ async fn invalid_entries_and_spiffe_ids_are_rejected() {
         errors.add(&format!("`{principal}`"), client.operators().grant_role(grant).await);
     }
     expect![[r#"
-        `/ns/other/web`: `spiffe://test.chancery/ns/other/web` is outside namespace `default`: use an id under `spiffe://test.chancery/ns/default/` (OUTSIDE_NAMESPACE)
-        `/ns/defaults/web`: `spiffe://test.chancery/ns/defaults/web` is outside namespace `default`: use an id under `spiffe://test.chancery/ns/default/` (OUTSIDE_NAMESPACE)
-        `/chancery/node-1`: `spiffe://test.chancery/chancery/node-1` is outside namespace `default`: use an id under `spiffe://test.chancery/ns/default/` (OUTSIDE_NAMESPACE)
-        `/`: `spiffe://test.chancery/` is not the id of a workload: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
-        ``: `` is not the path of a SPIFFE ID: one begins with `/`, as in /ns/pay/api (INVALID_ARGUMENT)
-        `ns/default/web`: `ns/default/web` is not the path of a SPIFFE ID: one begins with `/`, as in /ns/pay/api (INVALID_ARGUMENT)
-        `/ns/default/`: `spiffe://test.chancery/ns/default/` is not the id of a workload: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
-        `/ns/default//web`: `spiffe://test.chancery/ns/default//web` is not the id of a workload: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
-        `/ns/default/../other/web`: `spiffe://test.chancery/ns/default/../other/web` is not the id of a workload: a path segment may not be `.` or `..` (INVALID_ARGUMENT)
-        `/ns/default/wéb`: `spiffe://test.chancery/ns/default/wéb` is not the id of a workload: a path may hold only letters, digits, dots, hyphens and underscores between its slashes (INVALID_ARGUMENT)
+        `/ns/other/web`: `spiffe://test.chancery/ns/other/web` is outside namespace `default`: use an ID under `spiffe://test.chancery/ns/default/` (OUTSIDE_NAMESPACE)
+        `/ns/defaults/web`: `spiffe://test.chancery/ns/defaults/web` is outside namespace `default`: use an ID under `spiffe://test.chancery/ns/default/` (OUTSIDE_NAMESPACE)
+        `/chancery/node-1`: `spiffe://test.chancery/chancery/node-1` is outside namespace `default`: use an ID under `spiffe://test.chancery/ns/default/` (OUTSIDE_NAMESPACE)
+        `/`: invalid workload SPIFFE ID `spiffe://test.chancery/`: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
+        ``: invalid SPIFFE ID path ``: it must start with `/`, as in /ns/pay/api (INVALID_ARGUMENT)
+        `ns/default/web`: invalid SPIFFE ID path `ns/default/web`: it must start with `/`, as in /ns/pay/api (INVALID_ARGUMENT)
+        `/ns/default/`: invalid workload SPIFFE ID `spiffe://test.chancery/ns/default/`: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
+        `/ns/default//web`: invalid workload SPIFFE ID `spiffe://test.chancery/ns/default//web`: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
+        `/ns/default/../other/web`: invalid workload SPIFFE ID `spiffe://test.chancery/ns/default/../other/web`: a path segment may not be `.` or `..` (INVALID_ARGUMENT)
+        `/ns/default/wéb`: invalid workload SPIFFE ID `spiffe://test.chancery/ns/default/wéb`: a path may contain only letters, digits, dots, hyphens and underscores between its slashes (INVALID_ARGUMENT)
         no selector: an entry needs at least one selector, or every process would match; add one such as `unix:uid:1000` (INVALID_ARGUMENT)
-        malformed selector: `unix:uid:root` is not a selector: a uid is a number (INVALID_ARGUMENT)
-        `spiffe://UPPER/ns/default/web`: `spiffe://upper/ns/default/web` is not of this cluster's trust domain (INVALID_ARGUMENT)
-        `spiffe://test.chancery`: `spiffe://test.chancery` is no workload: its path is empty (INVALID_ARGUMENT)
-        `spiffe://test.chancery/a//b`: `spiffe://test.chancery/a//b` is neither operators/{name} nor agents/{name} nor a SPIFFE ID: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
-        `web`: `web` is neither operators/{name} nor agents/{name} nor a SPIFFE ID: a SPIFFE ID starts with `spiffe://` (INVALID_ARGUMENT)
+        malformed selector: invalid selector `unix:uid:root`: the UID must be a decimal number (INVALID_ARGUMENT)
+        `spiffe://UPPER/ns/default/web`: `spiffe://upper/ns/default/web` is not in this cluster's trust domain (INVALID_ARGUMENT)
+        `spiffe://test.chancery`: `spiffe://test.chancery` is not a workload ID: its path is empty (INVALID_ARGUMENT)
+        `spiffe://test.chancery/a//b`: `spiffe://test.chancery/a//b` is not of the form operators/{name} or agents/{name}, and is not a SPIFFE ID: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
+        `web`: `web` is not of the form operators/{name} or agents/{name}, and is not a SPIFFE ID: a SPIFFE ID must start with `spiffe://` (INVALID_ARGUMENT)
     "#]].assert_eq(&errors.0);
 }
 
@@ -168,8 +168,8 @@ async fn decrypt_rejects_wrong_context_and_corrupt_ciphertext() {
         wrong context: ciphertext or context does not verify (INVALID_CIPHERTEXT)
         no additional data: ciphertext or context does not verify (INVALID_CIPHERTEXT)
         another namespace: ciphertext or context does not verify (INVALID_CIPHERTEXT)
-        too long: `plaintext` has 65537 bytes and may have 65536: encrypt it under a data key (GenerateDataKey), as `chancery encrypt` does (LIMIT_EXCEEDED)
-        disabled: the key is disabled, enable it to use it (KEY_DISABLED)
+        too long: `plaintext` is 65537 bytes, but the limit is 65536: encrypt it with a data key (GenerateDataKey), as `chancery encrypt` does (LIMIT_EXCEEDED)
+        disabled: the key is disabled: enable it to use it (KEY_DISABLED)
     "#]].assert_eq(&errors.0);
     assert_corrupted_ciphertexts_rejected(&client, &valid_request).await;
     assert_eq!(client.crypto().decrypt(valid_request).await.expect("decrypts").plaintext, b"attack at dawn");

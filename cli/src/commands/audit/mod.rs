@@ -16,8 +16,8 @@ use serde::Serialize;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output;
-use crate::output::{Show, printable};
 use crate::output::fields::rfc3339;
+use crate::output::{Show, printable};
 
 /// Delay between polls of a node that has not caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -32,8 +32,8 @@ impl AgentWatch {
     /// none.
     ///
     /// # Errors
-    /// Fails if the agent's credential is no longer valid. A banned agent first receives an empty entry list, so that
-    /// it stops serving SVIDs. An agent that was evicted, has expired or was replaced by another key keeps its cached
+    /// Fails if the agent's credential is no longer valid. A banned or evicted agent first receives an empty entry
+    /// list, so that it stops serving SVIDs. An agent that has expired or was replaced by another key keeps its cached
     /// entries.
     pub(super) fn next_messages(
         &mut self,
@@ -44,8 +44,8 @@ impl AgentWatch {
         if !matches!(&current_principal, Some(Ok(principal)) if *principal == self.caller.principal) {
             tracing::info!(agent = %self.agent, ?current_principal, "closed an agent's watch stream");
             let refusal = Refusal::new(Reason::CredentialRejected, "the credential was revoked or has expired");
-            let is_banned = state.agent(&self.agent).is_some_and(|agent| agent.revoked.is_some());
-            if !is_banned || self.last_sent.is_none() {
+            let is_revoked = state.agent(&self.agent).is_some_and(|agent| agent.revoked.is_some());
+            if !is_revoked || self.last_sent.is_none() {
                 return Err(refusal.into());
             }
             let empty_snapshot = wire::WatchResponse { revision: state.index(), ..wire::WatchResponse::default() };

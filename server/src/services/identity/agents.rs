@@ -33,10 +33,7 @@ pub(crate) fn parse_join_token(text: &str) -> Result<JoinToken, Refusal> {
 }
 
 fn token_rejected() -> Refusal {
-    Refusal::new(
-        Reason::TokenRejected,
-        "the join token is unknown, used or expired: ask an admin for a new one",
-    )
+    Refusal::new(Reason::TokenRejected, "the join token is unknown, used or expired: ask an admin for a new one")
 }
 
 /// Authenticates a caller by its join token.

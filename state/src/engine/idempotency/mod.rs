@@ -1,8 +1,8 @@
 //! The idempotency table: a retry with the same request ID gets the same result and makes no second change (AIP-155;
 //! `docs/spec/state.md` §4).
 
+use types::limits::{REQUEST_ID_FUTURE_MAX, REQUEST_ID_PAST_MAX, REQUEST_IDS_MAX};
 use types::{Principal, Reason, Refusal, RequestId};
-use types::limits::{REQUEST_IDS_MAX, REQUEST_ID_FUTURE_MAX, REQUEST_ID_PAST_MAX};
 
 use crate::model::{ApprovalCommand, ClusterCommand, Command, IdempotencyKey, IdempotencyRecord, Proposal, Reply};
 use crate::store::State;

@@ -313,7 +313,7 @@ async fn imports_need_approval_and_importable_key() {
     root.ok("approval set-rules --all 1");
     root.fails(import_command, "accepts no imported versions");
     let request = root.with_approval(&alice, "key import own --wrapping-key wrapping --in @first");
-    let stored = request["material"]["wrapped_key"].as_str().expect("field should be a string");
+    let stored = request["material"]["wrappedKey"].as_str().expect("field should be a string");
     assert_eq!(stored.len(), 44, "the approval holds a SHA-256, not the wrapped key");
     root.with_approval(&alice, "key import own --next-version --wrapping-key wrapping --in @second");
     let remaining_files = files_under(&cluster.root.credentials_dir());

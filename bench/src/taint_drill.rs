@@ -11,7 +11,8 @@ use proto::ca::v1::{
 };
 
 use crate::cluster::Cluster;
-use crate::identities::{create_entry, limit_row, svid_request};
+use crate::cluster::create_entry;
+use crate::identities::{limit_row, svid_request};
 use crate::load::{self, as_f64};
 use crate::report::Row;
 use crate::{BenchConfig, BoxError};

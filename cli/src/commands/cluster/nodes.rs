@@ -66,7 +66,6 @@ pub(crate) async fn transfer_leader(node: Option<NodeId>, context: &Context) -> 
         node: node.map_or(0, |node| node.0),
         expected_leader: from,
         validate_only: context.dry_run(),
-        ..TransferLeaderRequest::default()
     };
     let response = client.cluster().transfer_leader(request).await?;
     context.print(&LeaderView { leader: NodeName(response.leader) })
@@ -74,8 +73,7 @@ pub(crate) async fn transfer_leader(node: Option<NodeId>, context: &Context) -> 
 
 /// Runs `cluster drain`.
 pub(crate) async fn drain(node: NodeId, undo: bool, context: &Context) -> Result<(), Failure> {
-    let request =
-        DrainNodeRequest { node: node.0, undo, validate_only: context.dry_run(), ..DrainNodeRequest::default() };
+    let request = DrainNodeRequest { node: node.0, undo, validate_only: context.dry_run() };
     let response = context.client().await?.cluster().drain_node(request).await?;
     context.print(&DrainView { node: NodeName(node.0), draining: !undo, leader: NodeName(response.leader) })
 }

@@ -106,12 +106,7 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
             Seal::Shamir(public)
         }
     };
-    let request = AddSealRequest {
-        seal: Some(seal),
-        request_id: request_id(),
-        validate_only: context.dry_run(),
-        ..AddSealRequest::default()
-    };
+    let request = AddSealRequest { seal: Some(seal), request_id: request_id(), validate_only: context.dry_run() };
     let (mut addresses, mut results) = (Vec::new(), Vec::new());
     for ReachedNode { address, client: node, .. } in nodes {
         addresses.push(address.to_string());

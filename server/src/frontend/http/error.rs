@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse, Response};
 use chancery_client::ERROR_DOMAIN;
 use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde_json::json;
 use tonic::Code;
 use types::{Reason, Refusal};
@@ -16,20 +16,20 @@ use crate::common::grpc_status;
 pub(super) struct HttpError {
     status: StatusCode,
     refusal: Refusal,
-    headers: HeaderMap,
+    header: Option<(HeaderName, HeaderValue)>,
 }
 
 impl HttpError {
     /// Creates an `INVALID_ARGUMENT` error with a status that is more specific than 400.
     pub(super) fn invalid(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, refusal: Refusal::new(Reason::InvalidArgument, message), headers: HeaderMap::new() }
+        Self { status, refusal: Refusal::new(Reason::InvalidArgument, message), header: None }
     }
 
     /// Creates a 405 error that lists the `allowed` methods.
     pub(super) fn method_not_allowed(allowed: &[&str]) -> Self {
         let allowed = allowed.join(", ");
         let mut error = Self::invalid(StatusCode::METHOD_NOT_ALLOWED, format!("this path supports only {allowed}"));
-        error.headers.extend(HeaderValue::from_str(&allowed).map(|value| (ALLOW, value)));
+        error.header = HeaderValue::from_str(&allowed).map(|value| (ALLOW, value)).ok();
         error
     }
 }
@@ -37,14 +37,14 @@ impl HttpError {
 impl From<Refusal> for HttpError {
     fn from(refusal: Refusal) -> Self {
         let retry_after = grpc_status::retry_after(refusal.reason);
-        let headers = retry_after.map(|delay| (RETRY_AFTER, delay.as_secs().max(1).into())).into_iter().collect();
-        Self { status: http_status(grpc_status::code(refusal.reason)).0, refusal, headers }
+        let header = retry_after.map(|delay| (RETRY_AFTER, delay.as_secs().max(1).into()));
+        Self { status: http_status(grpc_status::code(refusal.reason)).0, refusal, header }
     }
 }
 
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
-        let Self { status, refusal, headers } = self;
+        let Self { status, refusal, header } = self;
         let body = json!({ "error": {
             "code": status.as_u16(),
             "status": http_status(grpc_status::code(refusal.reason)).1,
@@ -55,7 +55,7 @@ impl IntoResponse for HttpError {
                 "domain": ERROR_DOMAIN,
             }],
         }});
-        (status, headers, [(CONTENT_TYPE, JSON)], format!("{body}\n")).into_response()
+        (status, HeaderMap::from_iter(header), [(CONTENT_TYPE, JSON)], format!("{body}\n")).into_response()
     }
 }
 

@@ -9,10 +9,7 @@ use chancery_client::join_token::JoinToken;
 use chancery_client::workload::{X509SvidStream, watch_x509};
 use crypto::sign::P256Signer;
 use proto::ca::v1::svid_service_client::SvidServiceClient;
-use proto::ca::v1::{
-    CreateEntryRequest, DeleteEntryRequest, Entry, IssueX509SvidRequest, QuarantineIdentityRequest,
-    ReleaseIdentityRequest,
-};
+use proto::ca::v1::{DeleteEntryRequest, IssueX509SvidRequest, QuarantineIdentityRequest, ReleaseIdentityRequest};
 use proto::cluster::v1::CreateNamespaceRequest;
 use proto::kms::v1::{CreateKeyRequest, EncryptRequest};
 use tokio_util::sync::CancellationToken;

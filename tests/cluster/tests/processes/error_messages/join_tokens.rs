@@ -45,12 +45,12 @@ async fn used_expired_and_foreign_tokens_are_rejected() {
     errors.add("cut", second.agents().redeem_token(redeem(&node[..node.len() - 3])).await);
     errors.add("none", second.agents().redeem_token(redeem("")).await);
     expect![[r#"
-        used: the join token is unknown, already used or expired: ask an admin for a new one (TOKEN_REJECTED)
-        expired: the join token is unknown, already used or expired: ask an admin for a new one (TOKEN_REJECTED)
-        of another cluster: the join token is unknown, already used or expired: ask an admin for a new one (TOKEN_REJECTED)
+        used: the join token is unknown, used or expired: ask an admin for a new one (TOKEN_REJECTED)
+        expired: the join token is unknown, used or expired: ask an admin for a new one (TOKEN_REJECTED)
+        of another cluster: the join token is unknown, used or expired: ask an admin for a new one (TOKEN_REJECTED)
         for a node: the join token is unknown, used or expired: ask an admin for a new one (TOKEN_REJECTED)
-        cut: the join token is unknown, already used or expired: ask an admin for a new one (TOKEN_REJECTED)
-        none: the join token is unknown, already used or expired: ask an admin for a new one (TOKEN_REJECTED)
+        cut: the join token is unknown, used or expired: ask an admin for a new one (TOKEN_REJECTED)
+        none: the join token is unknown, used or expired: ask an admin for a new one (TOKEN_REJECTED)
     "#]]
     .assert_eq(&errors.0);
 }
@@ -66,7 +66,7 @@ async fn node_with_reused_token_fails_to_start() {
     cluster.wait_for_voters(&client).await;
     let mut third = Node::new(cluster.scratch_dir(), 3, ClusterSpec::with_nodes(1));
     third.join(&token);
-    expect!["error: the join token is unknown, already used or expired: ask an admin for a new one (TOKEN_REJECTED)"]
+    expect!["error: the join token is unknown, used or expired: ask an admin for a new one (TOKEN_REJECTED)"]
         .assert_eq(&third.expect_startup_error());
     let members = status(&client).await.expect("should get the cluster status").nodes;
     assert_eq!(members.len(), 2, "{members:?}");

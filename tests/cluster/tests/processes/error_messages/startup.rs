@@ -146,24 +146,24 @@ async fn files_from_another_cluster_prevent_startup() {
     };
     with_swapped_files(&own_dir, &other_dir, &["seal.json", "seal.key"], || {
         assert_startup_error(expect![[
-            r#"error: seal.json belongs to cluster THEIRS, this data folder to MINE (ALREADY_INITIALIZED)"#
+            r#"error: seal.json belongs to cluster THEIRS, but this data directory belongs to cluster MINE (ALREADY_INITIALIZED)"#
         ]])
     });
     // After the swap, only the Raft log belongs to this cluster, and the other cluster's root key cannot decrypt it.
     with_swapped_files(&own_dir, &other_dir, &["seal.json", "seal.key", "node.json"], || {
         assert_startup_error(expect![[
-            r#"error: `DIR/raft.witness` does not open: the record does not open: it was damaged, moved here from elsewhere, or sealed under another key; the data folder belongs to another node or cluster, or the storage key is not the one it was written under (INTERNAL)"#
+            r#"error: cannot open `DIR/raft.witness`: cannot decrypt the record: it is corrupt, was moved from elsewhere, or was encrypted with a different key; the data directory belongs to another node or cluster, or was written with a different storage key (INTERNAL)"#
         ]])
     });
     with_swapped_files(&own_dir, &other_dir, &["raft", "raft.witness"], || {
         assert_startup_error(expect![[
-            r#"error: `DIR/raft.witness` does not open: the record does not open: it was damaged, moved here from elsewhere, or sealed under another key; the data folder belongs to another node or cluster, or the storage key is not the one it was written under (INTERNAL)"#
+            r#"error: cannot open `DIR/raft.witness`: cannot decrypt the record: it is corrupt, was moved from elsewhere, or was encrypted with a different key; the data directory belongs to another node or cluster, or was written with a different storage key (INTERNAL)"#
         ]])
     });
     // With the log missing, a voter would forget its votes.
     std::fs::rename(own_dir.join("raft"), own_dir.join("raft.away")).expect("renames");
     assert_startup_error(expect![[
-        r#"error: the raft log in `DIR/raft/log` is corrupt: WHAT IS MISSING; keep the folder for inspection and let this node rejoin under a new id (INTERNAL)"#
+        r#"error: the raft log in `DIR/raft/log` is corrupt: WHAT IS MISSING; keep the directory for inspection and let this node rejoin under a new id (INTERNAL)"#
     ]]);
     std::fs::remove_dir_all(own_dir.join("raft")).ok();
     std::fs::rename(own_dir.join("raft.away"), own_dir.join("raft")).expect("renames");

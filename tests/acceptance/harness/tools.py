@@ -57,7 +57,7 @@ def baseline_chancery():
                 run("cp", "-a", "--reflink=auto", compiled, source / "target" / built, timeout=INSTALL_TIMEOUT)
         run("tar", "-xmf", directory / "source.tar", "-C", source)
         # The same selection as in the Makefile, so that the dependencies have the same features.
-        targets = ["--workspace", "--test", "engine"] if profile == "dev" else []
+        targets = ["--workspace", "--test", "harness"] if profile == "dev" else []
         build = ["build", "--locked", "--profile", profile, *targets, "--bin", "chancery", "--target-dir", "target"]
         run("cargo", *build, cwd=source, timeout=2 * INSTALL_TIMEOUT)
         (source / "target" / built / "chancery").rename(directory / "chancery")

@@ -83,6 +83,9 @@ async fn json_requests_pass_through_the_pipeline() {
         let form = admin.send("POST", &format!("{KEY}:rotate"), &[], b"{}".into()).await;
         assert_eq!(error(&form), (415, "INVALID_ARGUMENT"));
     }
+    // Like every change, adding a seal works without a request ID.
+    let add_seal = json!({ "passphrase": { "passphrase": "Y29ycmVjdCBob3JzZSBiYXR0ZXJ5" }, "validateOnly": true });
+    assert_eq!(admin.post("/v1/seal/slots", add_seal).await.status(), 200);
     // JSON within its own limit, but too large once decoded.
     let large = json!({ "plaintext": "AAAA".repeat(types::limits::REQUEST_BYTES_MAX / 3 + 1) });
     assert_eq!(error(&admin.post(&format!("{KEY}:encrypt"), large).await), (413, "INVALID_ARGUMENT"));

@@ -87,6 +87,8 @@ async fn run_agent(args: RunArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn check_health(socket: &Path, context: &Context) -> Result<(), Failure> {
+    // Also accept the form that SPIFFE_ENDPOINT_SOCKET has.
+    let socket = socket.to_str().and_then(|text| text.strip_prefix("unix://")).map_or(socket, Path::new);
     let timed_result = tokio::time::timeout(context.timeout(), agent::check_health(socket)).await;
     let response = timed_result.map_err(|_| Failure::new(Exit::Unavailable, "timed out waiting for the agent"))?;
     let condition =

@@ -71,8 +71,9 @@ pub(crate) struct CreateArgs {
 /// Entry fields shared by `entry create` and `entry update`.
 #[derive(Args, Debug)]
 pub(crate) struct EntryFieldArgs {
-    /// Selector that a process must match: unix:uid:N, unix:gid:N, unix:path:/P, unix:sha256:HEX, node:VARIABLE:VALUE;
-    /// may contain one {variable}, as in unix:path:/srv/{service}/run; may be repeated, and all must match
+    /// Selector that a process must match: unix:uid:N, unix:gid:N, unix:path:/P, unix:sha256:HEX, systemd:unit:NAME,
+    /// k8s:ns:NAME and other k8s: selectors, node:VARIABLE:VALUE; may contain one {variable}, as in
+    /// unix:path:/srv/{service}/run; may be repeated, and all must match
     #[arg(long = "selector", value_name = "SELECTOR")]
     selectors: Vec<String>,
     /// Lifetime of each certificate, for example 1h

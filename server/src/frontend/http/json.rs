@@ -11,7 +11,7 @@ use super::route::Route;
 ///
 /// # Errors
 /// Returns [`Reason::InvalidArgument`], naming the field, for malformed JSON, an unknown field, a value of the wrong
-/// type, or a field that is given twice with different values.
+/// type, or a path or query value that contradicts the body.
 pub(super) fn decode_request(
     route: &Route,
     path_fields: &[(&str, String)],

@@ -98,7 +98,12 @@ impl CustomRequest for wire::AddSealRequest {
     const NAME: &'static str = Action::AddSeal.as_str();
     type Output = wire::SealStatus;
 
-    async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
+    async fn handle(
+        mut self,
+        node: &Arc<Node>,
+        context: RequestContext,
+    ) -> Result<Response<wire::SealStatus>, Refusal> {
+        crate::pipeline::mutation::ensure_request_id(&mut self);
         serve_to_completion(node, context, self).await
     }
 }
@@ -107,7 +112,12 @@ impl CustomRequest for wire::DeleteSealRequest {
     const NAME: &'static str = Action::DeleteSeal.as_str();
     type Output = wire::SealStatus;
 
-    async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
+    async fn handle(
+        mut self,
+        node: &Arc<Node>,
+        context: RequestContext,
+    ) -> Result<Response<wire::SealStatus>, Refusal> {
+        crate::pipeline::mutation::ensure_request_id(&mut self);
         serve_to_completion(node, context, self).await
     }
 }

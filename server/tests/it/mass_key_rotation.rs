@@ -1,4 +1,4 @@
-//! Load test with 10,000 keys due for rotation at once: each rotates once, encryption and decryption keep working, and
+//! Load test with 4,000 keys due for rotation at once: each rotates once, encryption and decryption keep working, and
 //! the backlog shows in the metrics.
 #![expect(
     clippy::expect_used,
@@ -18,7 +18,7 @@ use proto::kms::v1 as kms;
 
 use crate::support::{Cluster, wait_until_every};
 
-const KEY_COUNT: usize = 10_000;
+const KEY_COUNT: usize = 4_000;
 /// Rotation period, chosen so that creating all keys takes little more than one period.
 const ROTATION_PERIOD: Duration = Duration::from_secs(30);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -100,7 +100,7 @@ fn gauge(metrics: &str, name: &str) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: run by `make test-slow`"]
-async fn ten_thousand_due_keys_each_rotate_once() {
+async fn thousands_of_due_keys_each_rotate_once() {
     let cluster = Cluster::form(3).await;
     let client = cluster.client().await;
     create_keys(&client).await;

@@ -10,8 +10,9 @@ use std::process::Command;
 pub fn interpreter(check: &str) -> Option<PathBuf> {
     let venv_dir = crate::workspace_root().join("target/interop-venv");
     std::fs::create_dir_all(&venv_dir).expect("target directory should be writable");
-    // Several test processes share the environment. The lock ensures that only one of them creates it.
-    let lock = File::create(venv_dir.join("lock")).expect("failed to create lock file");
+    // Several test processes share the environment. The lock ensures that only one of them creates it. It is outside
+    // the directory, which `--clear` empties.
+    let lock = File::create(venv_dir.with_extension("lock")).expect("failed to create lock file");
     lock.lock().expect("locks");
     let requirements = Path::new(env!("CARGO_MANIFEST_DIR")).join("requirements.txt");
     let required = std::fs::read(&requirements).expect("requirements");

@@ -48,6 +48,8 @@ async fn inline_calls_run_concurrently_in_connection_task() {
 
 #[tokio::test]
 async fn panic_does_not_affect_other_calls() {
+    // On a busy machine, a running clock can use up the inline time, and the call then gets its own task.
+    let _clock = pause_clock();
     for (path, expected) in [(INLINE, None), (SPAWNED, Some(Code::Internal))] {
         let mut server = TestServer::start().await;
         let (caller, call) = server.start_call(INLINE).await;

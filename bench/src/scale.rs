@@ -337,7 +337,7 @@ impl RecordCipher for BenchCipher {
     }
 }
 
-/// Peer authentication stub for a cluster without peers.
+/// The peer authenticator of a single-node cluster, which has no peers to authenticate.
 struct NoPeers;
 
 impl raft::PeerAuthenticator for NoPeers {

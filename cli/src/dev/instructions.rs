@@ -10,6 +10,7 @@ use super::dev_cluster::{DevCluster, DevPrincipal};
 use super::step_error::StepError;
 use super::steps::KEY;
 use crate::input::values;
+use crate::output::fields::certificate_pem;
 
 const CA_FILE: &str = "ca.pem";
 /// The admin's certificate and private key, in one file as curl accepts them.
@@ -55,8 +56,4 @@ async fn write_tls_files(cluster: &DevCluster) -> Result<(), StepError> {
     let mut file = Zeroizing::new(pem::encode(&pem::Pem::new("PRIVATE KEY", signer.to_pkcs8().expose())));
     file.extend(certified.cert.iter().map(|der| certificate_pem(der)));
     Ok(private_file::write(&cluster.layout.path(CLIENT_FILE), file.as_bytes())?)
-}
-
-fn certificate_pem(der: &[u8]) -> String {
-    pem::encode(&pem::Pem::new("CERTIFICATE", der))
 }

@@ -67,6 +67,11 @@ pub(crate) fn fetch_status(status: &str, error: &str) -> String {
     if error.is_empty() { status.to_owned() } else { format!("{status} ({error})") }
 }
 
+/// Encodes a DER certificate as a PEM block.
+pub(crate) fn certificate_pem(der: &[u8]) -> String {
+    pem::encode(&pem::Pem::new("CERTIFICATE", der))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -19,6 +19,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{parse_duration, parse_node_id};
+use crate::output::fields::certificate_pem;
 use crate::output::fields::{or_dash, rfc3339, table_time};
 use crate::output::progress::Spinner;
 use crate::output::{Format, List, Row, Table, print_line};
@@ -297,7 +298,7 @@ pub(crate) async fn run_bundle(command: BundleCommand, context: &Context) -> Res
     let view = json!({
         "trust_domain": bundle.trust_domain,
         "sequence": bundle.sequence,
-        "x509_authorities": bundle.x509_authorities.iter().map(|der| to_pem(der)).collect::<Vec<_>>(),
+        "x509_authorities": bundle.x509_authorities.iter().map(|der| certificate_pem(der)).collect::<Vec<_>>(),
         "document": serde_json::from_str::<Value>(&bundle.document).unwrap_or_default(),
     });
     context.print_as(&view, &render(&bundle, format))
@@ -307,13 +308,9 @@ fn render(bundle: &Bundle, format: BundleFormat) -> String {
     match format {
         BundleFormat::Spiffe => bundle.document.clone(),
         BundleFormat::Pem => {
-            bundle.x509_authorities.iter().map(|der| to_pem(der)).collect::<String>().trim_end().to_owned()
+            bundle.x509_authorities.iter().map(|der| certificate_pem(der)).collect::<String>().trim_end().to_owned()
         }
     }
-}
-
-fn to_pem(der: &[u8]) -> String {
-    pem::encode(&pem::Pem::new("CERTIFICATE", der))
 }
 
 #[cfg(test)]

@@ -306,7 +306,7 @@ fn write(svid: &X509Svid, dir: &Path) -> Result<(), Failure> {
 
 /// Encodes DER certificates as concatenated PEM blocks.
 pub(crate) fn certificates_to_pem(ders: &[Vec<u8>]) -> String {
-    ders.iter().map(|der| pem::encode(&pem::Pem::new("CERTIFICATE", der.as_slice()))).collect()
+    ders.iter().map(|der| crate::output::fields::certificate_pem(der)).collect()
 }
 
 /// Formats the remaining lifetime of a certificate, for example `59m`.

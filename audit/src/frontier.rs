@@ -34,6 +34,33 @@ impl Frontier {
         Self::default()
     }
 
+    /// Creates a frontier from a tree size and its subtree roots, largest first.
+    ///
+    /// # Errors
+    /// Fails unless there is one root for each set bit of `size`.
+    pub fn from_peaks(size: u64, peaks: Vec<Hash>) -> Result<Self, FrontierError> {
+        Stored { size, peaks }.try_into()
+    }
+
+    /// Like [`Frontier::from_peaks`], for the 32-byte roots concatenated. Returns `None` if the length is wrong.
+    #[must_use]
+    pub fn from_peak_bytes(size: u64, bytes: &[u8]) -> Option<Self> {
+        let (peaks, []) = bytes.as_chunks() else { return None };
+        Self::from_peaks(size, peaks.iter().copied().map(Hash).collect()).ok()
+    }
+
+    /// Returns the roots of the perfect subtrees, largest first.
+    #[must_use]
+    pub fn peaks(&self) -> &[Hash] {
+        &self.peaks
+    }
+
+    /// Returns the roots of the perfect subtrees, concatenated.
+    #[must_use]
+    pub fn peak_bytes(&self) -> Vec<u8> {
+        self.peaks.iter().flat_map(|peak| peak.0).collect()
+    }
+
     /// Returns the number of leaves, which is also the index of the next leaf.
     #[must_use]
     pub const fn size(&self) -> u64 {

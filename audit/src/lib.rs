@@ -6,8 +6,10 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod batch;
+pub mod chunk;
 pub mod detail;
 pub mod frontier;
+pub mod gap;
 pub mod hash;
 pub mod head;
 pub mod journal;
@@ -18,8 +20,10 @@ pub mod text;
 pub mod verify;
 
 pub use batch::{BatchItem, BatchSummary, format_version_counts, has_context};
+pub use chunk::Chunk;
 pub use detail::{Detail, DetailValue};
 pub use frontier::Frontier;
+pub use gap::{Gap, GapCause};
 pub use hash::{Hash, leaf_hash};
 pub use head::{Checkpoint, Head};
 pub use journal::{

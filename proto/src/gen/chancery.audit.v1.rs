@@ -39,6 +39,22 @@ pub struct Record {
         ::prost::alloc::string::String,
     >,
 }
+/// A range of a log whose records are not available.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Gap {
+    /// Name of the log.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// Index of the first missing record.
+    #[prost(uint64, tag = "2")]
+    pub start_index: u64,
+    /// Index after the last missing record. Equal to `start_index` if the cause is `unknown_tail`.
+    #[prost(uint64, tag = "3")]
+    pub end_index: u64,
+    /// `archived`, `pruned`, `not_restored`, `unknown_tail`, `lost` or `missing` (docs/spec/audit.md).
+    #[prost(string, tag = "4")]
+    pub cause: ::prost::alloc::string::String,
+}
 /// Request for `AuditService.ListRecords`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRecordsRequest {

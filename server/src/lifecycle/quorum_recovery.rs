@@ -143,7 +143,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
     staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
     restore::write_trust_document(&staged, &generation, &keyring)?;
-    copy_audit_log((data_dir, membership.node()), &staged, &generation, leaves, options.config.audit_reserve_bytes)?;
+    copy_audit_log((data_dir, membership.node()), &staged, &generation, leaves, options.config.audit.reserve_bytes)?;
     restore::write_state(&staged, membership.cluster(), &active, &generation, &signer, &node.info.peer_address)?;
     Membership::new(membership.cluster(), generation.node, membership.trust_domain)
         .write(&staged)

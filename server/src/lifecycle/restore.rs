@@ -282,7 +282,7 @@ fn write_audit(
     dir: &DataDir,
     new_generation: &NewGeneration,
 ) -> Result<(), BackupError> {
-    let store = AuditStore::open(&dir.join("audit"), new_generation.node, &[], options.config.audit_reserve_bytes);
+    let store = AuditStore::open(&dir.join("audit"), new_generation.node, &[], options.config.audit.reserve_bytes);
     let store = store.map_err(|error| failed(&error))?;
     let (mut batch, mut next) = (Vec::new(), 0_u64);
     let mut append = |batch: &mut Vec<Vec<u8>>| {

@@ -209,7 +209,7 @@ fn open_ca_keys(
 /// This creates the audit directory, which marks a node as having served a cluster. `init` must therefore call it only
 /// after writing `node.json`.
 pub(crate) async fn begin_audit(node: &Arc<Node>, id: NodeId) -> Result<audit_store::PartialAuditStore, StartupError> {
-    let (audit_dir, reserve) = (node.data_dir.join("audit"), node.config.audit_reserve_bytes);
+    let (audit_dir, reserve) = (node.data_dir.join("audit"), node.config.audit.reserve_bytes);
     Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&audit_dir, id, reserve)).await?)
 }
 

@@ -4,6 +4,7 @@
 //! Each source produces a [`Settings`] with optional fields. [`Config`] is the merged result with defaults applied. An
 //! unknown key is an error that reports the line and the expected keys.
 
+mod audit;
 mod journal;
 mod pkcs11;
 mod tls;
@@ -17,6 +18,7 @@ use crypto::recipients::{RECIPIENTS_MAX, Recipient};
 use serde::Deserialize;
 use types::Millis;
 
+pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
 pub use journal::JournalSettings;
 pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
 pub use state::SealKind;
@@ -84,14 +86,6 @@ pub struct SealSettings {
     pub pkcs11: Pkcs11Settings,
 }
 
-/// Audit log settings.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct AuditSettings {
-    /// Bytes reserved for audit records in case the disk fills up.
-    pub reserve_bytes: Option<u64>,
-}
-
 /// Backup recipients and the backup schedule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -149,8 +143,8 @@ pub struct Config {
     pub passphrase_file: Option<PathBuf>,
     /// The HSM for the pkcs11 seal. It may be set even if the node was created with another seal.
     pub hsm: Option<Pkcs11Config>,
-    /// Bytes reserved for audit records in case the disk fills up.
-    pub audit_reserve_bytes: u64,
+    /// The audit logs.
+    pub audit: AuditConfig,
     /// Backups.
     pub backup: BackupConfig,
     /// Path of the revocation journal, if one is configured.
@@ -233,6 +227,9 @@ pub enum ConfigError {
     /// The PKCS#11 settings are incomplete or inconsistent.
     #[error("invalid `[seal.pkcs11]` settings: {0}")]
     Hsm(String),
+    /// The audit settings are invalid.
+    #[error("invalid `[audit]` settings: {0}")]
+    Audit(String),
     /// The backup settings are invalid.
     #[error("invalid `[backup]` settings: {0}")]
     Backup(String),
@@ -316,6 +313,7 @@ impl Settings {
                 reserve_bytes: lookup("CHANCERY_AUDIT_RESERVE_BYTES")
                     .map(|text| parse_reserve_bytes(&text))
                     .transpose()?,
+                ..AuditSettings::default()
             },
             backup: BackupSettings {
                 recipients: lookup("CHANCERY_BACKUP_RECIPIENTS")
@@ -348,7 +346,7 @@ impl Settings {
                 passphrase_file: overrides.seal.passphrase_file.or(seal.passphrase_file),
                 pkcs11: seal.pkcs11.overridden_by(overrides.seal.pkcs11),
             },
-            audit: AuditSettings { reserve_bytes: overrides.audit.reserve_bytes.or(audit.reserve_bytes) },
+            audit: audit.overridden_by(overrides.audit),
             backup: BackupSettings {
                 recipients: overrides.backup.recipients.or(backup.recipients),
                 dir: overrides.backup.dir.or(backup.dir),
@@ -472,7 +470,7 @@ impl Config {
             seal: kind,
             passphrase_file: seal.passphrase_file,
             hsm,
-            audit_reserve_bytes: audit.reserve_bytes.unwrap_or(types::limits::AUDIT_RESERVE_BYTES),
+            audit: audit.resolve()?,
             backup: backup.resolve()?,
             log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
             log_format: log.format.unwrap_or_default(),

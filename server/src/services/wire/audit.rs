@@ -55,3 +55,13 @@ pub(crate) fn parse_log_name(name: &str) -> Result<LogName, Refusal> {
         )
     })
 }
+
+/// Converts a gap to its wire form.
+pub(crate) fn gap(gap: &::audit::Gap) -> wire::Gap {
+    wire::Gap {
+        log: gap.log.to_string(),
+        start_index: gap.start,
+        end_index: gap.end,
+        cause: gap.cause.as_str().to_owned(),
+    }
+}

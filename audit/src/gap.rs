@@ -1,0 +1,81 @@
+//! Ranges of a log whose records cannot be read, with the cause.
+
+use crate::LogName;
+
+/// Records `start..end` of a log that are not available.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Gap {
+    /// The log.
+    pub log: LogName,
+    /// Index of the first missing record.
+    pub start: u64,
+    /// Index after the last missing record. Equal to `start` for [`GapCause::UnknownTail`].
+    pub end: u64,
+    /// Why the records are missing.
+    pub cause: GapCause,
+}
+
+/// Why records are missing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum GapCause {
+    /// The retention policy pruned the records after they were archived.
+    Archived,
+    /// The retention policy pruned the records, and the archive may not have them.
+    Pruned,
+    /// The cluster was restored from a backup, which does not contain the nodes' logs.
+    NotRestored,
+    /// The node was removed by force, so it may have written records after `start` that it never committed.
+    UnknownTail,
+    /// The records were committed, but their node was removed before another node copied them.
+    Lost,
+    /// The records should be present, but are not.
+    Missing,
+}
+
+impl GapCause {
+    /// All causes.
+    pub const ALL: [Self; 6] =
+        [Self::Archived, Self::Pruned, Self::NotRestored, Self::UnknownTail, Self::Lost, Self::Missing];
+
+    /// Returns the name used in the API, in manifests and in JSON output.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Archived => "archived",
+            Self::Pruned => "pruned",
+            Self::NotRestored => "not_restored",
+            Self::UnknownTail => "unknown_tail",
+            Self::Lost => "lost",
+            Self::Missing => "missing",
+        }
+    }
+
+    /// Parses the result of [`GapCause::as_str`].
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|cause| cause.as_str() == text)
+    }
+
+    /// Returns whether a gap with this cause fails verification.
+    #[must_use]
+    pub const fn is_failure(self) -> bool {
+        matches!(self, Self::Lost | Self::Missing)
+    }
+}
+
+impl std::fmt::Display for Gap {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { log, start, end, cause } = self;
+        let explanation = match cause {
+            GapCause::Archived => "were archived and pruned",
+            GapCause::Pruned => "were pruned by the retention policy",
+            GapCause::NotRestored => "were not in the backup that the cluster was restored from",
+            GapCause::Lost => "were lost when the node was removed",
+            GapCause::Missing => "are missing",
+            GapCause::UnknownTail => {
+                return write!(f, "{log} was removed by force: any records from {start} on are lost");
+            }
+        };
+        write!(f, "records {start} to {} of {log} {explanation}", end.saturating_sub(1))
+    }
+}

@@ -16,6 +16,7 @@ pub mod journal;
 pub mod leaf;
 pub mod proof;
 pub mod record;
+pub mod tenant;
 pub mod text;
 pub mod verify;
 
@@ -32,5 +33,6 @@ pub use journal::{
 };
 pub use leaf::LeafError;
 pub use record::{Event, LogName, Outcome, Record};
+pub use tenant::Tenant;
 pub use text::Text;
 pub use verify::{Finding, Report, verify_log};

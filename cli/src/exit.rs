@@ -25,7 +25,7 @@ pub(crate) enum Exit {
     /// A ciphertext, signature or audit log failed verification.
     Unverified = 7,
     /// No node could serve the request: for example, the nodes are unreachable or sealed, have no quorum, or lack the
-    /// lease from the leader that lets them serve. This is the only retryable code.
+    /// lease from the leader that lets them serve, or the caller is rate limited. This is the only retryable code.
     Unavailable = 8,
     /// The cluster is not the one that the credentials belong to.
     Untrusted = 9,
@@ -71,6 +71,7 @@ impl Exit {
             | Reason::PropagationPending
             | Reason::JournalPending
             | Reason::DiskFull
+            | Reason::RateLimited
             | Reason::ChecksumMismatch => Self::Unavailable,
             Reason::Unimplemented | Reason::Internal => Self::Failed,
         }
@@ -142,6 +143,7 @@ mod tests {
             5 VERSION_IN_USE
             8 CHECKSUM_MISMATCH
             5 APPROVAL_REQUIRED
+            8 RATE_LIMITED
         "#]]
         .assert_eq(&table);
     }

@@ -1,9 +1,10 @@
 //! Building blocks for a long-running process, shared by the node, Raft and the agent: task supervision, connection
-//! limits, and the limit on open files.
+//! limits, rate limits, and the limit on open files.
 
 mod eviction;
 mod limiter;
 mod open_files;
+pub mod rate_limit;
 mod stream;
 mod supervisor;
 

@@ -1,5 +1,7 @@
 //! Refusals: expected error responses, as opposed to faults. Callers match on the reason.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::limits::REFUSAL_MESSAGE_BYTES_MAX;
@@ -115,6 +117,8 @@ reasons! {
     ChecksumMismatch = "CHECKSUM_MISMATCH";
     /// The change requires approval by other admins.
     ApprovalRequired = "APPROVAL_REQUIRED";
+    /// The caller or its namespace exceeded a rate limit. The call did not run, and can be retried after a delay.
+    RateLimited = "RATE_LIMITED";
 }
 
 impl Reason {
@@ -146,6 +150,21 @@ impl Refusal {
     #[must_use]
     pub fn not_found(kind: &str, name: &impl std::fmt::Display) -> Self {
         Self::new(Reason::NotFound, format!("{kind} `{name}` was not found, or you may not see it"))
+    }
+
+    /// Creates a [`Reason::RateLimited`] refusal. The delay is rounded up to milliseconds and ends the message, so that
+    /// it reaches the user through every node and client that passes the refusal on.
+    #[must_use]
+    pub fn rate_limited(message: &str, delay: Duration) -> Self {
+        let millis = delay.as_nanos().div_ceil(1_000_000).max(1);
+        Self::new(Reason::RateLimited, format!("{message}; retry in {millis}ms"))
+    }
+
+    /// Returns the delay of a refusal created by [`Refusal::rate_limited`].
+    #[must_use]
+    pub fn retry_delay(&self) -> Option<Duration> {
+        let (_, delay) = self.message.rsplit_once("; retry in ").filter(|_| self.reason == Reason::RateLimited)?;
+        delay.strip_suffix("ms")?.parse().ok().map(Duration::from_millis)
     }
 
     /// Prefixes the message with `name`, to identify one item among several.

@@ -13,7 +13,7 @@ use types::{Reason, Refusal};
 pub(crate) fn status(refusal: &Refusal) -> Status {
     let mut details = ErrorDetails::new();
     details.set_error_info(refusal.reason.as_str(), ERROR_DOMAIN, std::collections::HashMap::new());
-    if let Some(delay) = retry_after(refusal.reason) {
+    if let Some(delay) = retry_after(refusal) {
         details.set_retry_info(Some(delay));
     }
     Status::with_error_details(code(refusal.reason), refusal.message.clone(), details)
@@ -53,7 +53,7 @@ pub(crate) const fn code(reason: Reason) -> Code {
         | Reason::VersionInUse
         | Reason::ApprovalRequired
         | Reason::AlreadyInitialized => Code::FailedPrecondition,
-        Reason::LimitExceeded | Reason::UsageExhausted => Code::ResourceExhausted,
+        Reason::LimitExceeded | Reason::UsageExhausted | Reason::RateLimited => Code::ResourceExhausted,
         Reason::TokenRejected | Reason::CredentialRejected => Code::Unauthenticated,
         Reason::UnsealFailed => Code::InvalidArgument,
         Reason::Sealed
@@ -73,8 +73,9 @@ pub(crate) const fn code(reason: Reason) -> Code {
 }
 
 /// Returns how long a client should wait before retrying, or `None` if there is no suggested delay.
-pub(crate) const fn retry_after(reason: Reason) -> Option<Duration> {
-    match reason {
+pub(crate) fn retry_after(refusal: &Refusal) -> Option<Duration> {
+    match refusal.reason {
+        Reason::RateLimited => refusal.retry_delay(),
         // A short delay is enough, because the node waits while handling the retry if it needs to.
         Reason::Conflict | Reason::PropagationPending | Reason::ChecksumMismatch => Some(Duration::from_millis(50)),
         // Slightly longer than a leadership transfer takes.
@@ -111,6 +112,14 @@ mod tests {
                 (cells.nth(1), cells.next().map(|documented_code| documented_code.replace('_', "").to_lowercase()));
             assert_eq!((name, documented_code), (Some(reason.as_str()), Some(code)), "docs/spec/errors.md");
         }
+    }
+
+    #[test]
+    fn retry_delay_survives_forwarding() {
+        let original = Refusal::rate_limited("too many calls", Duration::from_micros(1_500));
+        let forwarded = status(&refusal(&status(&original)).expect("has a reason"));
+        let delay = forwarded.get_details_retry_info().and_then(|info| info.retry_delay);
+        assert_eq!(delay, Some(Duration::from_millis(2)));
     }
 
     #[test]

@@ -36,8 +36,9 @@ impl HttpError {
 
 impl From<Refusal> for HttpError {
     fn from(refusal: Refusal) -> Self {
-        let retry_after = grpc_status::retry_after(refusal.reason);
-        let header = retry_after.map(|delay| (RETRY_AFTER, delay.as_secs().max(1).into()));
+        let retry_after = grpc_status::retry_after(&refusal);
+        let header =
+            retry_after.map(|delay| (RETRY_AFTER, (delay.as_secs() + u64::from(delay.subsec_nanos() > 0)).into()));
         Self { status: http_status(grpc_status::code(refusal.reason)).0, refusal, header }
     }
 }

@@ -5,6 +5,7 @@
 //! `audit_store` persists the leaves, and the cluster log's [`Frontier`] is part of the replicated state.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod archive;
 pub mod batch;
 pub mod chunk;
 pub mod detail;

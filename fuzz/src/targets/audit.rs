@@ -1,5 +1,6 @@
 //! Fuzz targets for offline audit verification: records, checkpoints, proofs and revocation journals.
 
+use ::audit::archive::{ArchiveObject, LEAF_BYTES_MAX, object_name, parse_object_name};
 use ::audit::proof::{consistency_proof, inclusion_proof, verify_consistency, verify_inclusion};
 use ::audit::{
     Checkpoint, Event, Frontier, Hash, Head, JournalEvent, JournalLine, JournalPosition, JournalReader, LogName,
@@ -50,6 +51,24 @@ pub(super) const JOURNAL: Target = Target::new("audit-journal", journal, || {
 })
 .tokens(&[b"\n", b" {\"n\":", b"\"fact\":{\"mark\":{}}", b"\"previous\":\"", b"=="])
 .bytes_max(8_192);
+
+/// An object of the audit archive, or its name.
+pub(super) const ARCHIVE: Target = Target::new("audit-archive", archive, || {
+    let earlier = ::audit::Chunk { start: Frontier::new(), leaves: vec![b"{}".to_vec(); 3] };
+    let chunk = ::audit::Chunk { start: earlier.end_frontier(), leaves: (LEAF.seeds)() };
+    let checkpoint = chunk.end_frontier().head(LogName::Cluster).checkpoint(ClusterId([4; 16])).to_string();
+    vec![ArchiveObject { checkpoint, chunk }.encode().unwrap(), object_name(3, 6).into_bytes()]
+})
+.spare_bytes(6 * LEAF_BYTES_MAX);
+
+fn archive(input: &[u8]) {
+    if let Some((start, end)) = text(input).and_then(parse_object_name) {
+        assert_eq!(object_name(start, end).as_bytes(), input, "accepted a non-canonical object name");
+    }
+    let Ok(object) = ArchiveObject::decode(input) else { return };
+    let encoded = object.encode().expect("a decoded object is within the limits");
+    assert_eq!(ArchiveObject::decode(&encoded), Ok(object));
+}
 
 fn leaf(input: &[u8]) {
     if let Ok(record) = Record::from_leaf(input) {

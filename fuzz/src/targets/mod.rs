@@ -58,6 +58,7 @@ pub const ALL: &[Target] = &[
     audit::CHECKPOINT,
     audit::PROOF,
     audit::JOURNAL,
+    audit::ARCHIVE,
     state::PROPOSAL,
     state::SNAPSHOT,
     client::TOKEN,

@@ -15,6 +15,8 @@ pub mod hash;
 pub mod head;
 pub mod journal;
 pub mod leaf;
+pub mod manifest;
+pub mod note;
 pub mod proof;
 pub mod record;
 pub mod tenant;

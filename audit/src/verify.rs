@@ -28,7 +28,7 @@ pub enum Finding {
     /// The records do not hash to the root of a trusted head: a record was edited, or history was rewritten.
     Changed {
         /// The index of the first record that may have changed. It equals the size of the last tree head that matched,
-        /// or 0 if none did.
+        /// or the first record read if none did.
         from: u64,
         /// The size of the first head that does not match.
         upto: u64,
@@ -142,14 +142,24 @@ impl Verifier {
     /// Creates a verifier that expects record 0 next.
     #[must_use]
     pub fn new(log: LogName, heads: &[Head]) -> Self {
-        let mut heads: Vec<Head> = heads.iter().filter(|head| head.log == log).copied().collect();
+        Self::starting_at(log, Frontier::new(), heads)
+    }
+
+    /// Creates a verifier for a log whose first records are not available. It expects record `start.size()` next.
+    ///
+    /// `start` need not be trusted, because any head that matches also confirms it. Smaller heads cannot be checked
+    /// and are ignored.
+    #[must_use]
+    pub fn starting_at(log: LogName, start: Frontier, heads: &[Head]) -> Self {
+        let matched_size = start.size();
+        let mut heads: Vec<Head> =
+            heads.iter().filter(|head| head.log == log && head.size >= matched_size).copied().collect();
         heads.sort_by_key(|head| std::cmp::Reverse((head.size, head.root)));
         heads.dedup();
         let report =
             Report { head: Head::empty(log), gaps: 0, uncommitted: 0, findings: Vec::new(), findings_omitted: 0 };
-        let frontier = Frontier::new();
         let mut verifier =
-            Self { log, frontier, heads, matched_size: 0, change_reported: false, index_offset: 0, report };
+            Self { log, frontier: start, heads, matched_size, change_reported: false, index_offset: 0, report };
         let conflicts: Vec<u64> = verifier
             .heads
             .iter()
@@ -161,6 +171,12 @@ impl Verifier {
         }
         verifier.compare_heads();
         verifier
+    }
+
+    /// Returns the tree of the leaves so far.
+    #[must_use]
+    pub const fn frontier(&self) -> &Frontier {
+        &self.frontier
     }
 
     /// Verifies the next leaf.
@@ -319,6 +335,20 @@ mod tests {
             assert_eq!(report.gaps, gaps, "{name}");
             assert!(!report.is_valid() && report.first_bad_position().is_some(), "{name}");
         }
+    }
+
+    #[test]
+    fn pruned_log_verifies_only_from_its_true_frontier() {
+        let leaves = log(20);
+        let heads = [head(&leaves, 3), head(&leaves, 20)];
+        let findings = |prefix: &[Vec<u8>]| {
+            let start = crate::Chunk { start: Frontier::new(), leaves: prefix.to_vec() }.end_frontier();
+            let mut verifier = Verifier::starting_at(LOG, start, &heads);
+            leaves[7..].iter().for_each(|leaf| verifier.push(leaf));
+            verifier.finish().findings
+        };
+        assert_eq!(findings(&leaves[..7]), []);
+        assert_eq!(findings(&leaves[1..8]), [Finding::Changed { from: 7, upto: 20 }]);
     }
 
     #[test]

@@ -15,6 +15,7 @@
 pub mod aead;
 pub mod asymmetric;
 pub mod constant_time;
+pub mod ed25519;
 pub mod entropy;
 pub mod hash;
 pub mod jws;

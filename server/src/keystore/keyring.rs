@@ -299,6 +299,15 @@ impl Keyring {
         Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"api root"]))
     }
 
+    /// Derives the Ed25519 seed of the key that signs audit checkpoints. `cluster_key` is the wrapped cluster key.
+    ///
+    /// # Errors
+    /// Fails if the cluster key cannot be unwrapped.
+    pub(crate) fn audit_signing_seed(&self, epoch: u32, cluster_key: &[u8]) -> Result<Secret<32>, Refusal> {
+        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
+        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"checkpoint"]))
+    }
+
     /// Derives the secret part of a join token. Deriving it lets a retried request return the same token without
     /// storing a secret.
     ///

@@ -1,0 +1,123 @@
+//! The manifest: the heads and gaps of all of a cluster's logs (docs/spec/audit-export.md).
+//!
+//! A checkpoint covers one log, so it cannot show that another log, or the start of this one, was deleted. A signed
+//! manifest does.
+
+use std::collections::BTreeSet;
+
+use types::{ClusterId, Time};
+
+use crate::{Gap, GapCause, Hash, Head, LogName};
+
+/// The first line. A checkpoint's origin has no spaces, so neither text can be parsed as the other.
+const HEADER: &str = "chancery audit manifest v1";
+
+/// The logs of a cluster at one time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Manifest {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// When the manifest was created.
+    pub at: Time,
+    /// One head per log.
+    pub heads: Vec<Head>,
+    /// The ranges whose records are not available.
+    pub gaps: Vec<Gap>,
+}
+
+/// The text is not a valid manifest.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("invalid manifest: expected the line `chancery audit manifest v1`, then cluster, time, log and gap lines")]
+pub struct ManifestError;
+
+impl Manifest {
+    /// Parses the text of a manifest, without signatures.
+    ///
+    /// # Errors
+    /// Fails unless the text is in canonical form and lists each log at most once.
+    pub fn parse(text: &str) -> Result<Self, ManifestError> {
+        let manifest = Self::parse_lines(text).ok_or(ManifestError)?;
+        let logs: BTreeSet<LogName> = manifest.heads.iter().map(|head| head.log).collect();
+        let is_valid = logs.len() == manifest.heads.len() && manifest.gaps.iter().all(|gap| gap.start <= gap.end);
+        if is_valid && manifest.to_string() == text { Ok(manifest) } else { Err(ManifestError) }
+    }
+
+    /// Returns the head of `log`, if the manifest lists it.
+    #[must_use]
+    pub fn head(&self, log: LogName) -> Option<Head> {
+        self.heads.iter().find(|head| head.log == log).copied()
+    }
+
+    fn parse_lines(text: &str) -> Option<Self> {
+        let mut lines = text.lines().skip(1);
+        let cluster = ClusterId::from_hex(lines.next()?.strip_prefix("cluster ")?)?;
+        let at = Time(lines.next()?.strip_prefix("time ")?.parse().ok()?);
+        let (mut heads, mut gaps) = (Vec::new(), Vec::new());
+        for line in lines {
+            let fields: Vec<&str> = line.split(' ').collect();
+            match *fields.as_slice() {
+                ["log", log, size, root] => heads.push(Head {
+                    log: LogName::parse(log)?,
+                    size: size.parse().ok()?,
+                    root: Hash::from_base64(root)?,
+                }),
+                ["gap", log, start, end, cause] => gaps.push(Gap {
+                    log: LogName::parse(log)?,
+                    start: start.parse().ok()?,
+                    end: end.parse().ok()?,
+                    cause: GapCause::parse(cause)?,
+                }),
+                _ => return None,
+            }
+        }
+        Some(Self { cluster, at, heads, gaps })
+    }
+}
+
+impl std::fmt::Display for Manifest {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        writeln!(f, "{HEADER}\ncluster {}\ntime {}", self.cluster, self.at.0)?;
+        for head in &self.heads {
+            writeln!(f, "log {} {} {}", head.log, head.size, head.root.to_base64())?;
+        }
+        for gap in &self.gaps {
+            writeln!(f, "gap {} {} {} {}", gap.log, gap.start, gap.end, gap.cause.as_str())?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::NodeId;
+
+    use super::*;
+    use crate::Checkpoint;
+
+    #[test]
+    fn round_trips_and_rejects_other_texts() {
+        let cluster = ClusterId::from_hex("000102030405060708090a0b0c0d0e0f").expect("hex");
+        let log = LogName::Node(NodeId(1));
+        let head = Head { log, size: 88, root: Hash::empty_tree() };
+        let manifest = Manifest {
+            cluster,
+            at: Time(1_795_358_000_000),
+            heads: vec![Head { log: LogName::Cluster, size: 12, ..head }, head],
+            gaps: vec![Gap { log, start: 0, end: 40, cause: GapCause::Pruned }],
+        };
+        let text = manifest.to_string();
+        assert_eq!(Manifest::parse(&text), Ok(manifest));
+        assert!(Checkpoint::parse(&text).is_err());
+        for wrong in [
+            head.checkpoint(cluster).to_string(),
+            text.trim_end().to_owned(),
+            text.replace("v1", "v2"),
+            text.replace(" 88 ", " 088 "),
+            text.replace("log cluster", "log node-1"),
+            text.replace(" 0 40 ", " 41 40 "),
+            text.replace("pruned", "gone"),
+        ] {
+            assert_eq!(Manifest::parse(&wrong), Err(ManifestError), "{wrong}");
+        }
+    }
+}

@@ -39,9 +39,9 @@ pub struct DetailError;
 const OMITTED_FIELD: &str = "omitted";
 /// Maximum length of a field name.
 const NAME_BYTES_MAX: usize = 64;
-/// Worst-case leaf size: all detail fields and the record's two other texts at maximum length, plus JSON overhead.
+/// Worst-case leaf size: all detail fields and the record's three other texts at maximum length, plus JSON overhead.
 const WORST_CASE_LEAF_BYTES: usize =
-    (AUDIT_DETAIL_FIELDS_MAX + 1) * (NAME_BYTES_MAX + AUDIT_TEXT_BYTES_MAX + 16) + 2 * AUDIT_TEXT_BYTES_MAX + 1_024;
+    (AUDIT_DETAIL_FIELDS_MAX + 1) * (NAME_BYTES_MAX + AUDIT_TEXT_BYTES_MAX + 16) + 3 * AUDIT_TEXT_BYTES_MAX + 1_024;
 const _: () = assert!(WORST_CASE_LEAF_BYTES < AUDIT_LEAF_BYTES_MAX);
 
 impl Detail {

@@ -35,8 +35,9 @@ impl Record {
     #[must_use]
     pub fn to_leaf(&self) -> Vec<u8> {
         let Self { log, index, event } = self;
-        let Event { at, principal, action, resource, outcome, request_id, source, front_end, detail } = event;
-        let mut leaf = String::with_capacity(384);
+        let Event { at, principal, action, resource, outcome, request_id, source, front_end, credential, detail } =
+            event;
+        let mut leaf = String::with_capacity(448);
         // Writing to a String cannot fail. `Text`, names and SPIFFE IDs never need JSON escaping.
         let _ = write!(leaf, r#"{{"v":{VERSION},"log":"{log}","index":{index},"at_ms":{}"#, at.0);
         let _ = write!(leaf, r#","principal":"{principal}","action":"{}""#, action.as_str());
@@ -52,6 +53,9 @@ impl Record {
         }
         if let Some(front_end) = front_end {
             let _ = write!(leaf, r#","front_end":"{}""#, front_end.as_str());
+        }
+        if let Some(credential) = credential {
+            let _ = write!(leaf, r#","credential":"{credential}""#);
         }
         leaf.push_str(r#","detail":{"#);
         for (i, (name, fact)) in detail.iter().enumerate() {
@@ -97,6 +101,7 @@ struct WireRecord {
     request_id: Option<String>,
     source: Option<String>,
     front_end: Option<String>,
+    credential: Option<String>,
     detail: BTreeMap<String, WireValue>,
 }
 
@@ -123,6 +128,7 @@ impl WireRecord {
             request_id: self.request_id.as_deref().map(request_id).transpose()?,
             source: self.source.map(|s| s.parse().map_err(|_| LeafError::Field("source"))).transpose()?,
             front_end: self.front_end.as_deref().map(front_end).transpose()?,
+            credential: self.credential.map(Text::try_from).transpose().map_err(|_| LeafError::Field("credential"))?,
             detail: detail(self.detail)?,
         };
         let log = LogName::parse(&self.log).ok_or(LeafError::Field("log"))?;
@@ -200,6 +206,17 @@ mod tests {
     }
 
     #[test]
+    fn credential_follows_front_end() {
+        let with = |fields: &str| {
+            Record::from_leaf(EXAMPLE.replace(r#""detail""#, &format!(r#"{fields},"detail""#)).as_bytes())
+        };
+        let event = with(r#""front_end":"grpc","credential":"key:00ff""#).expect("valid leaf").event;
+        assert_eq!(event.credential, Some(Text::sanitize("key:00ff")));
+        assert_eq!(with(r#""credential":"key:00ff","front_end":"grpc""#), Err(LeafError::NotCanonical));
+        assert_eq!(with(r#""credential":"key:\n""#), Err(LeafError::Field("credential")));
+    }
+
+    #[test]
     fn non_canonical_leaves_are_rejected() {
         let change = |from: &str, to: &str| {
             let changed = EXAMPLE.replacen(from, to, 1);
@@ -249,6 +266,7 @@ mod tests {
         let id = types::SpiffeId::parse(&format!("spiffe://td/{}", "a".repeat(2_036))).expect("valid SPIFFE ID");
         let record = Event {
             resource: Text::sanitize(&longest),
+            credential: Some(Text::sanitize(&longest)),
             detail,
             outcome: Outcome::Deny(Reason::RequestIdExpired),
             source: "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff%4294967295]:65535".parse().ok(),
@@ -311,7 +329,8 @@ mod tests {
             let request_id = id.map(|id| RequestId(version_7(id).to_be_bytes()));
             let resource = Text::sanitize(&resource);
             let at = Time(at);
-            let record = Event { at, principal, action, resource, outcome, request_id, source, front_end, detail }.into_record(log, index);
+            let credential = front_end.map(|_| resource.clone());
+            let record = Event { at, principal, action, resource, outcome, request_id, source, front_end, credential, detail }.into_record(log, index);
             let leaf = record.to_leaf();
             // The flow label of an IPv6 source is not encoded. Everything else round-trips.
             let read = Record::from_leaf(&leaf).expect("leaf decodes");

@@ -47,6 +47,8 @@ pub struct Event {
     pub source: Option<SocketAddr>,
     /// The interface through which the call arrived. `None` for work that a node does on its own.
     pub front_end: Option<FrontEnd>,
+    /// The credential that the caller presented: `key:{16 hex digits}`, `svid:{serial}` or `join-token:{id}`.
+    pub credential: Option<Text>,
     /// Additional non-secret fields.
     pub detail: Detail,
 }
@@ -118,6 +120,7 @@ impl Event {
             request_id: None,
             source: None,
             front_end: None,
+            credential: None,
             detail: Detail::default(),
         }
     }

@@ -15,10 +15,10 @@ use crate::Target;
 pub(super) const LEAF: Target = Target::new("audit-leaf", leaf, || {
     let event = |principal: &str| Event::allowed(Time(1_795_358_000_000), Principal::parse(principal).unwrap(), Action::ALL[0]);
     let record = |principal, log| event(principal).into_record(log, 7).to_leaf();
-    let full_record = br#"{"v":1,"log":"node-1","index":0,"at_ms":1,"principal":"seal","action":"key.create","resource":"namespaces/a","outcome":"deny","reason":"PERMISSION_DENIED","request_id":"0192d3c4-5e6f-7a8b-9c0d-1e2f3a4b5c6d","source":"[::1]:1","detail":{"a":{"count":1},"b":{"text":"c"}}}"#;
+    let full_record = br#"{"v":1,"log":"node-1","index":0,"at_ms":1,"principal":"seal","action":"key.create","resource":"namespaces/a","outcome":"deny","reason":"PERMISSION_DENIED","request_id":"0192d3c4-5e6f-7a8b-9c0d-1e2f3a4b5c6d","source":"[::1]:1","front_end":"grpc","credential":"key:0123456789abcdef","detail":{"a":{"count":1},"b":{"text":"c"}}}"#;
     vec![record("operators/root", LogName::Cluster), record("spiffe://example.org/ns/a/b", LogName::Node(NodeId(1))), full_record.to_vec()]
 })
-.tokens(&[b"\"reason\":\"", b"\"source\":\"", b"\"request_id\":\"", b"{\"count\":", b"{\"sha256\":\"", b"{\"hmac\":\"", b"{\"text\":\"", b"\"fail\"", b"\\u0061", b"null"]);
+.tokens(&[b"\"reason\":\"", b"\"source\":\"", b"\"credential\":\"", b"\"request_id\":\"", b"{\"count\":", b"{\"sha256\":\"", b"{\"hmac\":\"", b"{\"text\":\"", b"\"fail\"", b"\\u0061", b"null"]);
 
 /// The body of a signed tree head.
 pub(super) const CHECKPOINT: Target = Target::new("audit-checkpoint", checkpoint, || {

@@ -3,14 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use audit::{Detail, Event, Outcome, Text};
+use audit::{Detail, Outcome, Text};
 use futures::FutureExt as _;
 use types::{Action, Reason, Refusal, RequestId};
 
 use super::authn::Caller;
 use super::denied_versions::DeniedVersions;
 use super::target::Target;
-use crate::common::clock;
 use crate::node::Node;
 
 /// The audit and metrics context of a request in progress.
@@ -56,11 +55,9 @@ impl AuditScope<'_> {
         request_id: Option<RequestId>,
         (outcome, detail): (Outcome, Detail),
     ) -> impl Future<Output = Result<(), Refusal>> {
-        let mut event = Event::allowed(clock::now(), caller.principal.clone(), self.action);
+        let mut event = caller.event(self.action);
         event.resource = Text::sanitize(&target.map(ToString::to_string).unwrap_or_default());
         event.request_id = request_id;
-        event.source = caller.source;
-        event.front_end = Some(caller.front_end);
         event.outcome = outcome;
         let detail = self.denied_versions.add_to_detail(target, detail);
         event.detail = match target.and_then(Target::alias) {

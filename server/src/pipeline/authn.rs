@@ -6,12 +6,14 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use audit::{Event, Text};
 use ca::{AuthorityState, Bundle, Bundles};
 use proto::member::v1::ForwardRequest;
 use rustls::pki_types::CertificateDer;
 use state::CredentialError;
 use types::{Action, FrontEnd, Principal, Reason, Refusal, SpkiHash};
 
+use crate::common::clock;
 use crate::node::Node;
 use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::peer_certificates::{PeerCertificates, VerifiedSvid};
@@ -27,6 +29,8 @@ pub(crate) struct Caller {
     pub source: Option<SocketAddr>,
     /// The protocol over which the request arrived.
     pub front_end: FrontEnd,
+    /// The credential that authenticated the caller, as audit records name it (docs/spec/audit.md §2).
+    pub credential: Option<Text>,
     /// The presented certificates, kept so that the caller can be authenticated again.
     certificates: Arc<PeerCertificates>,
 }
@@ -38,7 +42,18 @@ impl Caller {
             spki: Some(spki),
             source: credentials.source,
             front_end: credentials.front_end,
+            credential: Some(credentials.certificates.key_credential(spki)),
             certificates: Arc::clone(&credentials.certificates),
+        }
+    }
+
+    /// Returns an audit event for an allowed call by this caller.
+    pub(crate) fn event(&self, action: Action) -> Event {
+        Event {
+            source: self.source,
+            front_end: Some(self.front_end),
+            credential: self.credential.clone(),
+            ..Event::allowed(clock::now(), self.principal.clone(), action)
         }
     }
 
@@ -131,7 +146,11 @@ pub(crate) fn authenticate(state: &StateView, credentials: &Credentials) -> Resu
     if id.namespace().is_some_and(|namespace| state.check_not_closed(&namespace).is_err()) {
         return Err(rejected());
     }
-    Ok(Caller::new(Principal::Workload(id), spki, credentials))
+    let mut caller = Caller::new(Principal::Workload(id), spki, credentials);
+    if let Some(serial) = serial {
+        caller.credential = Some(credentials.certificates.svid_credential(serial));
+    }
+    Ok(caller)
 }
 
 /// Returns the roots that are not tainted, that is, not marked as compromised. A tainted root stays in the bundle until

@@ -562,6 +562,7 @@ impl<M: Mutation> Authorized<'_, M> {
             origin: state::RequestOrigin {
                 source: self.request.caller.source,
                 front_end: Some(self.request.caller.front_end),
+                credential: self.request.caller.credential.clone(),
             },
         };
         // Check before proposing, so that the same request ID can be used again once the request is approved.

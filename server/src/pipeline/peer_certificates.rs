@@ -4,16 +4,22 @@
 //! the current second, so it is cached until one of them changes. Revocation status is not cached: `authn` checks it on
 //! every call.
 
+use std::sync::OnceLock;
+
+use audit::Text;
 use ca::{Bundles, Serial};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use types::{SpiffeId, Time};
+use types::{SpiffeId, SpkiHash, Time};
 
 /// A certificate chain, leaf first. Empty if the client presented none.
 #[derive(Debug, Default)]
 pub(crate) struct PeerCertificates {
     chain: Vec<CertificateDer<'static>>,
     cached: Mutex<Option<(CacheKey, Option<VerifiedSvid>)>>,
+    /// The names of the leaf's key and of the leaf in audit records, formatted once per connection.
+    key_credential: OnceLock<Text>,
+    svid_credential: OnceLock<Text>,
 }
 
 /// The identity in a leaf certificate that chains to one of our roots.
@@ -32,7 +38,7 @@ struct CacheKey {
 
 impl PeerCertificates {
     pub(crate) fn new(chain: impl IntoIterator<Item = CertificateDer<'static>>) -> Self {
-        Self { chain: chain.into_iter().collect(), cached: Mutex::default() }
+        Self { chain: chain.into_iter().collect(), ..Self::default() }
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
@@ -42,6 +48,16 @@ impl PeerCertificates {
     /// Returns the chain in DER form, for forwarding to another node.
     pub(crate) fn to_der(&self) -> Vec<Vec<u8>> {
         self.chain.iter().map(|certificate| certificate.to_vec()).collect()
+    }
+
+    /// Returns the name of the leaf's key in audit records. `spki` must be the hash of that key.
+    pub(crate) fn key_credential(&self, spki: SpkiHash) -> Text {
+        self.key_credential.get_or_init(|| Text::sanitize(&format!("key:{:.16}", spki.to_hex()))).clone()
+    }
+
+    /// Returns the name of the leaf in audit records. `serial` must be its serial number.
+    pub(crate) fn svid_credential(&self, serial: Serial) -> Text {
+        self.svid_credential.get_or_init(|| Text::sanitize(&format!("svid:{}", serial.to_hex()))).clone()
     }
 
     /// Verifies the chain at `now` and returns its SVID. `bundle_sequence` identifies `roots`, which is called only on

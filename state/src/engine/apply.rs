@@ -123,6 +123,7 @@ impl State {
         event.request_id = proposal.request.map(|request| request.id);
         event.source = proposal.origin.source;
         event.front_end = proposal.origin.front_end;
+        event.credential.clone_from(&proposal.origin.credential);
         event.detail = result.detail.clone();
         let frontier = &mut self.progress_mut().audit;
         let record = event.into_record(LogName::Cluster, frontier.size());

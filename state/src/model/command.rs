@@ -42,12 +42,14 @@ pub struct Proposal {
 }
 
 /// The non-secret context of a request. It is empty for commands that nodes propose on their own.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RequestOrigin {
     /// The caller's address, if the request came over the network.
     pub source: Option<std::net::SocketAddr>,
     /// The interface through which the request arrived.
     pub front_end: Option<types::FrontEnd>,
+    /// The credential that authenticated the request.
+    pub credential: Option<audit::Text>,
 }
 
 impl RequestOrigin {

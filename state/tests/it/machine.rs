@@ -392,11 +392,14 @@ fn lists_are_paginated_and_scoped_to_namespace() {
 
 #[test]
 fn audit_record_has_the_request_origin() {
-    let origin =
-        state::RequestOrigin { source: "[2001:db8::1]:50412".parse().ok(), front_end: Some(types::FrontEnd::Http) };
-    let sent = Proposal { origin, ..proposal(Principal::LocalAdmin, crate::common::init()) };
+    let origin = state::RequestOrigin {
+        source: "[2001:db8::1]:50412".parse().ok(),
+        front_end: Some(types::FrontEnd::Http),
+        credential: Some(audit::Text::sanitize("key:00ff")),
+    };
+    let sent = Proposal { origin: origin.clone(), ..proposal(Principal::LocalAdmin, crate::common::init()) };
     let proposal = state::codec::decode(&state::codec::encode(&sent)).expect("decodes");
     let leaf = state::State::new().apply(&state::Entry { index: 1, proposal }).record.expect("audit record");
     let event = audit::Record::from_leaf(&leaf.bytes).expect("valid leaf").event;
-    assert_eq!((event.source, event.front_end), (origin.source, origin.front_end));
+    assert_eq!((event.source, event.front_end, event.credential), (origin.source, origin.front_end, origin.credential));
 }

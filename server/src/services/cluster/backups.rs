@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
-use ::audit::{Detail, Event, Outcome};
+use ::audit::{Detail, Outcome};
 use proto::cluster::v1 as wire;
 use state::Page;
 use tokio::runtime::Handle;
@@ -14,7 +14,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use types::{Action, Millis, Reason, Refusal, Time};
 
 use crate::backup::{StoredBackup, hex, store};
-use crate::common::clock;
 use crate::node::backup::PreparedBackup;
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::authn::Caller;
@@ -78,8 +77,7 @@ impl BackupTask {
             let written = backup.write(&mut out)?;
             out.send_chunk().map(|()| written)
         });
-        let mut event = Event::allowed(clock::now(), caller.principal, Action::CreateBackup);
-        (event.source, event.front_end) = (caller.source, Some(caller.front_end));
+        let mut event = caller.event(Action::CreateBackup);
         let written = written.await.map_err(io::Error::other).and_then(|written| written);
         match &written {
             Ok(written) => {

@@ -41,11 +41,14 @@ fn token_rejected() -> Refusal {
 /// Invalid tokens are rejected here so that an unauthenticated client cannot cause a log entry. An enrolled node or
 /// agent is accepted by its key, because it may be retrying with a used token after a lost response.
 pub(crate) fn authenticate_join_token(state: &StateView, proof: &Credentials, text: &str) -> Result<Caller, Refusal> {
-    let caller = join_token_bearer(proof)?;
+    let mut caller = join_token_bearer(proof)?;
     let token = parse_join_token(text)?;
     let hash = crypto::hash::sha256(token.secret.expose());
     let is_token_usable =
         state.token(&token.id).is_some_and(|row| row.secret_hash == hash && state.is_token_usable(row, state.time()));
+    if is_token_usable {
+        caller.credential = Some(audit::Text::sanitize(&format!("join-token:{}", token.id)));
+    }
     let enrolled = caller.spki.and_then(|spki| state.principal_by_spki(&spki, effective_time(state)).ok());
     let enrolled = matches!(enrolled, Some(Principal::Node(_) | Principal::Agent(_)));
     if is_token_usable || enrolled { Ok(caller) } else { Err(token_rejected()) }

@@ -366,6 +366,12 @@ actions! {
     ResumeOperator = "OperatorService"."ResumeOperator", Mutate;
     /// Extend an operator's credential.
     RenewOperator = "OperatorService"."RenewOperator", Mutate;
+    /// Remove the oldest records of an audit log from all nodes. Called by nodes.
+    PruneAuditLog = "AuditService"."Prune", Mutate;
+    /// Record that audit records were uploaded to the archive. Called by the leader.
+    ReportArchived = "AuditService"."ReportArchived", Mutate;
+    /// Record that audit records were delivered to a sink. Called by the leader.
+    ReportDelivered = "AuditService"."ReportDelivered", Mutate;
 }
 
 #[cfg(test)]

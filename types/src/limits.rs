@@ -134,6 +134,12 @@ pub const USAGE_REPORT_INTERVAL: Millis = Millis::from_secs(2);
 pub const USAGE_REPORT_LAG_MAX: Millis = Millis::from_secs(10);
 /// A key version that was unused for this long is considered idle. The period covers weekly jobs.
 pub const IDLE_PERIOD: Millis = Millis::from_days(7);
+/// Maximum number of audit sinks whose cursors are stored.
+pub const AUDIT_SINKS_MAX: usize = 16;
+/// Maximum length of an audit sink's name.
+pub const AUDIT_SINK_NAME_BYTES_MAX: usize = 256;
+/// The cursors of an audit sink are dropped if they were not updated for this long.
+pub const AUDIT_SINK_IDLE_MAX: Millis = Millis::from_days(30);
 /// Maximum rotation period.
 pub const ROTATION_PERIOD_MAX: Millis = Millis::from_days(3_650);
 

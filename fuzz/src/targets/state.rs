@@ -91,6 +91,7 @@ fn proposal(command: Command) -> Proposal {
         | Command::RootKey(RootKeyCommand::Stage { .. })
         | Command::Usage(UsageCommand::Lease { .. })
         | Command::Usage(UsageCommand::Count { .. })
+        | Command::Audit(_)
         | Command::Cluster(ClusterCommand::SettleLease { .. }) => {
             return Proposal {
                 actor: Principal::Node(NodeId(1)),
@@ -254,6 +255,16 @@ fn key_commands() -> Vec<Command> {
             through: INIT_TIME,
             uses: vec![(KeyId([3; 16]), 1, VersionActivity::new(ActivityKind::Process, 1, INIT_TIME))],
         }),
+        Command::Audit(::state::AuditCommand::Archived { log: ::audit::LogName::Cluster, start: 0, end: 1 }),
+        Command::Audit(::state::AuditCommand::Prune {
+            log: ::audit::LogName::Cluster,
+            start: ::audit::Frontier::from_peak_bytes(1, &[1; 32]).unwrap(),
+            cause: ::state::PruneCause::Age,
+        }),
+        Command::Audit(::state::AuditCommand::Delivered {
+            sink: "siem".to_owned(),
+            cursors: [(::audit::LogName::Cluster, 1)].into(),
+        }),
         Command::Key(KeyCommand::SetEnabled { namespace: namespace(), name: key(), version: Some(1), enabled: false }),
         Command::Key(KeyCommand::Destroy {
             namespace: namespace(),
@@ -316,7 +327,13 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
             generated: INIT_TIME,
             not_after: expires,
         }),
-        Command::Node(NodeCommand::Remove { node, final_audit_size: Some(3), forced: true, compromised: true }),
+        Command::Node(NodeCommand::Remove {
+            node,
+            final_audit_size: Some(3),
+            copied_head: None,
+            forced: true,
+            compromised: true,
+        }),
         Command::Node(NodeCommand::Promote { node }),
         Command::Cluster(ClusterCommand::RaiseVersion { version: 1 }),
         Command::Cluster(ClusterCommand::SetLease { duration: Millis::from_secs(10) }),
@@ -329,6 +346,7 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
             compromised: true,
             quarantine: None,
             replayed_count: 0,
+            audit_copies: Vec::new(),
         })),
         Command::Namespace(NamespaceCommand::Release { name: namespace() }),
         Command::Node(NodeCommand::ReportErasure { node: NodeId(1), through: Revision(u64::MAX) }),

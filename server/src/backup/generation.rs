@@ -1,5 +1,6 @@
 //! Starts a new cluster generation from a recovered state. Restore and quorum recovery both end with this step.
 
+use audit::Head;
 use crypto::sign::P256Signer;
 use state::rows::QuarantineReason;
 use state::{ClusterCommand, Command, Entry, NodeInfo, Outcome, Proposal, Reply, State};
@@ -17,6 +18,8 @@ pub(crate) struct GenerationParams {
     pub(crate) compromised: bool,
     pub(crate) quarantine: Option<QuarantineReason>,
     pub(crate) replayed_revocations: u64,
+    /// The heads of the nodes' audit logs that the first node keeps.
+    pub(crate) audit_copies: Vec<Head>,
     pub(crate) now: Time,
 }
 
@@ -30,8 +33,16 @@ pub(crate) struct NewGeneration {
 
 /// Applies to `state` the log entry that starts the next cluster generation.
 pub(crate) fn start_generation(mut state: State, params: GenerationParams) -> Result<NewGeneration, BackupError> {
-    let GenerationParams { latest_generation, backup, info, compromised, quarantine, replayed_revocations, now } =
-        params;
+    let GenerationParams {
+        latest_generation,
+        backup,
+        info,
+        compromised,
+        quarantine,
+        replayed_revocations,
+        audit_copies,
+        now,
+    } = params;
     let command = Command::Cluster(ClusterCommand::OpenGeneration(state::NewGeneration {
         generation: state.next_generation(latest_generation)?,
         backup_hash: backup,
@@ -39,6 +50,7 @@ pub(crate) fn start_generation(mut state: State, params: GenerationParams) -> Re
         compromised,
         quarantine,
         replayed_count: replayed_revocations,
+        audit_copies,
     }));
     let proposal = Proposal {
         actor: Principal::LocalAdmin,
@@ -68,6 +80,7 @@ pub(crate) fn dry_run(state: &State) -> Result<State, BackupError> {
         compromised: false,
         quarantine: Some(QuarantineReason::NoJournal),
         replayed_revocations: 0,
+        audit_copies: Vec::new(),
         now: clock::now(),
     };
     start_generation(state.clone(), params).map(|new_generation| new_generation.state)

@@ -9,6 +9,7 @@ use state::{Command, NodeCommand, State};
 
 use super::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use crate::node::Node;
+use crate::node::audit_handover::take_over_log;
 use crate::node::leadership::transfer_leadership;
 use crate::node::peers::close_audit_log;
 use crate::node::unsealed::UnsealedNode;
@@ -114,10 +115,19 @@ async fn finish_replacements(node: &Node, unsealed: &UnsealedNode, state: &State
             None
         }
     };
+    let forced = audit_closed.is_none();
+    let copied = match take_over_log(unsealed, old, forced).await {
+        Ok(head) => head,
+        Err(refusal) => {
+            tracing::warn!(node = %old, %refusal, "cannot remove a replaced node yet");
+            return;
+        }
+    };
     let command = Command::Node(NodeCommand::Remove {
         node: old,
         final_audit_size: audit_closed,
-        forced: audit_closed.is_none(),
+        copied_head: Some(copied),
+        forced,
         compromised: false,
     });
     match unsealed.propose_as_leader(command).await {

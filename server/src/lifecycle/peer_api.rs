@@ -205,7 +205,7 @@ impl PeerService {
         Ok(wire::AwaitAppliedResponse { applied_index: unsealed.raft.state().applied })
     }
 
-    /// Proposes a command for the calling node. A node may propose only commands about itself.
+    /// Proposes a command for the calling node. A node may propose only commands about itself or the audit logs.
     async fn handle_propose(&self, request: Request<wire::ProposeRequest>) -> Result<wire::ProposeResponse, Refusal> {
         let (unsealed, peer_id) = self.authenticate_peer(&request)?;
         let wire::ProposeRequest { command, idempotency_key: request } = request.into_inner();
@@ -223,6 +223,8 @@ impl PeerService {
             | Command::PeerUnseal(PeerUnsealCommand::CancelGrant { node }) => Some(*node),
             // The calling node has the root key, so we trust its claim that it verified the operator's seal secret.
             Command::Operator(OperatorCommand::Recover { seal_proof: opened, .. }) => Some(opened.node),
+            // Every node stores every audit log, and prunes them when its own disk fills.
+            Command::Audit(_) => Some(peer_id),
             _ => None,
         };
         if subject_node != Some(peer_id) {

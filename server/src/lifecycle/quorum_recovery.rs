@@ -3,11 +3,12 @@
 //! This is a restore whose source is the node's own snapshot and log instead of a backup. It starts a new generation,
 //! in which the lost nodes are removed and no key version or node ID is reused. The node keeps its seals.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use audit::LogName;
+use audit::{Head, LogName};
 use chancery_client::tls::Identity;
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
@@ -19,7 +20,7 @@ use state::{AuditLeaf, NodeInfo, SealKind, State};
 use tokio::runtime::Handle;
 use types::{Generation, NodeId, Reason, Refusal, Time, limits};
 
-use super::restore::{self, failed};
+use super::restore::{self, AuditLogWriter, failed};
 use super::staging;
 use crate::audit_store::AuditStore;
 use crate::backup::generation::{GenerationParams, NewGeneration, start_generation};
@@ -40,6 +41,9 @@ use crate::node::state_machine::StateMachine;
 
 /// How long to wait for another node to respond before treating it as down.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Size of the pieces in which audit logs are copied.
+const COPY_BYTES: usize = 1 << 20;
 
 /// Options for [`recover`].
 #[derive(Debug)]
@@ -136,6 +140,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
         compromised: options.compromised,
         quarantine: reconciliation.quarantine,
         replayed_revocations: reconciled.replayed_count,
+        audit_copies: stored_node_heads(data_dir, membership.node(), &options.config)?,
         now,
     };
     let generation = start_generation(reconciled.state, params)?;
@@ -143,7 +148,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     let staged = restore::create_staging_dir(&data_dir.join(staging::INCOMPLETE))?;
     staged.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
     restore::write_trust_document(&staged, &generation, &keyring)?;
-    copy_audit_log((data_dir, membership.node()), &staged, &generation, leaves, options.config.audit.reserve_bytes)?;
+    copy_audit_logs((data_dir, membership.node()), &staged, &generation, leaves, &options.config)?;
     restore::write_state(&staged, membership.cluster(), &active, &generation, &signer, &node.info.peer_address)?;
     Membership::new(membership.cluster(), generation.node, membership.trust_domain)
         .write(&staged)
@@ -239,48 +244,79 @@ fn read_state(
     Ok((machine.snapshot().state, leaves))
 }
 
-/// Writes the cluster audit log of the new generation: the stored records, the replayed ones, and the record of the
-/// recovery.
-fn copy_audit_log(
+/// Returns the heads of this node's own audit log and of its copies of the other nodes' logs.
+fn stored_node_heads(data_dir: &DataDir, node: NodeId, config: &Config) -> Result<Vec<Head>, BackupError> {
+    let store = restore::open_audit_store(data_dir, node, config)?;
+    let heads =
+        store.logs().into_iter().filter(|log| *log != LogName::Cluster).filter_map(|log| store.head(log)).collect();
+    store.close();
+    Ok(heads)
+}
+
+/// Writes the audit logs of the new generation: the cluster log, and the closed logs of the previous nodes.
+fn copy_audit_logs(
     (source, old_node): (&DataDir, NodeId),
     staged: &DataDir,
     generation: &NewGeneration,
     replayed: Vec<AuditLeaf>,
-    reserve_bytes: u64,
+    config: &Config,
 ) -> Result<(), BackupError> {
-    let old = AuditStore::open(&source.join("audit"), old_node, &[], reserve_bytes).map_err(|error| failed(&error))?;
-    let new =
-        AuditStore::open(&staged.join("audit"), generation.node, &[], reserve_bytes).map_err(|error| failed(&error))?;
-    let expected = generation.state.cluster_audit_head();
-    let mut tail: Vec<Vec<u8>> = replayed.into_iter().map(|leaf| leaf.bytes).collect();
-    tail.extend(generation.record.clone());
-    let stored = expected.size.saturating_sub(tail.len() as u64);
-    let copied = Handle::current().block_on(async {
-        let mut tail = tail.chunks(limits::PAGE_SIZE_MAX);
-        let mut next = 0;
-        while next < expected.size {
-            let page = if next < stored {
-                let count = usize::try_from(stored - next).unwrap_or(usize::MAX);
-                old.leaves(LogName::Cluster, next, count).await.map_err(|error| failed(&error))?
-            } else {
-                tail.next().unwrap_or_default().to_vec()
-            };
-            if page.is_empty() {
-                break;
-            }
-            let count = page.len() as u64;
-            let receipt = new.append_cluster(next, page).await.map_err(|error| failed(&error))?;
-            receipt.recorded().await.map_err(|error| failed(&error))?;
-            next += count;
+    let old = restore::open_audit_store(source, old_node, config)?;
+    let new = restore::open_audit_store(staged, generation.node, config)?;
+    let copied = copy_cluster_log(&old, &new, generation, replayed).and_then(|()| {
+        for head in generation.state.audit_heads().into_iter().filter(|head| head.log != LogName::Cluster) {
+            let mut writer =
+                AuditLogWriter::start(&new, &generation.state, head.log).map_err(|error| failed(&error))?;
+            copy_records(&old, &mut writer, head.size).map_err(|error| {
+                failed(&format!(
+                    "cannot copy the audit log of {log} ({error}): free disk space, or move `audit/{log}` out of the \
+                     data directory to recover without that log",
+                    log = head.log
+                ))
+            })?;
         }
-        Ok::<(), BackupError>(())
+        Ok(())
     });
-    let head = new.head(LogName::Cluster);
     old.close();
     new.close();
-    copied?;
-    if head != Some(expected) {
-        return Err(failed(&"this node's copy of the cluster audit log is incomplete: use another node, or a backup"));
+    copied
+}
+
+/// Writes the cluster log: the stored records that are not pruned, the replayed ones, and the record of the recovery.
+fn copy_cluster_log(
+    old: &AuditStore,
+    new: &AuditStore,
+    generation: &NewGeneration,
+    replayed: Vec<AuditLeaf>,
+) -> Result<(), BackupError> {
+    let incomplete =
+        || failed(&"this node's copy of the cluster audit log is incomplete: use another node, or a backup");
+    let expected = generation.state.cluster_audit_head();
+    let mut writer = AuditLogWriter::start(new, &generation.state, LogName::Cluster).map_err(|error| failed(&error))?;
+    let unpruned = replayed.into_iter().filter(|leaf| leaf.index >= writer.end.size());
+    let mut tail: Vec<Vec<u8>> = unpruned.map(|leaf| leaf.bytes).collect();
+    tail.extend(generation.record.clone());
+    let stored = expected.size.saturating_sub(tail.len() as u64);
+    copy_records(old, &mut writer, stored).map_err(|error| {
+        failed(&format!(
+            "cannot copy the cluster audit log ({error}): free disk space, or use another node or a backup"
+        ))
+    })?;
+    for page in tail.chunks(limits::PAGE_SIZE_MAX) {
+        writer.append(page.to_vec()).map_err(|error| failed(&error))?;
+    }
+    if new.head(LogName::Cluster) == Some(expected) { Ok(()) } else { Err(incomplete()) }
+}
+
+/// Appends the records that `old` has of the writer's log, up to index `end`.
+fn copy_records(old: &AuditStore, writer: &mut AuditLogWriter<'_>, end: u64) -> io::Result<()> {
+    while writer.end.size() < end {
+        let chunk = Handle::current().block_on(old.read(writer.log, writer.end.size(), end, COPY_BYTES));
+        let leaves = chunk.map_err(io::Error::other)?.leaves;
+        if leaves.is_empty() {
+            return Err(io::Error::other("this node's copy is incomplete"));
+        }
+        writer.append(leaves)?;
     }
     Ok(())
 }

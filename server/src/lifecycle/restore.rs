@@ -9,13 +9,13 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use audit::LogName;
+use audit::{Chunk, Frontier, LogName};
 use crypto::recipients::Identity;
 use crypto::sign::P256Signer;
 use crypto::{LockedSecret, SecretBytes};
 use prost::Message as _;
 use raft::{Member, Members};
-use state::NodeInfo;
+use state::{NodeInfo, State};
 use tokio::runtime::Handle;
 use types::{ClusterId, Generation, NodeId, SpkiHash, Time, limits};
 
@@ -163,6 +163,7 @@ pub(crate) fn restore_into(
         compromised,
         quarantine,
         replayed_revocations: applied,
+        audit_copies: Vec::new(),
         now,
     };
     let new_generation = start_generation(reconciled.state, params)?;
@@ -275,35 +276,61 @@ fn write_seal(
     Ok(shares)
 }
 
-/// Writes the cluster audit log: the records from the backup, followed by the record of the restore.
+/// Writes the cluster audit log: the records from the backup, followed by the record of the restore. The closed logs of
+/// the previous nodes are created without records.
 fn write_audit(
     options: &RestoreOptions,
     verified: &VerifiedBackup,
     dir: &DataDir,
     new_generation: &NewGeneration,
 ) -> Result<(), BackupError> {
-    let store = AuditStore::open(&dir.join("audit"), new_generation.node, &[], options.config.audit.reserve_bytes);
-    let store = store.map_err(|error| failed(&error))?;
-    let (mut batch, mut next) = (Vec::new(), 0_u64);
-    let mut append = |batch: &mut Vec<Vec<u8>>| {
-        let leaves = std::mem::take(batch);
-        let count = leaves.len() as u64;
-        let written = Handle::current().block_on(async { store.append_cluster(next, leaves).await?.recorded().await });
-        next = next.saturating_add(count);
-        written.map(drop).map_err(io::Error::other)
-    };
+    let (store, state) = (open_audit_store(dir, new_generation.node, &options.config)?, &new_generation.state);
+    for head in state.audit_heads().into_iter().filter(|head| head.log != LogName::Cluster) {
+        AuditLogWriter::start(&store, state, head.log).map_err(|error| failed(&error))?;
+    }
+    let mut writer = AuditLogWriter::start(&store, state, LogName::Cluster).map_err(|error| failed(&error))?;
+    let mut batch = Vec::new();
     verified.inspected.read_audit_leaves(&options.identities, &mut |leaf| {
         batch.push(leaf.to_vec());
-        if batch.len() < limits::PAGE_SIZE_MAX { Ok(()) } else { append(&mut batch) }
+        if batch.len() < limits::PAGE_SIZE_MAX { Ok(()) } else { writer.append(std::mem::take(&mut batch)) }
     })?;
     batch.extend(new_generation.record.clone());
-    append(&mut batch).map_err(|error| failed(&error))?;
+    writer.append(batch).map_err(|error| failed(&error))?;
     let head = store.head(LogName::Cluster);
     store.close();
-    if head.as_ref() == Some(&new_generation.state.cluster_audit_head()) {
+    if head == Some(state.cluster_audit_head()) {
         return Ok(());
     }
     Err(failed(&"the restored audit log does not match the audit head in the state"))
+}
+
+/// Opens the audit logs in a data directory that no running node uses.
+pub(crate) fn open_audit_store(dir: &DataDir, node: NodeId, config: &Config) -> Result<AuditStore, BackupError> {
+    AuditStore::open(&dir.join("audit"), node, &[], config.audit.reserve_bytes).map_err(|error| failed(&error))
+}
+
+/// Writes one audit log of a new generation. Its methods block.
+pub(crate) struct AuditLogWriter<'a> {
+    store: &'a AuditStore,
+    pub(crate) log: LogName,
+    /// The tree of all records so far, including the pruned ones.
+    pub(crate) end: Frontier,
+}
+
+impl<'a> AuditLogWriter<'a> {
+    /// Creates `log` in `store`, starting at the first record that is not pruned in `state`.
+    pub(crate) fn start(store: &'a AuditStore, state: &State, log: LogName) -> io::Result<Self> {
+        let mut writer = Self { store, log, end: state.audit_log(log).pruned };
+        writer.append(Vec::new())?;
+        Ok(writer)
+    }
+
+    /// Appends and syncs the next records.
+    pub(crate) fn append(&mut self, leaves: Vec<Vec<u8>>) -> io::Result<()> {
+        let chunk = Chunk { start: self.end.clone(), leaves };
+        self.end = chunk.end_frontier();
+        Handle::current().block_on(self.store.insert(self.log, chunk)).map_err(io::Error::other)
+    }
 }
 
 /// Writes the state as the initial Raft snapshot, and a membership with this node as the only voter.

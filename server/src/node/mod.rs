@@ -11,6 +11,7 @@
 //! - Certificates: `authority`, `issuing`, `serving` and `trust_document`.
 //! - Clients: `connection_limits`, `connected_agents` and `authn_failures`.
 
+pub(crate) mod audit_handover;
 pub(crate) mod audit_signer;
 pub(crate) mod authn_failures;
 pub(crate) mod authority;

@@ -62,6 +62,8 @@ impl MutationContext<'_> {
 pub(crate) struct Prepared {
     /// The final audit log size of a node that is being removed.
     pub(crate) audit_closed: Option<u64>,
+    /// The head of the leader's copy of that audit log.
+    pub(crate) audit_copied: Option<audit::Head>,
     /// Pregenerated key material for a slow algorithm.
     pub(crate) material: Option<Arc<kms::NewMaterial>>,
 }

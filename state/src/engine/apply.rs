@@ -99,6 +99,7 @@ impl State {
     /// Appends the result's record to the cluster audit log (`docs/spec/audit.md` §1). No record is written:
     ///
     /// - for a node's accepted reports about its own audit log;
+    /// - for accepted archive and delivery progress, and for pruning that changed nothing;
     /// - for failed preconditions, because the request is authorized and proposed again;
     /// - before the cluster is initialized.
     fn append_audit_record(
@@ -111,7 +112,8 @@ impl State {
             proposal.command,
             Command::Node(NodeCommand::Report(_)) | Command::Usage(UsageCommand::Count { .. })
         );
-        if (is_periodic_report && result.reply.is_ok())
+        let is_audit_progress = matches!(proposal.command, Command::Audit(_)) && result.detail == Detail::new();
+        if ((is_periodic_report || is_audit_progress) && result.reply.is_ok())
             || idempotency::is_conflict(&result.reply)
             || !self.is_initialized()
         {

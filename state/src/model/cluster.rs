@@ -90,6 +90,8 @@ pub struct NewGeneration {
     pub quarantine: Option<QuarantineReason>,
     /// Number of journal records that were replayed onto the backup.
     pub replayed_count: u64,
+    /// The heads of the nodes' audit logs that the surviving node has. Empty for a backup, which has none.
+    pub audit_copies: Vec<audit::Head>,
 }
 
 /// The cluster's identity, set by `init`.

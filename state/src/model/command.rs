@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
 
 use super::{
-    AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuthorityCommand, ClusterCommand,
-    EntryCommand, FederationCommand, IdempotencyKey, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand,
-    OperatorCommand, PeerUnsealCommand, RevocationCommand, RoleCommand, RootKeyCommand, UsageCommand,
+    AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand, AuthorityCommand,
+    ClusterCommand, EntryCommand, FederationCommand, IdempotencyKey, JoinTokenCommand, KeyCommand, NamespaceCommand,
+    NodeCommand, OperatorCommand, PeerUnsealCommand, RevocationCommand, RoleCommand, RootKeyCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -113,6 +113,8 @@ commands! {
     RootKey(RootKeyCommand),
     /// Peer unseal, in which nodes unseal each other.
     PeerUnseal(PeerUnsealCommand),
+    /// Pruning, archiving and delivery of the audit logs.
+    Audit(AuditCommand),
 }
 
 /// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to

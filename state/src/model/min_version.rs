@@ -5,9 +5,9 @@ use types::Role;
 use types::approvals::ApprovalKind;
 
 use super::{
-    AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuthorityCommand, ClusterCommand,
-    Command, EntryCommand, FederationCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand,
-    OperatorCommand, PeerUnsealCommand, RevocationAction, RoleCommand, RootKeyCommand, UsageCommand,
+    AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand, AuthorityCommand,
+    ClusterCommand, Command, EntryCommand, FederationCommand, JoinTokenCommand, KeyCommand, NamespaceCommand,
+    NodeCommand, OperatorCommand, PeerUnsealCommand, RevocationAction, RoleCommand, RootKeyCommand, UsageCommand,
 };
 
 impl Command {
@@ -109,6 +109,9 @@ impl Command {
                 | NodeCommand::Remove { .. }
                 | NodeCommand::SettleDeparture { .. }
                 | NodeCommand::ReportErasure { .. },
+            )
+            | Self::Audit(
+                AuditCommand::Prune { .. } | AuditCommand::Archived { .. } | AuditCommand::Delivered { .. },
             )
             | Self::JoinToken(JoinTokenCommand::Create { .. } | JoinTokenCommand::Revoke { .. })
             | Self::RootKey(

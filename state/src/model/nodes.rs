@@ -41,6 +41,9 @@ pub enum NodeCommand {
         node: NodeId,
         /// Size of the node's audit log when it stopped serving, as reported by the node. `None` if it was unreachable.
         final_audit_size: Option<u64>,
+        /// The head of the leader's copy of the node's audit log. If it is shorter than the committed head, the
+        /// records between them are lost. `None` stands for the committed head.
+        copied_head: Option<audit::Head>,
         /// Remove the node even if the end of its audit log is unknown, or less than a majority of voters would be up
         /// afterward.
         forced: bool,

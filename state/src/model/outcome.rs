@@ -9,8 +9,8 @@ use super::{Reply, SealProof};
 pub struct Outcome {
     /// The reply for the caller.
     pub reply: Result<Reply, Refusal>,
-    /// The leaf to append to the cluster audit log, identical on every node. `None` for an accepted node report, and
-    /// for a proposal whose preconditions failed (it is authorized and proposed again).
+    /// The leaf to append to the cluster audit log, identical on every node. `None` for an accepted progress report,
+    /// and for a proposal whose preconditions failed (it is authorized and proposed again).
     pub record: Option<AuditLeaf>,
     /// What the node must do besides storing the new state.
     pub effects: Vec<Effect>,

@@ -52,6 +52,8 @@ impl State {
             (TableId::Federations, self.federations.recompute_sum()),
             (TableId::LastUses, self.last_uses.recompute_sum()),
             (TableId::ApiTls, self.api_tls.recompute_sum()),
+            (TableId::AuditLogs, self.audit_logs.recompute_sum()),
+            (TableId::AuditSinks, self.audit_sinks.recompute_sum()),
         ];
         for (stored, actual) in self.sums().into_iter().zip(recomputed) {
             if stored != actual {

@@ -47,7 +47,7 @@ impl State {
     }
 
     /// Returns the incrementally maintained sum of each table.
-    pub(super) fn sums(&self) -> [(TableId, RowSum); 38] {
+    pub(super) fn sums(&self) -> [(TableId, RowSum); 40] {
         [
             (self.cluster.id(), *self.cluster.sum()),
             (self.namespaces.id(), *self.namespaces.sum()),
@@ -87,12 +87,14 @@ impl State {
             (self.federations.id(), *self.federations.sum()),
             (self.last_uses.id(), *self.last_uses.sum()),
             (self.api_tls.id(), *self.api_tls.sum()),
+            (self.audit_logs.id(), *self.audit_logs.sum()),
+            (self.audit_sinks.id(), *self.audit_sinks.sum()),
         ]
     }
 
     /// Adds up the table sums and the progress row. That row changes with every entry, so it is hashed on demand
     /// instead of on every write.
-    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 38]) -> RowSum {
+    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 40]) -> RowSum {
         let mut total = RowSum::default();
         for (_, sum) in sums {
             total.merge(&sum);

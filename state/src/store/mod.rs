@@ -13,6 +13,7 @@ pub(crate) mod snapshot;
 pub(crate) mod table;
 mod write;
 
+use audit::LogName;
 use ca::RevocationTarget;
 use types::{
     AgentName, AliasName, AttestorName, Binding, EntryName, KeyName, NamespaceName, NodeId, OperatorName, Principal,
@@ -22,10 +23,10 @@ use types::{
 use self::indexes::Indexes;
 use self::table::{Table, TableId};
 use crate::model::{
-    ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, Cluster, Destruction,
-    ErasureReport, Federation, GenerationHistory, IdempotencyRecord, JournalRow, LastUse, Namespace, Node, Operator,
-    PeerUnseal, PendingChange, Progress, Quarantine, Recovery, RemovedNode, Report, RoleGrant, RootKeys, Settings,
-    SvidRevocation, Token, Version, VersionKey,
+    ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink, Cluster,
+    Destruction, ErasureReport, Federation, GenerationHistory, IdempotencyRecord, JournalRow, LastUse, Namespace, Node,
+    Operator, PeerUnseal, PendingChange, Progress, Quarantine, Recovery, RemovedNode, Report, RoleGrant, RootKeys,
+    Settings, SvidRevocation, Token, Version, VersionKey,
 };
 
 /// The complete replicated state of the cluster.
@@ -89,6 +90,10 @@ pub struct State {
     last_uses: Table<NamespaceName, LastUse>,
     /// Empty until the first leader has generated the API root.
     api_tls: Table<(), ApiTls>,
+    /// Only logs that were pruned, archived or closed have a row.
+    audit_logs: Table<LogName, AuditLog>,
+    /// Keyed by the name of the sink.
+    audit_sinks: Table<String, AuditSink>,
     indexes: Indexes,
 }
 
@@ -136,6 +141,8 @@ impl State {
             federations: Table::new(TableId::Federations),
             last_uses: Table::new(TableId::LastUses),
             api_tls: Table::new(TableId::ApiTls),
+            audit_logs: Table::new(TableId::AuditLogs),
+            audit_sinks: Table::new(TableId::AuditSinks),
             indexes: Indexes::default(),
         }
     }
@@ -213,4 +220,6 @@ tables! {
     federation_table = federations: TrustDomain => Federation;
     last_use_table = last_uses: NamespaceName => LastUse;
     api_tls_row = api_tls: () => ApiTls;
+    audit_log_table = audit_logs: LogName => AuditLog;
+    audit_sink_table = audit_sinks: String => AuditSink;
 }

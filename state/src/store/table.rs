@@ -65,6 +65,8 @@ pub(crate) enum TableId {
     Federations = 37,
     LastUses = 38,
     ApiTls = 39,
+    AuditLogs = 40,
+    AuditSinks = 41,
 }
 
 impl TableId {
@@ -111,6 +113,8 @@ impl TableId {
             T::Federations,
             T::LastUses,
             T::ApiTls,
+            T::AuditLogs,
+            T::AuditSinks,
         ]
         .into_iter()
         .find(|id| *id as u8 == byte)
@@ -228,10 +232,10 @@ mod tests {
 
     #[test]
     fn table_numbers_round_trip() {
-        for byte in 1..=39 {
+        for byte in 1..=41 {
             assert_eq!(TableId::from_byte(byte).map(|id| id as u8), Some(byte));
         }
         assert_eq!(TableId::from_byte(0), None);
-        assert_eq!(TableId::from_byte(40), None);
+        assert_eq!(TableId::from_byte(42), None);
     }
 }

@@ -1,6 +1,7 @@
 //! The only functions that write to tables. Each keeps the indexes consistent. Both the command handlers and the
 //! snapshot reader use them.
 
+use audit::LogName;
 use ca::RevocationTarget;
 use kms::key::ChangeStamp;
 use serde::Serialize;
@@ -15,10 +16,10 @@ use super::indexes::{decrement, increment};
 use super::row_sum::encode_row;
 use super::table::{Table, TableId};
 use crate::model::{
-    ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, Cluster, Destruction,
-    ErasureReport, Federation, GenerationHistory, IdempotencyRecord, JournalRow, LastUse, Namespace, Node, Operator,
-    PeerUnseal, PendingChange, Progress, Quarantine, Recovery, RemovedNode, Report, RoleGrant, RootKeys, Settings,
-    SvidRevocation, Token, Version, VersionKey,
+    ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink, Cluster,
+    Destruction, ErasureReport, Federation, GenerationHistory, IdempotencyRecord, JournalRow, LastUse, Namespace, Node,
+    Operator, PeerUnseal, PendingChange, Progress, Quarantine, Recovery, RemovedNode, Report, RoleGrant, RootKeys,
+    Settings, SvidRevocation, Token, Version, VersionKey,
 };
 
 impl State {
@@ -212,6 +213,18 @@ impl State {
 
     pub(crate) fn put_api_tls(&mut self, row: ApiTls) {
         self.api_tls.put((), row);
+    }
+
+    pub(crate) fn put_audit_log(&mut self, log: LogName, row: AuditLog) {
+        self.audit_logs.put(log, row);
+    }
+
+    pub(crate) fn put_audit_sink(&mut self, name: String, row: AuditSink) {
+        self.audit_sinks.put(name, row);
+    }
+
+    pub(crate) fn remove_audit_sink(&mut self, name: String) {
+        self.audit_sinks.remove(&name);
     }
 
     pub(crate) fn put_authority(&mut self, row: ca::Authority) {
@@ -420,6 +433,8 @@ impl State {
             TableId::Federations => row(table, bytes).map(|(name, row)| self.put_federation(name, row)),
             TableId::LastUses => row(table, bytes).map(|(namespace, row)| self.put_last_use(namespace, row)),
             TableId::ApiTls => row(table, bytes).map(|((), row)| self.put_api_tls(row)),
+            TableId::AuditLogs => row(table, bytes).map(|(log, row)| self.put_audit_log(log, row)),
+            TableId::AuditSinks => row(table, bytes).map(|(name, row)| self.put_audit_sink(name, row)),
         }
     }
 }
@@ -477,6 +492,8 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         federations,
         last_uses,
         api_tls,
+        audit_logs,
+        audit_sinks,
         indexes: _,
     } = state;
     macro_rules! tables {
@@ -488,7 +505,7 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         namespaces operators bindings agents nodes reports tokens revoked_spkis keys versions entries authorities idempotency_records
         horizons version settings quarantines destructions erasures removed_nodes root_keys journal_rows generation_history recoveries
         peer_unseal aliases usages activities activity_cursors activity_coverage approvals approval_rules attestors revocations
-        federations last_uses api_tls
+        federations last_uses api_tls audit_logs audit_sinks
     }
     Ok(())
 }

@@ -21,7 +21,7 @@ pub(crate) mod page;
 pub(crate) mod seal;
 
 use self::access::{approvals, operators, roles};
-use self::cluster::{join_tokens, nodes};
+use self::cluster::{audit_logs, join_tokens, nodes};
 use self::context::{ApplyContext, HandlerResult};
 use self::description::Description;
 use self::identity::{agents, api_tls, attestors, authorities, entries, federation, revocations};
@@ -70,6 +70,7 @@ pub(crate) fn describe(command: &Command) -> Description<'_> {
         Command::JoinToken(command) => join_tokens::describe(command),
         Command::RootKey(command) => root_keys::describe(command),
         Command::PeerUnseal(command) => peer_unseal::describe(command),
+        Command::Audit(command) => audit_logs::describe(command),
     }
 }
 
@@ -95,6 +96,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRes
         Command::JoinToken(command) => join_tokens::apply(ctx, command),
         Command::RootKey(command) => root_keys::apply(ctx, command),
         Command::PeerUnseal(command) => peer_unseal::apply(ctx, command),
+        Command::Audit(command) => audit_logs::apply(ctx, command),
     }
 }
 

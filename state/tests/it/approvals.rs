@@ -251,6 +251,7 @@ fn restore_without_journal(cluster: &mut Cluster) {
         compromised: false,
         quarantine: Some(QuarantineReason::NoJournal),
         replayed_count: 0,
+        audit_copies: Vec::new(),
     }));
     cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opens");
     // Request IDs from the moment of the restore may belong to the previous generation and are refused.

@@ -265,8 +265,13 @@ fn removed_node_does_not_block_tombstone_removal() {
     cluster.execute(destroy(None, false)).expect("destroyed");
     let destroy_index = cluster.index;
     report_erasure(&mut cluster, NodeId(1), destroy_index).expect("report_erasure should succeed");
-    let remove =
-        Command::Node(NodeCommand::Remove { node: two, final_audit_size: None, forced: true, compromised: false });
+    let remove = Command::Node(NodeCommand::Remove {
+        node: two,
+        final_audit_size: None,
+        copied_head: None,
+        forced: true,
+        compromised: false,
+    });
     cluster.execute(remove).expect("removed");
     cluster.advance_to(INIT_TIME.after(DESTROYED_KEY_RETENTION));
     let outcome = execute_destruction(&mut cluster);
@@ -303,7 +308,13 @@ fn destruction_and_node_removal_require_fence() {
     assert!(destroy(None, false).requires_fence());
     assert!(!Command::Node(NodeCommand::ReportErasure { node: NodeId(1), through: Revision(1) }).requires_fence());
     let removal = |compromised| {
-        Command::Node(NodeCommand::Remove { node: NodeId(2), final_audit_size: None, forced: true, compromised })
+        Command::Node(NodeCommand::Remove {
+            node: NodeId(2),
+            final_audit_size: None,
+            copied_head: None,
+            forced: true,
+            compromised,
+        })
     };
     assert!(removal(false).requires_fence() && removal(true).requires_fence());
 }
@@ -354,11 +365,23 @@ fn receipt_tracks_erasure_on_every_node() {
     );
 
     // A node that was a member at the destruction and is removed without reporting erasure stays on the receipt.
-    let command =
-        Command::Node(NodeCommand::Remove { node: three, final_audit_size: None, forced: true, compromised: false });
+    let command = Command::Node(NodeCommand::Remove {
+        node: three,
+        final_audit_size: None,
+        copied_head: None,
+        forced: true,
+        compromised: false,
+    });
     cluster.execute(command).expect("removed");
-    let remove =
-        |node| Command::Node(NodeCommand::Remove { node, final_audit_size: None, forced: true, compromised: false });
+    let remove = |node| {
+        Command::Node(NodeCommand::Remove {
+            node,
+            final_audit_size: None,
+            copied_head: None,
+            forced: true,
+            compromised: false,
+        })
+    };
     cluster.execute(remove(NodeId(1))).expect("removed");
     let nodes = cluster.state.receipt(Revision(destroy_index)).expect("should be present").nodes.clone();
     assert_eq!(nodes, [(NodeId(1), ErasureStatus::Removed), (two, done)]);
@@ -403,8 +426,13 @@ fn compromised_node_removal_is_audited() {
         .propose(proposal(Principal::Node(two), Command::Node(NodeCommand::Report(report))))
         .reply
         .expect("report is accepted");
-    let command =
-        Command::Node(NodeCommand::Remove { node: two, final_audit_size: Some(0), forced: false, compromised: true });
+    let command = Command::Node(NodeCommand::Remove {
+        node: two,
+        final_audit_size: Some(0),
+        copied_head: None,
+        forced: false,
+        compromised: true,
+    });
     let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));
     let outcome = cluster.propose(state::Proposal { preconditions, ..proposal(crate::common::root(), command) });
     assert_eq!(outcome.reply, Ok(Reply::Done));

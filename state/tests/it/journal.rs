@@ -190,6 +190,7 @@ fn open_next_generation(reconciled: state::ReconciledBackup, spki: u8) -> Cluste
         info,
         compromised: false,
         quarantine,
+        audit_copies: Vec::new(),
     }));
     let index = reconciled.state.index();
     let mut cluster = Cluster { state: reconciled.state, index };

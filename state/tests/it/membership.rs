@@ -70,7 +70,13 @@ fn report(cluster: &mut Cluster, node: NodeId, audit_size: u64, supports: u32) {
 }
 
 fn remove(cluster: &mut Cluster, node: NodeId, audit_closed: Option<u64>, forced: bool) -> Result<Reply, Refusal> {
-    cluster.execute(NodeCommand::Remove { node, final_audit_size: audit_closed, forced, compromised: false })
+    cluster.execute(NodeCommand::Remove {
+        node,
+        final_audit_size: audit_closed,
+        copied_head: None,
+        forced,
+        compromised: false,
+    })
 }
 
 #[test]
@@ -116,8 +122,13 @@ fn removal_needs_committed_audit_log_or_force() {
         assert_eq!(refusal.reason, Reason::PreconditionFailed);
         assert!(refusal.message.contains("only its first 7 records are committed"), "{}", refusal.message);
     }
-    let command =
-        Command::Node(NodeCommand::Remove { node: two, final_audit_size: None, forced: true, compromised: false });
+    let command = Command::Node(NodeCommand::Remove {
+        node: two,
+        final_audit_size: None,
+        copied_head: None,
+        forced: true,
+        compromised: false,
+    });
     let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));
     let outcome = cluster.propose(state::Proposal { preconditions, ..proposal(crate::common::root(), command) });
     assert_eq!(outcome.reply, Ok(Reply::Done));
@@ -167,8 +178,13 @@ fn node_can_only_remove_replaced_node() {
     let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2, false);
     let remove_as_node = |node| {
-        let command =
-            Command::Node(NodeCommand::Remove { node, final_audit_size: None, forced: true, compromised: false });
+        let command = Command::Node(NodeCommand::Remove {
+            node,
+            final_audit_size: None,
+            copied_head: None,
+            forced: true,
+            compromised: false,
+        });
         proposal(Principal::Node(NodeId(1)), command)
     };
     assert_eq!(refusal_reason(cluster.propose(remove_as_node(two)).reply), Some(Reason::PermissionDenied));

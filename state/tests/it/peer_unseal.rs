@@ -362,7 +362,13 @@ fn grant_is_cleared_by_cancel_unseal_or_removal() {
     assert_eq!(transfer_key(&mut cluster, 2, true).reply, Ok(Reply::Done));
     grant_unseal(&mut cluster);
     cluster
-        .execute(NodeCommand::Remove { node: NodeId(2), final_audit_size: Some(0), forced: true, compromised: false })
+        .execute(NodeCommand::Remove {
+            node: NodeId(2),
+            final_audit_size: Some(0),
+            copied_head: None,
+            forced: true,
+            compromised: false,
+        })
         .expect("removed");
     let row = cluster.state.peer_unseal().expect("row exists");
     assert!(row.grants.is_empty() && row.last_transfers.is_empty());

@@ -73,6 +73,7 @@ fn open_generation_command(generation: u64, quarantine: Option<QuarantineReason>
         compromised: false,
         quarantine,
         replayed_count: 0,
+        audit_copies: Vec::new(),
     }))
 }
 

@@ -123,7 +123,13 @@ fn rotation_waits_for_current_nodes_only() {
     assert_eq!(unconfirmed_nodes(&cluster), [three]);
     assert_eq!(refusal_reason(activate(&mut cluster, 2, FIRST_ROOT, &["default"])), Some(Reason::PreconditionFailed));
     cluster
-        .execute(NodeCommand::Remove { node: three, final_audit_size: None, forced: true, compromised: false })
+        .execute(NodeCommand::Remove {
+            node: three,
+            final_audit_size: None,
+            copied_head: None,
+            forced: true,
+            compromised: false,
+        })
         .expect("remove node");
     activate(&mut cluster, 2, FIRST_ROOT, &["default"]).expect("all remaining nodes have confirmed");
 }
@@ -155,7 +161,13 @@ fn key_confirmed_only_by_removed_node_is_replaceable() {
     confirm(&mut cluster, two, 2, FIRST_ROOT).expect("confirm root key");
     assert_eq!(refusal_reason(stage(&mut cluster, 2, OTHER_ROOT)), Some(Reason::PreconditionFailed));
     cluster
-        .execute(NodeCommand::Remove { node: two, final_audit_size: None, forced: true, compromised: false })
+        .execute(NodeCommand::Remove {
+            node: two,
+            final_audit_size: None,
+            copied_head: None,
+            forced: true,
+            compromised: false,
+        })
         .expect("remove node");
     stage(&mut cluster, 2, OTHER_ROOT).expect("no remaining node has the previous key");
     assert_eq!(unconfirmed_nodes(&cluster), [NODE_1]);

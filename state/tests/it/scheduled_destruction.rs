@@ -459,6 +459,7 @@ fn open_generation(cluster: &mut Cluster, at: Time, quarantine: Option<Quarantin
         compromised: false,
         quarantine,
         replayed_count: 0,
+        audit_copies: Vec::new(),
     }));
     let request = state::Proposal { at, ..proposal(Principal::LocalAdmin, open) };
     cluster.propose(request).reply.expect("opened");

@@ -318,6 +318,7 @@ fn restore_treats_usage_limit_as_exhausted() {
         compromised: false,
         quarantine: Some(QuarantineReason::NoJournal),
         replayed_count: 0,
+        audit_copies: Vec::new(),
     }));
     cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opens");
     let (node, last) = (cluster.state.nodes().next().expect("should be present").0, 65_535);

@@ -18,6 +18,7 @@ macro_rules! ensure {
 
 mod activity;
 mod aliases;
+mod audit_logs;
 pub mod certificates;
 mod keys;
 pub mod model;

@@ -207,10 +207,16 @@ impl Model {
             ensure!(frontier == *after.audit_frontier(), "audit frontier does not match its leaves");
         } else {
             let unaudited = match &outcome.reply {
-                Ok(_) => matches!(
-                    entry.proposal.command,
-                    Command::Node(NodeCommand::Report(_)) | Command::Usage(UsageCommand::Count { .. })
-                ),
+                Ok(_) => {
+                    matches!(
+                        entry.proposal.command,
+                        Command::Node(NodeCommand::Report(_)) | Command::Usage(UsageCommand::Count { .. })
+                    ) || (matches!(entry.proposal.command, Command::Audit(_))
+                        && before
+                            .audit_heads()
+                            .iter()
+                            .all(|head| before.audit_log(head.log).pruned == after.audit_log(head.log).pruned))
+                }
                 Err(refusal) => matches!(refusal.reason, Reason::Conflict | Reason::NotInitialized),
             };
             ensure!(unaudited, "response has no audit record");
@@ -325,6 +331,7 @@ impl Model {
             | Command::Entry(EntryCommand::Prune { .. })) => {
                 check_registration(command, before, after)?;
             }
+            Command::Audit(_) => crate::audit_logs::check(before, after)?,
             Command::Node(NodeCommand::Remove { .. })
             | Command::Node(NodeCommand::Promote { .. })
             | Command::Cluster(ClusterCommand::RaiseVersion { .. }) => {
@@ -385,7 +392,9 @@ impl Model {
     fn apply_membership_change(&mut self, command: &Command, before: &State, index: u64, after: &State) -> CheckResult {
         self.global_revision = index;
         match command {
-            Command::Node(NodeCommand::Remove { node, final_audit_size: audit_closed, forced, compromised }) => {
+            Command::Node(NodeCommand::Remove {
+                node, final_audit_size: audit_closed, forced, compromised, ..
+            }) => {
                 let row = before.node(*node).ok_or("removed a nonexistent node")?;
                 self.revoked_keys.insert(row.info.spki);
                 ensure!(
@@ -409,6 +418,11 @@ impl Model {
                     "lease of a removed node is not tracked"
                 );
                 let committed = before.report(*node).map_or(0, |report| report.audit_size);
+                let closed = after.audit_log(audit::LogName::Node(*node)).closed;
+                ensure!(
+                    closed.is_some_and(|closed| closed.committed_size == committed),
+                    "audit log of a removed node is not closed"
+                );
                 let log_committed = audit_closed.is_some_and(|size| size <= committed);
                 ensure!(
                     log_committed || *forced,

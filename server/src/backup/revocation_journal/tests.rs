@@ -250,6 +250,7 @@ fn superseded_generation_cannot_append() {
         compromised: false,
         quarantine: None,
         replayed_count: 0,
+        audit_copies: Vec::new(),
     }));
     restored.apply(Principal::LocalAdmin, open);
     restored.append_to(&mut JournalFile::new(path.clone()), MarkPolicy::WithFacts).expect("append succeeds");

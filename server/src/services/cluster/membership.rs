@@ -9,6 +9,7 @@ use state::{ClusterCommand, Command, NodeCommand, Reply};
 use types::{Action, NodeId, Reason, Refusal};
 
 use crate::node::Node;
+use crate::node::audit_handover::take_over_log;
 use crate::node::leadership::transfer_leadership;
 use crate::node::peers::{close_audit_log, hello};
 use crate::node::unsealed::UnsealedNode;
@@ -52,20 +53,22 @@ impl Mutation for wire::RemoveNodeRequest {
         if !self.force {
             check_majority(node, unsealed, id).await.map_err(ExecuteError::Refused)?;
         }
-        match close_audit_log(unsealed, id).await {
-            Ok(size) => Ok(Prepared { audit_closed: Some(size), ..Prepared::default() }),
+        let audit_closed = match close_audit_log(unsealed, id).await {
+            Ok(size) => Some(size),
             Err(refusal) if self.force => {
                 tracing::warn!(node = %id, %refusal, "removing a node without closing its audit log");
-                Ok(Prepared::default())
+                None
             }
             Err(refusal) => {
                 let text = format!(
                     "cannot close the audit log of {id} ({}): start the node and try again, or remove it with --force",
                     refusal.message
                 );
-                Err(ExecuteError::Refused(Refusal::new(Reason::PreconditionFailed, text)))
+                return Err(ExecuteError::Refused(Refusal::new(Reason::PreconditionFailed, text)));
             }
-        }
+        };
+        let copied = take_over_log(unsealed, id, self.force).await.map_err(ExecuteError::Refused)?;
+        Ok(Prepared { audit_closed, audit_copied: Some(copied), ..Prepared::default() })
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -73,6 +76,7 @@ impl Mutation for wire::RemoveNodeRequest {
         Ok(Command::Node(NodeCommand::Remove {
             node: NodeId(self.node),
             final_audit_size: audit_closed,
+            copied_head: context.prepared.audit_copied,
             forced: self.force,
             compromised: self.compromised,
         }))

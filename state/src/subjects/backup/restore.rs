@@ -6,10 +6,11 @@ use types::limits::{NODE_ID_STEP, WAITING_PERIOD_DEFAULT};
 use types::{Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RequestId, Revision, Time};
 
 use crate::model::{
-    ActivityCoverage, Cluster, NamespaceLifecycle, NewGeneration, Node, Quarantine, QuarantineReason, Reply,
+    ActivityCoverage, CloseCause, Cluster, NamespaceLifecycle, NewGeneration, Node, Quarantine, QuarantineReason, Reply,
 };
 use crate::subjects::access::approvals;
 use crate::subjects::checks;
+use crate::subjects::cluster::audit_logs;
 use crate::subjects::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::subjects::identity::authorities::{self, DeactivationReason};
 use crate::subjects::seal::{peer_unseal, root_keys};
@@ -18,7 +19,7 @@ use crate::subjects::seal::{peer_unseal, root_keys};
 /// tokens, and deactivates its authorities. Skips the node IDs and key version numbers that the lost generation may
 /// have assigned after the backup.
 pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -> HandlerResult {
-    let NewGeneration { generation, backup_hash, info, compromised, quarantine, replayed_count } = new;
+    let NewGeneration { generation, backup_hash, info, compromised, quarantine, replayed_count, audit_copies } = new;
     let Some(cluster) = ctx.state.cluster().cloned() else {
         return refuse(Reason::NotInitialized, "the backup contains no initialized cluster");
     };
@@ -38,6 +39,8 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     // No node has reported a clock in this generation yet, so advance cluster time to the restoring machine's clock.
     ctx.now = ctx.leader_time;
     reset_time_and_request_ids(ctx);
+    let cause = if backup_hash.is_some() { CloseCause::Restored } else { CloseCause::Forced };
+    audit_logs::close_all(ctx, audit_copies, cause);
     remove_all_nodes(ctx);
     ctx.state.put_activity_coverage(ActivityCoverage { since: ctx.now });
     let reason_to_deactivate = if *compromised { DeactivationReason::Compromised } else { DeactivationReason::Lost };

@@ -1,6 +1,6 @@
 //! The cluster as a whole: its commands, and queries on its identity, generation and sequence numbers.
 
-pub(crate) mod audit_heads;
+pub(crate) mod audit_logs;
 pub(crate) mod bootstrap;
 pub(crate) mod clock;
 pub(crate) mod join_tokens;

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use audit::{Head, LogName};
 use types::approvals::ApprovalKind;
 use types::limits::{CLOCK_JUMP_MAX, NODES_MAX, VOTERS_MAX};
 use types::{Action, NodeId, Principal, Reason, Refusal, TokenId};
 
-use super::{clock, join_tokens};
+use super::{audit_logs, clock, join_tokens};
 use crate::model::{
-    ActivityCoverage, ClockJump, JoinKind, Node, NodeChange, NodeCommand, NodeInfo, NodeReport, RemovedNode, Reply,
-    Report, SealKind,
+    ActivityCoverage, ClockJump, CloseCause, JoinKind, Node, NodeChange, NodeCommand, NodeInfo, NodeReport,
+    RemovedNode, Reply, Report, SealKind,
 };
 use crate::store::State;
 use crate::subjects::checks;
@@ -55,8 +56,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &NodeCommand) -> Handle
         NodeCommand::Update { node, change } => update(ctx, *node, change),
         NodeCommand::ReportErasure { node, through } => erasure::report_erasure(ctx, *node, *through),
         NodeCommand::Promote { node } => promote(ctx, *node),
-        NodeCommand::Remove { node, final_audit_size, forced, compromised } => {
-            remove(ctx, *node, *final_audit_size, *forced, *compromised)
+        NodeCommand::Remove { node, final_audit_size, copied_head, forced, compromised } => {
+            remove(ctx, *node, *final_audit_size, *copied_head, *forced, *compromised)
         }
         NodeCommand::SettleDeparture { node } => settle_departure(ctx, *node),
     }
@@ -267,12 +268,13 @@ fn check_audit(committed: &Report, report: &NodeReport) -> Result<(), Refusal> {
 }
 
 /// Removes a node from the cluster. Its key is permanently revoked, its authorities stop signing, and its clock no
-/// longer counts. The Raft membership is updated afterward. The audit record states what is known about the end of the
-/// node's audit log.
+/// longer counts. The Raft membership is updated afterward. The node's audit log is closed at the head that
+/// the leader has copied, and the audit record states what is lost of it.
 pub(crate) fn remove(
     ctx: &mut ApplyContext<'_>,
     node: NodeId,
     final_audit_size: Option<u64>,
+    copied_head: Option<Head>,
     forced: bool,
     compromised: bool,
 ) -> HandlerResult {
@@ -288,13 +290,26 @@ pub(crate) fn remove(
     if is_automatic && !ctx.state.nodes().any(|(_, other)| other.is_voter && other.replaces == Some(node)) {
         return refuse(Reason::PermissionDenied, format!("no replacement was admitted for {node}"));
     }
-    let last_report = ctx.state.report(node).cloned();
-    let committed_size = last_report.as_ref().map_or(0, |report| report.audit_size);
+    let log = LogName::Node(node);
+    let committed = ctx.state.audit_head(log).unwrap_or_else(|| Head::empty(log));
+    let committed_size = committed.size;
     let audit_complete = final_audit_size.is_some_and(|size| size <= committed_size);
     if !audit_complete && !forced {
         let message = format!(
             "the end of the audit log of {node} is unknown, only its first {committed_size} records are committed: \
              start the node and try again, or remove it with --force"
+        );
+        return refuse(Reason::PreconditionFailed, message);
+    }
+    if copied_head.is_some_and(|head| head.log != log) {
+        return refuse(Reason::InvalidArgument, format!("the copied head is not a head of {log}"));
+    }
+    let held = copied_head.filter(|head| head.size < committed_size).unwrap_or(committed);
+    if held.size < committed_size && !forced {
+        let message = format!(
+            "the leader has copied only {} of the {committed_size} audit records of {node}: try again, or remove the \
+             node with --force and lose the others",
+            held.size
         );
         return refuse(Reason::PreconditionFailed, message);
     }
@@ -308,6 +323,8 @@ pub(crate) fn remove(
     }
     ctx.audit_text("uses", if all_uses_counted { "all counted" } else { "not all counted" });
     ctx.state.put_revoked_spki(row.info.spki, Principal::Node(node));
+    let cause = if audit_complete { CloseCause::Removed } else { CloseCause::Forced };
+    let closed = audit_logs::close(ctx, node, held, cause);
     ctx.state.remove_node(node);
     peer_unseal::remove_node(ctx, node);
     // The node may hold a lease until it expires, even across a leader change.
@@ -319,9 +336,9 @@ pub(crate) fn remove(
     ctx.bump_trust_revision();
     ctx.audit_text("spki_sha256", &row.info.spki.to_hex());
     ctx.audit_count("audit_size", committed_size);
-    if let Some(report) = last_report {
-        ctx.audit_text("audit_root", &hex(&report.audit_root));
-    }
+    ctx.audit_text("audit_root", &hex(&committed.root.0));
+    ctx.audit_count("audit_lost", committed_size.saturating_sub(closed.head.size));
+    ctx.audit_text("last_seen", &closed.last_seen.to_rfc3339());
     ctx.audit_text("audit", if audit_complete { "fully committed" } else { "unknown after audit_size" });
     ctx.audit_count("forced", u64::from(forced));
     ctx.audit_count("compromised", u64::from(compromised));

@@ -16,6 +16,7 @@ use types::{
 mod registrations;
 
 use crate::activity;
+use crate::audit_logs;
 use crate::certificates::{AUTHORITIES, TRUST_DOMAIN, expires_at, generated_at, jwt_public_key};
 use crate::rng::Rng;
 use crate::root_keys::wrapped_under;
@@ -163,6 +164,7 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
         | Command::Usage(UsageCommand::Count { node, .. })
         | Command::RootKey(RootKeyCommand::Confirm { node, .. }) => Principal::Node(*node),
         Command::Authority(AuthorityCommand::Advance { .. })
+        | Command::Audit(_)
         | Command::Cluster(ClusterCommand::SettleLease { .. })
         | Command::Node(NodeCommand::SettleDeparture { .. })
         | Command::RootKey(RootKeyCommand::Stage { .. })
@@ -199,7 +201,8 @@ fn command(world: &mut World, view: &State) -> Command {
         return root_key_command(world, view);
     }
     match world.rng.below(100) {
-        0..=9 => report(world, view),
+        0..=8 => report(world, view),
+        9 => audit_logs::command(&mut world.rng, view),
         10..=52 => key_command(world, view),
         53..=61 => entry_command(&mut world.rng, view),
         62..=64 => alias_command(&mut world.rng),
@@ -547,6 +550,7 @@ fn membership_command(world: &mut World, view: &State) -> Command {
             Command::Node(NodeCommand::Remove {
                 node,
                 final_audit_size: audit_closed,
+                copied_head: rng.chance(30).then(|| audit::Head::empty(audit::LogName::Node(node))),
                 forced: rng.chance(40),
                 compromised: rng.chance(50),
             })

@@ -1,0 +1,103 @@
+//! What has been pruned, archived and delivered of each audit log, and the logs of removed nodes.
+
+use std::collections::BTreeMap;
+
+use audit::{Frontier, Head, LogName};
+use serde::{Deserialize, Serialize};
+use types::Time;
+
+/// A step of audit log retention, archiving or delivery. Any node may propose one, and repeating one has no effect.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum AuditCommand {
+    /// Removes the oldest records of a log from all nodes.
+    Prune {
+        /// The log.
+        log: LogName,
+        /// The tree of all pruned records. Its size is the index of the first record that is kept.
+        start: Frontier,
+        /// The retention limit that was reached.
+        cause: PruneCause,
+    },
+    /// Records that records `start..end` of a log were uploaded to the archive.
+    Archived {
+        /// The log.
+        log: LogName,
+        /// Index of the first uploaded record.
+        start: u64,
+        /// Index after the last uploaded record.
+        end: u64,
+    },
+    /// Records how far a sink has received the logs.
+    Delivered {
+        /// The sink's name in the configuration file.
+        sink: String,
+        /// The index of the next record to deliver, per log. The cursors of other logs are unchanged.
+        cursors: BTreeMap<LogName, u64>,
+    },
+}
+
+/// Why records are pruned.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum PruneCause {
+    /// The records reached the maximum age.
+    Age,
+    /// The logs reached their size limit.
+    Size,
+}
+
+impl PruneCause {
+    /// Returns the name used in audit records.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Age => "age",
+            Self::Size => "size",
+        }
+    }
+}
+
+/// The retention state of one audit log.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct AuditLog {
+    /// The tree of all pruned records. Its size is the index of the first record that the nodes keep.
+    pub pruned: Frontier,
+    /// Index of the first archived record. The archive holds `archive_start..archive_end` without holes.
+    pub archive_start: u64,
+    /// Index after the last archived record.
+    pub archive_end: u64,
+    /// Set once the log's node is no longer in the cluster.
+    pub closed: Option<ClosedLog>,
+}
+
+/// The end of the audit log of a node that is no longer in the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClosedLog {
+    /// The head up to which the cluster has the log. It covers at least the pruned records.
+    pub head: Head,
+    /// Number of records that the node is known to have written. Those after `head` are not available.
+    pub committed_size: u64,
+    /// When the node last reported, or when it was admitted if it never did.
+    pub last_seen: Time,
+    /// How the node left.
+    pub cause: CloseCause,
+}
+
+/// How the node of a closed log left the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum CloseCause {
+    /// The node stopped serving and committed its final head before it was removed.
+    Removed,
+    /// The node was removed by force or by a quorum recovery, so it may have written records that it never committed.
+    Forced,
+    /// The cluster was restored from a backup, which does not contain the nodes' logs.
+    Restored,
+}
+
+/// The delivery progress of one sink.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AuditSink {
+    /// The index of the next record to deliver, per log.
+    pub cursors: BTreeMap<LogName, u64>,
+    /// Cluster time of the last update.
+    pub updated: Time,
+}

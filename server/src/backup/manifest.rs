@@ -35,7 +35,7 @@ pub struct Manifest {
     pub namespaces: u64,
     /// Number of keys.
     pub keys: u64,
-    /// Number of records in the cluster audit log.
+    /// Number of records of the cluster audit log in the backup, which omits the pruned ones.
     pub audit_leaves: u64,
     /// The recipients that the backup is encrypted to.
     pub recipients: Vec<String>,
@@ -74,7 +74,7 @@ impl Manifest {
             root_epochs,
             namespaces: state.namespaces().count() as u64,
             keys: state.key_count(),
-            audit_leaves: state.cluster_audit_head().size,
+            audit_leaves: unpruned_audit_records(state),
             recipients: recipients.iter().map(ToString::to_string).collect(),
             build: env!("CARGO_PKG_VERSION").to_owned(),
         })
@@ -129,4 +129,9 @@ impl Manifest {
 /// Encodes bytes as lowercase hexadecimal.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Returns the number of records of the cluster audit log that are not pruned.
+pub(super) fn unpruned_audit_records(state: &State) -> u64 {
+    state.cluster_audit_head().size.saturating_sub(state.audit_log(audit::LogName::Cluster).pruned.size())
 }

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
+use audit::{Frontier, LogName};
 use crypto::hash::Sha256;
 use crypto::recipients::{self, Identity};
 use crypto::{LockedSecret, SecretBytes};
@@ -46,6 +47,8 @@ pub(crate) struct BackupContents {
     pub(crate) roots: Vec<RootKey>,
     pub(crate) probes: Vec<Probe>,
     pub(crate) state: State,
+    /// The tree of the state's pruned cluster audit records, followed by the records in the backup.
+    pub(crate) audit: Frontier,
 }
 
 /// Checks the structure and signature of a backup. Blocks, and calls `on_progress` with the number of bytes read so
@@ -133,17 +136,21 @@ impl InspectedBackup {
         Err(BackupError::OtherCluster { found: self.cluster_key_hash, pinned })
     }
 
-    /// Decrypts and reads the whole backup, passing each audit record to `on_leaf`. Blocks.
-    pub(crate) fn decrypt(
-        &self,
-        identities: &[Identity],
-        on_leaf: &mut dyn FnMut(&[u8]) -> io::Result<()>,
-    ) -> Result<BackupContents, BackupError> {
+    /// Decrypts and reads the whole backup. The audit records are only hashed. Blocks.
+    pub(crate) fn decrypt(&self, identities: &[Identity]) -> Result<BackupContents, BackupError> {
         self.read_body(identities, |body| {
             let (roots, probes) = self.read_head(body)?;
             let state = state::read_snapshot(&mut SectionReader::new(body)).map_err(io::Error::other)?;
-            read_leaves(body, on_leaf)?;
-            Ok(BackupContents { roots, probes, state })
+            let mut audit = state.audit_log(LogName::Cluster).pruned;
+            let end = audit.size().saturating_add(self.manifest.audit_leaves);
+            read_leaves(body, &mut |leaf| {
+                if audit.size() >= end {
+                    return Err(invalid("the body has more audit records than the manifest states"));
+                }
+                audit.push(leaf);
+                Ok(())
+            })?;
+            Ok(BackupContents { roots, probes, state, audit })
         })
     }
 

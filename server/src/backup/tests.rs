@@ -3,13 +3,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use audit::{Frontier, LogName};
 use crypto::recipients::{Identity, Recipient};
 use crypto::sign::P256Signer;
 use crypto::{LockedSecret, SecretBytes};
 use kms::wrapping::MaterialWrapContext;
 use state::{
-    ClusterCommand, Command, Entry, KeyCommand, NamespaceCommand, NamespaceSettings, NewCluster, NodeInfo, Proposal,
-    Reply, State,
+    AuditCommand, ClusterCommand, Command, Entry, KeyCommand, NamespaceCommand, NamespaceSettings, NewCluster,
+    NodeInfo, Proposal, PruneCause, Reply, State,
 };
 use types::{
     ClusterId, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, SpkiHash, Time,
@@ -450,6 +451,32 @@ fn restore_options(cluster: &TestCluster, dir: &Path) -> RestoreOptions {
         latest_generation,
         shares: None,
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_starts_the_cluster_log_after_its_pruned_records() {
+    let (mut cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let (node, log, mut start) = (Principal::Node(NodeId(1)), LogName::Cluster, Frontier::new());
+    for leaf in cluster.leaves.drain(..3) {
+        start.push(&leaf);
+    }
+    cluster.apply(node.clone(), AuditCommand::Archived { log, start: 0, end: 3 }.into());
+    cluster.apply(node, AuditCommand::Prune { log, start, cause: PruneCause::Age }.into());
+    let edited = cluster.backup(|parts| parts.leaves.reverse());
+    let error = cluster.verify(&edited).expect_err("records are out of order");
+    assert!(error.to_string().contains("do not match the audit head"), "{error}");
+
+    let options = restore_options(&cluster, dir.path());
+    let task = tokio::task::spawn_blocking(move || {
+        let restored = restore::restore(&options, &mut |_| Ok(())).expect("restores");
+        assert_eq!(restored.verified.audit_leaves, 2);
+        let data = crate::common::data_dir::DataDir::open(&options.config.data_dir).expect("opens");
+        restore::open_audit_store(&data, restored.node, &options.config).expect("opens")
+    });
+    let store = task.await.expect("restores");
+    assert_eq!(store.head(log).map(|head| head.size), Some(6), "the restore should add its own record");
+    assert_eq!(store.leaves(log, 3, 2).await.expect("reads"), cluster.leaves);
+    store.close();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

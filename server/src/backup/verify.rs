@@ -1,15 +1,14 @@
 //! Decrypts a backup in memory and checks that its contents are consistent. Nothing is written to disk.
 
-use std::io;
 use std::path::Path;
 
-use audit::{Frontier, LogName};
 use crypto::recipients::Identity;
 use crypto::sign::P256Signer;
 use kms::wrapping::MaterialWrapContext;
 use state::State;
 use types::{Refusal, SpkiHash};
 
+use super::manifest::unpruned_audit_records;
 use super::read::BackupContents;
 use super::{BackupError, InspectedBackup, RootKey, generation, inspect, probe};
 use crate::keystore::keyring::Keyring;
@@ -65,20 +64,9 @@ pub(crate) fn decrypt_and_verify(
     if found > supported {
         return Err(BackupError::UnsupportedVersion { found, supported });
     }
-    let (mut frontier, max_leaves) = (Frontier::new(), inspected.manifest.audit_leaves);
-    let contents = inspected.decrypt(identities, &mut |leaf| {
-        if frontier.size() >= max_leaves {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the body has more audit records than the manifest states",
-            ));
-        }
-        frontier.push(leaf);
-        Ok(())
-    })?;
-    let BackupContents { roots, probes, state } = contents;
+    let BackupContents { roots, probes, state, audit } = inspected.decrypt(identities)?;
     check_manifest(&inspected, &state, &roots)?;
-    if frontier.head(LogName::Cluster) != state.cluster_audit_head() {
+    if audit != *state.audit_frontier() {
         return Err(damaged("the audit records do not match the audit head in the state"));
     }
     let keyring = keyring(&inspected, &roots)?;
@@ -97,7 +85,7 @@ pub(crate) fn decrypt_and_verify(
         keys: inspected.manifest.keys,
         versions,
         probes: probes.len() as u64,
-        audit_leaves: frontier.size(),
+        audit_leaves: inspected.manifest.audit_leaves,
         inspected,
     };
     Ok(DecryptedBackup { verified, state, roots })
@@ -129,7 +117,7 @@ fn check_manifest(inspected: &InspectedBackup, state: &State, roots: &[RootKey])
         ("active root key", epochs == [state.root_epoch()]),
         ("number of namespaces", manifest.namespaces == state.namespaces().count() as u64),
         ("number of keys", manifest.keys == state.key_count()),
-        ("number of audit records", manifest.audit_leaves == state.cluster_audit_head().size),
+        ("number of audit records", manifest.audit_leaves == unpruned_audit_records(state)),
     ];
     match checks.iter().find(|(_, is_equal)| !is_equal) {
         Some((field, _)) => Err(BackupError::Damaged(format!("manifest and state disagree on the {field}"))),

@@ -36,8 +36,8 @@ pub(crate) fn finish(data: &DataDir) -> Result<(), DataDirError> {
     if !staged.exists() {
         return Ok(());
     }
-    // Keep the previous node's audit log, because it has no other copy. node.json is moved last, so it still has that
-    // node's ID.
+    // Keep the previous node's audit log, because it may have records that were not copied. node.json is moved
+    // last, so it still has that node's ID.
     if let Some(old) = Membership::read(data)?.filter(|_| staged.join("audit").exists() && data.join("audit").exists())
     {
         rename(&data.join("audit"), &data.join(&format!("audit.{}", old.node())))?;

@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, TryAcquireError};
 use types::{Reason, Refusal, limits};
 
+use crate::audit_store::ReadError;
 use crate::backup::Manifest;
 use crate::backup::RootKey;
 use crate::backup::manifest::BackupOrigin;
@@ -87,17 +88,22 @@ impl PreparedBackup {
     /// Writes the backup to `out`. Must run on a blocking thread of the runtime.
     ///
     /// # Errors
-    /// Fails if writing to `out` fails or the audit log cannot be read.
+    /// Fails if writing to `out` fails or the audit log cannot be read, for example because it was pruned meanwhile.
     pub(crate) fn write(&self, out: &mut impl Write) -> io::Result<WrittenBackup> {
-        let (handle, end) = (Handle::current(), self.manifest.audit_leaves);
+        let (handle, end) = (Handle::current(), self.state.cluster_audit_head().size);
         let Self { core: unsealed, state, manifest, recipients, signer, roots, probes, .. } = self;
         let content = BackupContent { manifest, recipients, signer, roots, probes, state };
         write(out, &content, &mut |write_leaf| {
-            let mut next = 0;
+            let mut next = state.audit_log(LogName::Cluster).pruned.size();
             while next < end {
                 let limit = usize::try_from(end - next).unwrap_or(usize::MAX).min(limits::PAGE_SIZE_MAX);
                 let page = handle.block_on(unsealed.audit.leaves(LogName::Cluster, next, limit));
-                let page = page.map_err(io::Error::other)?;
+                let page = page.map_err(|error| match error {
+                    ReadError::Pruned { .. } => io::Error::other(
+                        "the cluster audit log was pruned while the backup was being written: try again",
+                    ),
+                    error => io::Error::other(error),
+                })?;
                 if page.is_empty() {
                     return Err(io::Error::other("the audit log is shorter than expected"));
                 }

@@ -4,6 +4,7 @@ mod activity;
 mod aliases;
 mod approvals;
 mod attestors;
+mod audit_logs;
 mod common;
 mod destroy;
 mod divergence;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Output;
 
 use crate::backup_restore::{parse_json, path_str};
+use crate::membership::wait_for_record;
 use crate::node_join::{ShamirCluster, stderr, stdout, wait_for_socket};
 use crate::support::{
     Cluster, ClusterSpec, Node, command, create_join_token, create_key, status, wait_until, write_private_file,
@@ -172,6 +173,14 @@ async fn cluster_recovers_from_one_surviving_node() {
     stdout(
         &cluster.cli(&cluster.root, &["encrypt", "orders", "--in", path_str(&plain), "--out", path_str(&encrypted)]),
     );
+    // Wait until the survivor has copied the last record of each node.
+    let list = proto::kms::v1::ListKeysRequest { parent: "namespaces/default".into(), ..Default::default() };
+    for node in 0..3 {
+        cluster.node_client(node).await.keys().list(list.clone()).await.expect("lists");
+    }
+    for node_id in 1..=3 {
+        wait_for_record(&cluster.node_client(1).await, node_id, "KeyService.ListKeys").await;
+    }
 
     cluster.nodes[0].kill();
     cluster.nodes[2].kill();
@@ -196,6 +205,9 @@ async fn cluster_recovers_from_one_surviving_node() {
     stdout(&cluster.cli(&cluster.root, &["--addr", &address, "audit", "verify"]));
 
     let client = cluster.node_client(1).await;
+    for node_id in 1..=3 {
+        wait_for_record(&client, node_id, "KeyService.ListKeys").await;
+    }
     cluster.join(&create_join_token(&client, None).await, &[]);
     wait_until("a new node to vote", async || {
         status(&client).await.is_some_and(|status| status.nodes.iter().filter(|node| node.voting).count() == 2)

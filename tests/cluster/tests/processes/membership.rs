@@ -33,6 +33,9 @@ async fn removed_node_stops_serving_and_cannot_rejoin() {
     assert_eq!(rotated.primary_version, 2);
     let removal_record = wait_for_removal_record(&remaining_nodes).await;
     assert!(format!("{removal_record:?}").contains("fully committed"), "{removal_record:?}");
+    for node in (0..3).filter(|node| *node != victim) {
+        wait_for_record(&cluster.node_client(node).await, node_id, "KeyService.ListKeys").await;
+    }
 
     cluster.nodes[victim].stop();
     cluster.nodes[victim].start(&[]);
@@ -164,6 +167,8 @@ async fn replace_works_for_dead_node_and_leader() {
     let leader = cluster.leader(&client).await;
     let (dead, old) = ((leader + 1) % 3, leader);
     let node_client = cluster.short_timeout_client(old).await;
+    cluster.node_client(dead).await.keys().list(list_request()).await.expect("serves");
+    wait_for_record(&node_client, dead as u64 + 1, "KeyService.ListKeys").await;
     // Replace a dead node first, then the leader.
     cluster.nodes[dead].kill();
     for replaced in [dead, old] {
@@ -180,6 +185,19 @@ async fn replace_works_for_dead_node_and_leader() {
     wait_for_removed_error(&node_client).await;
     let remaining_nodes = cluster.client_as(&cluster.root, &[3, 4]).await;
     create_key(&remaining_nodes, "orders").await;
+    // Both nodes joined after the dead node was lost.
+    wait_for_record(&remaining_nodes, dead as u64 + 1, "KeyService.ListKeys").await;
+}
+
+/// Waits until the responding node's copy of a node's audit log has a record of `action`.
+pub(crate) async fn wait_for_record(client: &Client, node_id: u64, action: &str) {
+    wait_until("a record in the copy of a node's audit log", async || {
+        let request =
+            audit::ListRecordsRequest { log: format!("node-{node_id}"), page_size: 1_000, ..Default::default() };
+        let page = client.audit().list(request).await;
+        page.is_ok_and(|page| page.records.iter().any(|record| record.action == action))
+    })
+    .await;
 }
 
 /// Runs `cluster remove` and returns its stdout.

@@ -423,6 +423,12 @@ pub const AUDIT_INDEX_BLOCK: u64 = 256;
 pub const AUDIT_SEARCH_RECORDS_MAX: u64 = 65_536;
 /// Maximum number of index entries that a search call scans. At the limit, it returns a short page with a page token.
 pub const AUDIT_SEARCH_BLOCKS_MAX: u64 = 65_536;
+/// Maximum number of concurrent audit tail streams per node.
+pub const AUDIT_TAILS_MAX: usize = 128;
+/// Maximum number of concurrent audit tail streams per caller on a node.
+pub const AUDIT_TAILS_PER_CALLER_MAX: usize = 8;
+/// Maximum length of an audit tail cursor, which grows by a few bytes with each log.
+pub const AUDIT_CURSOR_BYTES_MAX: usize = 65_536;
 /// Disk space preallocated so that audit records can still be written when the disk is full.
 pub const AUDIT_RESERVE_BYTES: u64 = 256 * 1_024 * 1_024;
 /// Size of the page cache of the audit search index, which can be rebuilt.

@@ -63,7 +63,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &["encrypt", "decrypt", "rewrap", "data-key", "random", "sign", "verify", "mac", "key export", "audit search"],
         &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ],
     ),
-    (&["entry watch", "ca issue"], &[CONNECT, OUTPUT, NAMESPACE]),
+    (&["entry watch", "ca issue", "audit tail"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["role", "operator enroll --role", "attestor set"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     // These take no `--namespace`: they apply to the whole cluster, or another argument sets their scope.
     (
@@ -119,7 +119,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[CONNECT, OUTPUT, LOCAL_READ],
     ),
     (&["bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
-    (&["seal", "backup", "audit tail"], &[CONNECT, OUTPUT]),
+    (&["seal", "backup"], &[CONNECT, OUTPUT]),
     (&["seal add", "seal delete", "cluster drain", "cluster transfer-leader"], &[CONNECT, OUTPUT, &["dry-run"]]),
 ];
 

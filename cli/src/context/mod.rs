@@ -56,6 +56,11 @@ impl Context {
         &self.globals.namespace
     }
 
+    /// Returns the namespace if `--namespace` was given on the command line.
+    pub(crate) fn explicit_namespace(&self) -> Option<&NamespaceName> {
+        self.globals.namespace_is_explicit.then_some(&self.globals.namespace)
+    }
+
     /// Returns the namespace's resource name, `namespaces/{ns}`.
     pub(crate) fn parent(&self) -> String {
         format!("namespaces/{}", self.globals.namespace)

@@ -3,7 +3,7 @@
 use proto::audit::v1::audit_service_client::AuditServiceClient;
 use proto::audit::v1::{
     GetHeadsRequest, GetHeadsResponse, GetInclusionProofRequest, InclusionProof, ListRecordsRequest,
-    ListRecordsResponse, Record, SearchRequest, SearchResponse, TailRequest,
+    ListRecordsResponse, SearchRequest, SearchResponse, TailRequest, TailResponse,
 };
 use proto::cluster::v1::approval_service_client::ApprovalServiceClient;
 use proto::cluster::v1::backup_service_client::BackupServiceClient;
@@ -172,9 +172,9 @@ service! {
     Audit over AuditServiceClient, from audit;
     /// Lists audit records by index.
     local list(ListRecordsRequest) -> ListRecordsResponse = list_records;
-    /// Streams the most recent records, followed by new ones as they are written.
-    stream tail(TailRequest) -> Record = tail;
-    /// Searches audit records, newest first.
+    /// Streams the records of all logs. To resume after an error, call it again with the last message's cursor.
+    stream tail(TailRequest) -> TailResponse = tail;
+    /// Searches all logs, newest first.
     local search(SearchRequest) -> SearchResponse = search;
     /// Returns the size and Merkle root of each log.
     local get_heads(GetHeadsRequest) -> GetHeadsResponse = get_heads;

@@ -8,7 +8,8 @@ pub struct Record {
     /// Position of the record in its log, starting at 0.
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// Canonical JSON encoding of the record. Its RFC 6962 leaf hash is `SHA-256(0x00 || leaf)`.
+    /// Canonical JSON encoding of the record. Its RFC 6962 leaf hash is `SHA-256(0x00 || leaf)`. Empty if the call is
+    /// limited to a namespace and details about another namespace were removed.
     #[prost(bytes = "vec", tag = "3")]
     pub leaf: ::prost::alloc::vec::Vec<u8>,
     /// Time of the event: cluster time in the `cluster` log, and the node's clock in a node's log.
@@ -38,6 +39,15 @@ pub struct Record {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// The caller's `address:port`, for a call over the network.
+    #[prost(string, tag = "12")]
+    pub source: ::prost::alloc::string::String,
+    /// `grpc`, `http` or `admin_socket`. Empty for a node's own work.
+    #[prost(string, tag = "13")]
+    pub front_end: ::prost::alloc::string::String,
+    /// Identifies the credential that the caller authenticated with, if any (docs/spec/audit.md §2).
+    #[prost(string, tag = "14")]
+    pub credential: ::prost::alloc::string::String,
 }
 /// A range of a log whose records are not available.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -78,15 +88,63 @@ pub struct ListRecordsResponse {
     #[prost(uint64, tag = "2")]
     pub log_size: u64,
 }
-/// Request for `AuditService.Tail`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+/// Request for `AuditService.Tail`. A record must match all criteria that are set.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TailRequest {
-    /// Number of existing records to send first. Values above 1,000 are reduced to 1,000.
+    /// Number of existing matching records to send first. Values above 1,000 are reduced to 1,000. Must be 0 if `cursor`
+    /// is set.
     #[prost(uint32, tag = "1")]
     pub limit: u32,
     /// If true, keeps the stream open and sends new records as they are written.
     #[prost(bool, tag = "2")]
     pub follow: bool,
+    /// The `cursor` of a message from any node. The stream continues right after that message.
+    #[prost(string, tag = "3")]
+    pub cursor: ::prost::alloc::string::String,
+    /// Limits the stream to one namespace, as in `SearchRequest`.
+    #[prost(string, tag = "4")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Matches records of exactly this principal.
+    #[prost(string, tag = "5")]
+    pub principal: ::prost::alloc::string::String,
+    /// Matches records of this action, as in `SearchRequest`.
+    #[prost(string, tag = "6")]
+    pub action: ::prost::alloc::string::String,
+    /// Matches records of this resource and of the resources under it.
+    #[prost(string, tag = "7")]
+    pub resource: ::prost::alloc::string::String,
+    /// Matches records at or after this time.
+    #[prost(message, optional, tag = "8")]
+    pub start_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Matches records before this time.
+    #[prost(message, optional, tag = "9")]
+    pub end_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Matches records with this outcome: `allow`, `deny` or `fail`.
+    #[prost(string, tag = "10")]
+    pub outcome: ::prost::alloc::string::String,
+    /// Matches operations that used exactly this encryption context, as in `SearchRequest`.
+    #[prost(btree_map = "string, string", tag = "11")]
+    pub context: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+/// One message of `AuditService.Tail`. It has a record, a gap, or neither if it only reports progress.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TailResponse {
+    /// The next matching record.
+    #[prost(message, optional, tag = "1")]
+    pub record: ::core::option::Option<Record>,
+    /// Records that the stream cannot send. The cursor passes them unless the cause is `missing`, in which case their log
+    /// continues once the node has fetched them.
+    #[prost(message, optional, tag = "2")]
+    pub gap: ::core::option::Option<Gap>,
+    /// Opaque position after this message. It is valid on every node until the cluster is restored or recovered.
+    #[prost(string, tag = "3")]
+    pub cursor: ::prost::alloc::string::String,
+    /// IDs of the nodes that did not respond when the stream started. Their latest records may be delayed.
+    #[prost(uint64, repeated, tag = "4")]
+    pub unreachable_nodes: ::prost::alloc::vec::Vec<u64>,
 }
 /// Request for `AuditService.Search`. A record must match all criteria that are set.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -112,13 +170,20 @@ pub struct SearchRequest {
     /// `next_page_token` from the previous response. Empty for the first page.
     #[prost(string, tag = "7")]
     pub page_token: ::prost::alloc::string::String,
-    /// Matches operations that used exactly this encryption context. The caller must also have permission to encrypt in at
-    /// least one namespace.
+    /// Matches operations that used exactly this encryption context. The caller must also have permission to encrypt: in
+    /// any namespace if it may read all records, and otherwise in `namespace`.
     #[prost(btree_map = "string, string", tag = "8")]
     pub context: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Name of a namespace, such as `pay`. Matches records whose resource is that namespace or is in it. Required if the
+    /// caller's role covers only that namespace.
+    #[prost(string, tag = "9")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Matches records of this action: `Service.Method`, or a method name that only one service has.
+    #[prost(string, tag = "10")]
+    pub action: ::prost::alloc::string::String,
 }
 /// Response for `AuditService.Search`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -129,6 +194,12 @@ pub struct SearchResponse {
     /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
+    /// Every range of records that could not be searched, whether or not it would match. Set only on the first page.
+    #[prost(message, repeated, tag = "3")]
+    pub gaps: ::prost::alloc::vec::Vec<Gap>,
+    /// IDs of the nodes that did not respond. Their latest records may be absent. Set only on the first page.
+    #[prost(uint64, repeated, tag = "4")]
+    pub unreachable_nodes: ::prost::alloc::vec::Vec<u64>,
 }
 /// Request for `AuditService.GetInclusionProof`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -302,12 +373,13 @@ pub mod audit_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Streams the most recent records of the node's two logs, and optionally follows new records.
+        /// Streams the most recent records of all logs, or those after a cursor, and optionally follows new records. The
+        /// records of one log arrive in order. Fails with DRAINING when the node drains or stops: resume on another node.
         pub async fn tail(
             &mut self,
             request: impl tonic::IntoRequest<super::TailRequest>,
         ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::Record>>,
+            tonic::Response<tonic::codec::Streaming<super::TailResponse>>,
             tonic::Status,
         > {
             self.inner
@@ -327,7 +399,7 @@ pub mod audit_service_client {
                 .insert(GrpcMethod::new("chancery.audit.v1.AuditService", "Tail"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Searches the node's two logs and returns matching records, newest first.
+        /// Searches all logs and returns matching records, newest first.
         pub async fn search(
             &mut self,
             request: impl tonic::IntoRequest<super::SearchRequest>,
@@ -427,16 +499,17 @@ pub mod audit_service_server {
         >;
         /// Server streaming response type for the Tail method.
         type TailStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::Record, tonic::Status>,
+                Item = std::result::Result<super::TailResponse, tonic::Status>,
             >
             + std::marker::Send
             + 'static;
-        /// Streams the most recent records of the node's two logs, and optionally follows new records.
+        /// Streams the most recent records of all logs, or those after a cursor, and optionally follows new records. The
+        /// records of one log arrive in order. Fails with DRAINING when the node drains or stops: resume on another node.
         async fn tail(
             &self,
             request: tonic::Request<super::TailRequest>,
         ) -> std::result::Result<tonic::Response<Self::TailStream>, tonic::Status>;
-        /// Searches the node's two logs and returns matching records, newest first.
+        /// Searches all logs and returns matching records, newest first.
         async fn search(
             &self,
             request: tonic::Request<super::SearchRequest>,
@@ -589,7 +662,7 @@ pub mod audit_service_server {
                         T: AuditService,
                     > tonic::server::ServerStreamingService<super::TailRequest>
                     for TailSvc<T> {
-                        type Response = super::Record;
+                        type Response = super::TailResponse;
                         type ResponseStream = T::TailStream;
                         type Future = BoxFuture<
                             tonic::Response<Self::ResponseStream>,

@@ -81,7 +81,8 @@ impl OutcomeKind {
 }
 
 impl Query {
-    fn matches(&self, record: &Record) -> bool {
+    /// Returns whether `record` meets all criteria.
+    pub(crate) fn matches(&self, record: &Record) -> bool {
         let Self { log, principal, resource_prefix, from, until, outcome, context } = self;
         let event = &record.event;
         log.is_none_or(|log| log == record.log)

@@ -116,6 +116,8 @@ pub(crate) struct Node {
     pub(crate) backups: Arc<Semaphore>,
     /// Limits concurrent encryption and decryption streams.
     pub(crate) streams: ConcurrencyLimiter,
+    /// Limits concurrent `AuditService.Tail` streams.
+    pub(crate) audit_tails: ConcurrencyLimiter,
     /// The workers that sign certificates.
     pub(crate) signers: Signers,
     /// Failed unseal attempts since the node was last unsealed. Reported in the audit record of the next successful
@@ -200,6 +202,11 @@ impl Node {
                 "streams",
                 limits::CRYPTO_STREAMS_MAX,
                 limits::CRYPTO_STREAMS_PER_CALLER_MAX,
+            ),
+            audit_tails: ConcurrencyLimiter::new(
+                "audit tails",
+                limits::AUDIT_TAILS_MAX,
+                limits::AUDIT_TAILS_PER_CALLER_MAX,
             ),
             signers,
             failed_unseals: AtomicU64::new(0),

@@ -2,7 +2,7 @@
 
 use policy::roles::{ANY_AUTHENTICATED, SUSPENDED_APPROVER};
 use policy::{AccessRequest, PrincipalAttributes, Resource};
-use types::{Action, Binding, Principal, Reason, Refusal};
+use types::{Action, Binding, NamespaceName, Principal, Reason, Refusal, Scope};
 
 use super::authn::Caller;
 use super::target::Target;
@@ -39,6 +39,13 @@ pub(crate) fn authorize(
         return Ok(());
     }
     if *target == Target::Cluster {
+        if let Some(namespace) = readable_audit_namespace(&bindings, action) {
+            let text = format!(
+                "your role covers only the audit records of a namespace: pass `--namespace {namespace}`, or set \
+                 `namespace` in the request"
+            );
+            return Err(Refusal::new(Reason::PermissionDenied, text));
+        }
         // Every authenticated caller knows that the cluster exists, so "not found" would hide nothing.
         let text = "permission denied: ask an admin for a role that allows this operation";
         return Err(Refusal::new(Reason::PermissionDenied, text));
@@ -75,6 +82,17 @@ fn check_not_suspended(state: &StateView, principal: &Principal, action: Action)
     Err(Refusal::new(Reason::PermissionDenied, text))
 }
 
+/// Returns a namespace in which `bindings` allow `action`, if that is an audit search or tail.
+fn readable_audit_namespace<'a>(bindings: &[&'a Binding], action: Action) -> Option<&'a NamespaceName> {
+    if !matches!(action, Action::SearchRecords | Action::TailRecords) {
+        return None;
+    }
+    bindings.iter().copied().find_map(|binding| match &binding.scope {
+        Scope::Namespace(name) if policy::roles::actions(binding.role).contains(&action) => Some(name),
+        _ => None,
+    })
+}
+
 /// Returns the scope to name in the error when a create or list call is denied. For these calls, "not found" would be
 /// misleading.
 ///
@@ -93,6 +111,8 @@ fn scope_to_report(action: Action, target: &Target) -> Option<String> {
         | A::ListAliases
         | A::ListEntries
         | A::WatchEntries
+        | A::SearchRecords
+        | A::TailRecords
         | A::ListRevocations => target.namespace().ok().map(|namespace| format!("namespace `{namespace}`")),
         _ => None,
     }

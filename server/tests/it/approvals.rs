@@ -160,7 +160,8 @@ async fn approval_allows_one_export_retryable_on_any_node() {
         exports.filter_map(|record| record.detail.get(field).cloned()).collect::<Vec<_>>()
     };
     wait_until("the audit record of the export", WAIT_TIMEOUT, async || {
-        audit_details(&name, "approval").await == [approval_name.as_str()]
+        // The first attempt and the retry on another node each have a record.
+        audit_details(&name, "approval").await == [approval_name.as_str(); 2]
     })
     .await;
     wait_until("the audit record of the consumed approval", WAIT_TIMEOUT, async || {

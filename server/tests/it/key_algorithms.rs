@@ -211,19 +211,9 @@ async fn signatures_verify_on_any_node_and_are_audited() {
     assert_eq!(reason(leader.crypto().verify(unknown).await), Err(Some(Reason::NotFound)));
 
     let search = audit::SearchRequest { resource: signing_key.clone(), page_size: 100, ..Default::default() };
-    let count_signatures = || async {
-        let mut matches = 0;
-        for node in &nodes {
-            let records = node.audit().search(search.clone()).await.map(|matches| matches.records).unwrap_or_default();
-            matches += records.iter().filter(|record| record.action == "CryptoService.Sign").count();
-            assert!(
-                !records.iter().any(|record| format!("{record:?}").contains("a release")),
-                "audit records should not contain the signed message"
-            );
-        }
-        matches
-    };
-    wait_until("an audit record for every signature", WAIT_TIMEOUT, || async { count_signatures().await == 9 }).await;
+    let records = leader.audit().search(search).await.expect("searches").records;
+    assert_eq!(records.iter().filter(|record| record.action == "CryptoService.Sign").count(), 9);
+    assert!(!format!("{records:?}").contains("a release"), "audit records should not contain the signed message");
     cluster.stop_all().await;
 }
 

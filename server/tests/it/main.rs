@@ -4,6 +4,7 @@ mod admin_recovery;
 mod agent_attestation;
 mod approvals;
 mod audit_context_search;
+mod audit_search;
 mod backup_restore;
 mod batch_crypto;
 mod cluster_membership;

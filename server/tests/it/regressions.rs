@@ -73,7 +73,11 @@ async fn audit_tail_ends_when_reader_is_revoked() {
     let reader =
         Identity::self_signed(&signer, "operators/reader", crate::support::now()).expect("build client identity");
     let reader = cluster.client_as(reader).await;
-    let mut tail = reader.audit().tail(TailRequest { limit: 1, follow: true }).await.expect("tail should succeed");
+    let mut tail = reader
+        .audit()
+        .tail(TailRequest { limit: 1, follow: true, ..Default::default() })
+        .await
+        .expect("tail should succeed");
     tail.next().await.expect("reads").expect("first audit record");
     let revoke = wire::RevokeOperatorRequest { name: "operators/reader".into(), ..Default::default() };
     client.operators().revoke(revoke).await.expect("revokes");

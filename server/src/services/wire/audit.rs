@@ -22,6 +22,9 @@ pub(crate) fn record(record: &Record, leaf: Vec<u8>) -> wire::Record {
         reason: event.outcome.reason().map(|reason| reason.as_str().to_owned()).unwrap_or_default(),
         request_id: event.request_id.map(|id| id.to_string()).unwrap_or_default(),
         detail: event.detail.iter().map(|(name, fact)| (name.as_str().to_owned(), format_field(fact))).collect(),
+        source: event.source.map(|source| source.to_string()).unwrap_or_default(),
+        front_end: event.front_end.map(|front_end| front_end.as_str().to_owned()).unwrap_or_default(),
+        credential: event.credential.as_ref().map(ToString::to_string).unwrap_or_default(),
     }
 }
 

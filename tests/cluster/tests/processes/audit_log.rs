@@ -36,14 +36,15 @@ async fn each_request_writes_exactly_one_audit_record() {
         records.iter().filter(|record| record.log == "cluster").count() >= 3 * rounds
     })
     .await;
-    let mut counts = RecordCounts::default();
+    let records = search(&root, "operators/worker").await;
     for node in 0..3 {
         let client = cluster.node_client(node).await;
         let node_log = format!("node-{}", node + 1);
-        counts.add(search(&client, "operators/worker").await, node == 0);
+        assert_eq!(search(&client, "operators/worker").await, records, "every node should find the same records");
+        let last_index = records.iter().filter(|record| record.log == node_log).map(|record| record.index).max();
         wait_until("the node's tree head to be committed", async || {
             let heads = client.audit().get_heads(wire::GetHeadsRequest {}).await.expect("heads");
-            max_log_size(&heads.committed, &node_log) >= counts.node_log_size
+            max_log_size(&heads.committed, &node_log) > last_index.expect("each node should have served requests")
         })
         .await;
         for log in ["cluster", node_log.as_str()] {
@@ -65,14 +66,28 @@ async fn each_request_writes_exactly_one_audit_record() {
     // In each round, three requests succeed, two are denied and two fail. Two of the seven are mutations. The denied
     // mutation is recorded in the leader's local audit log.
     let requests = 3 * rounds;
-    assert_eq!(counts.outcomes, [3 * requests, 2 * requests, 2 * requests], "allow, deny, fail: {counts:?}");
-    assert_eq!(counts.positions.len(), 7 * requests, "each request should have exactly one record");
-    // The CLI merges the records of all nodes into one list.
+    let outcomes =
+        ["allow", "deny", "fail"].map(|outcome| records.iter().filter(|record| record.outcome == outcome).count());
+    assert_eq!(outcomes, [3 * requests, 2 * requests, 2 * requests], "allow, deny, fail: {records:?}");
+    let positions: BTreeSet<_> = records.iter().map(|record| (&record.log, record.index)).collect();
+    assert_eq!(positions.len(), 7 * requests, "each request should have exactly one record");
     let records = cluster
         .cli(&cluster.root, &["audit", "search", "--principal", "operators/worker", "--limit", "9999", "-o", "json"]);
     assert!(records.status.success(), "{}", String::from_utf8_lossy(&records.stderr));
-    let records: Vec<serde_json::Value> = serde_json::from_slice(&records.stdout).expect("JSON array");
-    assert_eq!(records.len(), 7 * requests);
+    let result: serde_json::Value = serde_json::from_slice(&records.stdout).expect("JSON object");
+    assert_eq!(result["records"].as_array().map(Vec::len), Some(7 * requests));
+
+    // A second `audit tail` with the same cursor file prints only the records written since the first.
+    let cursor = cluster.scratch_dir().join("cursor").to_string_lossy().into_owned();
+    let tail = || {
+        let arguments = ["audit", "tail", "--principal", "operators/worker", "--cursor-file", &cursor, "-o", "json"];
+        let output = cluster.cli(&cluster.root, &arguments);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).lines().count()
+    };
+    assert_eq!((tail(), tail()), (10, 0));
+    send_mixed_requests(&cluster.client_as(&worker, &[1]).await).await;
+    assert_eq!(tail(), 7);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -192,35 +207,6 @@ async fn send_mixed_requests(client: &Client) {
     *ciphertext.last_mut().expect("ciphertext should not be empty") ^= 1;
     let decrypt = kms::DecryptRequest { parent: "namespaces/default".into(), ciphertext, ..Default::default() };
     client.crypto().decrypt(decrypt).await.expect_err("corrupted ciphertext should be rejected");
-}
-
-/// Counts search results across nodes. Records of the replicated cluster log are counted only once.
-#[derive(Debug, Default)]
-struct RecordCounts {
-    outcomes: [usize; 3],
-    positions: BTreeSet<(String, u64)>,
-    /// One more than the highest record index seen in the local audit log of the last node queried.
-    node_log_size: u64,
-}
-
-impl RecordCounts {
-    fn add(&mut self, records: Vec<wire::Record>, include_cluster_log: bool) {
-        self.node_log_size = 0;
-        for record in records {
-            if record.log != "cluster" {
-                self.node_log_size = self.node_log_size.max(record.index + 1);
-            } else if !include_cluster_log {
-                continue;
-            }
-            let outcomes = ["allow", "deny", "fail"];
-            let outcome = outcomes
-                .iter()
-                .position(|outcome| **outcome == record.outcome)
-                .expect("outcome should be allow, deny or fail");
-            self.outcomes[outcome] += 1;
-            assert!(self.positions.insert((record.log.clone(), record.index)), "duplicate record {record:?}");
-        }
-    }
 }
 
 /// Returns all audit records of `principal` that the node's search finds.

@@ -27,9 +27,10 @@ async fn results_and_errors_are_json() {
     assert_eq!(decode(&json(&["random"])["data"]).len(), 32);
     assert!(json(&["bundle", "show"])["document"]["keys"].is_array());
 
-    for list in [["key", "list"], ["backup", "list"], ["audit", "search"], ["ca", "status"], ["seal", "status"]] {
+    for list in [["key", "list"], ["backup", "list"], ["ca", "status"], ["seal", "status"]] {
         assert!(json(&list).is_array(), "{list:?}");
     }
+    assert!(json(&["audit", "search"])["records"].is_array());
     assert_eq!(json(&["ca", "status"])[0]["node"], "node-1");
     assert_eq!(json(&["seal", "status"])[0]["node"], "node-1");
 

@@ -140,11 +140,12 @@ async fn learner_serves_requests_and_can_be_promoted() {
     // A learner has no CA. A voter signs the certificate and records it in its own audit log.
     let agent_client =
         cluster.client_as(&agent, &[0]).await.for_address(&address).expect("should create a client for the learner");
-    let before = count_issuances(&client).await;
+    let before = issuance_logs(&client).await;
     let issued = agent_client.svids().issue_x509(issue_request()).await.expect("issues");
     assert_eq!(issued.spiffe_id, "spiffe://test.chancery/ns/default/api");
-    assert_eq!(count_issuances(&client).await, before + 1, "signing node should record the issuance once");
-    assert_eq!(count_issuances(&node_client).await, 0, "learner should not record the issuance");
+    let after = issuance_logs(&node_client).await;
+    assert_eq!(after.len(), before.len() + 1, "signing node should record the issuance once");
+    assert!(after.iter().all(|log| log == "node-1"), "learner should not record the issuance: {after:?}");
     // An unenrolled client cannot get a certificate through the learner either.
     let unenrolled = Operator::new(&cluster.scratch_dir().join("unenrolled"), "agents/unenrolled");
     let unenrolled = cluster
@@ -246,11 +247,13 @@ async fn wait_for_removal_record(client: &Client) -> audit::Record {
     matched.expect("record should exist after the wait")
 }
 
-/// Returns the number of SVID issuances in the responding node's own audit log.
-async fn count_issuances(client: &Client) -> usize {
+/// Returns the name of the audit log that recorded each SVID issuance.
+async fn issuance_logs(client: &Client) -> Vec<String> {
     let request = audit::SearchRequest { principal: "agents/edge".into(), ..Default::default() };
     let records = client.audit().search(request).await.expect("searches").records;
-    records.iter().filter(|record| record.action == "SvidService.IssueX509Svid" && record.outcome == "allow").count()
+    let is_issuance =
+        |record: &audit::Record| record.action == "SvidService.IssueX509Svid" && record.outcome == "allow";
+    records.into_iter().filter(is_issuance).map(|record| record.log).collect()
 }
 
 /// Enrolls an agent and registers an entry for it. Waits for one successful issuance, to confirm that the first voter

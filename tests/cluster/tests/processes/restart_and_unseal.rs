@@ -80,12 +80,12 @@ async fn sealed_node_is_unavailable_until_unsealed() {
     let rotated = other_nodes.keys().rotate(kms::RotateKeyRequest { name: key.clone(), ..Default::default() }).await;
     assert_eq!(rotated.expect("two of three nodes should accept writes").primary_version, 2);
 
-    // The search returns the other nodes' audit records, and reports the sealed node's records as missing.
+    // The search returns the records that the other nodes have, and names the sealed node.
     let result = cluster.cli(&cluster.root, &["audit", "search", "--resource", &key, "-o", "json"]);
-    assert_eq!(result.status.code(), Some(8));
+    assert_eq!(result.status.code(), Some(0));
     let (records, stderr) = (String::from_utf8_lossy(&result.stdout), String::from_utf8_lossy(&result.stderr));
     assert!(records.matches("\"action\"").count() >= 2, "expected records for creation and rotation: {records}");
-    assert!(stderr.contains("missing the records of one node") && stderr.contains(&address), "{stderr}");
+    assert!(stderr.contains(&format!("node-{} did not respond", victim + 1)), "{stderr}");
 
     // The file seal needs no secret from the caller, so it cannot be unsealed remotely.
     let output = cluster.cli(&cluster.root, &["seal", "unseal", "--addr", &address]);

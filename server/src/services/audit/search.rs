@@ -1,0 +1,198 @@
+//! `AuditService.Search`: searches this node's copies of all logs. `Tail` uses the same filter.
+
+use std::collections::BTreeMap;
+
+use ::audit::{Detail, GapCause, Record};
+use proto::audit::v1 as wire;
+use types::{Action, NamespaceName, Principal, Reason, Refusal, Scope};
+
+use crate::audit_store::{self, OutcomeKind};
+use crate::common::{clock, resource_name};
+use crate::node::audit_logs;
+use crate::node::unsealed::StateView;
+use crate::pipeline::authn::Caller;
+use crate::pipeline::authz::authorize;
+use crate::pipeline::query::{Consistency, Query, QueryContext};
+use crate::pipeline::target::Target;
+use crate::services::crypto::encryption::context_pseudonym;
+use crate::services::wire::{audit, kms, page, time};
+
+/// A search that ends at least this long ago does not ask the other nodes for their latest records.
+const RECENT_MS: u64 = 60_000;
+/// Replaces the name of a resource outside the namespace that is searched.
+const OTHER_NAMESPACE: &str = "(another namespace)";
+/// The details of a re-encryption that describe its destination key, or may do so.
+const DESTINATION_DETAILS: [&str; 5] = ["alias", "to_alias", "to_refused_versions", "version", "versions"];
+
+impl Query for wire::SearchRequest {
+    const ACTION: Action = Action::SearchRecords;
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::SearchResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        parse_target(&self.namespace)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::SearchResponse, Detail), Refusal> {
+        let (size, token) = (page::size(self.page_size)?, non_empty(self.page_token.clone()));
+        let filter = Filter::parse(context, Self::ACTION, self)?;
+        let mut response = wire::SearchResponse::default();
+        if token.is_none() {
+            // Both calls use the state from before the wait, so a head that is committed meanwhile is not a gap.
+            let mut gaps = audit_logs::gaps(context.unsealed, &context.state);
+            let is_recent = filter.query.until.is_none_or(|until| until.0.saturating_add(RECENT_MS) > clock::now().0);
+            if is_recent || gaps.iter().any(|gap| gap.cause == GapCause::Missing) {
+                let unreachable = audit_logs::catch_up(context.unsealed).await;
+                response.unreachable_nodes = unreachable.iter().map(|node| node.0).collect();
+                gaps = audit_logs::gaps(context.unsealed, &context.state);
+            }
+            response.gaps = gaps.iter().map(audit::gap).collect();
+        }
+        let page = context.unsealed.audit.search(filter.query.clone(), size, token).await?;
+        response.records = page.records.iter().map(|record| filter.to_wire(record)).collect();
+        response.next_page_token = page.next.unwrap_or_default();
+        let detail = Detail::new().count("items", response.records.len() as u64);
+        Ok((response, detail))
+    }
+}
+
+/// The records that an authorized call asks for and may see.
+///
+/// The scope comes from the target that was authorized. Page tokens and cursors hold only positions, so they cannot
+/// widen it.
+pub(super) struct Filter {
+    pub(super) query: audit_store::Query,
+    /// The resource name of the namespace that the call is limited to.
+    namespace: Option<String>,
+}
+
+impl Filter {
+    /// Parses the criteria of `request` for a call of `action`.
+    ///
+    /// # Errors
+    /// Fails if a criterion is malformed or outside the namespace, or if the caller may not search by context.
+    pub(super) fn parse(
+        context: &QueryContext<'_>,
+        action: Action,
+        request: wire::SearchRequest,
+    ) -> Result<Self, Refusal> {
+        let namespace = match context.target {
+            Target::Namespace(name) => {
+                context.state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+                Some(context.target.to_string())
+            }
+            _ => None,
+        };
+        let resource_prefix = match (non_empty(request.resource), &namespace) {
+            (Some(resource), Some(namespace)) if !is_within(&resource, namespace) => {
+                let text = format!("`{resource}` is not in `{namespace}`: name a resource of that namespace");
+                return Err(Refusal::new(Reason::InvalidArgument, text));
+            }
+            (resource, _) => resource.or_else(|| namespace.clone()),
+        };
+        let query = audit_store::Query {
+            principal: non_empty(request.principal).as_deref().map(parse_principal).transpose()?,
+            action: non_empty(request.action).as_deref().map(parse_action).transpose()?,
+            resource_prefix,
+            from: request.start_time.as_ref().map(|start| time::time("start_time", start)).transpose()?,
+            until: request.end_time.as_ref().map(|end| time::time("end_time", end)).transpose()?,
+            outcome: non_empty(request.outcome).as_deref().map(parse_outcome).transpose()?,
+            context: search_context_pseudonym(context, action, request.context)?,
+            ..audit_store::Query::default()
+        };
+        Ok(Self { query, namespace })
+    }
+
+    /// Converts a matching record to wire form, without what it says about other namespaces.
+    pub(super) fn to_wire(&self, record: &Record) -> wire::Record {
+        // The encoding is canonical, so encoding the record again yields its Merkle leaf.
+        let mut record = audit::record(record, record.to_leaf());
+        let Some(namespace) = &self.namespace else { return record };
+        let is_foreign = |value: &str| value.starts_with("namespaces/") && !is_within(value, namespace);
+        if record.detail.get("to").is_some_and(|key| is_foreign(key)) {
+            record.detail.retain(|name, _| !DESTINATION_DETAILS.contains(&name.as_str()));
+        }
+        for value in record.detail.values_mut().filter(|value| is_foreign(value)) {
+            OTHER_NAMESPACE.clone_into(value);
+            record.leaf.clear();
+        }
+        record
+    }
+}
+
+/// Returns the target of a call with this `namespace` field.
+pub(super) fn parse_target(namespace: &str) -> Result<Target, Refusal> {
+    if namespace.is_empty() {
+        return Ok(Target::Cluster);
+    }
+    NamespaceName::parse(namespace).map(Target::Namespace).map_err(resource_name::invalid_name)
+}
+
+fn non_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
+}
+
+/// Returns whether `resource` is the namespace with the resource name `namespace`, or is in it.
+fn is_within(resource: &str, namespace: &str) -> bool {
+    resource.strip_prefix(namespace).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+fn parse_principal(text: &str) -> Result<Principal, Refusal> {
+    Principal::parse(text).ok_or_else(|| {
+        let text =
+            format!("`{text}` is not a valid principal: use operators/{{name}}, agents/{{name}} or a full SPIFFE ID");
+        Refusal::new(Reason::InvalidArgument, text)
+    })
+}
+
+fn parse_outcome(text: &str) -> Result<OutcomeKind, Refusal> {
+    OutcomeKind::parse(text).ok_or_else(|| {
+        Refusal::new(Reason::InvalidArgument, format!("`{text}` is not a valid outcome: use allow, deny or fail"))
+    })
+}
+
+/// Parses `Service.Method`, or a method name that only one service has.
+fn parse_action(text: &str) -> Result<Action, Refusal> {
+    let has_method = |action: &Action| action.as_str().split_once('.').is_some_and(|(_, method)| method == text);
+    let mut candidates = Action::ALL.iter().copied().filter(has_method);
+    let unique = candidates.next().filter(|_| candidates.next().is_none());
+    Action::parse(text).or(unique).ok_or_else(|| {
+        let text = format!("`{text}` does not name one action: use `Service.Method`, such as `CryptoService.Decrypt`");
+        Refusal::new(Reason::InvalidArgument, text)
+    })
+}
+
+/// Returns the pseudonym of the encryption context to search for, or `None` if `pairs` is empty.
+///
+/// Audit records hide encryption contexts, and searching by context would let a reader test guesses, such as a customer
+/// name. The caller therefore also needs permission to encrypt in a namespace whose records it may read. Such a caller
+/// learns nothing new: it could encrypt with the guessed context, read the resulting audit record, and look for the
+/// same pseudonym in other records.
+fn search_context_pseudonym(
+    context: &QueryContext<'_>,
+    action: Action,
+    pairs: BTreeMap<String, String>,
+) -> Result<Option<[u8; 32]>, Refusal> {
+    if pairs.is_empty() {
+        return Ok(None);
+    }
+    let principal = &context.caller.principal;
+    let may = |action: Action, target: &Target| authorize(&context.state, principal, action, target).is_ok();
+    let (may_encrypt, place) = if may(action, &Target::Cluster) {
+        let may_encrypt = context.state.bindings_of(principal).any(|binding| match &binding.scope {
+            Scope::Cluster => may(Action::Encrypt, &Target::Cluster),
+            Scope::Namespace(name) => may(Action::Encrypt, &Target::Namespace(name.clone())),
+        });
+        (may_encrypt, "any")
+    } else {
+        (may(Action::Encrypt, context.target), "this")
+    };
+    if !may_encrypt {
+        let text = format!(
+            "searching by encryption context also requires permission to encrypt: ask an admin for the role \
+             `key-encrypter` in {place} namespace"
+        );
+        return Err(Refusal::new(Reason::PermissionDenied, text));
+    }
+    context_pseudonym(context, &kms::parse_encryption_context(pairs)?).map(Some)
+}

@@ -1,0 +1,184 @@
+//! Tests for searching and tailing the logs of all nodes from one node, and for the scope of a namespace's auditor.
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use chancery_client::{Client, Error, ResponseStream};
+use proto::audit::v1::{Record, SearchRequest, TailRequest, TailResponse};
+use proto::cluster::v1 as wire;
+use proto::kms::v1 as kms;
+use types::{Reason, limits};
+
+use crate::key_aliases::enroll_operator;
+use crate::support::Cluster;
+
+const KEY: &str = "namespaces/default/keys/orders";
+const OTHER_KEY: &str = "namespaces/default2/keys/orders";
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn one_node_searches_and_resumes_all_logs() {
+    let mut cluster = Cluster::form(3).await;
+    let leader = cluster.leader().await;
+    let (stopped, survivor) = ((leader + 1) % 3, (leader + 2) % 3);
+    let nodes = [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await];
+    let node = |index: usize| nodes.get(index).expect("three nodes");
+    create_key(node(leader), "namespaces/default").await;
+    let follow = TailRequest { action: "GetKey".into(), follow: true, ..Default::default() };
+    let mut first_stream = node(stopped).audit().tail(follow.clone()).await.expect("tails");
+    assert_eq!(next_message(&mut first_stream).await.record, None, "the stream should start with a cursor");
+    for client in nodes.iter().chain(&nodes) {
+        get_key(client).await;
+    }
+
+    // There is no wait: the search itself fetches the calls that were just made on the other nodes.
+    let search = SearchRequest { action: "KeyService.GetKey".into(), ..Default::default() };
+    let page = node(survivor).audit().search(search.clone()).await.expect("searches");
+    let logs: BTreeSet<&str> = page.records.iter().map(|record| record.log.as_str()).collect();
+    assert_eq!((page.records.len(), Vec::from_iter(logs)), (6, vec!["node-1", "node-2", "node-3"]));
+    assert!(page.gaps.is_empty() && page.unreachable_nodes.is_empty(), "{page:?}");
+    assert!(page.records.iter().all(|record| record.source.starts_with("127.") && record.front_end == "grpc"));
+
+    // A cursor from the middle of the newest records resumes on another node.
+    let newest = read_tail(node(leader), TailRequest { limit: 4, follow: false, ..follow.clone() }).await;
+    let (oldest, rest) = newest.split_first().expect("should have messages");
+    let resume = TailRequest { cursor: oldest.cursor.clone(), follow: false, ..follow.clone() };
+    let resumed = records(&read_tail(node(survivor), resume).await);
+    assert_eq!((resumed.len(), positions(&resumed)), (3, positions(&records(rest))));
+
+    // Read two records, lose the node, and read the others from another node.
+    let (mut seen, mut cursor) = (Vec::new(), String::new());
+    while seen.len() < 2 {
+        let message = next_message(&mut first_stream).await;
+        seen.extend(message.record);
+        cursor = message.cursor;
+    }
+    drop(first_stream);
+    cluster.stop(stopped).await;
+    let mut second_stream = node(survivor).audit().tail(TailRequest { cursor, ..follow }).await.expect("resumes");
+    get_key(node(leader)).await;
+    while seen.len() < 7 {
+        seen.extend(next_message(&mut second_stream).await.record);
+    }
+    let page = node(survivor).audit().search(search).await.expect("searches");
+    assert_eq!(page.unreachable_nodes, [stopped as u64 + 1]);
+    assert_eq!(page.records.len(), 7, "the stopped node's records should still be found");
+    assert_eq!(positions(&seen), positions(&page.records));
+    drop(second_stream);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn namespace_auditor_sees_only_its_namespace() {
+    let cluster = Cluster::form(1).await;
+    let admin = cluster.client().await;
+    // One name is a prefix of the other.
+    let create = wire::CreateNamespaceRequest { namespace_id: "default2".into(), ..Default::default() };
+    admin.namespaces().create(create).await.expect("creates");
+    let start = read_tail(&admin, TailRequest::default()).await.pop().expect("should send a cursor").cursor;
+    create_key(&admin, "namespaces/default").await;
+    create_key(&admin, "namespaces/default2").await;
+    let encrypt = kms::EncryptRequest { name: KEY.into(), plaintext: b"x".to_vec(), ..Default::default() };
+    let ciphertext = admin.crypto().encrypt(encrypt).await.expect("encrypts").ciphertext;
+    let (parent, destination_name) = ("namespaces/default".to_owned(), OTHER_KEY.to_owned());
+    let rewrap = kms::ReEncryptRequest { parent, ciphertext, destination_name, ..Default::default() };
+    admin.crypto().re_encrypt(rewrap).await.expect("re-encrypts");
+    let auditor = enroll_operator(&cluster, "eve", Some(("auditor", "namespaces/default"))).await;
+
+    // The cursor comes from an admin's stream of the whole cluster.
+    let scoped = SearchRequest { namespace: "default".into(), ..Default::default() };
+    let tail = TailRequest { namespace: "default".into(), ..Default::default() };
+    for found in [
+        auditor.audit().search(scoped.clone()).await.expect("searches").records,
+        records(&read_tail(&auditor, TailRequest { limit: 100, ..tail.clone() }).await),
+        records(&read_tail(&auditor, TailRequest { cursor: start, ..tail.clone() }).await),
+    ] {
+        for record in &found {
+            assert!(format!("{}/", record.resource).starts_with("namespaces/default/"), "{record:?}");
+            let content = format!("{:?} {}", record.detail, String::from_utf8_lossy(&record.leaf));
+            assert!(!content.contains("default2"), "{content}");
+        }
+        let rewrap = found.iter().find(|record| record.action == "CryptoService.ReEncrypt").expect("is in scope");
+        assert!(rewrap.detail.contains_key("source_version") && !rewrap.detail.contains_key("version"), "{rewrap:?}");
+    }
+
+    let unscoped = auditor.audit().search(SearchRequest::default()).await.expect_err("needs a namespace");
+    assert!(unscoped.to_string().contains("--namespace default"), "{unscoped}");
+    let first_page = SearchRequest { page_size: 1, ..Default::default() };
+    let page_token = admin.audit().search(first_page).await.expect("searches").next_page_token;
+    let context = [("tenant".to_owned(), "acme".to_owned())].into();
+    let by_context = SearchRequest { context, ..scoped.clone() };
+    grant_encrypter(&admin, "namespaces/default2").await;
+    for (request, expected) in [
+        (SearchRequest { namespace: "default2".into(), ..Default::default() }, Reason::PermissionDenied),
+        (SearchRequest { namespace: "absent".into(), ..Default::default() }, Reason::PermissionDenied),
+        (SearchRequest { resource: OTHER_KEY.into(), ..scoped.clone() }, Reason::InvalidArgument),
+        (SearchRequest { resource: "namespaces/".into(), ..scoped.clone() }, Reason::InvalidArgument),
+        (SearchRequest { action: "Nothing".into(), ..scoped.clone() }, Reason::InvalidArgument),
+        (SearchRequest { page_token, ..scoped.clone() }, Reason::InvalidArgument),
+        (by_context.clone(), Reason::PermissionDenied),
+    ] {
+        assert_eq!(reason(auditor.audit().search(request.clone()).await), Some(expected), "{request:?}");
+    }
+    for (request, expected) in [
+        (TailRequest::default(), Reason::PermissionDenied),
+        (TailRequest { namespace: "default2".into(), ..Default::default() }, Reason::PermissionDenied),
+        (TailRequest { resource: OTHER_KEY.into(), ..tail.clone() }, Reason::InvalidArgument),
+        (TailRequest { cursor: "AAAA".into(), ..tail.clone() }, Reason::InvalidArgument),
+    ] {
+        assert_eq!(reason(auditor.audit().tail(request.clone()).await), Some(expected), "{request:?}");
+    }
+    grant_encrypter(&admin, "namespaces/default").await;
+    auditor.audit().search(by_context).await.expect("may encrypt in the namespace");
+
+    let follow = TailRequest { follow: true, ..tail };
+    let mut streams = Vec::new();
+    for _ in 0..limits::AUDIT_TAILS_PER_CALLER_MAX {
+        streams.push(auditor.audit().tail(follow.clone()).await.expect("is within the limit"));
+    }
+    assert_eq!(reason(auditor.audit().tail(follow).await), Some(Reason::LimitExceeded));
+    drop(streams);
+    cluster.stop_all().await;
+}
+
+async fn create_key(client: &Client, parent: &str) {
+    let request = kms::CreateKeyRequest { parent: parent.into(), key_id: "orders".into(), ..Default::default() };
+    client.keys().create(request).await.expect("creates");
+}
+
+async fn get_key(client: &Client) {
+    client.keys().get(kms::GetKeyRequest { name: KEY.into() }).await.expect("key should exist");
+}
+
+async fn grant_encrypter(admin: &Client, scope: &str) {
+    let binding =
+        Some(wire::Binding { principal: "operators/eve".into(), role: "key-encrypter".into(), scope: scope.into() });
+    admin.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await.expect("grants");
+}
+
+async fn next_message(stream: &mut ResponseStream<TailResponse>) -> TailResponse {
+    let message = tokio::time::timeout(MESSAGE_TIMEOUT, stream.next()).await.expect("a message should arrive");
+    message.expect("stream should not fail").expect("stream should not end")
+}
+
+/// Returns all messages of a stream that does not follow the logs.
+async fn read_tail(client: &Client, request: TailRequest) -> Vec<TailResponse> {
+    let (mut stream, mut messages) = (client.audit().tail(request).await.expect("tails"), Vec::new());
+    while let Some(message) = stream.next().await.expect("stream should not fail") {
+        messages.push(message);
+    }
+    messages
+}
+
+fn records(messages: &[TailResponse]) -> Vec<Record> {
+    messages.iter().filter_map(|message| message.record.clone()).collect()
+}
+
+fn positions(records: &[Record]) -> BTreeSet<(String, u64)> {
+    records.iter().map(|record| (record.log.clone(), record.index)).collect()
+}
+
+fn reason<T>(result: Result<T, Error>) -> Option<Reason> {
+    result.err().and_then(|error| error.reason())
+}

@@ -30,6 +30,10 @@ pub(crate) struct Metrics {
     pub lease: Gauge<i64, AtomicI64>,
     /// Number of records in the node's own audit log.
     pub audit_records: Gauge<i64, AtomicI64>,
+    /// Committed audit records that are not archived yet. Always 0 if no archive is configured.
+    pub audit_archive_lag: Gauge<i64, AtomicI64>,
+    /// Number of failed attempts to archive audit records.
+    pub audit_archive_failures: Counter<u64, AtomicU64>,
     /// Seconds by which the node's clock is ahead of the cluster's median clock.
     clock_skew: Gauge<f64, AtomicU64>,
     /// Nodes, including this one, whose latest state hash equals ours at the same index.
@@ -119,6 +123,7 @@ impl Default for Metrics {
         let backups_failed =
             counter("backup_failures", "Backups that could not be written to this node's backup directory");
         let journal_failures = counter("journal_failures", "Failed writes to the revocation journal");
+        let audit_archive_failures = counter("audit_archive_failures", "Failed attempts to archive audit records");
         let usage = UsageCounters {
             leased: counter("usage_blocks", "Usage quota blocks granted to this node"),
             refused: counter(
@@ -157,6 +162,8 @@ impl Default for Metrics {
             ),
             api_root_expiry: gauge("api_root_expiry_timestamp_seconds", "When the active API root expires"),
             clock_skew,
+            audit_archive_lag: gauge("audit_archive_lag_records", "Committed audit records that are not archived yet"),
+            audit_archive_failures,
             rotations_due: gauge("rotations_due", "Keys that are overdue for rotation"),
             admin_credentials_expiring: gauge(
                 "admin_credentials_expiring",

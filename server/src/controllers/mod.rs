@@ -4,6 +4,7 @@
 //! of the leader. A loop that only drives one component of the `node` layer is defined with that component.
 
 mod admin_expiry;
+mod audit_archive;
 mod audit_replication;
 mod audit_threads;
 mod authn_failures;
@@ -61,6 +62,7 @@ pub(crate) fn start(
     tasks.spawn("root key rotation", RootKeyRotator { node: node(), unsealed: unsealed() }.run());
 
     // These return at once unless they are configured.
+    tasks.spawn_finite("audit archive", audit_archive::run(node(), unsealed()));
     tasks.spawn_finite("scheduled backups", BackupScheduler { node: node(), unsealed: unsealed() }.run());
     tasks.spawn_finite("revocation journal", unsealed().run_journal_sync());
 

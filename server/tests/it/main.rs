@@ -3,6 +3,7 @@
 mod admin_recovery;
 mod agent_attestation;
 mod approvals;
+mod audit_archive;
 mod audit_context_search;
 mod audit_search;
 mod backup_restore;

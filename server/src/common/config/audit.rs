@@ -1,10 +1,12 @@
 //! The `[audit]` settings: retention, the archive and the sinks (docs/operate/audit.md).
 
+use std::path::Path;
+
 use bytesize::ByteSize;
 use serde::Deserialize;
 use types::Millis;
 
-use super::ConfigError;
+use super::{ArchiveConfig, ArchiveSettings, ConfigError};
 
 /// Default for `audit.max_age`: a year, and a month to spare for a yearly review.
 const MAX_AGE_DEFAULT: Millis = Millis::from_hours(400 * 24);
@@ -27,6 +29,8 @@ pub struct AuditSettings {
     pub min_age: Option<String>,
     /// What to do when the logs reach `max_size` and the oldest records are not archived.
     pub when_full: Option<WhenFull>,
+    /// The archive, to which records are copied before they are pruned.
+    pub archive: Option<ArchiveSettings>,
 }
 
 /// What a node does when its audit logs are full and the oldest records are not archived.
@@ -52,6 +56,8 @@ pub struct AuditConfig {
     pub min_age: Millis,
     /// What to do when the logs are full and the oldest records are not archived.
     pub when_full: WhenFull,
+    /// The archive, if one is configured.
+    pub archive: Option<ArchiveConfig>,
 }
 
 impl AuditSettings {
@@ -60,7 +66,7 @@ impl AuditSettings {
         Self { reserve_bytes: overrides.reserve_bytes.or(self.reserve_bytes), ..self }
     }
 
-    pub(super) fn resolve(self) -> Result<AuditConfig, ConfigError> {
+    pub(super) fn resolve(self, data_dir: &Path) -> Result<AuditConfig, ConfigError> {
         let max_age = parse_duration("max_age", self.max_age.as_deref())?.unwrap_or(MAX_AGE_DEFAULT);
         let min_age = parse_duration("min_age", self.min_age.as_deref())?.unwrap_or(MIN_AGE_DEFAULT.min(max_age));
         if min_age > max_age || min_age < Millis::from_secs(1) {
@@ -69,13 +75,15 @@ impl AuditSettings {
         if self.max_size.is_some_and(|size| size < MAX_SIZE_MIN) {
             return Err(ConfigError::Audit(format!("`max_size` must be at least {MAX_SIZE_MIN}")));
         }
-        let has_archive = false;
+        let archive = self.archive.map(|archive| archive.resolve(data_dir)).transpose()?;
+        let has_archive = archive.is_some();
         Ok(AuditConfig {
             reserve_bytes: self.reserve_bytes,
             max_bytes: self.max_size.map(|size| size.as_u64()),
             max_age,
             min_age,
             when_full: self.when_full.unwrap_or(if has_archive { WhenFull::Refuse } else { WhenFull::Prune }),
+            archive,
         })
     }
 }

@@ -8,8 +8,8 @@ use serde::Deserialize;
 
 use super::ConfigError;
 
-/// How long startup waits for the journal's file system.
-const PATH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long startup waits for the file system of the journal or the audit archive.
+pub(super) const PATH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The location of the revocation journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -46,7 +46,7 @@ fn path_problem(file: &Path, data_dir: &Path) -> Option<&'static str> {
 }
 
 /// Makes a path absolute and resolves symbolic links in the part of it that exists.
-fn resolve_path(path: &Path) -> PathBuf {
+pub(super) fn resolve_path(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let existing = path.ancestors().find_map(|part| Some((part, part.canonicalize().ok()?)));
     existing.map_or_else(

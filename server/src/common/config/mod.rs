@@ -5,6 +5,7 @@
 //! unknown key is an error that reports the line and the expected keys.
 
 mod audit;
+mod audit_archive;
 mod journal;
 mod pkcs11;
 mod tls;
@@ -19,6 +20,7 @@ use serde::Deserialize;
 use types::Millis;
 
 pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
+pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
 pub use journal::JournalSettings;
 pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
 pub use state::SealKind;
@@ -461,6 +463,7 @@ impl Config {
         let data_dir = data_dir.ok_or(ConfigError::NoDataDir)?;
         Ok(Self {
             journal: journal.resolve(&data_dir)?,
+            audit: audit.resolve(&data_dir)?,
             data_dir,
             api: api.resolve(([0, 0, 0, 0], 7443)),
             api_certificate: tls.resolve()?,
@@ -470,7 +473,6 @@ impl Config {
             seal: kind,
             passphrase_file: seal.passphrase_file,
             hsm,
-            audit: audit.resolve()?,
             backup: backup.resolve()?,
             log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
             log_format: log.format.unwrap_or_default(),
@@ -533,6 +535,11 @@ mod tests {
         let token = seal.pkcs11.clone();
         assert!(token.slot.is_none() && token.key.is_some() && token.resolve().is_ok_and(|token| token.is_some()));
         assert!(log.level.is_some() && log.format.is_some() && audit.reserve_bytes.is_some());
+        assert!(audit.max_size.is_some() && audit.max_age.is_some() && audit.min_age.is_some());
+        assert!(audit.when_full.is_some() && audit.clone().resolve(Path::new("/var/lib/chancery")).is_ok());
+        let archive = audit.archive.as_ref().expect("the archive is configured");
+        assert!(archive.endpoint.is_some() && archive.region.is_some());
+        assert!(archive.ca_file.is_some() && archive.interval.is_some());
         for port in [&api, &peer] {
             assert!(port.listen.is_some() && port.advertise.is_some());
         }

@@ -18,7 +18,7 @@ use proto::cluster::v1::seal_service_client::SealServiceClient;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{RootKeyRef, UnsealPeerRequest};
 use server::Config;
-use server::config::{BackupSettings, SealKind, WebSettings};
+use server::config::{ArchiveSettings, BackupSettings, SealKind, WebSettings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -38,12 +38,13 @@ pub(crate) struct ClusterOptions {
     pub(crate) trust_domain: &'static str,
     /// Web listener settings, or `None` for no web port. Each node sets its own listen address.
     pub(crate) web: Option<WebSettings>,
+    pub(crate) archive: Option<ArchiveSettings>,
 }
 
 impl Default for ClusterOptions {
     fn default() -> Self {
         let (backup, trust_domain) = (BackupSettings::default(), "test.chancery");
-        Self { size: 1, seal: SealKind::File, backup, trust_domain, web: None }
+        Self { size: 1, seal: SealKind::File, backup, trust_domain, web: None, archive: None }
     }
 }
 
@@ -95,7 +96,7 @@ impl Cluster {
     }
 
     async fn bootstrap(dir: tempfile::TempDir, options: ClusterOptions, journal_dir: Option<&Path>) -> Self {
-        let ClusterOptions { size, seal, backup, trust_domain, web } = options;
+        let ClusterOptions { size, seal, backup, trust_domain, web, archive } = options;
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
         let node = |n: usize| {
@@ -104,6 +105,7 @@ impl Cluster {
             let mut node = Node::new(dir.path().join(format!("node-{n}")), seal);
             node.backup = backup;
             node.web = web.clone();
+            node.archive = archive.clone();
             node.journal = journal_dir.map(|dir| dir.join(format!("{n}.journal")));
             node
         };

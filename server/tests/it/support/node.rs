@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use server::Config;
-use server::config::{BackupSettings, SealKind, Settings, WebSettings};
+use server::config::{ArchiveSettings, BackupSettings, SealKind, Settings, WebSettings};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -18,6 +18,7 @@ pub(super) struct Node {
     pub(super) backup: BackupSettings,
     pub(super) journal: Option<PathBuf>,
     pub(super) web: Option<WebSettings>,
+    pub(super) archive: Option<ArchiveSettings>,
     /// Whether the node joins as a learner.
     pub(super) learner: bool,
     /// IP address of the node's peer port.
@@ -47,6 +48,7 @@ impl Node {
             backup,
             journal,
             web: None,
+            archive: None,
             learner: false,
             peer_ip,
             running: None,
@@ -75,6 +77,7 @@ impl Node {
         settings.health.listen = listen(self.ports[2]);
         settings.seal.kind = Some(self.seal);
         settings.audit.reserve_bytes = Some(1024 * 1024);
+        settings.audit.archive = self.archive.clone();
         settings.backup = self.backup.clone();
         settings.journal.file = self.journal.clone();
         if let Some(web) = &self.web {

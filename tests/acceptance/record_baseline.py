@@ -4,6 +4,7 @@ The node runs with its clock set back, so every credential and authority in the 
 test that opens the baseline therefore behaves the same today as it will in ten years.
 """
 
+import re
 import shutil
 from pathlib import Path
 
@@ -93,11 +94,18 @@ def record(cluster, out):
         segment.write_bytes(segment.read_bytes().rstrip(b"\0") + bytes(64))
 
 
+def record_actions(out):
+    """Lists the actions that this build knows. A test requires `since N` on any other."""
+    actions = re.findall(r'= "(\w+)"\."(\w+)",', (tools.REPOSITORY / "types/src/action.rs").read_text())
+    (out / "actions.txt").write_text("".join(f"{service}.{method}\n" for service, method in sorted(actions)))
+
+
 def main():
     with Cluster(clock_offset=-AGE) as cluster:
         out = Path(cluster.directory, "baseline")
         out.mkdir()
         record(cluster, out)
+        record_actions(out)
         for path in out.iterdir():
             shutil.rmtree(BASELINE / path.name, ignore_errors=True)
         shutil.copytree(out, BASELINE, dirs_exist_ok=True)

@@ -89,27 +89,20 @@ async fn rotate_until(client: Client, n: u32, stop: Arc<AtomicBool>) {
     }
 }
 
-/// Compares the latency of a fenced change (disable) with an unfenced one (enable) while all nodes are up.
+/// While all nodes are up, the leader asks them whether they have applied a change. If it waited for their leases to
+/// be renewed or to expire, these calls, which are not retried, would return `PROPAGATION_PENDING`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn fence_is_fast_when_all_nodes_are_up() {
+async fn fence_does_not_wait_for_leases_when_all_nodes_are_up() {
     let cluster = Cluster::form(3).await;
     let leader = cluster.leader().await;
     let client = cluster.node_client(leader).await;
     let (name, _) = create_key_and_encrypt(&client, "orders").await;
-    let (mut fenced, mut unfenced) = (Vec::new(), Vec::new());
-    for _ in 0..60 {
-        let started = Instant::now();
-        disable(&client, &name).await.expect("disables");
-        fenced.push(started.elapsed());
-        let started = Instant::now();
+    for round in 0..10 {
+        let request_id = chancery_client::api::request_id();
+        let request = kms::DisableKeyRequest { name: name.clone(), request_id, ..Default::default() };
+        assert_eq!(raw_disable(&cluster, leader, &request).await, Ok(()), "round {round}");
         enable(&client, &name).await;
-        unfenced.push(started.elapsed());
     }
-    fenced.sort();
-    unfenced.sort();
-    let (fenced, unfenced) = (fenced[30], unfenced[30]);
-    println!("median of 60: disable {fenced:?}, enable {unfenced:?}");
-    assert!(fenced < unfenced + Duration::from_millis(100), "fenced {fenced:?}, not fenced {unfenced:?}");
     cluster.stop_all().await;
 }
 

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use chancery_client::{Client, Error};
 use proto::cluster::v1 as wire;
@@ -13,23 +12,22 @@ use types::Reason;
 use crate::crash_under_load::{LoadState, check_versions, start_readers, write};
 use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, status, wait_until};
 
-/// Number of leadership transfers to measure.
+/// Number of leadership transfers to make.
 const TRANSFERS: usize = 12;
-/// Maximum time without an acknowledged write during a leadership transfer. The target of 150 ms is measured on an idle
-/// machine. This test only detects transfers that fall back to an election, which takes at least 1.5 s.
-const MAX_WRITE_GAP: Duration = Duration::from_millis(1_200);
 
+/// Each transfer takes one term and reaches its target, and no write fails. A transfer that fell back to an election
+/// timeout would often elect another node, or use more terms.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_transfer_pauses_writes_only_briefly() {
+async fn leadership_transfer_takes_one_term_and_fails_no_write() {
     let cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
     let client = cluster.client().await;
     let key = create_key(&client, "orders").await;
-    let mut gaps = Vec::new();
+    let first_term = status(&client).await.expect("get status").term;
     for round in 0..TRANSFERS {
         let leader = cluster.leader(&client).await;
         let target = (leader + 1 + round % 2) % 3;
-        let writer = tokio::spawn(longest_write_gap(client.clone(), key.clone()));
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        let stop = Arc::new(AtomicBool::new(false));
+        let writer = tokio::spawn(rotate_until(client.clone(), key.clone(), Arc::clone(&stop)));
         // Any node accepts the call. Every second request does not name a target.
         let node_client = cluster.node_client(round % 3).await;
         let old_leader = leader as u64 + 1;
@@ -46,11 +44,11 @@ async fn leadership_transfer_pauses_writes_only_briefly() {
             node_client.cluster().transfer_leader(request).await.expect("repeated transfer should succeed").leader,
             new_leader
         );
-        gaps.push(writer.await.expect("should finish").expect("writes"));
+        stop.store(true, Ordering::Relaxed);
+        writer.await.expect("should finish").expect("writes");
     }
-    gaps.sort_unstable();
-    print_stderr(&format!("longest time without an acknowledged write, per transfer: {gaps:?}"));
-    assert!(gaps.last().is_some_and(|gap| *gap < MAX_WRITE_GAP), "{gaps:?}");
+    let terms = status(&client).await.expect("get status").term - first_term;
+    assert!(terms <= TRANSFERS as u64, "{TRANSFERS} transfers took {terms} terms");
 
     let unknown_target = wire::TransferLeaderRequest { node: 9, ..Default::default() };
     let (reason, text) = expect_refusal(client.cluster().transfer_leader(unknown_target).await);
@@ -60,15 +58,14 @@ async fn leadership_transfer_pauses_writes_only_briefly() {
     assert!(String::from_utf8_lossy(&output.stdout).ends_with(" is the leader\n"));
 }
 
-/// Rotates a key repeatedly for about a second, and returns the longest time between two responses.
-async fn longest_write_gap(client: Client, key: String) -> Result<Duration, Error> {
-    let (started, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
-    while started.elapsed() < Duration::from_secs(1) {
+/// Rotates a key repeatedly. The last rotation starts after `stop` is set.
+async fn rotate_until(client: Client, key: String, stop: Arc<AtomicBool>) -> Result<(), Error> {
+    let mut is_last = false;
+    while !is_last {
+        is_last = stop.load(Ordering::Relaxed);
         client.keys().rotate(kms::RotateKeyRequest { name: key.clone(), ..Default::default() }).await?;
-        longest = longest.max(last.elapsed());
-        last = Instant::now();
     }
-    Ok(longest)
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

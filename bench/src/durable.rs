@@ -155,7 +155,8 @@ impl GroupCommit {
                 }
                 let bytes = vec![7; batch.len() * RECORD_BYTES];
                 if file.write_all(&bytes).and_then(|()| file.sync_data()).is_err() {
-                    return; // dropping the senders fails the callers
+                    // Exiting closes the reply channels in `batch`, so each waiting `commit` returns an error.
+                    return;
                 }
                 for done in batch.drain(..) {
                     let _ = done.send(());

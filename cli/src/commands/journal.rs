@@ -12,7 +12,7 @@ use super::backup::SignerArgs;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::Show;
+use crate::output::{Show, counted};
 
 /// Subcommands of `journal`.
 #[derive(Subcommand, Debug)]
@@ -58,21 +58,21 @@ struct JournalView {
 impl Show for JournalView {
     fn text(&self) -> String {
         let mut text = format!(
-            "verified the revocation journal of cluster {}: {} lines, up to log index {} of generation {}\n\
-             destroyed: {} versions, {} whole keys; disabled: {}; revoked: {} operator keys, {} agents, {} roles; \
-             removed: {} entries, {} DNS suffixes; minimum versions raised: {}; namespaces restricted: {}, closed or \
-             destroyed: {}\n\
+            "verified the revocation journal of cluster {}: {}, up to log index {} of generation {}\n\
+             destroyed: {}, {}; disabled: {}; revoked: {}, {}, {}; \
+             entries removed: {}; DNS suffixes removed: {}; minimum versions raised: {}; \
+             namespaces restricted: {}, closed or destroyed: {}\n\
              last line: sha256 {}",
             self.cluster_id,
-            self.lines,
+            counted(self.lines as u64, "line"),
             self.index,
             self.generation,
-            self.destroyed_versions,
-            self.destroyed_keys,
+            counted(self.destroyed_versions as u64, "version"),
+            counted(self.destroyed_keys as u64, "whole key"),
             self.disabled,
-            self.revoked_operators,
-            self.banned_agents,
-            self.revoked_roles,
+            counted(self.revoked_operators as u64, "operator key"),
+            counted(self.banned_agents as u64, "agent"),
+            counted(self.revoked_roles as u64, "role"),
             self.removed_entries,
             self.removed_dns_suffixes,
             self.raised_min_versions,

@@ -142,6 +142,11 @@ pub(crate) fn note(text: &str) {
     let _ignored = writeln!(std::io::stderr().lock(), "{text}");
 }
 
+/// Formats a count with a noun whose plural ends in `s`: `1 key`, `2 keys`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 fn serialization_error(error: &dyn std::fmt::Display) -> Failure {
     Failure::new(Exit::Failed, format!("cannot serialize the output: {error}"))
 }
@@ -191,6 +196,11 @@ pub(crate) fn printable(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_one_is_singular() {
+        assert_eq!([0, 1, 2].map(|count| counted(count, "key")), ["0 keys", "1 key", "2 keys"]);
+    }
 
     #[test]
     fn table_aligns_columns_and_replaces_control_characters() {

@@ -73,23 +73,23 @@ service! {
     /// `Result`.
     Crypto over CryptoServiceClient, from crypto;
     /// Encrypts up to 64 KiB with the key's primary version.
-    summed encrypt(EncryptRequest) -> EncryptResponse = encrypt;
+    checksummed encrypt(EncryptRequest) -> EncryptResponse = encrypt;
     /// Decrypts a ciphertext produced by `encrypt`.
-    summed decrypt(DecryptRequest) -> DecryptResponse = decrypt;
+    checksummed decrypt(DecryptRequest) -> DecryptResponse = decrypt;
     /// Generates a data key.
-    summed generate_data_key(GenerateDataKeyRequest) -> GenerateDataKeyResponse = generate_data_key;
+    checksummed generate_data_key(GenerateDataKeyRequest) -> GenerateDataKeyResponse = generate_data_key;
     /// Re-encrypts a ciphertext with a newer key version. The plaintext never leaves the node.
-    summed re_encrypt(ReEncryptRequest) -> ReEncryptResponse = re_encrypt;
+    checksummed re_encrypt(ReEncryptRequest) -> ReEncryptResponse = re_encrypt;
     /// Signs a digest or a message of up to 64 KiB. Use [`crate::signing`] for longer messages.
-    summed sign(SignRequest) -> SignResponse = sign;
+    checksummed sign(SignRequest) -> SignResponse = sign;
     /// Verifies a signature. An invalid signature is reported as an error.
-    summed verify(VerifyRequest) -> VerifyResponse = verify;
+    checksummed verify(VerifyRequest) -> VerifyResponse = verify;
     /// Computes the MAC of a message of up to 64 KiB.
-    summed generate_mac(GenerateMacRequest) -> GenerateMacResponse = generate_mac;
+    checksummed generate_mac(GenerateMacRequest) -> GenerateMacResponse = generate_mac;
     /// Verifies a MAC. An invalid MAC is reported as an error.
-    summed verify_mac(VerifyMacRequest) -> VerifyMacResponse = verify_mac;
+    checksummed verify_mac(VerifyMacRequest) -> VerifyMacResponse = verify_mac;
     /// Decrypts data that was encrypted with a key version's public key.
-    summed asymmetric_decrypt(AsymmetricDecryptRequest) -> AsymmetricDecryptResponse = asymmetric_decrypt;
+    checksummed asymmetric_decrypt(AsymmetricDecryptRequest) -> AsymmetricDecryptResponse = asymmetric_decrypt;
     /// Encrypts multiple items with the key's primary version.
     batch batch_encrypt(BatchEncryptRequest) -> BatchEncryptResponse = batch_encrypt;
     /// Decrypts multiple ciphertexts of one key.
@@ -112,5 +112,5 @@ service! {
     batch batch_asymmetric_decrypt(BatchAsymmetricDecryptRequest) -> BatchAsymmetricDecryptResponse
         = batch_asymmetric_decrypt;
     /// Generates up to 1,024 random bytes.
-    summed generate_random(GenerateRandomRequest) -> GenerateRandomResponse = generate_random;
+    checksummed generate_random(GenerateRandomRequest) -> GenerateRandomResponse = generate_random;
 }

@@ -4,8 +4,8 @@
 //! Each method is declared with a kind that determines how it is sent:
 //!
 //! - `read`: hedged to a second node if the first is slow.
-//! - `summed`: a `read` with checksums on the request and the response (see [`crate::checksums`]).
-//! - `batch`: like `summed`, but hedged later, because its latency depends on its size.
+//! - `checksummed`: a `read` with checksums on the request and the response (see [`crate::checksums`]).
+//! - `batch`: like `checksummed`, but hedged later, because its latency depends on its size.
 //! - `mutate`: gets a request ID (UUIDv7) before the first attempt if it has none, which makes retries idempotent.
 //!   Hedged after one second without a response.
 //! - `local`: applies to the node that responds, so it is never hedged.
@@ -59,13 +59,13 @@ macro_rules! service {
             Box::pin(self.0.call(hedging, request, send))
         }
     };
-    (@summed $($rest:tt)*) => {
-        service!(@sums Read $($rest)*);
+    (@checksummed $($rest:tt)*) => {
+        service!(@with_checksums Read $($rest)*);
     };
     (@batch $($rest:tt)*) => {
-        service!(@sums Batch $($rest)*);
+        service!(@with_checksums Batch $($rest)*);
     };
-    (@sums $hedging:ident $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
+    (@with_checksums $hedging:ident $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
         $(#[$doc])*
         ///
         /// # Errors

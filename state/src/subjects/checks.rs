@@ -188,8 +188,8 @@ pub(crate) fn quota(state: &State, namespace: &NamespaceName, kind: Quota) -> Re
         return Ok(());
     }
     let message = format!(
-        "namespace `{namespace}` has {count} {what} and a quota of {max}: a cluster admin can raise it with `chancery namespace \
-         update {namespace} --max-{what}`"
+        "namespace `{namespace}` has reached its quota of {what} ({count} of {max}): a cluster admin can raise it with \
+         `chancery namespace update {namespace} --max-{what}`"
     );
     Err(Refusal::new(Reason::LimitExceeded, message))
 }

@@ -654,7 +654,7 @@ fn namespace_quotas_limit_keys_and_entries() {
     let second = create("default", "letters", KeyId([9; 16]), KeySettings::default());
     let refused = cluster.execute(second.clone()).expect_err("key quota exceeded");
     assert_eq!(refused.reason, Reason::LimitExceeded);
-    assert!(refused.message.contains("has 1 keys and a quota of 1"), "{refused}");
+    assert!(refused.message.contains("quota of keys (1 of 1)"), "{refused}");
     cluster.execute(quota(Some(0))).expect("quota may be set below the current count");
     assert_eq!(key(&cluster).check_usable(), Ok(()));
     let body = state::EntryBody {

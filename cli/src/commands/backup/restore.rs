@@ -18,7 +18,7 @@ use crate::failure::Failure;
 use crate::input::values::format_minute;
 use crate::output::fields::NodeName;
 use crate::output::progress::Progress;
-use crate::output::{Show, note};
+use crate::output::{Show, counted, note};
 
 /// Arguments of `backup restore`.
 #[derive(Args, Debug)]
@@ -81,7 +81,8 @@ impl Show for RestoredView {
         let Self { cluster_id, generation, node, data_dir, key_count, namespaces_quarantined, backup_time, .. } = self;
         let mut lines = vec![format!(
             "restored cluster {cluster_id} from the backup of {backup_time} as generation {generation}: \
-             {key_count} keys, {node} → {}",
+             {}, {node} → {}",
+            counted(*key_count, "key"),
             data_dir.display()
         )];
         if let Some(dir) = &self.shares_dir {
@@ -113,8 +114,8 @@ impl Show for RestoredView {
         }
         if let Some(reason) = self.quarantine_reason.filter(|_| *namespaces_quarantined > 0) {
             lines.push(format!(
-                "{namespaces_quarantined} namespaces are in restore quarantine: {reason}; review each, then run \
-                 `chancery namespace release NAME`"
+                "{} in restore quarantine: {reason}; review each, then run `chancery namespace release NAME`",
+                counted(*namespaces_quarantined, "namespace")
             ));
         }
         lines.join("\n")

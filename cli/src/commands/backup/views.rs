@@ -12,7 +12,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{format_minute, format_size, from_wire_time, to_wire_time};
 use crate::output::fields::{NodeName, format_fields, table_duration};
-use crate::output::{Show, Table};
+use crate::output::{Show, Table, counted};
 
 /// Output of `backup create`.
 #[derive(Serialize)]
@@ -42,9 +42,10 @@ impl Show for BackupView {
         let Self { file, size_bytes, manifest, .. } = self;
         let ManifestView { index, node, namespace_count, key_count, recipients, .. } = manifest;
         format!(
-            "{file}: {} at log index {index}, from {node}: {key_count} keys in {namespace_count} namespaces, \
-             encrypted to {}",
+            "{file}: {} at log index {index}, from {node}: {} in {}, encrypted to {}",
             format_size(*size_bytes),
+            counted(*key_count, "key"),
+            counted(*namespace_count, "namespace"),
             recipients.join(", ")
         )
     }
@@ -102,8 +103,11 @@ impl Show for VerifiedView {
         };
         let content = match (self.versions_unwrapped, self.probes_decrypted) {
             (Some(versions), Some(probes)) => format!(
-                "verified: {key_count} keys, {versions} versions unwrapped, {audit_record_count} audit records, test \
-                 ciphertexts of {probes} namespaces decrypted"
+                "verified: {}, {} unwrapped, {}, test ciphertexts of {} decrypted",
+                counted(*key_count, "key"),
+                counted(versions, "version"),
+                counted(*audit_record_count, "audit record"),
+                counted(probes, "namespace")
             ),
             _ => "not verified: pass --age-identity FILE to decrypt and verify it".to_owned(),
         };

@@ -15,7 +15,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::{passphrase, values};
 use crate::output::fields::NodeName;
-use crate::output::{List, Row, Show, Table};
+use crate::output::{List, Row, Show, Table, counted};
 use crate::process::private_memory;
 
 /// Arguments of `cluster set-addresses`.
@@ -151,8 +151,8 @@ impl Show for RecoveredView {
         );
         if let Some(reason) = self.quarantine_reason.filter(|_| *namespaces_quarantined > 0) {
             text.push_str(&format!(
-                "\n{namespaces_quarantined} namespaces are in restore quarantine: {reason}; review each, then run \
-                 `chancery namespace release NAME`"
+                "\n{} in restore quarantine: {reason}; review each, then run `chancery namespace release NAME`",
+                counted(*namespaces_quarantined, "namespace")
             ));
         }
         text

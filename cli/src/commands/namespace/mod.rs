@@ -18,7 +18,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::{Format, List, print_line};
+use crate::output::{Format, List, counted, print_line};
 
 /// Subcommands of `namespace`.
 #[derive(Subcommand, Debug)]
@@ -312,8 +312,8 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     let view = NamespaceView::from(response);
     let summary = match &view.scheduled_destroy_time {
         Some(_) => format!(
-            "namespaces/{name} ({} keys) is {}; to cancel before then, run `chancery namespace restore {name}`",
-            view.key_count,
+            "namespaces/{name} ({}) is {}; to cancel before then, run `chancery namespace restore {name}`",
+            counted(view.key_count, "key"),
             view.destruction_status()
         ),
         None => {

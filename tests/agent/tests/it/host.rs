@@ -145,9 +145,10 @@ async fn quarantine_removes_svid_and_revocation_replaces_it() {
     agent.stop().await;
 }
 
-/// Returns a file delivery for the current user whose reload command appends a line to the file `told`.
+/// Returns settings that make the agent write the current user's SVID to `dir/files`. After each update, the agent runs
+/// a command that appends a line to `dir/reloaded`, so that a test can count the updates.
 fn delivery(dir: &Path) -> FileDelivery {
-    let log_path = dir.join("told").display().to_string();
+    let log_path = dir.join("reloaded").display().to_string();
     FileDelivery {
         directory: dir.join("files"),
         user: format!("{}:{}", rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw()),
@@ -156,7 +157,7 @@ fn delivery(dir: &Path) -> FileDelivery {
         pkcs12_password_file: None,
         signal: None,
         pid_file: None,
-        command: vec!["sh".to_owned(), "-c".to_owned(), format!("echo told >> {log_path}")],
+        command: vec!["sh".to_owned(), "-c".to_owned(), format!("echo reloaded >> {log_path}")],
     }
 }
 
@@ -200,7 +201,7 @@ async fn files_are_consistent_and_track_entry() {
     let delivery = FileDelivery { pkcs12_password_file: Some(password), ..delivery(dir.path()) };
     let agent =
         RunningAgent::start_with(cluster.clone(), |config| ServeConfig { deliveries: vec![delivery], ..config }).await;
-    let notifications = || std::fs::read_to_string(dir.path().join("told")).map_or(0, |text| text.lines().count());
+    let notifications = || std::fs::read_to_string(dir.path().join("reloaded")).map_or(0, |text| text.lines().count());
     let notified_times = |expected: usize| std::future::ready((notifications() == expected).then_some(()));
     eventually("the program is notified", || notified_times(1)).await;
 
@@ -240,7 +241,7 @@ async fn failed_reload_is_retried() {
     let cluster = Cluster::new();
     cluster.register("api", &[own_uid()], 1, "");
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let script = format!("echo tried >> {}; test -e {} && touch {}", path("tries"), path("reads"), path("told"));
+    let script = format!("echo tried >> {}; test -e {} && touch {}", path("tries"), path("reads"), path("reloaded"));
     let delivery = FileDelivery { command: vec!["sh".to_owned(), "-c".to_owned(), script], ..delivery(dir.path()) };
     let agent =
         RunningAgent::start_with(cluster.clone(), |config| ServeConfig { deliveries: vec![delivery], ..config }).await;
@@ -250,7 +251,7 @@ async fn failed_reload_is_retried() {
     };
     eventually("the first notification attempt", || exists("tries")).await;
     std::fs::write(dir.path().join("reads"), "").expect("writes");
-    eventually("the program is notified", || exists("told")).await;
+    eventually("the program is notified", || exists("reloaded")).await;
     agent.stop().await;
 }
 
@@ -275,8 +276,8 @@ async fn pending_reload_survives_restart() {
     agent.stop().await;
     let read = || std::fs::read(dir.path().join("files/svid.pem")).expect("should exist");
     let before = read();
-    let agent = start(format!("touch {}", path("told"))).await;
-    eventually("the program is notified", || exists("told")).await;
+    let agent = start(format!("touch {}", path("reloaded"))).await;
+    eventually("the program is notified", || exists("reloaded")).await;
     assert_eq!(read(), before);
     agent.stop().await;
 }

@@ -222,6 +222,16 @@ fn restore_closes_live_and_removed_logs_at_their_pruned_records() {
 }
 
 #[test]
+fn new_generation_archives_unpruned_records_again() {
+    let mut cluster = cluster();
+    archive(&mut cluster, LogName::Cluster, 0, 2).reply.expect("archives");
+    prune(&mut cluster, LogName::Cluster, 1).reply.expect("prunes");
+    open_generation(&mut cluster, Some([0xbb; 32]), Vec::new());
+    let row = cluster.state.audit_log(LogName::Cluster);
+    assert_eq!((row.archive_start, row.archive_end), (1, 1));
+}
+
+#[test]
 fn quorum_recovery_closes_logs_at_the_surviving_copies() {
     let mut cluster = cluster();
     let own = LogName::Node(NodeId(1));

@@ -113,16 +113,19 @@ pub(crate) fn close(ctx: &mut ApplyContext<'_>, node: NodeId, held: Head, cause:
 /// Closes all nodes' logs at the start of a new generation, whose only node has them up to the heads in `copies`. Logs
 /// that were already closed are shortened to those heads.
 ///
-/// Archive ranges and sink cursors need no change. They are rolled back with the rest of the state, so they never point
-/// past the first record of the new generation.
+/// Each generation has its own directory in the archive, so archiving starts again at the first unpruned record. Sink
+/// cursors need no change: they are rolled back with the rest of the state.
 pub(crate) fn close_all(ctx: &mut ApplyContext<'_>, copies: &[Head], cause: CloseCause) {
     let held = |log| copies.iter().find(|head| head.log == log).copied().unwrap_or_else(|| Head::empty(log));
     let rows: Vec<_> = ctx.state.audit_log_table().iter().map(|(log, row)| (*log, row.clone())).collect();
-    for (log, row) in rows {
+    for (log, mut row) in rows {
+        (row.archive_start, row.archive_end) = (row.pruned.size(), row.pruned.size());
         let head = including_pruned(held(log), &row);
-        let Some(closed) = row.closed.filter(|closed| head.size < closed.head.size) else { continue };
-        let cause = if cause == CloseCause::Restored { cause } else { closed.cause };
-        ctx.state.put_audit_log(log, AuditLog { closed: Some(ClosedLog { head, cause, ..closed }), ..row });
+        if let Some(closed) = row.closed.filter(|closed| head.size < closed.head.size) {
+            let cause = if cause == CloseCause::Restored { cause } else { closed.cause };
+            row.closed = Some(ClosedLog { head, cause, ..closed });
+        }
+        ctx.state.put_audit_log(log, row);
     }
     let nodes: Vec<NodeId> = ctx.state.nodes().map(|(node, _)| node).collect();
     for node in nodes {

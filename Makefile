@@ -72,11 +72,13 @@ interop:
 		cargo test --workspace --locked --test in_process --test proxies --test dev_cluster -- --nocapture
 
 # Runs one end-to-end suite on real processes against third-party software (tests/acceptance/README.md). Set
-# CHANCERY_BIN to use an existing binary.
+# CHANCERY_BIN to use an existing binary, and CHANCERY_BENCH_BIN for the load generator of `audit` and `soak`.
 acceptance:
 	@test -f "tests/acceptance/suites/$(SUITE).py" || { echo "set SUITE to one of: $(basename $(notdir $(wildcard tests/acceptance/suites/[a-z]*.py)))" >&2; exit 2; }
 	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
-	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) CHANCERY_PROFILE=$(PROFILE) PYTHONPATH=tests/acceptance \
+	$(if $(CHANCERY_BENCH_BIN),,$(if $(filter audit soak,$(SUITE)),$(BUILD) --bin chancery --bin bench))
+	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) CHANCERY_BENCH_BIN=$(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) \
+		CHANCERY_PROFILE=$(PROFILE) PYTHONPATH=tests/acceptance \
 		python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
 
 # Records tests/baseline again, with HEAD as the upgrade baseline. Later builds no longer have to open older data, so

@@ -1,5 +1,5 @@
 //! Benchmarks Chancery's components, each against a baseline measured in the same run: `cargo run --profile dist -p
-//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable] [--etcd PATH]`.
+//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit] [--etcd PATH]`.
 //!
 //! A ratio is the baseline's cost divided by Chancery's, so higher is better. Cost is the server process's CPU time per
 //! operation, which does not depend on other load on the machine. Wall-clock rates are reported as well. Every result
@@ -8,6 +8,7 @@
 //! Servers run in child processes, which execute this binary with a hidden subcommand.
 #![expect(clippy::print_stdout, reason = "this program prints its results to stdout")]
 
+mod audit_log;
 mod batches;
 mod child;
 mod cluster;
@@ -23,6 +24,7 @@ mod report;
 mod scale;
 mod signing;
 mod taint_drill;
+mod traffic;
 mod unary;
 mod unseal;
 mod usage;
@@ -62,6 +64,9 @@ struct Arguments {
     /// docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = ["scale", "unseal", "durable", "uses"])]
     identities: bool,
+    /// Measure only the audit store: bytes per record, search and startup; does not update docs/BENCHMARKS.md
+    #[arg(long, conflicts_with_all = ["scale", "unseal", "durable", "uses", "identities"])]
+    audit: bool,
     /// Compare durable writes with this etcd binary
     #[arg(long, value_name = "PATH", conflicts_with_all = ["scale", "unseal"])]
     etcd: Option<PathBuf>,
@@ -69,7 +74,7 @@ struct Arguments {
     part: Option<ChildCommand>,
 }
 
-/// Hidden subcommands that the benchmark runs in child processes.
+/// Hidden subcommands that the benchmark and the acceptance suites run in child processes.
 #[derive(Subcommand)]
 #[command(hide = true)]
 enum ChildCommand {
@@ -88,6 +93,10 @@ enum ChildCommand {
     Agent { dir: PathBuf, users: usize },
     /// Run one encryption or decryption pass over a file
     File { pass: file::Pass, input: PathBuf, output: Option<PathBuf> },
+    /// Encrypt and decrypt on a running cluster
+    Traffic(traffic::TrafficArguments),
+    /// Flood a running agent with requests for large JWT-SVIDs
+    FloodAgent { socket: PathBuf },
 }
 
 /// The sizes and durations of the benchmarks.
@@ -113,6 +122,8 @@ pub(crate) struct BenchConfig {
     pub(crate) workloads: usize,
     /// Number of agents in the taint drill, each with ten SVIDs.
     pub(crate) agents: usize,
+    /// Number of records in the audit store benchmarks.
+    pub(crate) audit_records: u64,
 }
 
 impl BenchConfig {
@@ -135,6 +146,7 @@ const FULL: BenchConfig = BenchConfig {
     renewals: 100_000,
     workloads: 10_000,
     agents: 1_000,
+    audit_records: 10_000_000,
 };
 /// The configuration for `--short`.
 const SHORT: BenchConfig = if cfg!(debug_assertions) { SMOKE_TEST } else { SHORT_OPTIMIZED };
@@ -149,6 +161,7 @@ const SHORT_OPTIMIZED: BenchConfig = BenchConfig {
     renewals: 2_000,
     workloads: 200,
     agents: 20,
+    audit_records: 100_000,
 };
 /// Runs each comparison once. Results of an unoptimized build are meaningless, so this only checks that the benchmarks
 /// work.
@@ -163,6 +176,7 @@ const SMOKE_TEST: BenchConfig = BenchConfig {
     renewals: 200,
     workloads: 50,
     agents: 5,
+    audit_records: 3_000,
 };
 /// The configuration for `--scale` and `--unseal`, where each run is slow.
 const AT_SCALE: BenchConfig = BenchConfig { runs: 3, ..FULL };
@@ -185,6 +199,9 @@ fn main() -> Result<(), BoxError> {
                 (None, None) if arguments.identities => {
                     run_single(identities, if arguments.short { SHORT } else { FULL }).await
                 }
+                (None, None) if arguments.audit => {
+                    run_single(audit_log::compare, if arguments.short { SHORT } else { FULL }).await
+                }
                 (None, None) => run(&arguments).await,
             },
             Some(ChildCommand::OpenScale { dir, keys, index }) => scale::open(dir, *keys, *index).await,
@@ -192,6 +209,8 @@ fn main() -> Result<(), BoxError> {
             Some(ChildCommand::Echo { client }) => echo::serve(client).await,
             Some(ChildCommand::Agent { dir, users }) => identities::run_agent(dir, *users).await,
             Some(ChildCommand::File { pass, input, output }) => file::pass(*pass, input, output.as_deref()).await,
+            Some(ChildCommand::Traffic(arguments)) => traffic::use_key(arguments).await,
+            Some(ChildCommand::FloodAgent { socket }) => traffic::flood_agent(socket).await,
         }
     });
     // Do not wait for a thread that is blocked reading stdin in a child process.
@@ -255,6 +274,7 @@ async fn run(arguments: &Arguments) -> Result<(), BoxError> {
         add(file::compare(dir.path(), bench_config).await?);
         add(scale::compare(dir.path(), bench_config.keys, bench_config).await?);
         add(unseal::compare(dir.path(), bench_config.unseal_keys, bench_config).await?);
+        add(audit_log::compare(dir.path(), bench_config).await?);
     }
     for nodes in [1, 3] {
         let cluster = cluster::Cluster::bootstrap(&dir.path().join(format!("cluster-{nodes}")), nodes).await?;

@@ -127,6 +127,9 @@ const READING_GUIDE: &str = "
   server. The pause is the longest time between two applied entries with 16 updates in flight, with and without a snapshot
   being written. Startup is measured in new processes that load the snapshot and the longest log that can precede the
   next snapshot: the median time and the highest peak memory (VmHWM).
+- **Audit**: one node's store, without the rest of the server, filled with Encrypt records of 16 workloads. Bytes at rest
+  include the search index and the uncompressed newest segment. A search returns up to 100 records, with the files in the
+  page cache. The time to open the store depends on how full the newest segment is.
 - **CreateKey**: one Raft log entry on a majority of nodes and an audit record, both synced. The first baseline is the
   minimum cost of a durable write: appending 512 bytes, with one fdatasync for all waiting callers. The second, if its
   binary was given, is an etcd cluster of the same size with TLS on all connections, serving `put` with 256 bytes of key

@@ -24,20 +24,27 @@ def spiffe_id(name):
 class Cluster:
     """A context manager that stops every process on exit, and keeps the logs if there was an error.
 
-    With `clock_offset` (seconds), nodes, agents and the command line run under libfaketime.
+    With `clock_offset` (seconds), nodes, agents and the command line run under libfaketime. With `disk_size`
+    (bytes), each node has its own ext4 file system, which needs root.
     """
 
-    def __init__(self, clock_offset=None):
+    def __init__(self, clock_offset=None, disk_size=None):
         # Not under target/: socket paths must be short, and other users must be able to reach delivered files.
         self.directory = Path(tempfile.mkdtemp(prefix="chancery-acceptance-"))
         self.directory.chmod(0o755)
         self.nodes = []
+        # The agents' processes by name.
+        self.agents = {}
         self.env = {}
+        self.disk_size = disk_size
+        # The configuration file (TOML) that nodes read from their next start.
+        self.config = ""
         # The program that nodes run from their next start.
         self.server_program = tools.chancery()
         # Called with a node as soon as a wait for its readiness ends.
         self.on_ready = lambda node: None
         self._started_nodes = 0
+        self._join_flags = []
         self._cleanup = contextlib.ExitStack()
         if clock_offset is not None:
             self.set_clock_offset(clock_offset)
@@ -72,6 +79,7 @@ class Cluster:
         wait_for("the admin socket", (first.data / "admin.sock").exists)
         output = self.json("init", "--data-dir", first.data, "--trust-domain", TRUST_DOMAIN, "--dangerous-unencrypted-key")
         first.wait_until_ready()
+        self._join_flags = ["--cluster", output["cluster_id"], "--cluster-key", output["cluster_key_hash"]]
         return output
 
     def add_history(self):
@@ -106,28 +114,37 @@ class Cluster:
             self.nodes.remove(replaces)
         return node
 
-    def add_agent(self, name, files=()):
+    def add_operator(self, name, role, namespace="default"):
+        """Enrolls an operator with one role. Its credentials are then available as `identity=name`."""
+        public_key = self.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity=name)
+        self.cli("operator", "enroll", name, "--role", role, "--namespace", namespace, input=public_key)
+        self.cli("operator", "key", "join", name, *self._join_flags, identity=name)
+
+    def add_agent(self, name, files=(), namespace=None):
         """Starts an agent and returns its socket. Each item of `files` is a `[[program]]` table for `--config`."""
         token, socket = self.directory / f"{name}.token", self.directory / f"{name}.sock"
-        self.cli("cluster", "token", "create", "--for", "agent", "--agent", name, "--out", token)
+        scope = ["--allowed-namespace", namespace] if namespace else []
+        self.cli("cluster", "token", "create", "--for", "agent", "--agent", name, *scope, "--out", token)
         command = ["agent", "run", "--data-dir", self.directory / name, "--socket", socket, "--join", token]
         if files:
             lines = []
             for table in files:
                 lines += ["[[program]]", *(f"{key} = {json.dumps(value, default=str)}" for key, value in table.items())]
             command += ["--config", self.write(f"{name}.toml", "\n".join(lines))]
-        agent = self.spawn(name, [tools.chancery(), *command], env=self.env)
+        agent = self.agents[name] = self.spawn(name, [tools.chancery(), *command], env=self.env)
         wait_for(f"agent {name}", lambda: agent.assert_running() or self.cli("agent", "health", "--socket", socket))
         return socket
 
-    def cli(self, *arguments, identity="root", **options):
-        """Runs `chancery` as an operator and returns its standard output."""
-        env = self.env | {
+    def cli(self, *arguments, identity="root", node=None, **options):
+        """Runs `chancery` as an operator, against `node` or any node, and returns its standard output."""
+        return run(tools.chancery(), *arguments, env=self.cli_environment(identity, node), **options)
+
+    def cli_environment(self, identity="root", node=None):
+        return self.env | {
             "CHANCERY_IDENTITY": self.directory / identity,
-            "CHANCERY_ADDR": ",".join(node.address for node in self.nodes),
+            "CHANCERY_ADDR": ",".join(each.address for each in ([node] if node else self.nodes)),
             "CHANCERY_TIMEOUT": "60s",
         }
-        return run(tools.chancery(), *arguments, env=env, **options)
 
     def json(self, *arguments, **options):
         return json.loads(self.cli(*arguments, "-o", "json", **options))
@@ -136,6 +153,10 @@ class Cluster:
         """The rows of `cluster status` by node ID. Fails while a node is unhealthy."""
         rows = self.json("cluster", "status")["nodes"]
         return {int(row["node"].removeprefix("node-")): row for row in rows}
+
+    def leader(self):
+        name = wait_for("a leader", lambda: self.json("cluster", "status")["leader"])
+        return next(node for node in self.nodes if str(node) == name)
 
     def set_clock_offset(self, seconds):
         """Moves the clock of every process, running or not."""
@@ -154,18 +175,30 @@ class Cluster:
         self._cleanup.callback(process.stop)
         return process
 
+    def _mount_disk(self, name):
+        image, mount_point = self.directory / f"{name}.img", self.directory / name
+        mount_point.mkdir()
+        with open(image, "wb") as file:
+            file.truncate(self.disk_size)
+        # With -m 0, root can use no more space than other users.
+        run(tools.require("mke2fs"), "-t", "ext4", "-q", "-m", "0", image)
+        run("mount", "-o", "loop", image, mount_point)
+        self._cleanup.callback(run, "umount", mount_point)
+        return mount_point
+
     def _new_node(self):
         self._started_nodes += 1
-        self.nodes.append(Node(self, self._started_nodes))
+        parent = self._mount_disk(f"disk-{self._started_nodes}") if self.disk_size else self.directory
+        self.nodes.append(Node(self, self._started_nodes, parent))
         return self.nodes[-1]
 
 
 class Node:
     """One `chancery server`. Nodes join one at a time, so `id` is also the ID that the cluster assigns."""
 
-    def __init__(self, cluster, id):
+    def __init__(self, cluster, id, parent):
         self.id = id
-        self.data = cluster.directory / str(self)
+        self.data = parent / str(self)
         self.address, self._peer, self._health = (f"127.0.0.1:{free_port()}" for _ in range(3))
         self.process = None
         self._cluster = cluster
@@ -176,7 +209,9 @@ class Node:
     def start(self, *flags):
         listen = ["--api-listen", self.address, "--peer-listen", self._peer, "--health-listen", self._health]
         command = [self._cluster.server_program, "server", "--data-dir", self.data, "--seal", "file", *listen, *flags]
-        env = self._cluster.env | {"CHANCERY_AUDIT_RESERVE_BYTES": 1 << 20}
+        if self._cluster.config:
+            command += ["--config", self._cluster.write(f"{self}.toml", self._cluster.config)]
+        env = self._cluster.env | ({} if self._cluster.disk_size else {"CHANCERY_AUDIT_RESERVE_BYTES": 1 << 20})
         self.process = self._cluster.spawn(str(self), command, env=env)
 
     def restart(self):
@@ -189,8 +224,9 @@ class Node:
         return self._get("/readyz")[0] == 200
 
     def metric(self, name):
-        """The value of the unlabeled metric `chancery_NAME`."""
-        return float(re.search(rf"^chancery_{name} (\S+)$", self._get("/metrics")[1], re.MULTILINE)[1])
+        """The value of the metric `chancery_NAME`, where NAME includes any labels. None if the node has no such metric."""
+        match = re.search(rf"^chancery_{re.escape(name)} (\S+)$", self._get("/metrics")[1], re.MULTILINE)
+        return match and float(match[1])
 
     def wait_until_ready(self):
         wait_for(f"{self} to be ready", self.is_ready)

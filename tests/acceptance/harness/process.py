@@ -85,6 +85,16 @@ class Process:
             tail = "\n".join(self.log.read_text(errors="replace").splitlines()[-20:])
             raise AssertionError(f"{self.log.stem} exited with {self.child.returncode}:\n{tail}")
 
+    def resident_bytes(self):
+        """The process's resident memory."""
+        self.assert_running()
+        with open(f"/proc/{self.child.pid}/statm") as file:
+            return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+    def kill(self):
+        self.child.kill()
+        self.child.wait()
+
     def stop(self):
         self.child.send_signal(self._stop_signal)
         with contextlib.suppress(subprocess.TimeoutExpired):

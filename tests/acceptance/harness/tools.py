@@ -18,6 +18,9 @@ WORKLOADS = REPOSITORY / "tests/acceptance/workloads"
 GRPCURL_VERSION = "v1.9.3"
 SCHEMATHESIS_VERSION = "4.32.5"
 BUF_VERSION = "1.66.0"
+SEAWEEDFS_VERSION = "4.18"
+OCSF_JSON_SCHEMA_VERSION = "1.2.0"
+JSONSCHEMA_VERSION = "4.25.1"
 INSTALL_TIMEOUT = 1800
 
 
@@ -35,6 +38,14 @@ def chancery():
     if "CHANCERY_BIN" not in os.environ:
         raise RuntimeError("CHANCERY_BIN is not set: use `make acceptance SUITE=name`")
     return require(os.environ["CHANCERY_BIN"])
+
+
+@functools.cache
+def bench():
+    """The load generator."""
+    if "CHANCERY_BENCH_BIN" not in os.environ:
+        raise RuntimeError("CHANCERY_BENCH_BIN is not set: use `make acceptance SUITE=name`")
+    return require(os.environ["CHANCERY_BENCH_BIN"])
 
 
 @functools.cache
@@ -105,6 +116,41 @@ def go_workload():
 
 
 @functools.cache
+def audit_client(name):
+    """A program in workloads/audit: `otlp` or `tlog`."""
+    program = TARGET / "go" / name
+    _go("build", "-o", program, f"./{name}", module="audit")
+    return program.resolve()
+
+
+@functools.cache
+def ocsf_validator():
+    """The command that validates a file of OCSF events."""
+    directory = TARGET / f"ocsf-json-schema-{OCSF_JSON_SCHEMA_VERSION}"
+    if not (directory / "installed").exists():
+        packages = [f"ocsf-json-schema=={OCSF_JSON_SCHEMA_VERSION}", f"jsonschema=={JSONSCHEMA_VERSION}"]
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/python", "-m", "pip", "install", *packages, timeout=INSTALL_TIMEOUT)
+        (directory / "installed").touch()
+    return [directory / "bin/python", WORKLOADS / "audit/validate_ocsf.py"]
+
+
+@functools.cache
+def seaweedfs():
+    directory = TARGET / f"seaweedfs-{SEAWEEDFS_VERSION}"
+    if not (directory / "bin/weed").exists():
+        package = ["-c", "conda-forge", f"seaweedfs={SEAWEEDFS_VERSION}"]
+        run(require("micromamba"), "create", "--yes", "--prefix", directory, *package, timeout=INSTALL_TIMEOUT)
+    return directory / "bin/weed"
+
+
+@functools.cache
+def rsyslog():
+    """The root under which rsyslog and its OpenSSL driver are unpacked."""
+    return _unpack_debian("rsyslog", ["rsyslog", "rsyslog-openssl"])
+
+
+@functools.cache
 def java_workload():
     """The command that starts the java-spiffe workload."""
     architecture = platform.machine().replace("aarch64", "aarch_64")
@@ -131,11 +177,11 @@ def postgresql():
     return root, next(root.glob(pattern)).parent.relative_to(root)
 
 
-def _go(*arguments, **variables):
+def _go(*arguments, module="go", **variables):
     caches = {"GOMODCACHE": TARGET / "go/mod", "GOCACHE": TARGET / "go/cache"}
     # Without -modcacherw, `cargo clean` cannot delete the module cache.
     env = caches | {"GOFLAGS": "-modcacherw -buildvcs=false", "CGO_ENABLED": 0} | variables
-    run(require("go"), *arguments, env=env, cwd=WORKLOADS / "go", timeout=INSTALL_TIMEOUT)
+    run(require("go"), *arguments, env=env, cwd=WORKLOADS / module, timeout=INSTALL_TIMEOUT)
 
 
 def _installed(pattern):

@@ -1,0 +1,48 @@
+"""A SeaweedFS server with one S3 bucket, which accepts only signed requests."""
+
+import json
+import signal
+from xml.etree import ElementTree
+
+from . import tools
+from .process import free_port, run, wait_for
+
+ACCESS_KEY, SECRET_KEY, REGION = "chancery", "acceptance-secret", "us-east-1"
+
+
+class SeaweedFS:
+    bucket = "audit"
+    credentials = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
+
+    def __init__(self, cluster):
+        data = cluster.directory / "seaweedfs"
+        data.mkdir()
+        keys = [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]
+        identity = {"name": "chancery", "credentials": keys, "actions": ["Admin", "Read", "Write", "List"]}
+        config = cluster.write("seaweedfs.json", json.dumps({"identities": [identity]}))
+        services = ("master", "volume", "filer", "s3")
+        ports = {f"{service}.port{kind}": free_port() for service in services for kind in ("", ".grpc")}
+        self.endpoint = f"http://127.0.0.1:{ports['s3.port']}"
+        command = [tools.seaweedfs(), "server", f"-dir={data}", "-ip=127.0.0.1", "-s3", f"-s3.config={config}"]
+        command += ["-master.volumeSizeLimitMB=64", "-volume.max=100", "-s3.port.iceberg=0"]
+        command += [f"-{flag}={port}" for flag, port in ports.items()]
+        server = cluster.spawn("seaweedfs", command, cwd=data, stop_signal=signal.SIGKILL)
+        wait_for("SeaweedFS", lambda: server.assert_running() or self._request("", "-X", "PUT") == "")
+
+    def download(self, directory):
+        """Copies every object to its key below `directory`."""
+        listing = ElementTree.fromstring(self._request("?list-type=2"))
+        assert listing.find("{*}IsTruncated").text == "false"
+        # The manifest comes first, because it must not describe objects that were written after the listing.
+        keys = [key.text for key in listing.iterfind("{*}Contents/{*}Key") if key.text.endswith("/manifest")]
+        for key in keys:
+            self._request(f"/{key}", "--create-dirs", "--output", directory / key)
+        for key in ElementTree.fromstring(self._request("?list-type=2")).iterfind("{*}Contents/{*}Key"):
+            if key.text not in keys:
+                self._request(f"/{key.text}", "--create-dirs", "--output", directory / key.text)
+
+    def _request(self, path, *options):
+        signature = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "--user", f"{ACCESS_KEY}:{SECRET_KEY}"]
+        signature += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
+        url = f"{self.endpoint}/{self.bucket}{path}"
+        return run(tools.require("curl"), "--silent", "--fail-with-body", "--noproxy", "*", *signature, *options, url)

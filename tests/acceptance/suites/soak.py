@@ -1,0 +1,126 @@
+"""Millions of calls on three nodes with small disks, while a workload in another namespace floods its agent."""
+
+import json
+import os
+import shutil
+import statistics
+import subprocess
+import unittest
+
+from harness import audit, tools
+from harness.cluster import Cluster
+from harness.process import run, step, wait_for
+
+MIB = 1 << 20
+DISK_SIZE = 512 * MIB
+DEFAULT_CALLS = 10_000_000
+CALLS = int(os.environ.get("SOAK_CALLS", DEFAULT_CALLS)) // 10 * 10
+SAMPLE_SECONDS = 1
+MAX_NODE_MEMORY = 512 * MIB
+MAX_AGENT_MEMORY = 128 * MIB
+
+
+class Soak(unittest.TestCase):
+    def test_with_an_archive(self):
+        with Cluster(disk_size=DISK_SIZE) as cluster:
+            # Fewer calls would not fill the default budget.
+            cluster.config = budget_for(CALLS) if CALLS < DEFAULT_CALLS else ""
+            root = cluster.directory / "archive"
+            cluster.config += audit.archive_config(root)
+            self.soak(cluster, CALLS)
+
+            archive = root / cluster.json("cluster", "status")["cluster_id"]
+            for log in map(str, cluster.nodes):
+                for node in cluster.nodes:
+                    self.assertLessEqual(audit.first_stored(node, log), audit.archived_size(archive, log))
+            step("wait for the last upload")
+            audit.wait_for_archive(cluster, root, timeout=900)
+            report = audit.verify_offline(archive, audit.public_key(cluster))
+            self.assertTrue(report["ok"], report)
+            self.assertEqual(report["gaps"], [])
+            records = sum(audit.archived_size(archive, str(node)) for node in cluster.nodes)
+            self.assertGreaterEqual(records, CALLS)
+            size = sum(path.stat().st_size for path in archive.rglob("*.zst"))
+            step(f"the archive verifies: {records} records in {size / MIB:.0f} MiB")
+
+    def test_without_an_archive(self):
+        with Cluster(disk_size=DISK_SIZE) as cluster:
+            cluster.config = budget_for(CALLS // 5) + 'min_age = "2s"\n'
+            self.soak(cluster, CALLS // 5)
+
+    def soak(self, cluster, calls):
+        cluster.form()
+        audit.add_tenant(cluster)
+        flood = start_flood(cluster)
+        step(f"make {calls} calls")
+        tenant = cluster.spawn("tenant", audit.traffic_command(cluster, calls))
+        samples = []
+        while tenant.child.returncode is None:
+            samples.append(sample(cluster))
+            if len(samples) % 60 == 0:
+                step(", ".join(f"{name} {value / MIB:.0f} MiB" for name, value in samples[-1].items()))
+            try:
+                tenant.child.wait(SAMPLE_SECONDS)
+            except subprocess.TimeoutExpired:
+                flood.assert_running()
+        self.assertEqual(tenant.child.returncode, 0, tenant.log.read_text())
+
+        result, jwts = json.loads(tenant.log.read_text()), json.loads(flood.log.read_text().splitlines()[-1])
+        self.assertEqual(result["encrypted"] + result["decrypted"], calls)
+        step(f"{calls} calls in {result['seconds']:.0f} s ({calls / result['seconds']:.0f} per second), none failed")
+        step(f"the flooding workload got {jwts['issued']} JWT-SVIDs and {jwts['refused']} errors")
+        self.assertGreater(jwts["issued"], 0)
+        self.assertGreater(jwts["refused"], 0)
+        for name in samples[0]:
+            with self.subTest(name):
+                self.assert_bounded(name, [each[name] for each in samples])
+
+        cluster.cli("identity", "quarantine", "flood", "--namespace", "noisy")
+        flood.stop()
+        wait_for("the calls to be counted", lambda: audit.counted_calls(cluster) >= calls)
+        self.assertEqual(audit.counted_calls(cluster), calls)
+        self.assert_pruned_logs_verify(cluster)
+
+    def assert_bounded(self, name, values):
+        """The values stay below a limit, and have stopped growing by the last quarter of the run."""
+        quarter = max(1, len(values) // 4)
+        earlier, last = max(values[:-quarter] or values), statistics.median(values[-quarter:])
+        step(f"{name}: peak {max(values) / MIB:.0f} MiB, {last / MIB:.0f} MiB in the last quarter")
+        limit = 0.9 * DISK_SIZE if "disk" in name else MAX_AGENT_MEMORY if "agent" in name else MAX_NODE_MEMORY
+        self.assertLess(max(values), limit)
+        self.assertLess(last, 1.1 * earlier + 8 * MIB)
+
+    def assert_pruned_logs_verify(self, cluster):
+        key = audit.public_key(cluster)
+        for node in cluster.nodes:
+            self.assertGreater(audit.first_stored(node, str(node)), 0, f"{node} has pruned nothing")
+        newest = cluster.json("audit", "search", "--principal", "operators/tenant", "--limit", "1")[0]
+        # Calls must not have pushed out the records of changes.
+        for record in (f"{newest['log']}/{newest['index']}", "cluster/0"):
+            run(tools.audit_client("tlog"), "inclusion", key, input=cluster.cli("audit", "prove", record, "-o", "json"))
+        report = audit.verify(cluster)
+        self.assertTrue(report["ok"], report)
+        self.assertLessEqual({str(node) for node in cluster.nodes}, {gap["log"] for gap in report["gaps"]})
+        step("quarantine works, every call is counted, and the pruned logs verify")
+
+
+def budget_for(calls):
+    """An `[audit]` table whose budget these calls exceed: every second call adds a new 32-byte HMAC."""
+    return f'[audit]\nmax_size = "{max(8, 12 * calls // MIB)}MiB"\n'
+
+
+def start_flood(cluster):
+    """Starts a workload with no role that requests JWT-SVIDs with large audiences as fast as it can."""
+    cluster.cli("namespace", "create", "noisy")
+    socket = cluster.add_agent("edge", namespace="noisy")
+    selector = f"unix:uid:{os.getuid()}"
+    cluster.cli("entry", "create", "flood", "--namespace", "noisy", "--parent", "agents/edge", "--selector", selector)
+    wait_for("a JWT-SVID", lambda: cluster.cli("svid", "token", "--socket", socket, "--audience", "api"))
+    return cluster.spawn("flood", [tools.bench(), "flood-agent", socket])
+
+
+def sample(cluster):
+    """The disk and memory use in bytes, by name."""
+    values = {f"{node} disk": shutil.disk_usage(node.data).used for node in cluster.nodes}
+    values |= {f"{node} memory": node.process.resident_bytes() for node in cluster.nodes}
+    return values | {"agent memory": cluster.agents["edge"].resident_bytes()}

@@ -49,7 +49,8 @@ def mark(cluster, node):
 
 def find(cluster, marker, node=None):
     """The record with this marker, or None."""
-    return next(iter(cluster.json("audit", "search", "--context", f"marker={marker}", node=node)), None)
+    result = cluster.json("audit", "search", "--context", f"marker={marker}", node=node)
+    return next(iter(result["records"]), None)
 
 
 def public_key(cluster):

@@ -94,7 +94,7 @@ class Soak(unittest.TestCase):
         key = audit.public_key(cluster)
         for node in cluster.nodes:
             self.assertGreater(audit.first_stored(node, str(node)), 0, f"{node} has pruned nothing")
-        newest = cluster.json("audit", "search", "--principal", "operators/tenant", "--limit", "1")[0]
+        newest = cluster.json("audit", "search", "--principal", "operators/tenant", "--limit", "1")["records"][0]
         # Calls must not have pushed out the records of changes.
         for record in (f"{newest['log']}/{newest['index']}", "cluster/0"):
             run(tools.audit_client("tlog"), "inclusion", key, input=cluster.cli("audit", "prove", record, "-o", "json"))

@@ -74,7 +74,11 @@ pub(crate) async fn fetch_from_any(
                 "sealed".to_owned()
             }
             Err(FetchError::Request(RetryDecision::UntrustedKey)) => "the node's key is not pinned".to_owned(),
-            Err(FetchError::Request(RetryDecision::Fail(error) | RetryDecision::NotInitialized(error))) => {
+            Err(FetchError::Request(
+                RetryDecision::Fail(error)
+                | RetryDecision::NotInitialized(error)
+                | RetryDecision::RateLimited { error, .. },
+            )) => {
                 return Err(error);
             }
         };

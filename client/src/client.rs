@@ -314,6 +314,7 @@ impl Client {
     ) -> Result<bool, Error> {
         let (count, first) = (self.nodes.len(), self.preferred.load(Ordering::Relaxed));
         let (mut sealed_count, mut uninitialized, mut final_error) = (0, Vec::new(), None);
+        let mut is_rate_limited = false;
         retry.failures.clear();
         let deadline = retry.deadline;
         let attempts = (0..count).filter_map(|n| {
@@ -361,13 +362,19 @@ impl Client {
                     retry.record_failure(node, "the node's key is not in the cluster's trust document".to_owned());
                     retry.refresh_trust_once(self).await?;
                 }
+                RetryDecision::RateLimited { error, retry_after } => {
+                    self.preferred.store(index, Ordering::Relaxed);
+                    retry.refusal = most_informative(retry.refusal.take(), Some(error));
+                    retry.retry_after = retry.retry_after.max(retry_after);
+                    is_rate_limited = true;
+                }
                 RetryDecision::Retry { message, refusal, retry_after, .. } => {
                     retry.record_failure(node, message);
                     retry.refusal = most_informative(retry.refusal.take(), refusal);
                     retry.retry_after = retry.retry_after.max(retry_after.unwrap_or_default());
                 }
             }
-            if final_error.is_some() && !hedged.has_in_flight() {
+            if (final_error.is_some() || is_rate_limited) && !hedged.has_in_flight() {
                 break;
             }
         }

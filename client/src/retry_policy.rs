@@ -31,6 +31,8 @@ pub(crate) enum RetryDecision {
         /// Whether the node could not be reached at all.
         unreachable: bool,
     },
+    /// The caller exceeded a rate limit. It must wait and ask the same node again, instead of loading the others.
+    RateLimited { error: Error, retry_after: Duration },
     /// The node's key is not pinned, so the trust document may be outdated.
     UntrustedKey,
 }
@@ -85,6 +87,10 @@ fn classify_refusal(reason: Reason, status: &Status) -> RetryDecision {
     match reason {
         Reason::Sealed => RetryDecision::Sealed,
         Reason::NotInitialized => RetryDecision::NotInitialized(error),
+        Reason::RateLimited => {
+            let retry_after = status.get_details_retry_info().and_then(|info| info.retry_delay).unwrap_or(MAX_BACKOFF);
+            RetryDecision::RateLimited { error, retry_after }
+        }
         Reason::NodeNotReady
         | Reason::NoQuorum
         | Reason::NoAuthority
@@ -139,6 +145,7 @@ mod tests {
             RetryDecision::NotInitialized(_) => "not initialized",
             RetryDecision::Retry { unreachable: true, .. } => "unreachable",
             RetryDecision::Retry { .. } => "elsewhere",
+            RetryDecision::RateLimited { .. } => "wait",
             RetryDecision::UntrustedKey => "untrusted",
         }
     }
@@ -148,6 +155,7 @@ mod tests {
         for reason in Reason::ALL {
             let expected = match reason {
                 Reason::Sealed => "sealed",
+                Reason::RateLimited => "wait",
                 Reason::NotInitialized => "not initialized",
                 Reason::NodeNotReady
                 | Reason::NoQuorum

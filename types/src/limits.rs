@@ -69,6 +69,8 @@ pub const KEY_RECORDS_MAX: usize = 2 * KEYS_MAX;
 pub const DESTROYED_KEY_RETENTION: Millis = Millis::from_days(90);
 /// Default key quota of a namespace, so that one tenant cannot exhaust the cluster's limit.
 pub const KEYS_QUOTA_DEFAULT: u32 = 100_000;
+/// Default quota of a namespace's key versions, counted like [`VERSIONS_MAX`].
+pub const VERSIONS_QUOTA_DEFAULT: u32 = 1_000_000;
 /// Maximum number of aliases in a cluster.
 pub const ALIASES_MAX: usize = 100_000;
 /// Maximum number of aliases in a namespace.
@@ -381,6 +383,17 @@ pub const REQUEST_BYTES_MAX: usize = 768 * 1_024;
 pub const JSON_REQUEST_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX;
 /// Maximum size of a JSON request body from an unauthenticated client. Bodies are parsed before the pipeline runs.
 pub const UNAUTHENTICATED_JSON_BYTES_MAX: usize = 64 * 1_024;
+/// Maximum number of commas in a JSON request. This bounds the number of values, and so the time to parse it, to what
+/// fits in the request of an unauthenticated client.
+pub const JSON_VALUES_MAX: usize = UNAUTHENTICATED_JSON_BYTES_MAX / 2;
+/// Maximum rate at which a node reads from the leader to check a credential that its own state rejects.
+pub const UNKNOWN_CALLER_READS_PER_SECOND: u64 = 100;
+/// Number of batch items that the rate limits count as one call.
+pub const BATCH_ITEMS_PER_CALL: u64 = 10;
+/// Number of private-key operations that the rate limits charge for generating an RSA key.
+pub const RSA_GENERATION_COST: u64 = 1_000;
+/// Bytes of a JWT-SVID's audiences that the rate limits do not charge for.
+pub const AUDIENCE_FREE_BYTES: usize = 256;
 /// Maximum length of an error message. Messages can quote the request, are sent in HTTP/2 headers, and are stored in
 /// idempotency records.
 pub const REFUSAL_MESSAGE_BYTES_MAX: usize = 1_536;
@@ -451,6 +464,10 @@ pub const DISK_RESUME_BYTES: u64 = 96 * 1_024 * 1_024;
 /// Free space below which no new Raft log file is created. Once the current file is full, the node accepts no more log
 /// entries.
 pub const DISK_CRITICAL_BYTES: u64 = 16 * 1_024 * 1_024;
+/// Free space that tenants' calls leave on the disk, so that Raft can still store an admin's revocation.
+pub const DISK_TENANT_STOP_BYTES: u64 = 32 * 1_024 * 1_024;
+/// The part of the audit reserve that only cluster admins may use, or half of the reserve if that is less.
+pub const ADMIN_AUDIT_RESERVE_BYTES: u64 = 16 * 1_024 * 1_024;
 /// How often free disk space is checked. The interval is short enough that the Raft log cannot use up the remaining
 /// space between two checks.
 pub const DISK_CHECK_INTERVAL: Millis = Millis(200);

@@ -6273,6 +6273,20 @@ pub struct Namespace {
     /// Credential types that cannot be issued in the namespace: `x509-svid`, `jwt-svid`, `server` or `client`.
     #[prost(string, repeated, tag = "16")]
     pub denied_profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Maximum number of key versions, not counting first and destroyed versions. Automatic rotations may exceed it.
+    /// Defaults to 1,000,000.
+    #[prost(uint32, optional, tag = "17")]
+    pub max_versions: ::core::option::Option<u32>,
+    /// Output only. Current number of key versions, counted like `max_versions`.
+    #[prost(uint64, tag = "18")]
+    pub version_count: u64,
+    /// Rate limits that override those in the nodes' configuration, by name, such as `namespace_calls_per_second`
+    /// (docs/operate/limits.md). Zero means unlimited.
+    #[prost(btree_map = "string, uint64", tag = "19")]
+    pub limits: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
 }
 /// The quarantine of a namespace after a restore.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6374,7 +6388,7 @@ pub struct UpdateNamespaceRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
     /// Required. Fields to update (AIP-134): one or more of `min_rotation_period`, `dns_suffixes`, `min_waiting_period`,
-    /// `max_keys`, `max_entries`, `selectors` and `denied_profiles`.
+    /// `max_keys`, `max_entries`, `max_versions`, `limits`, `selectors` and `denied_profiles`.
     #[prost(message, optional, tag = "4")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }

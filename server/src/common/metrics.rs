@@ -20,6 +20,7 @@ pub(crate) struct Metrics {
     registry: Registry,
     requests: Family<RequestLabels, Counter<u64, AtomicU64>>,
     request_seconds: Family<ActionLabels, Histogram>,
+    rate_limited: Family<LimitLabels, Counter<u64, AtomicU64>>,
     /// 1 while sealed.
     pub sealed: Gauge<i64, AtomicI64>,
     /// 1 while this node is the leader.
@@ -86,6 +87,11 @@ struct LevelLabels {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct LimitLabels {
+    limit: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct CauseLabels {
     cause: &'static str,
 }
@@ -131,6 +137,8 @@ impl Default for Metrics {
                 "Key uses refused because of a usage limit or because no quota block was available",
             ),
         };
+        let rate_limited = Family::default();
+        registry.register("rate_limited", "Calls rejected by a rate limit, by limit", rate_limited.clone());
         let rotations = Family::default();
         registry.register("rotations", "Automatic key rotations performed by this node, by cause", rotations.clone());
         let near_usage_limit = Family::default();
@@ -182,6 +190,7 @@ impl Default for Metrics {
             registry,
             requests,
             request_seconds: seconds,
+            rate_limited,
         }
     }
 }
@@ -191,6 +200,11 @@ impl Metrics {
     pub(crate) fn record_request(&self, action: Action, outcome: &'static str, elapsed: Duration) {
         self.requests.get_or_create(&RequestLabels { action: action.as_str(), outcome }).inc();
         self.request_seconds.get_or_create(&ActionLabels { action: action.as_str() }).observe(elapsed.as_secs_f64());
+    }
+
+    /// Counts one call that a rate limit rejected.
+    pub(crate) fn record_rate_limited(&self, limit: &'static str) {
+        self.rate_limited.get_or_create(&LimitLabels { limit }).inc();
     }
 
     /// Counts one automatic rotation.

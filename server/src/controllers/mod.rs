@@ -25,6 +25,7 @@ mod node_loop;
 mod node_report;
 mod peer_allowlist;
 mod pruning;
+mod rate_limits;
 mod removal;
 mod root_key_rotation;
 
@@ -56,6 +57,7 @@ pub(crate) fn start(
     tasks.spawn("peer discovery", PeerDiscovery { node: node(), unsealed: unsealed() }.run());
     tasks.spawn("node controller", node_loop::run(node(), unsealed(), members));
     tasks.spawn("serving certificate renewal", CertificateRenewer::new(node(), unsealed()).run());
+    tasks.spawn("rate limits", rate_limits::run(node(), unsealed()));
     tasks.spawn("erasure", erasure::run(unsealed()));
     tasks.spawn("usage quota", quota::run_fetches(unsealed(), quota_fetches));
     tasks.spawn("key activity", key_activity::run(unsealed()));

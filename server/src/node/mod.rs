@@ -9,7 +9,7 @@
 //! - Other nodes: `peers`, `peer_auth`, `peer_discovery`, `status`, `key_transfers` and `manual_seal`.
 //! - Keys: `key_generation`, `key_activity`, `quota` and `backup`.
 //! - Certificates: `authority`, `issuing`, `serving` and `trust_document`.
-//! - Clients: `connection_limits`, `connected_agents` and `authn_failures`.
+//! - Clients: `connection_limits`, `rate_limits`, `connected_agents` and `authn_failures`.
 
 pub(crate) mod audit_handover;
 pub(crate) mod audit_signer;
@@ -33,6 +33,7 @@ pub(crate) mod peer_discovery;
 pub(crate) mod peers;
 mod phase_control;
 pub(crate) mod quota;
+pub(crate) mod rate_limits;
 pub(crate) mod serving;
 pub(crate) mod state_machine;
 pub(crate) mod status;
@@ -67,6 +68,7 @@ use crate::node::connection_limits::Limiters;
 use crate::node::issuing::Signers;
 use crate::node::key_transfers::KeyTransfers;
 use crate::node::lease::ClockReading;
+use crate::node::rate_limits::RateLimits;
 use crate::node::serving::ServingCertificates;
 use crate::node::unsealed::UnsealedNode;
 
@@ -95,6 +97,8 @@ pub(crate) struct Node {
     pub pins: PinSet,
     /// Counts requests that failed authentication.
     pub(crate) authn_failures: AuthnFailureCounter,
+    /// The limits per principal and per namespace.
+    pub(crate) rate_limits: RateLimits,
     /// The Prometheus metrics.
     pub metrics: Metrics,
     /// Stops the node when canceled.
@@ -179,6 +183,7 @@ impl Node {
         Arc::new(Self {
             certificates: ServingCertificates::new(&identity),
             web_certificate: CertificateSlot::new(&identity),
+            rate_limits: RateLimits::new(config.limits.clone()),
             config,
             data_dir: Arc::new(data_dir),
             signer,

@@ -64,6 +64,7 @@ impl AuditScope<'_> {
             Some(alias) => detail.text("alias", alias.as_str()),
             None => detail,
         };
+        caller.admission.charge_audit_bytes(super::admission::record_bytes(&event));
         unsealed.record_audit(event)
     }
 

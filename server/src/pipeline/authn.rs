@@ -15,6 +15,7 @@ use types::{Action, FrontEnd, Principal, Reason, Refusal, SpkiHash};
 
 use crate::common::clock;
 use crate::node::Node;
+use crate::node::rate_limits::Admission;
 use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::peer_certificates::{PeerCertificates, VerifiedSvid};
 
@@ -31,6 +32,8 @@ pub(crate) struct Caller {
     pub front_end: FrontEnd,
     /// The credential that authenticated the caller, as audit records name it (docs/spec/audit.md §2).
     pub credential: Option<Text>,
+    /// Who pays for the call's audit records. A stream counts toward the limits while its task holds the caller.
+    pub(super) admission: Admission,
     /// The presented certificates, kept so that the caller can be authenticated again.
     certificates: Arc<PeerCertificates>,
 }
@@ -42,6 +45,7 @@ impl Caller {
             spki: Some(spki),
             source: credentials.source,
             front_end: credentials.front_end,
+            admission: Admission::default(),
             credential: Some(credentials.certificates.key_credential(spki)),
             certificates: Arc::clone(&credentials.certificates),
         }

@@ -1,4 +1,4 @@
-//! The request pipeline: authenticate, authorize, execute, write the audit record, respond.
+//! The request pipeline: authenticate, authorize, admit, execute, write the audit record, respond.
 //!
 //! A [`Query`](query::Query) reads state or uses a key, and any node can serve it. A [`Mutation`](mutation::Mutation)
 //! becomes one log entry and is executed by the leader, to which followers forward it. A
@@ -8,6 +8,7 @@
 //! A front end decodes its protocol into a [`RequestContext`](context::RequestContext) and a protobuf message, and calls
 //! an [`Operation`](operation::Operation).
 
+mod admission;
 pub(crate) mod approval;
 pub(crate) mod audit_scope;
 pub(crate) mod authn;

@@ -16,6 +16,7 @@ use tonic::Request;
 use types::approvals::change_bytes;
 use types::{Action, Reason, Refusal, RequestId, limits};
 
+use super::admission::{RECORD_OVERHEAD_BYTES, admit};
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
 use super::authz::authorize;
@@ -29,6 +30,7 @@ use crate::common::grpc_status::refusal;
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
+use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, no_leader};
 
 /// How long to keep retrying while there is no leader. An election normally takes less.
@@ -113,6 +115,17 @@ pub(crate) trait Mutation: prost::Message + Default + Clone + 'static {
     /// Returns the resource that the request acts on.
     fn target(&self, caller: &Caller) -> Result<Target, Refusal>;
 
+    /// Returns the work that the rate limits charge for if the request is authorized.
+    fn cost(&self, _state: &State) -> Cost {
+        Cost::default()
+    }
+
+    /// Returns the response if the request only repeats what the state already holds. Such a request gets no log entry
+    /// and no audit record, so implement this only for reports that neither grant nor reveal anything.
+    fn redundant_response(&self, _state: &State, _caller: &Caller) -> Option<Self::Output> {
+        None
+    }
+
     /// Gathers inputs from other nodes or generates slow key material. Runs once, after authorization and before the
     /// command is built.
     fn prepare(
@@ -169,7 +182,7 @@ pub(crate) async fn serve<M: Mutation>(
         message.trim();
         ensure_request_id(&mut message);
         // Authenticate here, so that unauthenticated requests are never forwarded to the leader.
-        let caller = authenticate_fresh(&unsealed, &message, &credentials).await;
+        let caller = authenticate_fresh(node, &unsealed, &message, &credentials).await;
         let caller = caller.inspect_err(|refusal| scope.count_authn_failure(credentials.source, refusal))?;
         let (original, is_dry_run) = (message.clone(), message.validate_only());
         match execute_on_leader(node, &unsealed, &scope, message, caller.clone(), &credentials).await {
@@ -249,14 +262,17 @@ fn mutation_response<A>(unsealed: &UnsealedNode, message: A, index: u64, unjourn
 }
 
 /// Authenticates the caller of a mutation. Our state may be stale, even on a new or deposed leader, so retry after a
-/// linearizable read before rejecting.
+/// linearizable read before rejecting, unless unknown callers have caused too many such reads.
 pub(crate) async fn authenticate_fresh<M: Mutation>(
+    node: &Node,
     unsealed: &UnsealedNode,
     message: &M,
     credentials: &Credentials,
 ) -> Result<Caller, Refusal> {
     match message.caller(&unsealed.state(), credentials) {
-        Err(_) if credentials.spki.is_some() => message.caller(&unsealed.fresh_state().await?, credentials),
+        Err(_) if credentials.spki.is_some() && node.rate_limits.allow_unknown_caller_read() => {
+            message.caller(&unsealed.fresh_state().await?, credentials)
+        }
         caller => caller,
     }
 }
@@ -317,7 +333,7 @@ async fn record_unknown_outcome<M: Mutation>(
 
 /// The reason why a mutation was not executed on this node.
 pub(crate) enum ExecuteError {
-    /// The request was refused. [`execute`] writes the audit record before returning this.
+    /// The request was refused. [`execute`] records or counts the refusal before returning this.
     Refused(Refusal),
     /// This node is no longer the leader. No audit record was written, and the request should go to the new leader.
     NotLeader,
@@ -329,12 +345,24 @@ pub(crate) async fn execute<M: Mutation>(
     node: &Arc<Node>,
     unsealed: &UnsealedNode,
     mut message: M,
-    caller: Caller,
+    mut caller: Caller,
 ) -> Result<(M::Output, u64), ExecuteError> {
     let scope =
         AuditScope { node, action: M::ACTION, started: Instant::now(), denied_versions: DeniedVersions::default() };
     let parsed = take_idempotency_key::<M>(&mut message);
     let target = message.target(&caller);
+    {
+        let state = unsealed.state();
+        let authorized =
+            target.as_ref().ok().filter(|target| authorize(&state, &caller.principal, M::ACTION, target).is_ok());
+        admit(node, &state, &mut caller, (M::ACTION, authorized), message.cost(&state))
+            .map_err(ExecuteError::Refused)?;
+        if let Some(response) = authorized.and_then(|_| message.redundant_response(&state, &caller)) {
+            return Ok((response, 0));
+        }
+    }
+    // `apply` builds the record of a change from the request's fields, so the request's size stands in for it.
+    let record_bytes = (RECORD_OVERHEAD_BYTES + message.encoded_len()).min(limits::AUDIT_LEAF_BYTES_MAX) as u64;
     let request_id = parsed.as_ref().ok().map(|request| request.id);
     let outcome = match (parsed, &target) {
         (Ok(request), Ok(target)) => {
@@ -346,7 +374,10 @@ pub(crate) async fn execute<M: Mutation>(
     };
     let result = match outcome {
         Outcome::NotLeader => return Err(ExecuteError::NotLeader),
-        Outcome::Applied(response, index) => response.map(|response| (response, index)),
+        Outcome::Applied(response, index) => {
+            caller.admission.charge_audit_bytes(record_bytes);
+            response.map(|response| (response, index))
+        }
         // `apply` did not record this refusal, so write the audit record here. The same holds for replays and dry runs.
         Outcome::Refused(refusal) => {
             let refused: Result<(M::Output, _), _> = Err(refusal);

@@ -213,7 +213,7 @@ fn forwarded_mutation<'a, M: Mutation>(
             return Err(ExecuteError::NotLeader);
         }
         let message: M = decode(request).map_err(ExecuteError::Refused)?;
-        let caller = mutation::authenticate_fresh(unsealed, &message, credentials).await;
+        let caller = mutation::authenticate_fresh(node, unsealed, &message, credentials).await;
         let caller = caller.inspect_err(|refusal| count_authn_failure(node, M::ACTION, credentials.source, refusal));
         let (response, index) =
             mutation::execute(node, unsealed, message, caller.map_err(ExecuteError::Refused)?).await?;

@@ -7,6 +7,7 @@ use audit::Detail;
 use types::action::ActionKind;
 use types::{Action, Refusal};
 
+use super::admission::admit;
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
 use super::authz::authorize;
@@ -16,6 +17,7 @@ use super::freshness::{self, ReadOptions};
 use super::target::Target;
 use crate::node::Node;
 use crate::node::lease::ClockReading;
+use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{StateView, UnsealedNode};
 
 /// The inputs available to an authorized query.
@@ -57,6 +59,11 @@ pub(crate) trait Query: Send + Sized + 'static {
     /// Truncates oversized lists before the first await, because many small items take far more memory than their
     /// encoding. The truncated request must still fail validation.
     fn trim(&mut self) {}
+
+    /// Returns the work that the rate limits charge for. RSA operations are added from the target key.
+    fn cost(&self) -> Cost {
+        Cost::default()
+    }
 
     /// Returns whether the query refers to something that this node has not applied yet, so that it should wait for a
     /// newer state.
@@ -115,17 +122,21 @@ async fn execute_with_options<Q: Query>(
         AuditScope { node, action: Q::ACTION, started: Instant::now(), denied_versions: DeniedVersions::default() };
     let (_in_flight, _signing_request) =
         (node.in_flight_requests.token(), Q::ACTION.is_issuance().then(|| unsealed.audit.track_issuance()));
-    let authn_result = read_and_authenticate::<Q>(unsealed, credentials, &options).await;
+    let authn_result = read_and_authenticate::<Q>(node, unsealed, credentials, &options).await;
     let stale = options.is_ok_and(|options| options.stale) && Q::CONSISTENCY == Consistency::Linearizable;
-    let (caller, mut state, read_result) = authn_result.inspect_err(|refusal| {
+    let (mut caller, mut state, read_result) = authn_result.inspect_err(|refusal| {
         scope.count_authn_failure(credentials.source, refusal);
         scope.record_metrics(&Err::<(), _>(refusal.clone()));
     })?;
     let mut target = query.target(&state, &caller);
+    let authorized =
+        target.as_ref().ok().filter(|target| authorize(&state, &caller.principal, Q::ACTION, target).is_ok());
+    let is_authorized = authorized.is_some();
+    admit(node, &state, &mut caller, (Q::ACTION, authorized), query.cost())
+        .inspect_err(|refusal| scope.record_metrics(&Err::<(), _>(refusal.clone())))?;
     // Wait only for authorized callers. Otherwise the delay would reveal what exists, and let any caller put load on
     // the leader.
-    if let Ok(resource) = &target
-        && authorize(&state, &caller.principal, Q::ACTION, resource).is_ok()
+    if is_authorized
         && query.needs_newer_state(&state)
         && let Ok(newer) = unsealed.fresh_state().await
     {
@@ -163,9 +174,11 @@ async fn execute_with_options<Q: Query>(
 
 /// Reads the state and authenticates the caller. Also returns whether the requested consistency was achieved.
 ///
-/// A client without a certificate never causes a call to the leader. Without a quorum, the caller is authenticated
-/// against the local state, so that the audit record of the failure can name it.
+/// A client without a certificate never causes a call to the leader, and clients with unknown certificates cause only a
+/// limited number. Without a quorum, the caller is authenticated against the local state, so that the audit record of
+/// the failure can name it.
 async fn read_and_authenticate<Q: Query>(
+    node: &Node,
     unsealed: &UnsealedNode,
     credentials: &Credentials,
     options: &Result<ReadOptions, Refusal>,
@@ -175,7 +188,14 @@ async fn read_and_authenticate<Q: Query>(
         (Err(refusal), _) => Err(refusal.clone()),
         (Ok(options), consistency) => match options.await_min_index(unsealed).await {
             Err(refusal) => Err(refusal),
-            Ok(()) if consistency == Consistency::Linearizable && !options.stale => unsealed.fresh_state().await,
+            Ok(()) if consistency == Consistency::Linearizable && !options.stale => {
+                if let Err(refusal) = authenticate(&unsealed.state(), credentials)
+                    && !node.rate_limits.allow_unknown_caller_read()
+                {
+                    return Err(refusal);
+                }
+                unsealed.fresh_state().await
+            }
             Ok(()) => Ok(unsealed.state()),
         },
     };

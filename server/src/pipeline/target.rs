@@ -64,15 +64,19 @@ impl Target {
     /// # Errors
     /// Returns an internal error if the target has no namespace.
     pub(crate) fn namespace(&self) -> Result<&NamespaceName, Refusal> {
+        self.containing_namespace()
+            .ok_or_else(|| Refusal::new(Reason::Internal, "the request's target has no namespace"))
+    }
+
+    /// Like [`Target::namespace`], for callers that also accept a target outside any namespace.
+    pub(crate) const fn containing_namespace(&self) -> Option<&NamespaceName> {
         match self {
             Self::Namespace(ns)
             | Self::Key(ns, _)
             | Self::Entry(ns, _)
             | Self::Alias(ns, _)
-            | Self::Aliased(ns, ..) => Ok(ns),
-            Self::Cluster | Self::Agent(_) | Self::Operator(_) => {
-                Err(Refusal::new(Reason::Internal, "the request's target has no namespace"))
-            }
+            | Self::Aliased(ns, ..) => Some(ns),
+            Self::Cluster | Self::Agent(_) | Self::Operator(_) => None,
         }
     }
 

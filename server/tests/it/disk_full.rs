@@ -85,7 +85,7 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
     let dir = tempfile::tempdir_in(disk.path()).expect("create temp dir");
     let mut cluster = Cluster::form_in_dir(dir, 1, SealKind::File).await;
     let client = cluster.short_deadline_client().await;
-    for key in ["orders", "stolen"] {
+    for key in ["orders", "stolen", "leaked"] {
         create_key(&client, key).await.expect("creates");
     }
 
@@ -99,7 +99,7 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
     client.keys().disable(disable).await.expect("a revocation should succeed even when space is low");
     assert_eq!(encrypt(&client, "stolen").await, Err(Some(Reason::KeyDisabled)));
 
-    // With no free space, audit records use the reserve. When the reserve is used up, the node gives up its lease.
+    // With no free space, audit records use the reserve. Keys stop working while an admin can still revoke access.
     disk.fill_until_free(0);
     let mut served = 0;
     let refusal_reason = loop {
@@ -107,14 +107,24 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
             Ok(()) => served += 1,
             Err(reason) => break reason,
         }
+        assert!(served < 100_000, "the reserve should run low");
+    };
+    assert!(served > 100, "only {served} requests were served from the reserve");
+    assert_eq!(refusal_reason, Some(Reason::AuditUnavailable));
+    let disable = kms::DisableKeyRequest { name: "namespaces/default/keys/leaked".into(), ..Default::default() };
+    client.keys().disable(disable).await.expect("the rest of the reserve is for admins");
+
+    // When the admins' part is used up too, the node gives up its lease.
+    let get = kms::GetKeyRequest { name: "namespaces/default/keys/orders".into() };
+    disk.fill_until_free(0);
+    while client.keys().get(get.clone()).await.is_ok() {
+        served += 1;
         assert!(served < 100_000, "the reserve should run out");
         if served % 500 == 0 {
             // Refill space that the search index and others have freed, so that audit records cannot use it.
             disk.fill_until_free(0);
         }
-    };
-    assert!(served > 100, "only {served} requests were served from the reserve");
-    assert!(matches!(refusal_reason, Some(Reason::AuditUnavailable | Reason::NodeNotReady)), "{refusal_reason:?}");
+    }
     // An API call would need an audit record, so read the lease state from the metrics endpoint.
     wait_until("the node to give up its lease", WAIT_TIMEOUT, || async {
         cluster.metrics(0).await.contains("chancery_node_lease 0")

@@ -15,12 +15,12 @@ const JSON: (&str, &str) = ("content-type", "application/json");
 
 /// An HTTP client for one node.
 #[derive(Clone, Copy)]
-struct Http<'a> {
-    cluster: &'a Cluster,
-    node: usize,
+pub(crate) struct Http<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) node: usize,
     /// The ALPN protocol: `h2` or `http/1.1`.
-    protocol: &'static str,
-    has_certificate: bool,
+    pub(crate) protocol: &'static str,
+    pub(crate) has_certificate: bool,
 }
 
 impl Http<'_> {
@@ -43,7 +43,7 @@ impl Http<'_> {
         Response::from_parts(head, serde_json::from_slice(&body).expect("the body is JSON"))
     }
 
-    async fn post(self, path: &str, body: Value) -> Response<Value> {
+    pub(crate) async fn post(self, path: &str, body: Value) -> Response<Value> {
         self.send("POST", path, &[JSON], body.to_string().into()).await
     }
 
@@ -89,6 +89,9 @@ async fn json_requests_pass_through_the_pipeline() {
     // JSON within its own limit, but too large once decoded.
     let large = json!({ "plaintext": "AAAA".repeat(types::limits::REQUEST_BYTES_MAX / 3 + 1) });
     assert_eq!(error(&admin.post(&format!("{KEY}:encrypt"), large).await), (413, "INVALID_ARGUMENT"));
+    let many_values = json!({ "items": vec![json!({}); types::limits::JSON_VALUES_MAX + 2] });
+    let response = admin.post(&format!("{KEY}:batchEncrypt"), many_values).await;
+    assert!(field(&response, "/error/message").contains("values: split the request"), "{response:?}");
     // A large body from an unauthenticated client is rejected before it is parsed.
     let malformed = vec![b'x'; types::limits::UNAUTHENTICATED_JSON_BYTES_MAX + 1];
     let response =

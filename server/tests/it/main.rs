@@ -22,6 +22,7 @@ mod key_settings;
 mod key_version_activity;
 mod mass_key_rotation;
 mod peer_unseal;
+mod rate_limits;
 mod read_consistency;
 mod registration_entries;
 mod regressions;

@@ -329,6 +329,15 @@ async fn tainted_authority_stops_signing_and_is_removed() {
     let ready = find_in_state(S::Published).await.expect("should be present");
     assert_eq!(ready.pending_agents, ["agents/edge"], "{}", ready.blocked_reason);
     acknowledge(watch.bundle.sequence, false).await;
+    let recorded_acks = async || {
+        let search = proto::audit::v1::SearchRequest { principal: "agents/edge".into(), ..Default::default() };
+        let records = client.audit().search(search).await.expect("searches").records;
+        records.iter().filter(|record| record.action == "AgentService.AckBundle").count()
+    };
+    let before = recorded_acks().await;
+    acknowledge(watch.bundle.sequence, false).await;
+    acknowledge(0, true).await;
+    assert_eq!(recorded_acks().await, before, "an outdated acknowledgment is not recorded");
 
     let taint = |force| ca::TaintAuthorityRequest { name: active.name.clone(), force, ..Default::default() };
     let tainted = client.authorities().taint(taint(false)).await.expect("tainted");

@@ -1,10 +1,10 @@
 //! Namespaces, with their settings and restore quarantine.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kms::{MinPeriods, ScheduledDestruction};
 use serde::{Deserialize, Serialize};
-use types::{KeyId, Millis, NamespaceName, Profile, Revision, Time};
+use types::{KeyId, Limit, Millis, NamespaceName, Profile, Revision, Time};
 
 /// A change to a namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -111,6 +111,11 @@ pub struct NamespaceSettings {
     pub selectors: Vec<String>,
     /// Profiles that may not be issued in the namespace.
     pub denied_profiles: BTreeSet<Profile>,
+    /// Maximum number of key versions, excluding first and destroyed ones. Defaults to
+    /// [`types::limits::VERSIONS_QUOTA_DEFAULT`].
+    pub versions_max: Option<u32>,
+    /// Rate limits that override those in the nodes' configuration. Zero means unlimited.
+    pub limits: BTreeMap<Limit, u64>,
 }
 
 impl Default for NamespaceSettings {
@@ -123,6 +128,8 @@ impl Default for NamespaceSettings {
             entries_max: None,
             selectors: Vec::new(),
             denied_profiles: BTreeSet::new(),
+            versions_max: None,
+            limits: BTreeMap::new(),
         }
     }
 }

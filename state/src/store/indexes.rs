@@ -43,6 +43,8 @@ pub(crate) struct Indexes {
     pub(crate) namespace_destructions: OrdSet<(Time, NamespaceName)>,
     /// Key counts of each namespace that has keys.
     pub(crate) key_counts: OrdMap<NamespaceName, KeyCount>,
+    /// Number of `later_versions` in each namespace.
+    pub(crate) version_counts: OrdMap<NamespaceName, u64>,
     /// Number of entries in each namespace.
     pub(crate) entry_counts: OrdMap<NamespaceName, u64>,
     /// Number of aliases in each namespace.
@@ -78,7 +80,12 @@ impl Indexes {
     /// Updates the indexes when a key's row is written.
     pub(crate) fn update_key(&mut self, row_key: (&NamespaceName, &KeyName), old: Option<&kms::Key>, new: &kms::Key) {
         let (namespace, name) = row_key;
-        self.key_ids.insert(new.id, (namespace.clone(), name.clone()));
+        if self.key_ids.insert(new.id, (namespace.clone(), name.clone())).is_none() {
+            // A snapshot's versions may be read before their key.
+            for _ in self.later_versions.range((new.id, 0_u32)..=(new.id, u32::MAX)) {
+                increment(&mut self.version_counts, namespace);
+            }
+        }
         let (was_due, is_due) = (old.and_then(kms::Key::next_rotation_time), new.next_rotation_time());
         if was_due != is_due {
             edit_set(&mut self.rotations, namespace, |set| {
@@ -156,9 +163,16 @@ impl Indexes {
         is_undestroyed: bool,
     ) {
         if !is_undestroyed {
-            self.later_versions.remove(&(key, number));
-        } else if number > 1 {
-            self.later_versions.insert((key, number));
+            if self.later_versions.remove(&(key, number)).is_some()
+                && let Some((namespace, _)) = self.key_ids.get(&key)
+            {
+                decrement(&mut self.version_counts, namespace);
+            }
+        } else if number > 1
+            && self.later_versions.insert((key, number)).is_none()
+            && let Some((namespace, _)) = self.key_ids.get(&key)
+        {
+            increment(&mut self.version_counts, namespace);
         }
         if let Some(old) = old {
             self.version_destructions.remove(&(old.due, key, number));
@@ -167,6 +181,16 @@ impl Indexes {
         if let Some(new) = new {
             self.version_destructions.insert((new.due, key, number));
             self.version_destructions_by_key.insert((key, number));
+        }
+    }
+
+    /// Counts each namespace's versions again, after `key_ids` was replaced.
+    pub(crate) fn recount_versions(&mut self) {
+        self.version_counts.clear();
+        for (key, _) in &self.later_versions {
+            if let Some((namespace, _)) = self.key_ids.get(key) {
+                increment(&mut self.version_counts, namespace);
+            }
         }
     }
 

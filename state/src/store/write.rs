@@ -159,6 +159,7 @@ impl State {
         self.indexes.key_counts = other.indexes.key_counts;
         self.indexes.usage_rotations = other.indexes.usage_rotations;
         self.indexes.usage_levels = other.indexes.usage_levels;
+        self.indexes.recount_versions();
         let leased_versions: Vec<VersionKey> = self.usages.iter().map(|(version, _)| *version).collect();
         leased_versions.into_iter().for_each(|version| self.index_usage(version));
     }

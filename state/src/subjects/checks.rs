@@ -4,6 +4,7 @@ use kms::public_key::PUBLIC_BYTES_MAX;
 use kms::{Algorithm, RotationCause, WrappedMaterial};
 use types::limits::{
     DESTROYED_KEY_RETENTION, ENROLLMENT_TTL_MAX, ENTRIES_QUOTA_DEFAULT, FETCH_ERROR_BYTES_MAX, KEYS_QUOTA_DEFAULT,
+    VERSIONS_QUOTA_DEFAULT,
 };
 use types::{Millis, NamespaceName, Principal, Reason, Refusal, SpkiHash, Time};
 
@@ -167,6 +168,7 @@ pub(crate) fn version_capacity(state: &State, cause: RotationCause, max: usize) 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Quota {
     Keys,
+    Versions,
     Entries,
 }
 
@@ -178,6 +180,9 @@ pub(crate) fn quota(state: &State, namespace: &NamespaceName, kind: Quota) -> Re
         Quota::Keys => {
             let max = row.settings.keys_max.unwrap_or(KEYS_QUOTA_DEFAULT);
             ("keys", max, indexes.key_count(namespace).all)
+        }
+        Quota::Versions => {
+            ("versions", row.settings.versions_max.unwrap_or(VERSIONS_QUOTA_DEFAULT), state.version_count(namespace))
         }
         Quota::Entries => {
             let max = row.settings.entries_max.unwrap_or(ENTRIES_QUOTA_DEFAULT);

@@ -10,7 +10,7 @@ use chancery_client::proto::cluster::v1::{
 };
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
-use types::{Millis, NamespaceName, Profile, Reason};
+use types::{Limit, Millis, NamespaceName, Profile, Reason};
 
 use crate::commands::namespace::views::NamespaceView;
 use crate::context::Context;
@@ -86,6 +86,15 @@ fn parse_limit(text: &str) -> Result<OptionalLimit, String> {
     text.parse().map(|number| OptionalLimit(Some(number))).map_err(|_| "expected a number or `none`".to_owned())
 }
 
+/// Parses `NAME=VALUE`. The value is `None` for `default`.
+fn parse_override(text: &str) -> Result<(Limit, Option<u64>), String> {
+    let (name, value) =
+        text.split_once('=').ok_or("expected NAME=VALUE, for example namespace_calls_per_second=500")?;
+    let limit = Limit::parse(name).map_err(|refusal| refusal.message)?;
+    let value = (value != "default").then(|| Limit::parse_value(value)).transpose();
+    Ok((limit, value.map_err(|refusal| refusal.message)?))
+}
+
 /// Returns a parser that accepts the names of the issuance profiles.
 fn profile_parser() -> PossibleValuesParser {
     PossibleValuesParser::new(Profile::ALL.map(Profile::as_str))
@@ -151,6 +160,13 @@ pub(crate) struct NamespaceChangeArgs {
     /// Maximum number of entries; `none` restores the default of 100000
     #[arg(long, value_name = "N", value_parser = parse_limit)]
     max_entries: Option<OptionalLimit>,
+    /// Maximum number of key versions, excluding first and destroyed ones; `none` restores the default of 1000000
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
+    max_versions: Option<OptionalLimit>,
+    /// Override a rate limit of the nodes, for example namespace_calls_per_second=500; the value may be `unlimited`, or
+    /// `default` to remove the override; may be repeated
+    #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = parse_override)]
+    limits: Vec<(Limit, Option<u64>)>,
     /// Add a selector that all workloads must match, for example unix:uid:1000; may be repeated
     #[arg(long = "selector", value_name = "SELECTOR")]
     selectors: Vec<String>,
@@ -192,7 +208,17 @@ impl NamespaceChangeArgs {
     /// Builds the update request from the `current` namespace. It contains only the changed fields, because other
     /// admins may have to approve it.
     fn into_request(self, current: Namespace) -> Result<UpdateNamespaceRequest, Failure> {
-        let Self { min_rotation_period, min_waiting_period, max_keys, max_entries, .. } = self;
+        let Self { min_rotation_period, min_waiting_period, max_keys, max_entries, max_versions, .. } = self;
+        let mut limits = current.limits;
+        if self.limits.is_empty() {
+            limits.clear();
+        }
+        for (limit, value) in &self.limits {
+            match value {
+                Some(value) => limits.insert(limit.to_string(), *value),
+                None => limits.remove(limit.as_str()),
+            };
+        }
         let dns_suffixes = edit_list("DNS suffix", current.dns_suffixes, self.dns_suffixes, &self.removed)?;
         let selectors = edit_list("selector", current.selectors, self.selectors, &self.removed_selectors)?;
         let denied_profiles =
@@ -203,6 +229,8 @@ impl NamespaceChangeArgs {
             ("min_waiting_period", min_waiting_period.is_some()),
             ("max_keys", max_keys.is_some()),
             ("max_entries", max_entries.is_some()),
+            ("max_versions", max_versions.is_some()),
+            ("limits", !self.limits.is_empty()),
             ("selectors", selectors.is_some()),
             ("denied_profiles", denied_profiles.is_some()),
         ];
@@ -217,6 +245,8 @@ impl NamespaceChangeArgs {
             min_waiting_period: min_waiting_period.map(to_wire_duration),
             max_keys: max_keys.and_then(|OptionalLimit(limit)| limit),
             max_entries: max_entries.and_then(|OptionalLimit(limit)| limit),
+            max_versions: max_versions.and_then(|OptionalLimit(limit)| limit),
+            limits,
             ..Namespace::default()
         };
         let update_mask = Some(Failure::require_update_mask(paths, "namespace update")?);
@@ -382,6 +412,17 @@ mod tests {
             ..NamespaceChangeArgs::default()
         });
         assert_eq!((paths, namespace), (vec!["max_entries".into()], expected));
+    }
+
+    #[test]
+    fn limit_overrides_are_set_and_removed() {
+        let mut current = sample_namespace();
+        current.limits.extend([("namespace_streams".to_owned(), 1), ("principal_streams".to_owned(), 2)]);
+        let limits = ["principal_streams=default", "namespace_calls_per_second=unlimited"].map(parse_override);
+        let limits = limits.into_iter().collect::<Result<_, _>>().expect("valid overrides");
+        let request = NamespaceChangeArgs { limits, ..NamespaceChangeArgs::default() }.into_request(current);
+        let updated: Vec<_> = request.expect("valid update").namespace.expect("is set").limits.into_iter().collect();
+        assert_eq!(updated, [("namespace_calls_per_second".to_owned(), 0), ("namespace_streams".to_owned(), 1)]);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Output view of a namespace.
 
+use std::collections::BTreeMap;
+
 use chancery_client::proto::cluster::v1 as cluster;
 use serde::Serialize;
 
@@ -27,6 +29,10 @@ pub(crate) struct NamespaceView {
     pub(crate) max_keys: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) max_entries: Option<u32>,
+    pub(crate) version_count: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) max_versions: Option<u32>,
+    pub(crate) limits: BTreeMap<String, u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) scheduled_destroy_time: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,6 +69,9 @@ impl From<cluster::Namespace> for NamespaceView {
             entry_count: wire.entry_count,
             max_keys: wire.max_keys,
             max_entries: wire.max_entries,
+            version_count: wire.version_count,
+            max_versions: wire.max_versions,
+            limits: wire.limits.clone(),
             scheduled_destroy_time: rfc3339(wire.scheduled_destroy_time.as_ref()),
             destroy_time: rfc3339(wire.destroy_time.as_ref()),
             receipt: wire.receipt.as_ref().map(ReceiptView::from),
@@ -92,11 +101,18 @@ impl Row for NamespaceView {
 impl Show for NamespaceView {
     fn text(&self) -> String {
         let quarantine = self.restore_quarantine.as_ref().map_or_else(|| "-".to_owned(), QuarantineView::text);
+        let format_limit = |(name, value): (&String, &u64)| match *value {
+            0 => format!("{name}=unlimited"),
+            value => format!("{name}={value}"),
+        };
+        let limits: Vec<_> = self.limits.iter().map(format_limit).collect();
         let text = format_fields(&[
             ("name", self.name.clone()),
             ("state", self.state()),
             ("keys", format_quota(self.key_count, self.max_keys)),
             ("entries", format_quota(self.entry_count, self.max_entries)),
+            ("rotated versions", format_quota(self.version_count, self.max_versions)),
+            ("limit overrides", or_dash(&limits.join(", "))),
             ("min rotation period", table_duration(self.wire.min_rotation_period.as_ref())),
             ("min waiting period", table_duration(self.wire.min_waiting_period.as_ref())),
             ("dns suffixes", or_dash(&self.dns_suffixes.join(", "))),

@@ -7,6 +7,7 @@
 mod audit;
 mod audit_archive;
 mod journal;
+mod limits;
 mod pkcs11;
 mod tls;
 mod web;
@@ -22,6 +23,7 @@ use types::Millis;
 pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
 pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
 pub use journal::JournalSettings;
+pub use limits::LimitSettings;
 pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
 pub use state::SealKind;
 pub use tls::TlsSettings;
@@ -60,6 +62,8 @@ pub struct Settings {
     pub backup: BackupSettings,
     /// The revocation journal.
     pub journal: JournalSettings,
+    /// Rate limits.
+    pub limits: LimitSettings,
     /// Diagnostic logging.
     pub log: LogSettings,
 }
@@ -151,6 +155,8 @@ pub struct Config {
     pub backup: BackupConfig,
     /// Path of the revocation journal, if one is configured.
     pub journal: Option<PathBuf>,
+    /// The rate limits that the configuration sets. The others have their default values.
+    pub limits: types::LimitValues,
     /// A `tracing` filter.
     pub log_level: String,
     /// The log format.
@@ -232,6 +238,9 @@ pub enum ConfigError {
     /// The audit settings are invalid.
     #[error("invalid `[audit]` settings: {0}")]
     Audit(String),
+    /// A rate limit is unknown or has an invalid value.
+    #[error("invalid `[limits]` settings: {0}")]
+    Limits(String),
     /// The backup settings are invalid.
     #[error("invalid `[backup]` settings: {0}")]
     Backup(String),
@@ -325,6 +334,7 @@ impl Settings {
                 keep: lookup("CHANCERY_BACKUP_KEEP").map(|text| parse_backup_keep(&text)).transpose()?,
             },
             journal: JournalSettings { file: lookup("CHANCERY_JOURNAL_FILE").map(PathBuf::from) },
+            limits: LimitSettings::default(),
             log: LogSettings {
                 level: lookup("CHANCERY_LOG_LEVEL"),
                 format: parse_variable("CHANCERY_LOG_FORMAT", lookup("CHANCERY_LOG_FORMAT"))?,
@@ -335,7 +345,7 @@ impl Settings {
     /// Merges two sources. Fields that are set in `overrides` take precedence.
     #[must_use]
     pub fn overridden_by(self, overrides: Self) -> Self {
-        let Self { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, log } = self;
+        let Self { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, limits, log } = self;
         Self {
             data_dir: overrides.data_dir.or(data_dir),
             api: api.overridden_by(overrides.api),
@@ -356,6 +366,7 @@ impl Settings {
                 keep: overrides.backup.keep.or(backup.keep),
             },
             journal: JournalSettings { file: overrides.journal.file.or(journal.file) },
+            limits: limits.overridden_by(overrides.limits),
             log: LogSettings { level: overrides.log.level.or(log.level), format: overrides.log.format.or(log.format) },
         }
     }
@@ -448,7 +459,7 @@ impl Config {
     /// # Errors
     /// Fails if the settings are inconsistent or no data directory is set.
     pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
-        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, log } = settings;
+        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, limits, log } = settings;
         let kind = match (seal.kind, &seal.passphrase_file) {
             (None | Some(SealKind::Passphrase), Some(_)) => Some(SealKind::Passphrase),
             (Some(other), Some(_)) => return Err(ConfigError::PassphraseWithoutSeal(other)),
@@ -474,6 +485,7 @@ impl Config {
             passphrase_file: seal.passphrase_file,
             hsm,
             backup: backup.resolve()?,
+            limits: limits.resolve()?,
             log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
             log_format: log.format.unwrap_or_default(),
             join_as_learner: false,
@@ -524,12 +536,12 @@ mod tests {
     fn full_example_parses_and_covers_every_setting() {
         let text = include_str!("../../../../deploy/conf/chancery_full.toml");
         let shipped = Settings::from_toml(text).expect("the shipped example is valid");
-        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, log } = shipped;
+        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, limits, log } = shipped;
         let web = web.resolve().expect("web settings are complete");
         assert!(web.listen.is_some() && web.issuer.is_some() && web.certificate.is_some() && web.authorities.is_some());
         assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
         assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
-        assert!(journal.file.is_some());
+        assert!(journal.file.is_some() && limits != LimitSettings::default());
         assert!(tls.resolve().is_ok_and(|files| files.is_some()));
         assert!(data_dir.is_some() && seal.kind.is_some() && seal.passphrase_file.is_some());
         let token = seal.pkcs11.clone();

@@ -3,6 +3,7 @@
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions, Value};
 use serde::Deserializer;
+use types::limits::JSON_VALUES_MAX;
 use types::{Reason, Refusal};
 
 use super::route::Route;
@@ -57,6 +58,10 @@ pub(super) fn encode_response(descriptor: MessageDescriptor, message: &[u8]) -> 
 }
 
 fn parse_body(descriptor: MessageDescriptor, body: &[u8]) -> Result<DynamicMessage, Refusal> {
+    // The caller is not authorized yet, and many small values take far longer to parse than one large value.
+    if body.iter().filter(|byte| **byte == b',').count() > JSON_VALUES_MAX {
+        return Err(invalid(format!("the JSON body has more than {JSON_VALUES_MAX} values: split the request")));
+    }
     let mut json = serde_json::Deserializer::from_slice(body);
     let message = deserialize(descriptor, &mut json)?;
     json.end().map_err(|error| invalid(format!("invalid JSON body: {error}")))?;

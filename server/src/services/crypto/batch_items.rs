@@ -165,6 +165,10 @@ macro_rules! batch {
                 crate::pipeline::query::trim(&mut self.items, types::limits::BATCH_ITEMS_MAX);
             }
 
+            fn cost(&self) -> crate::node::rate_limits::Cost {
+                crate::node::rate_limits::Cost { batch_items: self.items.len() as u64, ..Default::default() }
+            }
+
             fn needs_newer_state(&self, $state: &StateView) -> bool {
                 let $this = self;
                 $lacks

@@ -152,8 +152,21 @@ impl Mutation for wire::AckBundleRequest {
         calling_agent(caller).map(Target::Agent)
     }
 
+    fn redundant_response(&self, state: &State, caller: &Caller) -> Option<wire::AckBundleResponse> {
+        let row = state.agent(&calling_agent(caller).ok()?)?;
+        let is_known =
+            self.sequence <= row.acknowledged && (self.replacement_pending || self.sequence <= row.tainted_replaced);
+        is_known.then_some(wire::AckBundleResponse {})
+    }
+
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let agent = calling_agent(context.caller)?;
+        // `apply` checks this too, but its refusal would cost a log entry.
+        let latest = context.state.bundle_sequence();
+        if self.sequence > latest {
+            let message = format!("bundle {} does not exist yet: the latest is {latest}", self.sequence);
+            return Err(Refusal::new(Reason::InvalidArgument, message));
+        }
         Ok(Command::Agent(AgentCommand::AckBundle {
             agent,
             sequence: self.sequence,

@@ -17,6 +17,7 @@ use crate::node::authority::{
     active_authority, issue_error_to_refusal, jwt_key_hash, missing_key, signing_nodes, with_issuer,
 };
 use crate::node::lease::ClockReading;
+use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
 use crate::pipeline::authn::Caller;
 use crate::pipeline::authz::reauthorize;
@@ -116,6 +117,11 @@ impl Query for wire::IssueJwtSvidRequest {
 
     fn trim(&mut self) {
         trim(&mut self.audience, AUDIENCES_MAX);
+    }
+
+    fn cost(&self) -> Cost {
+        let bytes: usize = self.audience.iter().map(|audience| audience.len().min(AUDIENCE_BYTES_MAX)).sum();
+        Cost { audience_bytes: bytes.saturating_sub(types::limits::AUDIENCE_FREE_BYTES) as u64, ..Cost::default() }
     }
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {

@@ -16,6 +16,7 @@ use crate::common::resource_name;
 use crate::node::Node;
 use crate::node::key_generation::next_version_command;
 use crate::node::lease::ClockReading;
+use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
 use crate::pipeline::approval;
 use crate::pipeline::authn::Caller;
@@ -43,6 +44,10 @@ impl Mutation for wire::ImportKeyRequest {
 
     fn target(&self, caller: &Caller) -> Result<Target, Refusal> {
         create_request(self)?.target(caller)
+    }
+
+    fn cost(&self, _state: &State) -> Cost {
+        Cost { rsa_operations: 1, ..Cost::default() }
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
@@ -78,6 +83,10 @@ impl Mutation for wire::ImportKeyVersionRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
+    }
+
+    fn cost(&self, _state: &State) -> Cost {
+        Cost { rsa_operations: 1, ..Cost::default() }
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {

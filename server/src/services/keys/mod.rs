@@ -21,6 +21,7 @@ use crate::keystore::keyring::namespace_kek;
 use crate::node::key_generation::{
     add_version_command, generate_material, next_version_command, pregenerate_next_version,
 };
+use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::node::{Node, key_activity};
 use crate::pipeline::authn::Caller;
@@ -82,6 +83,10 @@ impl Mutation for wire::CreateKeyRequest {
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         Ok(Target::Key(ns, KeyName::parse(&self.key_id).map_err(resource_name::invalid_name)?))
+    }
+
+    fn cost(&self, _state: &State) -> Cost {
+        generation_cost(kms::parse_algorithm(self.algorithm).ok().filter(|_| !self.validate_only))
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
@@ -159,6 +164,11 @@ impl Mutation for wire::RotateKeyRequest {
         target(&self.name)
     }
 
+    fn cost(&self, state: &State) -> Cost {
+        let name = resource_name::key(&self.name).ok().filter(|_| !self.validate_only);
+        generation_cost(name.and_then(|(namespace, name)| state.key(&namespace, &name).map(|key| key.algorithm)))
+    }
+
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
         let state = unsealed.state();
         let key_to_rotate =
@@ -188,6 +198,12 @@ impl Mutation for wire::RotateKeyRequest {
     fn response(&self, context: &mutation::MutationContext<'_>, reply: &Reply) -> Result<wire::Key, Refusal> {
         added_version_response(context.state, &self.name, reply, self.pre_active)
     }
+}
+
+/// Returns what the rate limits charge for generating material for `algorithm`, if any is generated.
+fn generation_cost(algorithm: Option<::kms::Algorithm>) -> Cost {
+    let is_rsa = algorithm.is_some_and(::kms::Algorithm::is_slow_to_generate);
+    Cost { rsa_operations: if is_rsa { types::limits::RSA_GENERATION_COST } else { 0 }, ..Cost::default() }
 }
 
 /// Converts a `KeyCommand::AddVersion` into one that adds a pre-active version.

@@ -3,7 +3,8 @@
 use proto::cluster::v1 as wire;
 use state::{NamespaceSettings, State, rows};
 use types::{
-    Binding, Millis, NamespaceName, OperatorName, Principal, Profile, Reason, Refusal, Role, Scope, SpiffeId, limits,
+    Binding, Limit, Millis, NamespaceName, OperatorName, Principal, Profile, Reason, Refusal, Role, Scope, SpiffeId,
+    limits,
 };
 
 use super::time::{duration, parse_duration, timestamp};
@@ -31,6 +32,9 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
         min_waiting_period: Some(duration(row.settings.min_waiting_period)),
         max_keys: row.settings.keys_max,
         max_entries: row.settings.entries_max,
+        max_versions: row.settings.versions_max,
+        limits: row.settings.limits.iter().map(|(limit, value)| (limit.to_string(), *value)).collect(),
+        version_count: state.version_count(name),
         key_count: keys,
         entry_count: entries,
         scheduled_destroy_time,
@@ -44,7 +48,7 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
 /// Parses namespace settings and fills in defaults. `state` checks the limits later.
 ///
 /// # Errors
-/// Fails if a duration is malformed or a profile is unknown.
+/// Fails if a duration is malformed or a profile or limit is unknown.
 pub(crate) fn parse_namespace_settings(wire: &wire::Namespace) -> Result<NamespaceSettings, Refusal> {
     let minimum =
         wire.min_rotation_period.as_ref().map(|minimum| parse_duration("min_rotation_period", minimum)).transpose()?;
@@ -56,6 +60,12 @@ pub(crate) fn parse_namespace_settings(wire: &wire::Namespace) -> Result<Namespa
         min_waiting_period: min_waiting_period.unwrap_or(limits::MIN_WAITING_PERIOD_DEFAULT),
         keys_max: wire.max_keys,
         entries_max: wire.max_entries,
+        versions_max: wire.max_versions,
+        limits: wire
+            .limits
+            .iter()
+            .map(|(name, value)| Limit::parse(name).map(|limit| (limit, *value)))
+            .collect::<Result<_, _>>()?,
         selectors: wire.selectors.clone(),
         denied_profiles: wire.denied_profiles.iter().map(|name| parse_profile(name)).collect::<Result<_, _>>()?,
     })
@@ -90,6 +100,8 @@ pub(crate) fn apply_settings_update(
             "min_waiting_period" => updated.min_waiting_period = requested.min_waiting_period,
             "max_keys" => updated.keys_max = requested.keys_max,
             "max_entries" => updated.entries_max = requested.entries_max,
+            "max_versions" => updated.versions_max = requested.versions_max,
+            "limits" => updated.limits.clone_from(&requested.limits),
             "selectors" => updated.selectors.clone_from(&requested.selectors),
             "denied_profiles" => updated.denied_profiles.clone_from(&requested.denied_profiles),
             other => {
@@ -103,7 +115,7 @@ pub(crate) fn apply_settings_update(
 }
 
 const UPDATABLE_FIELDS: &str = "`min_rotation_period`, `dns_suffixes`, `min_waiting_period`, `max_keys`, `max_entries`, \
-                          `selectors` and `denied_profiles`";
+                          `max_versions`, `limits`, `selectors` and `denied_profiles`";
 
 /// Converts an operator to wire form.
 #[must_use]
@@ -196,6 +208,8 @@ mod tests {
             entries_max: Some(6),
             selectors: vec!["unix:uid:7".to_owned()],
             denied_profiles: BTreeSet::from([Profile::JwtSvid]),
+            versions_max: Some(7),
+            limits: [(Limit::NamespaceCalls, 8)].into(),
         };
         let change = |paths: &[&str]| {
             let namespace = Some(wire::Namespace { max_keys: Some(9), ..wire::Namespace::default() });

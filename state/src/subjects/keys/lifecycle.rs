@@ -134,6 +134,9 @@ pub(crate) fn add_version(
     checks::material(key.algorithm, material)?;
     check_origin(ctx, name, &key, material)?;
     checks::version_capacity(ctx.state, cause, VERSIONS_MAX)?;
+    if !matches!(cause, RotationCause::Schedule | RotationCause::Count) {
+        checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
+    }
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let (number, version) = key.add_version(expected_last_version, cause, usage.as_ref(), material.clone(), at(ctx))?;
     write_new_version(ctx, namespace, name, key, (number, version));
@@ -155,6 +158,7 @@ pub(crate) fn add_pre_active(
     checks::material(key.algorithm, material)?;
     check_origin(ctx, name, &key, material)?;
     checks::version_capacity(ctx.state, RotationCause::Operator, VERSIONS_MAX)?;
+    checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
     let (number, version) = key.add_pre_active(expected_last_version, material.clone(), at(ctx))?;
     write_new_version(ctx, namespace, name, key, (number, version));
     ctx.audit_text("state", kms::VersionState::PreActive.as_str());

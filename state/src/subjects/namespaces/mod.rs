@@ -26,11 +26,12 @@ pub(crate) fn describe(command: &NamespaceCommand) -> Description<'_> {
         NamespaceCommand::Create { name, .. } => {
             Description::new(Action::CreateNamespace, target(name), Actor::Caller, Approval::Never, Impact::GROWS)
         }
-        // An update may remove a DNS suffix or deny a profile.
+        // An update may remove a DNS suffix or deny a profile. It adds no row, and an admin must be able to lower a
+        // rate limit on a nearly full disk.
         NamespaceCommand::Update { name, settings } => {
             let approval = Approval::when(ApprovalKind::Loosen, move |ctx| lowers_minimum(ctx.state, name, settings));
             let target = target(name).in_namespace(name);
-            Description::new(Action::UpdateNamespace, target, Actor::Caller, approval, Impact::REVOKES_AND_GROWS)
+            Description::new(Action::UpdateNamespace, target, Actor::Caller, approval, Impact::REVOKES)
         }
         NamespaceCommand::Release { name } => {
             let (target, approval) = (target(name).in_namespace(name), Approval::Always(ApprovalKind::Release));
@@ -99,6 +100,12 @@ impl State {
     pub fn key_and_entry_counts(&self, name: &NamespaceName) -> (u64, u64) {
         let indexes = self.indexes();
         (indexes.key_count(name).all, indexes.entry_counts.get(name).copied().unwrap_or(0))
+    }
+
+    /// Returns the number of key versions in a namespace, excluding first and destroyed ones.
+    #[must_use]
+    pub fn version_count(&self, name: &NamespaceName) -> u64 {
+        self.indexes().version_counts.get(name).copied().unwrap_or(0)
     }
 
     /// Returns the namespaces that are not destroyed, and so still have a key-encryption key.
@@ -264,10 +271,18 @@ pub(crate) fn check_settings(settings: &NamespaceSettings) -> Result<(), Refusal
 fn audit_settings(ctx: &mut ApplyContext<'_>, settings: &NamespaceSettings) {
     ctx.audit_count("min_rotation_period_ms", settings.min_rotation_period.0);
     ctx.audit_count("min_waiting_period_ms", settings.min_waiting_period.0);
-    for (name, max) in [("keys_max", settings.keys_max), ("entries_max", settings.entries_max)] {
+    for (name, max) in [
+        ("keys_max", settings.keys_max),
+        ("entries_max", settings.entries_max),
+        ("versions_max", settings.versions_max),
+    ] {
         if let Some(max) = max {
             ctx.audit_count(name, u64::from(max));
         }
+    }
+    if !settings.limits.is_empty() {
+        let limits: Vec<_> = settings.limits.iter().map(|(limit, value)| format!("{limit}={value}")).collect();
+        ctx.audit_text("limits", &limits.join(" "));
     }
     if !settings.dns_suffixes.is_empty() {
         ctx.audit_text("dns_suffixes", &settings.dns_suffixes.join(" "));

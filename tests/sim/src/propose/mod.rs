@@ -635,6 +635,7 @@ fn namespace_command(rng: &mut Rng, view: &State) -> Command {
         entries_max: rng.chance(20).then_some(2),
         selectors: if rng.chance(20) { vec!["unix:gid:7".to_owned()] } else { Vec::new() },
         denied_profiles: Profile::ALL.into_iter().filter(|_| rng.chance(10)).collect(),
+        ..NamespaceSettings::default()
     };
     if rng.chance(30) {
         return match rng.below(5) {

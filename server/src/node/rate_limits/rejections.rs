@@ -1,0 +1,73 @@
+//! Sums rejected calls by principal, namespace and limit, so that they leave a trace but cannot fill the audit log.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use audit::{Detail, Event, Outcome, Text};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use types::{Action, NamespaceName, NodeId, Principal, Reason, Time};
+
+use super::{Call, Rejection};
+
+/// Maximum number of counters. Further rejections are counted by limit only.
+const COUNTERS_MAX: usize = 1_024;
+/// Time from the first rejection to its record.
+const FIRST_RECORD_DELAY: Duration = Duration::from_secs(1);
+/// Time between the later records of a counter.
+const RECORD_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The limit's name, and the caller and the namespace charged unless there were too many counters.
+type CounterKey = (&'static str, Option<(Principal, Option<NamespaceName>)>);
+
+/// The rejections that have not been recorded yet.
+#[derive(Debug, Default)]
+pub(crate) struct RejectionCounter(Mutex<BTreeMap<CounterKey, Counter>>);
+
+#[derive(Debug)]
+struct Counter {
+    calls: u64,
+    due: Instant,
+    reason: Reason,
+    /// The action and source address of the latest call.
+    latest: (Action, Option<SocketAddr>),
+}
+
+impl RejectionCounter {
+    pub(super) fn count(&self, call: &Call<'_>, rejection: &Rejection) {
+        let mut key = (rejection.limit, Some((call.principal.clone(), call.namespace.clone())));
+        let mut counters = self.0.lock();
+        if counters.len() >= COUNTERS_MAX && !counters.contains_key(&key) {
+            key.1 = None;
+        }
+        let (reason, latest) = (rejection.refusal.reason, (call.action, call.source));
+        let first = || Counter { calls: 0, due: Instant::now() + FIRST_RECORD_DELAY, reason, latest };
+        let counter = counters.entry(key).or_insert_with(first);
+        counter.calls = counter.calls.saturating_add(1);
+        counter.latest = latest;
+    }
+
+    /// Returns an event for each counter that is due, or for all of them if `is_final`, and resets those counters.
+    pub(crate) fn take(&self, node: NodeId, at: Time, is_final: bool) -> Vec<Event> {
+        let (now, mut events) = (Instant::now(), Vec::new());
+        self.0.lock().retain(|(limit, caller), counter| {
+            if now < counter.due && !is_final {
+                return true;
+            }
+            if counter.calls == 0 {
+                return false;
+            }
+            let (principal, namespace) = caller.clone().unwrap_or((Principal::Node(node), None));
+            let mut event = Event::allowed(at, principal, counter.latest.0);
+            event.outcome = Outcome::Fail(counter.reason);
+            event.source = counter.latest.1;
+            event.resource = Text::sanitize(&namespace.map(|name| format!("namespaces/{name}")).unwrap_or_default());
+            event.detail = Detail::new().count("calls", std::mem::take(&mut counter.calls)).text("limit", limit);
+            events.push(event);
+            counter.due = now + RECORD_INTERVAL;
+            true
+        });
+        events
+    }
+}

@@ -1,0 +1,105 @@
+//! Admission: decides who pays for an authenticated call, and applies the rate limits before it is executed.
+
+use audit::{DetailValue, Event, Tenant};
+use policy::roles::ANY_AUTHENTICATED;
+use types::action::ActionKind;
+use types::{Action, LimitValues, Principal, Refusal, Role};
+
+use super::authn::Caller;
+use super::target::Target;
+use crate::node::Node;
+use crate::node::rate_limits::{Call, Cost};
+use crate::node::unsealed::StateView;
+
+/// Typical size of the field names, numbers, action and source address of an audit record.
+pub(super) const RECORD_OVERHEAD_BYTES: usize = 220;
+
+/// Charges a call, and remembers in `caller` who pays for its audit records. `authorized` is the call's target if the
+/// caller may act on it, and otherwise `None`, so that neither the charge nor the error depends on what exists.
+///
+/// # Errors
+/// Fails if a limit is exceeded. The rejection is counted, and must not get an audit record of its own.
+pub(super) fn admit(
+    node: &Node,
+    state: &StateView,
+    caller: &mut Caller,
+    (action, authorized): (Action, Option<&Target>),
+    mut cost: Cost,
+) -> Result<(), Refusal> {
+    let principal = &caller.principal;
+    let target_namespace = authorized.and_then(Target::containing_namespace);
+    // Only an admin's data-plane calls are limited, so that no tenant can lock an admin out.
+    let is_data_plane = action.kind() == ActionKind::Use && target_namespace.is_some();
+    if authorized.is_some() && !is_data_plane && state.bindings_of(principal).any(|binding| binding.role == Role::Admin)
+    {
+        return Ok(());
+    }
+    // A role at cluster scope also authorizes calls in namespaces that do not exist, which must not each get a budget.
+    let namespace = match Tenant::of_call(principal, target_namespace.filter(|name| state.namespace(name).is_some())) {
+        None => return Ok(()),
+        Some(Tenant::Namespace(namespace)) => Some(namespace),
+        Some(Tenant::Principal(_)) => None,
+    };
+    match authorized {
+        None => cost = Cost::default(),
+        Some(target) if uses_rsa_private_key(state, action, target) => cost.rsa_operations = cost.batch_items.max(1),
+        Some(_) => {}
+    }
+    let is_denied =
+        authorized.is_none() || (ANY_AUTHENTICATED.contains(&action) && state.bindings_of(principal).next().is_none());
+    let no_overrides = LimitValues::new();
+    let row = namespace.as_ref().and_then(|name| state.namespace(name));
+    let overrides = row.map_or(&no_overrides, |row| &row.settings.limits);
+    let call = Call { principal, action, source: caller.source, namespace, overrides, is_denied, cost };
+    caller.admission = node.rate_limits.admit(&call).map_err(|rejection| {
+        node.metrics.record_rate_limited(rejection.limit);
+        rejection.refusal
+    })?;
+    Ok(())
+}
+
+/// Returns the size of an event's leaf without encoding it. The fields that a caller can enlarge are counted exactly.
+pub(super) fn record_bytes(event: &Event) -> u64 {
+    let principal = match &event.principal {
+        Principal::Workload(id) => id.trust_domain().as_str().len() + id.path().len(),
+        _ => 0,
+    };
+    let credential = event.credential.as_ref().map_or(0, |text| r#","credential":"""#.len() + text.as_str().len());
+    let detail = event.detail.iter().map(|(name, value)| {
+        let value = match value {
+            DetailValue::Text(text) => text.as_str().len(),
+            DetailValue::Count(_) => 4,
+            DetailValue::Digest(_) | DetailValue::Hmac(_) => 64,
+        };
+        name.as_str().len() + r#""":{"text":""},"#.len() + value
+    });
+    (RECORD_OVERHEAD_BYTES + principal + credential + event.resource.as_str().len() + detail.sum::<usize>()) as u64
+}
+
+fn uses_rsa_private_key(state: &StateView, action: Action, target: &Target) -> bool {
+    matches!(action, Action::Sign | Action::BatchSign | Action::AsymmetricDecrypt | Action::BatchAsymmetricDecrypt)
+        && target.key().is_ok_and(|(namespace, name)| {
+            state.key(&namespace, &name).is_some_and(|key| key.algorithm.is_slow_to_generate())
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use audit::{Detail, LogName, Text};
+    use types::{NodeId, Time};
+
+    use super::*;
+
+    #[test]
+    fn charged_size_is_close_to_the_leaf() {
+        let principal = Principal::parse(&format!("spiffe://td/ns/pay/{}", "a".repeat(500))).expect("valid principal");
+        let mut event = Event::allowed(Time(1_800_000_000_000), principal, Action::Encrypt);
+        event.resource = Text::sanitize(&"r".repeat(200));
+        event.credential = Some(Text::sanitize(&"c".repeat(80)));
+        event.source = Some(([10, 0, 0, 1], 50_000).into());
+        event.detail = Detail::new().count("version", 1).text("audience", &"a".repeat(900));
+        let charged = record_bytes(&event);
+        let actual = event.into_record(LogName::Node(NodeId(1)), 1_000_000).to_leaf().len() as u64;
+        assert!(charged.abs_diff(actual) < 64, "{charged} for {actual}");
+    }
+}

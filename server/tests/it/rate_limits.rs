@@ -1,0 +1,80 @@
+//! Tests for rate limits and the quota of key versions, set for one namespace.
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
+
+use std::time::Duration;
+
+use chancery_client::Client;
+use proto::audit::v1 as audit;
+use proto::cluster::v1 as wire;
+use proto::kms::v1 as kms;
+use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use serde_json::json;
+use tonic_types::StatusExt as _;
+use types::Reason;
+
+use crate::http_api::Http;
+use crate::support::{Cluster, wait_until};
+
+const LIMITED: &str = "namespaces/limited/keys/orders";
+const OTHER: &str = "namespaces/default/keys/orders";
+
+async fn create_limited_namespace(client: &Client) {
+    let limits = [("namespace_calls_per_second".to_owned(), 1)].into();
+    let namespace = Some(wire::Namespace { limits, max_versions: Some(1), ..Default::default() });
+    let request = wire::CreateNamespaceRequest { namespace_id: "limited".into(), namespace, ..Default::default() };
+    client.namespaces().create(request).await.expect("creates the namespace");
+    for parent in ["namespaces/limited", "namespaces/default"] {
+        let request = kms::CreateKeyRequest { parent: parent.into(), key_id: "orders".into(), ..Default::default() };
+        client.keys().create(request).await.expect("creates the key");
+    }
+}
+
+fn encrypt_request(name: &str) -> kms::EncryptRequest {
+    kms::EncryptRequest { name: name.into(), plaintext: b"an order".to_vec(), ..Default::default() }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn limits_of_one_namespace_leave_others_and_admins_unaffected() {
+    let cluster = Cluster::form(1).await;
+    let client = cluster.client().await;
+    create_limited_namespace(&client).await;
+
+    // The generated client does not retry.
+    let mut raw = CryptoServiceClient::new(cluster.channel(0));
+    let mut rejections = Vec::new();
+    for _ in 0..100 {
+        rejections.extend(raw.encrypt(encrypt_request(LIMITED)).await.err());
+    }
+    assert!(rejections.len() > 50, "{}", rejections.len());
+    for status in &rejections {
+        assert_eq!(status.code(), tonic::Code::ResourceExhausted, "{status:?}");
+        assert!(status.get_details_retry_info().and_then(|info| info.retry_delay).is_some(), "{status:?}");
+    }
+    raw.encrypt(encrypt_request(OTHER)).await.expect("another namespace has its own budget");
+
+    let http = Http { cluster: &cluster, node: 0, protocol: "h2", has_certificate: true };
+    wait_until("HTTP status 429", Duration::from_secs(30), || async {
+        let response = http.post(&format!("/v1/{LIMITED}:encrypt"), json!({ "plaintext": "aGk=" })).await;
+        response.status() == 429 && response.headers().contains_key("retry-after")
+    })
+    .await;
+    client.crypto().encrypt(encrypt_request(LIMITED)).await.expect("the SDK waits and retries");
+    assert!(cluster.metrics(0).await.contains("chancery_rate_limited_total{limit=\"namespace_calls_per_second\"}"));
+
+    let recorded_rejections = || async {
+        let search = audit::SearchRequest { resource: "namespaces/limited".into(), ..Default::default() };
+        let records = client.audit().search(search).await.expect("searches").records;
+        records.iter().filter(|record| String::from_utf8_lossy(&record.leaf).contains("RATE_LIMITED")).count()
+    };
+    wait_until("the counted event", Duration::from_secs(30), || async { recorded_rejections().await > 0 }).await;
+    assert_eq!(recorded_rejections().await, 1);
+
+    // An admin's changes are not rate limited, but quotas apply.
+    let rotate = async |name: &str| {
+        let request = kms::RotateKeyRequest { name: name.into(), ..Default::default() };
+        client.keys().rotate(request).await.err().and_then(|error| error.reason())
+    };
+    assert_eq!([rotate(LIMITED).await, rotate(LIMITED).await], [None, Some(Reason::LimitExceeded)]);
+    assert_eq!([rotate(OTHER).await, rotate(OTHER).await], [None, None]);
+    cluster.stop_all().await;
+}

@@ -5,15 +5,15 @@ import subprocess
 import uuid
 
 from . import tools
-from .process import TIMEOUT, environment, run, wait_for
+from .process import environment, run, wait_for
 
 KEY = "orders"
 
 
-def archive_config(directory, interval=None):
+def archive_config(directory, interval):
     """The `[audit.archive]` table for a directory, which this function creates."""
     directory.mkdir()
-    return f'[audit.archive]\nurl = "{directory.as_uri()}"\n' + (f'interval = "{interval}"\n' if interval else "")
+    return f'[audit.archive]\nurl = "{directory.as_uri()}"\ninterval = "{interval}"\n'
 
 
 def add_tenant(cluster):
@@ -57,13 +57,9 @@ def public_key(cluster):
     return cluster.cli("audit", "public-key").strip()
 
 
-def log_size(cluster, log):
-    return int(cluster.cli("audit", "checkpoint", "--log", log).splitlines()[1])
-
-
-def log_sizes(cluster):
-    """The size of every log, including those of removed nodes."""
-    return {log: log_size(cluster, log) for log in sorted({row["log"] for row in verify(cluster)["logs"]})}
+def log_sizes(cluster, column="records"):
+    """A column of `audit status` for every log, including those of removed nodes."""
+    return {row["log"]: row[column] for row in cluster.json("audit", "status")["logs"]}
 
 
 def verify(cluster, *flags):
@@ -96,12 +92,26 @@ def archived_size(archive, log):
     return size
 
 
-def wait_for_archive(cluster, root, timeout=TIMEOUT):
-    """Waits until the archive holds every record written so far, and returns the cluster's directory in it."""
-    archive = root / cluster.json("cluster", "status")["cluster_id"]
-    for log, size in log_sizes(cluster).items():
-        wait_for(f"{size} records of {log} in the archive", lambda: archived_size(archive, log) >= size, timeout)
-    return archive
+def wait_for_archive(cluster):
+    """Waits until the cluster has archived every record written so far, and returns the sizes of the logs."""
+    sizes = log_sizes(cluster)
+
+    def is_archived():
+        archived = log_sizes(cluster, "archived")
+        return all(archived[log] >= size for log, size in sizes.items())
+
+    wait_for("every record to be archived", is_archived)
+    return sizes
+
+
+def assert_archive_holds(archive, sizes):
+    for log, size in sizes.items():
+        assert archived_size(archive, log) >= size, f"{archive} has {archived_size(archive, log)} of {size} in {log}"
+
+
+def archive_directory(cluster, root):
+    """The cluster's directory in an archive."""
+    return root / cluster.json("cluster", "status")["cluster_id"]
 
 
 def _report(flags, env):

@@ -155,8 +155,9 @@ class Cluster:
         return {int(row["node"].removeprefix("node-")): row for row in rows}
 
     def leader(self):
-        name = wait_for("a leader", lambda: self.json("cluster", "status")["leader"])
-        return next(node for node in self.nodes if str(node) == name)
+        """Waits until a running node is the leader, and returns it."""
+        running = [node for node in self.nodes if node.process.child.poll() is None]
+        return wait_for("a leader", lambda: next((node for node in running if node.metric("raft_leader")), None))
 
     def set_clock_offset(self, seconds):
         """Moves the clock of every process, running or not."""
@@ -224,7 +225,7 @@ class Node:
         return self._get("/readyz")[0] == 200
 
     def metric(self, name):
-        """The value of the metric `chancery_NAME`, where NAME includes any labels. None if the node has no such metric."""
+        """The value of the metric `chancery_NAME`, where NAME includes any labels, or None if it is absent."""
         match = re.search(rf"^chancery_{re.escape(name)} (\S+)$", self._get("/metrics")[1], re.MULTILINE)
         return match and float(match[1])
 

@@ -33,13 +33,8 @@ class SeaweedFS:
         """Copies every object to its key below `directory`."""
         listing = ElementTree.fromstring(self._request("?list-type=2"))
         assert listing.find("{*}IsTruncated").text == "false"
-        # The manifest comes first, because it must not describe objects that were written after the listing.
-        keys = [key.text for key in listing.iterfind("{*}Contents/{*}Key") if key.text.endswith("/manifest")]
-        for key in keys:
-            self._request(f"/{key}", "--create-dirs", "--output", directory / key)
-        for key in ElementTree.fromstring(self._request("?list-type=2")).iterfind("{*}Contents/{*}Key"):
-            if key.text not in keys:
-                self._request(f"/{key.text}", "--create-dirs", "--output", directory / key.text)
+        for key in listing.iterfind("{*}Contents/{*}Key"):
+            self._request(f"/{key.text}", "--create-dirs", "--output", directory / key.text)
 
     def _request(self, path, *options):
         signature = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "--user", f"{ACCESS_KEY}:{SECRET_KEY}"]

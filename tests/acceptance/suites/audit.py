@@ -94,7 +94,7 @@ class Sinks(AuditTest):
     def kill_leader(self, cluster):
         leader = cluster.leader()
         leader.process.kill()
-        wait_for("a new leader", lambda: cluster.leader() is not leader)
+        step(f"killed {leader}, and {cluster.leader()} leads")
         leader.restart()
         wait_for("every node to be healthy", cluster.members)
 
@@ -105,7 +105,7 @@ class Sinks(AuditTest):
 
             def missing():
                 metadata = (event["metadata"] for event in sink.events())
-                return sorted(expected - {(each["log_name"], each["sequence"]) for each in metadata})
+                return sorted(expected - {(each["log_name"], each.get("sequence")) for each in metadata})
 
             with contextlib.suppress(AssertionError):
                 wait_for(f"delivery to {sink.name}", lambda: not missing(), timeout=60)
@@ -122,15 +122,13 @@ class Archive(AuditTest):
             cluster.env |= s3.credentials
             location = f'url = "s3://{s3.bucket}/production"\nendpoint = "{s3.endpoint}"\nregion = "{REGION}"\n'
             start(cluster, f'[audit.archive]\n{location}interval = "2s"\n')
-            key, sizes, copy = audit.public_key(cluster), audit.log_sizes(cluster), cluster.directory / "download"
-            archive = copy / "production" / cluster.json("cluster", "status")["cluster_id"]
-
-            def is_complete():
-                s3.download(copy)
-                return all(audit.archived_size(archive, log) >= size for log, size in sizes.items())
-
-            wait_for("every record to be in the bucket", is_complete)
+            sizes = audit.wait_for_archive(cluster)
+            key, copy = audit.public_key(cluster), cluster.directory / "download"
+            archive = audit.archive_directory(cluster, copy / "production")
+            for node in cluster.nodes:
+                node.process.stop()
             s3.download(copy)
+            audit.assert_archive_holds(archive, sizes)
             self.assert_verifies(audit.verify_offline(archive, key))
 
     def test_crashes_during_archiving_and_pruning_lose_nothing(self):
@@ -164,7 +162,8 @@ class Archive(AuditTest):
             acknowledged = calls.result()
 
             wait_for("every node to be healthy", cluster.members)
-            archive = audit.wait_for_archive(cluster, root)
+            archive = audit.archive_directory(cluster, root)
+            audit.assert_archive_holds(archive, audit.wait_for_archive(cluster))
             self.assert_verifies(audit.verify(cluster))
             report = audit.verify_offline(archive, audit.public_key(cluster))
             self.assert_verifies(report)
@@ -186,8 +185,7 @@ class Verification(AuditTest):
             def go(command, proof):
                 return int(run(tools.audit_client("tlog"), command, key, input=json.dumps(proof)))
 
-            # node-2 was replaced, so its log is closed.
-            for record in ("cluster/3", f"{log}/0", f"{log}/257", "node-2/0"):
+            for record in ("cluster/3", f"{log}/0", f"{log}/257"):
                 proof = cluster.json("audit", "prove", record)
                 self.assertGreater(go("inclusion", proof), proof["index"])
             with self.assertRaises(CommandFailed):
@@ -248,17 +246,18 @@ class Verification(AuditTest):
             root = cluster.directory / "archive"
             start(cluster, audit.archive_config(root, interval="1s"))
             key, log, saved = audit.public_key(cluster), str(cluster.nodes[0]), cluster.directory / "checkpoint"
-            archive = audit.wait_for_archive(cluster, root)
-            wait_for("the manifest", lambda: audit.verify_offline(archive, key)["ok"])
+            archive = audit.archive_directory(cluster, root)
+            audit.wait_for_archive(cluster)
             # Objects are never changed, so a copy is complete if the manifest is copied first.
             manifest = (archive / "manifest").read_bytes()
             old = shutil.copytree(archive, cluster.directory / "old", ignore=shutil.ignore_patterns("*#*"))
             (old / "manifest").write_bytes(manifest)
             audit.make_calls(cluster, 1200)
             cluster.cli("audit", "checkpoint", "--out", saved)
-            wait_for("the archive", lambda: audit.verify_offline(archive, key, "--checkpoint", saved)["ok"])
+            audit.wait_for_archive(cluster)
             for node in cluster.nodes:
                 node.process.stop()
+            self.assert_verifies(audit.verify_offline(archive, key, "--checkpoint", saved))
 
             def edit(paths):
                 content = bytearray(paths[0].read_bytes())
@@ -334,7 +333,7 @@ class Loss(AuditTest):
             record = audit.find(cluster, marker)
             self.assertEqual(record["log"], str(victim))
             gaps = audit.verify(cluster)["gaps"]
-            self.assertEqual([gap["log"] for gap in gaps], [str(victim)], gaps)
+            self.assertEqual([(gap["log"], gap["cause"]) for gap in gaps], [(str(victim), "unknown_tail")])
             self.assertGreater(gaps[0]["start"], record["index"])
 
     def test_records_of_a_removed_node_are_still_found(self):

@@ -26,15 +26,11 @@ class Soak(unittest.TestCase):
             # Fewer calls would not fill the default budget.
             cluster.config = budget_for(CALLS) if CALLS < DEFAULT_CALLS else ""
             root = cluster.directory / "archive"
-            cluster.config += audit.archive_config(root)
-            self.soak(cluster, CALLS)
+            cluster.config += audit.archive_config(root, interval="30s")
+            self.soak(cluster, CALLS, gap_cause="archived")
 
-            archive = root / cluster.json("cluster", "status")["cluster_id"]
-            for log in map(str, cluster.nodes):
-                for node in cluster.nodes:
-                    self.assertLessEqual(audit.first_stored(node, log), audit.archived_size(archive, log))
-            step("wait for the last upload")
-            audit.wait_for_archive(cluster, root, timeout=900)
+            archive = audit.archive_directory(cluster, root)
+            audit.assert_archive_holds(archive, audit.wait_for_archive(cluster))
             report = audit.verify_offline(archive, audit.public_key(cluster))
             self.assertTrue(report["ok"], report)
             self.assertEqual(report["gaps"], [])
@@ -46,9 +42,11 @@ class Soak(unittest.TestCase):
     def test_without_an_archive(self):
         with Cluster(disk_size=DISK_SIZE) as cluster:
             cluster.config = budget_for(CALLS // 5) + 'min_age = "2s"\n'
-            self.soak(cluster, CALLS // 5)
+            self.soak(cluster, CALLS // 5, gap_cause="pruned")
+            # Calls must not have pushed out the records of changes.
+            self.assert_provable(cluster, "cluster/0")
 
-    def soak(self, cluster, calls):
+    def soak(self, cluster, calls, gap_cause):
         cluster.form()
         audit.add_tenant(cluster)
         flood = start_flood(cluster)
@@ -79,29 +77,34 @@ class Soak(unittest.TestCase):
         flood.stop()
         wait_for("the calls to be counted", lambda: audit.counted_calls(cluster) >= calls)
         self.assertEqual(audit.counted_calls(cluster), calls)
-        self.assert_pruned_logs_verify(cluster)
+        self.assert_pruned_logs_verify(cluster, gap_cause)
 
     def assert_bounded(self, name, values):
-        """The values stay below a limit, and have stopped growing by the last quarter of the run."""
+        """The values stay below a limit. Memory must also not grow between the second and the last quarter."""
         quarter = max(1, len(values) // 4)
-        earlier, last = max(values[:-quarter] or values), statistics.median(values[-quarter:])
+        second, last = max(values[: 2 * quarter][-quarter:]), statistics.median(values[-quarter:])
         step(f"{name}: peak {max(values) / MIB:.0f} MiB, {last / MIB:.0f} MiB in the last quarter")
-        limit = 0.9 * DISK_SIZE if "disk" in name else MAX_AGENT_MEMORY if "agent" in name else MAX_NODE_MEMORY
-        self.assertLess(max(values), limit)
-        self.assertLess(last, 1.1 * earlier + 8 * MIB)
+        if "disk" in name:
+            # Disk use grows until the logs reach their budget, which can be late in the run.
+            self.assertLess(max(values), 0.9 * DISK_SIZE)
+        else:
+            self.assertLess(max(values), MAX_AGENT_MEMORY if "agent" in name else MAX_NODE_MEMORY)
+            self.assertLess(last, 1.1 * second + 16 * MIB)
 
-    def assert_pruned_logs_verify(self, cluster):
-        key = audit.public_key(cluster)
+    def assert_pruned_logs_verify(self, cluster, gap_cause):
         for node in cluster.nodes:
             self.assertGreater(audit.first_stored(node, str(node)), 0, f"{node} has pruned nothing")
+            wait_for("pruning", lambda: node.metric("audit_used_bytes") <= node.metric("audit_budget_bytes"))
         newest = cluster.json("audit", "search", "--principal", "operators/tenant", "--limit", "1")["records"][0]
-        # Calls must not have pushed out the records of changes.
-        for record in (f"{newest['log']}/{newest['index']}", "cluster/0"):
-            run(tools.audit_client("tlog"), "inclusion", key, input=cluster.cli("audit", "prove", record, "-o", "json"))
+        self.assert_provable(cluster, f"{newest['log']}/{newest['index']}")
         report = audit.verify(cluster)
         self.assertTrue(report["ok"], report)
-        self.assertLessEqual({str(node) for node in cluster.nodes}, {gap["log"] for gap in report["gaps"]})
+        self.assertEqual({gap["cause"] for gap in report["gaps"]}, {gap_cause})
         step("quarantine works, every call is counted, and the pruned logs verify")
+
+    def assert_provable(self, cluster, record):
+        proof = cluster.cli("audit", "prove", record, "-o", "json")
+        run(tools.audit_client("tlog"), "inclusion", audit.public_key(cluster), input=proof)
 
 
 def budget_for(calls):

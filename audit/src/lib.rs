@@ -17,6 +17,7 @@ pub mod journal;
 pub mod leaf;
 pub mod manifest;
 pub mod note;
+pub mod ocsf;
 pub mod proof;
 pub mod record;
 pub mod tenant;

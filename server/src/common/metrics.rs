@@ -59,6 +59,27 @@ pub(crate) struct Metrics {
     near_usage_limit: Family<LevelLabels, Gauge<i64, AtomicI64>>,
     rotations: Family<CauseLabels, Counter<u64, AtomicU64>>,
     pub(crate) usage: UsageCounters,
+    sinks: SinkFamilies,
+}
+
+/// The metrics of one audit sink.
+#[derive(Debug)]
+pub(crate) struct SinkMetrics {
+    pub(crate) lag: Gauge<i64, AtomicI64>,
+    pub(crate) failures: Counter<u64, AtomicU64>,
+    pub(crate) skipped: Counter<u64, AtomicU64>,
+}
+
+#[derive(Debug, Default)]
+struct SinkFamilies {
+    lag: Family<SinkLabels, Gauge<i64, AtomicI64>>,
+    failures: Family<SinkLabels, Counter<u64, AtomicU64>>,
+    skipped: Family<SinkLabels, Counter<u64, AtomicU64>>,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct SinkLabels {
+    sink: String,
 }
 
 /// Counters for the usage quota cache.
@@ -145,6 +166,11 @@ impl Default for Metrics {
         let help =
             "Keys whose primary version is near its usage limit: warning from 80%, critical from 95%, or exhausted";
         registry.register("keys_near_usage_limit", help, near_usage_limit.clone());
+        let sinks = SinkFamilies::default();
+        registry.register("audit_sink_lag_records", "Committed audit records not yet delivered", sinks.lag.clone());
+        registry.register("audit_sink_failures", "Failed attempts to deliver audit records", sinks.failures.clone());
+        let help = "Audit records that were pruned, lost or rejected before delivery";
+        registry.register("audit_sink_skipped_records", help, sinks.skipped.clone());
         let clock_skew = Gauge::default();
         let help = "Offset of this node's clock from the cluster's median clock; negative if behind";
         registry.register_with_unit("clock_skew", help, Unit::Seconds, clock_skew.clone());
@@ -187,6 +213,7 @@ impl Default for Metrics {
             near_usage_limit,
             rotations,
             usage,
+            sinks,
             registry,
             requests,
             request_seconds: seconds,
@@ -205,6 +232,15 @@ impl Metrics {
     /// Counts one call that a rate limit rejected.
     pub(crate) fn record_rate_limited(&self, limit: &'static str) {
         self.rate_limited.get_or_create(&LimitLabels { limit }).inc();
+    }
+
+    /// Returns the metrics of an audit sink, and starts exporting them.
+    pub(crate) fn audit_sink(&self, name: &str) -> SinkMetrics {
+        let labels = SinkLabels { sink: name.to_owned() };
+        let lag = self.sinks.lag.get_or_create(&labels).clone();
+        let failures = self.sinks.failures.get_or_create(&labels).clone();
+        let skipped = self.sinks.skipped.get_or_create(&labels).clone();
+        SinkMetrics { lag, failures, skipped }
     }
 
     /// Counts one automatic rotation.

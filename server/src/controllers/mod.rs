@@ -6,6 +6,7 @@
 mod admin_expiry;
 mod audit_archive;
 mod audit_replication;
+mod audit_sinks;
 mod audit_threads;
 mod authn_failures;
 mod authority;
@@ -49,6 +50,7 @@ pub(crate) fn start(
     quota_fetches: quota::FetchReceiver,
 ) {
     let MachineChannels { leaves, durable_leaves, members } = channels;
+    let sinks = node.config.audit.sinks.clone();
     let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
 
     // Work that every node does.
@@ -74,6 +76,9 @@ pub(crate) fn start(
     tasks.spawn("federation", federation::run(node(), unsealed()));
     tasks.spawn("attestor key refresh", issuer_keys::run(node(), unsealed()));
     tasks.spawn("membership", membership::run(node(), unsealed()));
+    for sink in sinks {
+        tasks.spawn("audit sink", audit_sinks::run(node(), unsealed(), sink));
+    }
 
     // Each of these tasks watches a component that has its own threads. If the component fails, the task ends, which
     // stops the node.

@@ -6,6 +6,7 @@ mod approvals;
 mod audit_archive;
 mod audit_context_search;
 mod audit_search;
+mod audit_sinks;
 mod backup_restore;
 mod batch_crypto;
 mod cluster_membership;

@@ -40,10 +40,11 @@ pub(crate) fn check(before: &State, after: &State) -> Result<(), String> {
         ensure!(new.archive_end >= old.archive_end, "the archive of {log} became shorter");
         ensure!(new.archive_end <= head.size.max(old.archive_end), "uncommitted records of {log} were archived");
         ensure!(new.closed == old.closed, "the end of {log} changed");
+        let end = new.closed.map_or(head.size, |closed| closed.committed_size.max(head.size));
         for sink in SINKS {
             let old = before.sink_cursors(sink).get(&log).copied().unwrap_or(0);
             let new = after.sink_cursors(sink).get(&log).copied();
-            ensure!(new.is_none_or(|new| (old..=head.size.max(old)).contains(&new)), "wrong cursor for {log}");
+            ensure!(new.is_none_or(|new| (old..=end.max(old)).contains(&new)), "wrong cursor for {log}");
         }
     }
     Ok(())

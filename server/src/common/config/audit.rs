@@ -6,7 +6,7 @@ use bytesize::ByteSize;
 use serde::Deserialize;
 use types::Millis;
 
-use super::{ArchiveConfig, ArchiveSettings, ConfigError};
+use super::{ArchiveConfig, ArchiveSettings, ConfigError, SinkConfig, SinkSettings};
 
 /// Default for `audit.max_age`: a year, and a month to spare for a yearly review.
 const MAX_AGE_DEFAULT: Millis = Millis::from_hours(400 * 24);
@@ -31,6 +31,8 @@ pub struct AuditSettings {
     pub when_full: Option<WhenFull>,
     /// The archive, to which records are copied before they are pruned.
     pub archive: Option<ArchiveSettings>,
+    /// Where the leader delivers the records as OCSF events.
+    pub sinks: Vec<SinkSettings>,
 }
 
 /// What a node does when its audit logs are full and the oldest records are not archived.
@@ -58,6 +60,8 @@ pub struct AuditConfig {
     pub when_full: WhenFull,
     /// The archive, if one is configured.
     pub archive: Option<ArchiveConfig>,
+    /// Where the leader delivers the records as OCSF events.
+    pub sinks: Vec<SinkConfig>,
 }
 
 impl AuditSettings {
@@ -84,6 +88,7 @@ impl AuditSettings {
             min_age,
             when_full: self.when_full.unwrap_or(if has_archive { WhenFull::Refuse } else { WhenFull::Prune }),
             archive,
+            sinks: super::audit_sinks::resolve(self.sinks)?,
         })
     }
 }

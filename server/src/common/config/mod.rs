@@ -6,6 +6,7 @@
 
 mod audit;
 mod audit_archive;
+mod audit_sinks;
 mod journal;
 mod limits;
 mod pkcs11;
@@ -22,6 +23,7 @@ use types::Millis;
 
 pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
 pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
+pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls};
 pub use journal::JournalSettings;
 pub use limits::LimitSettings;
 pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};

@@ -18,7 +18,7 @@ use proto::cluster::v1::seal_service_client::SealServiceClient;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{RootKeyRef, UnsealPeerRequest};
 use server::Config;
-use server::config::{ArchiveSettings, BackupSettings, SealKind, WebSettings};
+use server::config::{ArchiveSettings, BackupSettings, SealKind, SinkSettings, WebSettings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -39,12 +39,13 @@ pub(crate) struct ClusterOptions {
     /// Web listener settings, or `None` for no web port. Each node sets its own listen address.
     pub(crate) web: Option<WebSettings>,
     pub(crate) archive: Option<ArchiveSettings>,
+    pub(crate) sinks: Vec<SinkSettings>,
 }
 
 impl Default for ClusterOptions {
     fn default() -> Self {
         let (backup, trust_domain) = (BackupSettings::default(), "test.chancery");
-        Self { size: 1, seal: SealKind::File, backup, trust_domain, web: None, archive: None }
+        Self { size: 1, seal: SealKind::File, backup, trust_domain, web: None, archive: None, sinks: Vec::new() }
     }
 }
 
@@ -96,7 +97,7 @@ impl Cluster {
     }
 
     async fn bootstrap(dir: tempfile::TempDir, options: ClusterOptions, journal_dir: Option<&Path>) -> Self {
-        let ClusterOptions { size, seal, backup, trust_domain, web, archive } = options;
+        let ClusterOptions { size, seal, backup, trust_domain, web, archive, sinks } = options;
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
         let node = |n: usize| {
@@ -106,6 +107,7 @@ impl Cluster {
             node.backup = backup;
             node.web = web.clone();
             node.archive = archive.clone();
+            node.sinks = sinks.clone();
             node.journal = journal_dir.map(|dir| dir.join(format!("{n}.journal")));
             node
         };

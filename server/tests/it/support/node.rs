@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use server::Config;
-use server::config::{ArchiveSettings, BackupSettings, SealKind, Settings, WebSettings};
+use server::config::{ArchiveSettings, BackupSettings, SealKind, Settings, SinkSettings, WebSettings};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -19,6 +19,7 @@ pub(super) struct Node {
     pub(super) journal: Option<PathBuf>,
     pub(super) web: Option<WebSettings>,
     pub(super) archive: Option<ArchiveSettings>,
+    pub(super) sinks: Vec<SinkSettings>,
     /// Whether the node joins as a learner.
     pub(super) learner: bool,
     /// IP address of the node's peer port.
@@ -49,6 +50,7 @@ impl Node {
             journal,
             web: None,
             archive: None,
+            sinks: Vec::new(),
             learner: false,
             peer_ip,
             running: None,
@@ -78,6 +80,7 @@ impl Node {
         settings.seal.kind = Some(self.seal);
         settings.audit.reserve_bytes = Some(1024 * 1024);
         settings.audit.archive = self.archive.clone();
+        settings.audit.sinks = self.sinks.clone();
         settings.backup = self.backup.clone();
         settings.journal.file = self.journal.clone();
         if let Some(web) = &self.web {

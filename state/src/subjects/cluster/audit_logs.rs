@@ -190,8 +190,10 @@ fn record_delivered(ctx: &mut ApplyContext<'_>, sink: &str, delivered: &BTreeMap
     for (log, next) in delivered {
         // Not a refusal: a forced removal can shorten a log while its records are being delivered.
         let Some(head) = ctx.state.audit_head(*log) else { continue };
+        // A sink is told about the lost tail of a closed log, and its cursor then moves past that tail.
+        let end = ctx.state.audit_log(*log).closed.map_or(head.size, |closed| closed.committed_size.max(head.size));
         let cursor = cursors.entry(*log).or_default();
-        *cursor = head.size.min(*next).max(*cursor);
+        *cursor = end.min(*next).max(*cursor);
     }
     let others = ctx.state.audit_sink_table().iter().filter(|(name, _)| name.as_str() != sink);
     let mut others: Vec<_> = others.map(|(name, row)| (row.updated, name.clone())).collect();

@@ -56,7 +56,23 @@ impl Detail {
     ///
     /// `name` is a literal in the code, never client input: snake case, at most 64 bytes.
     #[must_use]
-    pub fn with(mut self, name: &'static str, value: DetailValue) -> Self {
+    pub fn with(self, name: &'static str, value: DetailValue) -> Self {
+        self.insert(name, value)
+    }
+
+    /// Adds `old_{name}` and `new_{name}` for each field that differs between `old` and `new`. A field that one of them
+    /// lacks is omitted on that side.
+    #[must_use]
+    pub fn changes(mut self, old: &Self, new: &Self) -> Self {
+        for (prefix, side, other) in [("new", new, old), ("old", old, new)] {
+            for (name, value) in side.iter().filter(|(name, value)| other.0.get(*name) != Some(*value)) {
+                self = self.insert(&format!("{prefix}_{name}"), value.clone());
+            }
+        }
+        self
+    }
+
+    fn insert(mut self, name: &str, value: DetailValue) -> Self {
         let name = Text::sanitize(name.get(..NAME_BYTES_MAX).unwrap_or(name));
         let field_count = self.0.keys().filter(|name| name.as_str() != OMITTED_FIELD).count();
         if self.0.contains_key(&name) || field_count < AUDIT_DETAIL_FIELDS_MAX {
@@ -125,6 +141,14 @@ impl From<Detail> for BTreeMap<Text, DetailValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn changes_omit_equal_fields() {
+        let old = Detail::new().count("same", 1).count("changed", 2).count("cleared", 3);
+        let new = Detail::new().count("same", 1).count("changed", 4).count("set", 5);
+        let expected = Detail::new().count("old_changed", 2).count("new_changed", 4);
+        assert_eq!(Detail::new().changes(&old, &new), expected.count("old_cleared", 3).count("new_set", 5));
+    }
 
     #[test]
     fn long_text_continues_in_next_field() {

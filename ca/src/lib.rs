@@ -54,4 +54,4 @@ pub use selfsigned::self_signed;
 pub use serial::Serial;
 pub use template::{Template, TemplateValues};
 pub use tls::{AcceptedPeers, BundleSource, SpiffeVerifier};
-pub use verify::{PeerRefusal, verify_peer};
+pub use verify::{PeerRefusal, identify_expired_peer, verify_peer};

@@ -271,7 +271,15 @@ async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Result
         }
     };
     // An automatic unseal is attributed to the local admin who started the process.
-    let result = node.lifecycle.unseal(node, UnsealInput::Passphrase(passphrase), types::Principal::LocalAdmin).await;
+    let result = node
+        .lifecycle
+        .unseal(
+            node,
+            UnsealInput::Passphrase(passphrase),
+            types::Principal::LocalAdmin,
+            state::RequestOrigin::default(),
+        )
+        .await;
     match result {
         // Stay running, because the HSM may be temporarily unreachable. Do not retry, because repeating a wrong PIN
         // would lock it.

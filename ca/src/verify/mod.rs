@@ -71,6 +71,17 @@ pub fn verify_peer(chain: &[CertificateDer<'_>], bundles: &Bundles, now: Time) -
     Ok(id)
 }
 
+/// Returns the SPIFFE ID of an expired SVID that was valid just before it expired. This does not authenticate the peer:
+/// use it only to report a rejection.
+#[must_use]
+pub fn identify_expired_peer(chain: &[CertificateDer<'_>], bundles: &Bundles, now: Time) -> Option<SpiffeId> {
+    let not_after = ParsedCertificate::parse(chain.first()?).ok()?.not_after;
+    if now < not_after {
+        return None;
+    }
+    verify_peer(chain, bundles, Time(not_after.0.saturating_sub(1_000))).ok()
+}
+
 /// Validates the leaf's own fields (X509-SVID §5.2).
 fn check_leaf(cert: &ParsedCertificate) -> Result<SpiffeId, PeerRefusal> {
     let uris = cert.alt_names.as_ref().map(|names| names.uris.as_slice()).unwrap_or_default();

@@ -17,18 +17,21 @@ pub(super) struct AuthnFailureFlush {
 }
 
 impl AuthnFailureFlush {
-    /// Writes the accumulated authentication failures to the audit log, once a minute.
+    /// Writes the accumulated authentication failures to the audit log: the first of a known credential at once, and
+    /// the others once a minute.
     pub(super) async fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode) {
         let now = ClockReading::now();
         let since = self.last_flush.get_or_insert(now);
-        if now.boot.saturating_sub(since.boot) < FLUSH_INTERVAL {
-            return;
-        }
-        self.last_flush = Some(now);
-        for event in node.authn_failures.take(clock::now()) {
-            if let Err(refusal) = unsealed.record_audit(event).await {
-                tracing::warn!(%refusal, "failed to write authentication failures to the audit log");
-            }
+        let events = if now.boot.saturating_sub(since.boot) < FLUSH_INTERVAL {
+            node.authn_failures.take_first()
+        } else {
+            self.last_flush = Some(now);
+            node.authn_failures.take(clock::now())
+        };
+        // Write them together, because this loop also renews the lease.
+        let writes: Vec<_> = events.into_iter().map(|event| unsealed.record_audit(event)).collect();
+        if let Some(refusal) = futures::future::join_all(writes).await.into_iter().find_map(Result::err) {
+            tracing::warn!(%refusal, "failed to write authentication failures to the audit log");
         }
     }
 }

@@ -39,8 +39,14 @@ impl Lifecycle for NodeLifecycle {
         init::init_cluster(node, request).await
     }
 
-    async fn unseal(&self, node: &Arc<Node>, input: UnsealInput, principal: Principal) -> Result<(), Refusal> {
-        unseal::unseal(node, input, principal).await
+    async fn unseal(
+        &self,
+        node: &Arc<Node>,
+        input: UnsealInput,
+        principal: Principal,
+        origin: state::RequestOrigin,
+    ) -> Result<(), Refusal> {
+        unseal::unseal(node, input, principal, origin).await
     }
 
     async fn seal(&self, node: &Arc<Node>) -> Result<(), Refusal> {

@@ -96,6 +96,7 @@ impl PeerService {
         // call.
         let has_reported = state.report(peer_id).is_some();
         let mut event = Event::allowed(clock::now(), Principal::Node(peer_id), Action::Unseal);
+        event.source = request.extensions().get::<PeerInfo>().map(|peer| peer.address);
         event.resource = Text::sanitize(&format!("nodes/{}", peer_id.0));
         event.detail = Detail::new().text("transfer", "initial root key for a newly admitted node");
         if !recent || has_reported {
@@ -144,6 +145,7 @@ impl PeerService {
         let active = unsealed.keyring.root(unsealed.state().root_epoch())?;
         let transfer = StagedKeyTransfer { cluster: unsealed.cluster, to: peer_id, epoch: *epoch, id, recipient };
         let mut event = Event::allowed(clock::now(), Principal::Node(peer_id), Action::AdvanceRootKey);
+        event.source = request.extensions().get::<PeerInfo>().map(|peer| peer.address);
         event.resource = Text::sanitize(&format!("root-keys/{epoch}"));
         if !transfer.verify_proof(&active, proof) {
             event.outcome = audit::Outcome::Deny(Reason::PermissionDenied);

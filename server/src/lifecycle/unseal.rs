@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use audit::{Detail, Event, Text};
 use crypto::SecretBytes;
+use state::RequestOrigin;
 use types::{Action, NodeId, Principal, Reason, Refusal};
 
 use crate::common::clock;
@@ -26,15 +27,25 @@ use crate::node::{Node, Phase, UnsealInput, manual_seal};
 ///
 /// # Errors
 /// Returns `UNSEAL_FAILED` for a wrong passphrase or share. Also fails if the node's files are damaged.
-pub(crate) async fn unseal(node: &Arc<Node>, input: UnsealInput, principal: Principal) -> Result<(), Refusal> {
-    let result = try_unseal(node, input, principal).await;
+pub(crate) async fn unseal(
+    node: &Arc<Node>,
+    input: UnsealInput,
+    principal: Principal,
+    origin: RequestOrigin,
+) -> Result<(), Refusal> {
+    let result = try_unseal(node, input, principal, origin).await;
     if result.is_err() {
         node.failed_unseals.fetch_add(1, Ordering::Relaxed);
     }
     result
 }
 
-async fn try_unseal(node: &Arc<Node>, input: UnsealInput, principal: Principal) -> Result<(), Refusal> {
+async fn try_unseal(
+    node: &Arc<Node>,
+    input: UnsealInput,
+    principal: Principal,
+    origin: RequestOrigin,
+) -> Result<(), Refusal> {
     let _guard = node.phase_lock.lock().await;
     if principal == Principal::Unauthenticated {
         super::remote_unseal::check(node, &input)?;
@@ -46,7 +57,7 @@ async fn try_unseal(node: &Arc<Node>, input: UnsealInput, principal: Principal) 
             return Err(Refusal::new(Reason::NotInitialized, text));
         }
         Phase::Removed(_) => return node.unsealed().map(drop),
-        Phase::Admitted(membership) => return unseal_admitted_node(node, membership, &input, principal).await,
+        Phase::Admitted(membership) => return unseal_admitted_node(node, membership, &input, principal, origin).await,
         Phase::Sealed(membership) => membership,
     };
     check_raft_log_present(node, &membership)?;
@@ -57,7 +68,7 @@ async fn try_unseal(node: &Arc<Node>, input: UnsealInput, principal: Principal) 
             None => return Ok(()),
         },
     };
-    complete_unseal(node, membership, roots, UnsealSource { principal, method: Some(method) }).await
+    complete_unseal(node, membership, roots, UnsealSource { principal, origin, method: Some(method) }).await
 }
 
 /// Unseals the node with root keys received from peer `peer`. Does nothing if the node is no longer waiting for peer
@@ -74,8 +85,13 @@ pub(crate) async fn unseal_from_peer(node: &Arc<Node>, roots: Vec<Root>, peer: N
     }
     check_raft_log_present(node, &membership)?;
     let method = format!("root key from nodes/{}", peer.0);
-    complete_unseal(node, membership, roots, UnsealSource { principal: Principal::Node(peer), method: Some(method) })
-        .await
+    complete_unseal(
+        node,
+        membership,
+        roots,
+        UnsealSource { principal: Principal::Node(peer), origin: RequestOrigin::default(), method: Some(method) },
+    )
+    .await
 }
 
 /// Unseals a newly admitted node, which fetches the root key from a peer and protects it with its own seal.
@@ -84,12 +100,13 @@ async fn unseal_admitted_node(
     membership: Membership,
     input: &UnsealInput,
     principal: Principal,
+    origin: RequestOrigin,
 ) -> Result<(), Refusal> {
     let UnsealInput::Passphrase(passphrase) = input else {
         return Err(seal_refusal(&SealError::NoShares));
     };
     let root = join::obtain_root_key(node, &membership, passphrase.expose()).await?;
-    complete_unseal(node, membership, vec![root], UnsealSource { principal, method: None }).await
+    complete_unseal(node, membership, vec![root], UnsealSource { principal, origin, method: None }).await
 }
 
 async fn complete_unseal(
@@ -158,6 +175,7 @@ fn submit_share(
 /// Who unsealed the node and how, for the audit record.
 struct UnsealSource {
     principal: Principal,
+    origin: RequestOrigin,
     method: Option<String>,
 }
 
@@ -206,6 +224,7 @@ fn check_raft_log_present(node: &Node, membership: &Membership) -> Result<(), Re
 /// Writes the unseal audit record. It includes the number of failed attempts, which a sealed node cannot record.
 async fn record_unseal(node: &Node, unsealed: &UnsealedNode, source: UnsealSource) -> Result<(), Refusal> {
     let mut event = Event::allowed(clock::now(), source.principal, Action::Unseal);
+    (event.source, event.front_end) = (source.origin.source, source.origin.front_end);
     event.resource = Text::sanitize(&format!("nodes/{}", unsealed.node.0));
     event.detail = Detail::new().count("failed_attempts", node.failed_unseals.swap(0, Ordering::Relaxed));
     if let Some(method) = source.method {

@@ -1,5 +1,8 @@
 //! Aggregates authentication failures by source and action. They are written to the audit log once a minute, so that
 //! unauthenticated clients leave a trace but cannot fill the log.
+//!
+//! Failures with a credential that was once valid are aggregated by principal and credential instead, and the first of
+//! each minute is written without waiting for the others.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +19,27 @@ type FailureKey = (Action, Option<IpAddr>, Option<NodeId>);
 
 /// The authentication failures since the last [`AuthnFailureCounter::take`].
 #[derive(Debug, Default)]
-pub(crate) struct AuthnFailureCounter(Mutex<BTreeMap<FailureKey, u64>>);
+pub(crate) struct AuthnFailureCounter {
+    anonymous: Mutex<BTreeMap<FailureKey, u64>>,
+    identified: Mutex<BTreeMap<(Principal, Option<Text>), IdentifiedFailures>>,
+}
+
+/// The failures of one credential.
+#[derive(Debug, Default)]
+struct IdentifiedFailures {
+    /// The number of calls that are not in the log yet, and the first of them.
+    unwritten: Option<(u64, Event)>,
+    has_record: bool,
+}
+
+impl IdentifiedFailures {
+    fn take(&mut self) -> Option<Event> {
+        let (calls, mut event) = self.unwritten.take()?;
+        self.has_record = true;
+        event.detail = event.detail.count("calls", calls);
+        Some(event)
+    }
+}
 
 impl AuthnFailureCounter {
     /// Counts a request whose credential was rejected.
@@ -30,8 +53,25 @@ impl AuthnFailureCounter {
         self.increment((action, Some(source.ip()), Some(node_id))) == 1
     }
 
+    /// Counts a rejected request whose principal is known. If there are too many credentials, it is counted like any
+    /// other failure.
+    pub(crate) fn count_identified(&self, event: Event) {
+        let (mut identified, key) = (self.identified.lock(), (event.principal.clone(), event.credential.clone()));
+        if identified.len() >= SOURCES_MAX && !identified.contains_key(&key) {
+            return self.count(event.action, event.source);
+        }
+        let (calls, _) = identified.entry(key).or_default().unwritten.get_or_insert((0, event));
+        *calls = calls.saturating_add(1);
+    }
+
+    /// Returns an audit event for each credential that has had none since the last [`AuthnFailureCounter::take`].
+    pub(crate) fn take_first(&self) -> Vec<Event> {
+        let mut identified = self.identified.lock();
+        identified.values_mut().filter(|failures| !failures.has_record).filter_map(IdentifiedFailures::take).collect()
+    }
+
     fn increment(&self, mut key: FailureKey) -> u64 {
-        let mut calls = self.0.lock();
+        let mut calls = self.anonymous.lock();
         if calls.len() >= SOURCES_MAX && !calls.contains_key(&key) {
             // Keep the node ID. There are few nodes, and a flood from other sources must not hide them.
             key = (key.0, None, key.2);
@@ -41,9 +81,10 @@ impl AuthnFailureCounter {
         *count
     }
 
-    /// Returns one audit event for each source, action and node, and resets the counts.
+    /// Returns one audit event for each source, action and node and for each known credential, and resets the counts.
     pub(crate) fn take(&self, now: Time) -> Vec<Event> {
-        let calls = std::mem::take(&mut *self.0.lock());
+        let calls = std::mem::take(&mut *self.anonymous.lock());
+        let mut identified = std::mem::take(&mut *self.identified.lock());
         let event = |((action, source, node_id), count): (FailureKey, u64)| {
             let mut event = Event::allowed(now, Principal::Unauthenticated, action);
             event.outcome = Outcome::Deny(Reason::CredentialRejected);
@@ -55,7 +96,7 @@ impl AuthnFailureCounter {
             }
             event
         };
-        calls.into_iter().map(event).collect()
+        calls.into_iter().map(event).chain(identified.values_mut().filter_map(IdentifiedFailures::take)).collect()
     }
 }
 
@@ -79,6 +120,29 @@ mod tests {
         assert_eq!(events.len(), 3);
         assert!(events.iter().all(|event| event.principal == Principal::Unauthenticated));
         assert!(counter.take(Time(1)).is_empty());
+    }
+
+    fn revoked(credential: usize) -> Event {
+        let credential = Some(Text::sanitize(&format!("key:{credential}")));
+        Event { credential, ..Event::allowed(Time(1), Principal::Node(NodeId(2)), Action::Decrypt) }
+    }
+
+    #[test]
+    fn first_failure_of_known_credential_is_not_delayed() {
+        let counter = AuthnFailureCounter::default();
+        let summary = |calls| [Event { detail: Detail::new().count("calls", calls), ..revoked(0) }];
+        counter.count_identified(revoked(0));
+        assert_eq!(counter.take_first(), summary(1));
+        (0..3).for_each(|_| counter.count_identified(revoked(0)));
+        assert!(counter.take_first().is_empty());
+        assert_eq!(counter.take(Time(2)), summary(3));
+    }
+
+    #[test]
+    fn credential_flood_stays_within_limit() {
+        let counter = AuthnFailureCounter::default();
+        (0..2 * SOURCES_MAX).for_each(|credential| counter.count_identified(revoked(credential)));
+        assert_eq!((counter.take_first().len(), counter.take(Time(2)).len()), (SOURCES_MAX, 1));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crypto::SecretBytes;
 use proto::cluster::v1::{InitRequest, InitResponse, RecoverOperatorRequest, RecoverOperatorResponse};
+use state::RequestOrigin;
 use types::{Principal, Refusal};
 
 use crate::node::Node;
@@ -18,7 +19,13 @@ pub(crate) trait Lifecycle: Debug + Send + Sync {
     async fn init(&self, node: &Arc<Node>, request: InitRequest) -> Result<InitResponse, Refusal>;
 
     /// Unseals the node. If `input` is a share that does not reach the threshold, the node keeps it and stays sealed.
-    async fn unseal(&self, node: &Arc<Node>, input: UnsealInput, principal: Principal) -> Result<(), Refusal>;
+    async fn unseal(
+        &self,
+        node: &Arc<Node>,
+        input: UnsealInput,
+        principal: Principal,
+        origin: RequestOrigin,
+    ) -> Result<(), Refusal>;
 
     /// Seals the node. Sealing waits for the unsealed node's background tasks, so those tasks must not await this call.
     async fn seal(&self, node: &Arc<Node>) -> Result<(), Refusal>;

@@ -1,13 +1,12 @@
 //! Writes the audit record and metrics of a request.
 
-use std::net::SocketAddr;
 use std::time::Instant;
 
 use audit::{Detail, Outcome, Text};
 use futures::FutureExt as _;
 use types::{Action, Reason, Refusal, RequestId};
 
-use super::authn::Caller;
+use super::authn::{Caller, Credentials, identify_rejected};
 use super::denied_versions::DeniedVersions;
 use super::target::Target;
 use crate::node::Node;
@@ -68,9 +67,9 @@ impl AuditScope<'_> {
         unsealed.record_audit(event)
     }
 
-    /// Counts an authentication failure. These are aggregated and written to the audit log once a minute.
-    pub(crate) fn count_authn_failure(&self, source: Option<SocketAddr>, refusal: &Refusal) {
-        count_authn_failure(self.node, self.action, source, refusal);
+    /// Counts an authentication failure. These are aggregated before they are written to the audit log.
+    pub(crate) fn count_authn_failure(&self, credentials: &Credentials, refusal: &Refusal) {
+        count_authn_failure(self.node, self.action, credentials, refusal);
     }
 
     /// Updates the request metrics without writing an audit record. Call it directly when `apply` writes the record or
@@ -85,9 +84,17 @@ impl AuditScope<'_> {
 }
 
 /// Counts `refusal` as an authentication failure if a credential or join token was rejected.
-pub(crate) fn count_authn_failure(node: &Node, action: Action, source: Option<SocketAddr>, refusal: &Refusal) {
-    if matches!(refusal.reason, Reason::CredentialRejected | Reason::TokenRejected) {
-        node.authn_failures.count(action, source);
+pub(crate) fn count_authn_failure(node: &Node, action: Action, credentials: &Credentials, refusal: &Refusal) {
+    if !matches!(refusal.reason, Reason::CredentialRejected | Reason::TokenRejected) {
+        return;
+    }
+    match node.unsealed().ok().and_then(|unsealed| identify_rejected(&unsealed.state(), credentials)) {
+        Some((caller, cause)) => {
+            let mut event = caller.event(action);
+            (event.outcome, event.detail) = (Outcome::Deny(refusal.reason), Detail::new().text("cause", cause));
+            node.authn_failures.count_identified(event);
+        }
+        None => node.authn_failures.count(action, credentials.source),
     }
 }
 

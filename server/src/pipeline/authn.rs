@@ -51,6 +51,14 @@ impl Caller {
         }
     }
 
+    fn for_svid(VerifiedSvid { id, serial }: VerifiedSvid, spki: SpkiHash, credentials: &Credentials) -> Self {
+        let mut caller = Self::new(Principal::Workload(id), spki, credentials);
+        if let Some(serial) = serial {
+            caller.credential = Some(credentials.certificates.svid_credential(serial));
+        }
+        caller
+    }
+
     /// Returns an audit event for an allowed call by this caller.
     pub(crate) fn event(&self, action: Action) -> Event {
         Event {
@@ -143,18 +151,37 @@ pub(crate) fn authenticate(state: &StateView, credentials: &Credentials) -> Resu
         Err(CredentialError::Revoked | CredentialError::Expired) => return Err(rejected()),
     }
     let svid = credentials.certificates.svid(now, state.bundle_sequence(), || untainted_roots(state));
-    let VerifiedSvid { id, serial } = svid.ok_or_else(rejected)?;
-    state.check_svid(&id, serial.as_ref()).map_err(|_| rejected())?;
+    let svid = svid.filter(|svid| svid_rejection(state, svid).is_none()).ok_or_else(rejected)?;
+    Ok(Caller::for_svid(svid, spki, credentials))
+}
+
+/// Identifies a client whose credential was once valid, and says why it no longer is. This is only for the audit log:
+/// the caller is not authenticated, and must not learn the cause.
+pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) -> Option<(Caller, &'static str)> {
+    let (spki, now) = (credentials.spki?, effective_time(state));
+    if let Some(holder) = state.spki_holder(&spki) {
+        let cause = match state.principal_by_spki(&spki, now).err()? {
+            CredentialError::Expired => "expired",
+            CredentialError::Revoked | CredentialError::Unknown => "revoked",
+        };
+        return Some((Caller::new(holder.clone(), spki, credentials), cause));
+    }
+    let (certificates, roots) = (&credentials.certificates, || untainted_roots(state));
+    let (cause, svid) = match certificates.svid(now, state.bundle_sequence(), roots) {
+        Some(svid) => (svid_rejection(state, &svid)?, svid),
+        None => ("expired", certificates.expired_svid(now, roots)?),
+    };
+    Some((Caller::for_svid(svid, spki, credentials), cause))
+}
+
+/// Returns why an SVID with a valid chain is not accepted.
+fn svid_rejection(state: &StateView, VerifiedSvid { id, serial }: &VerifiedSvid) -> Option<&'static str> {
+    if state.check_svid(id, serial.as_ref()).is_err() {
+        return Some("revoked");
+    }
     // A workload may have roles outside its own namespace. Reject it once that namespace is destroyed or scheduled for
     // destruction, so that those roles stop working too.
-    if id.namespace().is_some_and(|namespace| state.check_not_closed(&namespace).is_err()) {
-        return Err(rejected());
-    }
-    let mut caller = Caller::new(Principal::Workload(id), spki, credentials);
-    if let Some(serial) = serial {
-        caller.credential = Some(credentials.certificates.svid_credential(serial));
-    }
-    Ok(caller)
+    id.namespace().is_some_and(|namespace| state.check_not_closed(&namespace).is_err()).then_some("namespace_closed")
 }
 
 /// Returns the roots that are not tainted, that is, not marked as compromised. A tainted root stays in the bundle until

@@ -5,6 +5,7 @@
 //! was really produced with that version.
 
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 
 use audit::Detail;
 use parking_lot::Mutex;
@@ -14,20 +15,33 @@ use super::target::Target;
 
 /// The number of denied uses in one request, by key and version.
 #[derive(Debug, Default)]
-pub(crate) struct DeniedVersions(Mutex<BTreeMap<(NamespaceName, KeyName), BTreeMap<u32, u64>>>);
+pub(crate) struct DeniedVersions {
+    counts: Mutex<BTreeMap<(NamespaceName, KeyName), BTreeMap<u32, u64>>>,
+    /// The destination key of a re-encryption.
+    destination: OnceLock<String>,
+}
 
 impl DeniedVersions {
     /// Adds `count` denied uses of a key version.
     pub(crate) fn add(&self, (ns, key): (&NamespaceName, &KeyName), version: u32, count: u64) {
-        let mut denied = self.0.lock();
+        let mut denied = self.counts.lock();
         let sum = denied.entry((ns.clone(), key.clone())).or_default().entry(version).or_default();
         *sum = sum.saturating_add(count);
+    }
+
+    /// Names the destination key of a re-encryption in the audit record, even if the request is refused.
+    pub(crate) fn set_destination(&self, (ns, key): (&NamespaceName, &KeyName)) {
+        self.destination.get_or_init(|| Target::Key(ns.clone(), key.clone()).to_string());
     }
 
     /// Adds the denied versions to the audit detail of a request about `target`. A key other than `target` is recorded
     /// as the destination of a re-encryption.
     pub(crate) fn add_to_detail(&self, target: Option<&Target>, detail: Detail) -> Detail {
-        let denied = self.0.lock();
+        let detail = match self.destination.get() {
+            Some(destination) => detail.text("to", destination),
+            None => detail,
+        };
+        let denied = self.counts.lock();
         let target_key = || target.and_then(|target| target.key().ok());
         denied.iter().fold(detail, |detail, (key, versions)| {
             let versions = audit::format_version_counts(versions);

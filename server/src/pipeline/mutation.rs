@@ -183,7 +183,7 @@ pub(crate) async fn serve<M: Mutation>(
         ensure_request_id(&mut message);
         // Authenticate here, so that unauthenticated requests are never forwarded to the leader.
         let caller = authenticate_fresh(node, &unsealed, &message, &credentials).await;
-        let caller = caller.inspect_err(|refusal| scope.count_authn_failure(credentials.source, refusal))?;
+        let caller = caller.inspect_err(|refusal| scope.count_authn_failure(&credentials, refusal))?;
         let (original, is_dry_run) = (message.clone(), message.validate_only());
         match execute_on_leader(node, &unsealed, &scope, message, caller.clone(), &credentials).await {
             Err(refusal) if refusal.reason == Reason::ApprovalRequired && !is_dry_run => {

@@ -20,6 +20,7 @@ pub(crate) struct PeerCertificates {
     /// The names of the leaf's key and of the leaf in audit records, formatted once per connection.
     key_credential: OnceLock<Text>,
     svid_credential: OnceLock<Text>,
+    expired_svid: OnceLock<Option<VerifiedSvid>>,
 }
 
 /// The identity in a leaf certificate that chains to one of our roots.
@@ -73,11 +74,20 @@ impl PeerCertificates {
         if let Some((_, svid)) = cached().as_ref().filter(|(cached_key, _)| *cached_key == cache_key) {
             return svid.clone();
         }
-        let id = ca::verify_peer(&self.chain, &roots(), now).ok();
-        let svid = id
-            .map(|id| VerifiedSvid { id, serial: self.chain.first().and_then(|leaf| Serial::from_certificate(leaf)) });
+        let svid = ca::verify_peer(&self.chain, &roots(), now).ok().map(|id| self.with_serial(id));
         *cached() = Some((cache_key, svid.clone()));
         svid
+    }
+
+    /// Returns the SVID if it has expired but is otherwise valid. The first result is kept, so call this only after
+    /// [`Self::svid`] has failed.
+    pub(crate) fn expired_svid(&self, now: Time, roots: impl FnOnce() -> Bundles) -> Option<VerifiedSvid> {
+        let identify = || ca::identify_expired_peer(&self.chain, &roots(), now).map(|id| self.with_serial(id));
+        self.expired_svid.get_or_init(identify).clone()
+    }
+
+    fn with_serial(&self, id: SpiffeId) -> VerifiedSvid {
+        VerifiedSvid { id, serial: self.chain.first().and_then(|leaf| Serial::from_certificate(leaf)) }
     }
 }
 

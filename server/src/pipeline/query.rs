@@ -125,7 +125,7 @@ async fn execute_with_options<Q: Query>(
     let authn_result = read_and_authenticate::<Q>(node, unsealed, credentials, &options).await;
     let stale = options.is_ok_and(|options| options.stale) && Q::CONSISTENCY == Consistency::Linearizable;
     let (mut caller, mut state, read_result) = authn_result.inspect_err(|refusal| {
-        scope.count_authn_failure(credentials.source, refusal);
+        scope.count_authn_failure(credentials, refusal);
         scope.record_metrics(&Err::<(), _>(refusal.clone()));
     })?;
     let mut target = query.target(&state, &caller);

@@ -3,6 +3,7 @@
 use audit::Detail;
 use types::{NamespaceName, Principal, Reason, Refusal, Revision, Time};
 
+use super::values::Values;
 use crate::model::{Effect, Reply, RevokedItem};
 use crate::store::State;
 
@@ -36,6 +37,26 @@ impl ApplyContext<'_> {
 
     pub(crate) fn audit_text(&mut self, name: &'static str, text: &str) {
         self.detail = std::mem::take(&mut self.detail).text(name, text);
+    }
+
+    /// Records the old and new value of each setting that differs.
+    pub(crate) fn audit_changes(&mut self, old: &Values, new: &Values) {
+        self.detail = std::mem::take(&mut self.detail).changes(&old.0, &new.0);
+    }
+
+    /// Records the old and new value of one setting if they differ. Empty text means that it is not set.
+    pub(crate) fn audit_text_change(&mut self, name: &'static str, old: &str, new: &str) {
+        self.audit_changes(&Values::new().text(name, old), &Values::new().text(name, new));
+    }
+
+    /// Records the old and new value of one number if they differ.
+    pub(crate) fn audit_count_change(&mut self, name: &'static str, old: u64, new: u64) {
+        self.audit_changes(&Values::new().count(name, old), &Values::new().count(name, new));
+    }
+
+    /// Records the old and new value of one switch if they differ.
+    pub(crate) fn audit_flag_change(&mut self, name: &'static str, old: bool, new: bool) {
+        self.audit_changes(&Values::new().flag(name, old), &Values::new().flag(name, new));
     }
 
     /// Records a change for the revocation journal, so that a restore does not undo it.

@@ -19,6 +19,7 @@ pub(crate) mod keys;
 pub(crate) mod namespaces;
 pub(crate) mod page;
 pub(crate) mod seal;
+mod values;
 
 use self::access::{approvals, operators, roles};
 use self::cluster::{audit_logs, join_tokens, nodes};

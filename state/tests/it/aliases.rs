@@ -205,7 +205,12 @@ fn audit_record_names_old_and_new_key() {
     let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
     let leaf = cluster.propose(Proposal { preconditions, ..proposal(root(), command) }).record.expect("audit record");
     let text = String::from_utf8_lossy(&leaf.bytes).into_owned();
-    for expected in ["namespaces/default/aliases/current", "KeyService.UpdateAlias", "key_before", "blue", "green"] {
+    for expected in [
+        "namespaces/default/aliases/current",
+        "KeyService.UpdateAlias",
+        r#""old_key":{"text":"blue"}"#,
+        r#""new_key":{"text":"green"}"#,
+    ] {
         assert!(text.contains(expected), "{expected}: {text}");
     }
 }

@@ -403,3 +403,23 @@ fn audit_record_has_the_request_origin() {
     let event = audit::Record::from_leaf(&leaf.bytes).expect("valid leaf").event;
     assert_eq!((event.source, event.front_end, event.credential), (origin.source, origin.front_end, origin.credential));
 }
+
+#[test]
+fn audit_record_has_only_the_settings_that_changed() {
+    let mut cluster = Cluster::initialized();
+    let mut update = |keys_max, suffix: &str| {
+        let settings =
+            state::NamespaceSettings { keys_max, dns_suffixes: vec![suffix.to_owned()], ..Default::default() };
+        let command: Command = state::NamespaceCommand::Update { name: default_ns(), settings }.into();
+        let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
+        let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+        audit::Record::from_leaf(&outcome.record.expect("audit record").bytes).expect("valid leaf").event.detail
+    };
+    update(Some(5), "a.example");
+    let expected = audit::Detail::new().count("old_keys_max", 5);
+    assert_eq!(
+        update(None, "b.example"),
+        expected.text("old_dns_suffixes", "a.example").text("new_dns_suffixes", "b.example")
+    );
+    assert_eq!(update(None, "b.example"), audit::Detail::new());
+}

@@ -46,3 +46,21 @@ fn record() {
     let steps: Vec<Step> = sim::world::World::new(1).varied_log(20_000).into_iter().map(step).collect();
     std::fs::write(PATH, codec::encode(&steps)).expect("writes");
 }
+
+/// Finds a new command that changes a setting but does not record it (docs/spec/audit.md §2.3).
+#[test]
+fn every_action_that_updates_settings_records_new_values() {
+    let (mut state, mut has_new_values) = (State::new(), std::collections::BTreeMap::new());
+    for entry in sim::world::World::new(1).varied_log(6_000) {
+        let Some(leaf) = state.apply(&entry).record else { continue };
+        let event = audit::Record::from_leaf(&leaf.bytes).expect("valid leaf").event;
+        let name = event.action.as_str();
+        let is_update =
+            [".Update", ".Set", ".Renew"].iter().any(|verb| name.contains(verb)) && !name.contains(".Settle");
+        if is_update && event.outcome == audit::Outcome::Allow {
+            *has_new_values.entry(name).or_insert(false) |=
+                event.detail.iter().any(|(name, _)| name.as_str().starts_with("new_"));
+        }
+    }
+    assert!(!has_new_values.is_empty() && has_new_values.values().all(|found| *found), "{has_new_values:#?}");
+}

@@ -263,6 +263,9 @@ async fn re_encrypt(
         "" => Target::Key(ns.clone(), source.clone()),
         destination => Target::resolve_key(&context.state, destination)?,
     };
+    if let Ok((to_ns, to_key)) = destination.key() {
+        context.denied_versions.set_destination((&to_ns, &to_key));
+    }
     // The request pipeline authorized only the source key, so authorize the destination here.
     authorize(&context.state, &context.caller.principal, Action::Encrypt, &destination)?;
     let (to_ns, to_key) = destination.key()?;

@@ -45,12 +45,14 @@ impl CustomRequest for wire::UnsealRequest {
         let (passphrase, share) =
             (crypto::SecretBytes::from_vec(self.passphrase), crypto::SecretBytes::from_vec(self.share.into_bytes()));
         let secret = if share.is_empty() { UnsealInput::Passphrase(passphrase) } else { UnsealInput::Share(share) };
+        let (source, front_end) = (context.credentials.source, Some(context.credentials.front_end));
+        let origin = state::RequestOrigin { source, front_end, credential: None };
         let node = Arc::clone(node);
         // Finish even if the caller disconnects. An interrupted unseal would keep the Raft log open without serving
         // requests.
         run_to_completion(async move {
             let _permit = permit;
-            node.lifecycle.unseal(&node, secret, principal).await?;
+            node.lifecycle.unseal(&node, secret, principal, origin).await?;
             Ok(Response::new(seal_status(&node)))
         })
         .await
@@ -235,7 +237,8 @@ impl Query for wire::SealRequest {
 async fn record_local_seal(node: &Node, request: &wire::SealRequest) -> Result<wire::SealStatus, Refusal> {
     let unsealed = node.unsealed()?;
     let number = super::seal::slots::addressed_node(&unsealed, request.node)?;
-    let event = audit::Event::allowed(crate::common::clock::now(), Principal::LocalAdmin, Action::Seal);
+    let mut event = audit::Event::allowed(crate::common::clock::now(), Principal::LocalAdmin, Action::Seal);
+    event.front_end = Some(types::FrontEnd::AdminSocket);
     if let Err(refusal) = unsealed.record_audit(event).await {
         tracing::error!(%refusal, "sealing without an audit record");
     }

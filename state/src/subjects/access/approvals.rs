@@ -12,6 +12,7 @@ use crate::store::State;
 use crate::subjects::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
 use crate::subjects::page::{Page, page};
+use crate::subjects::values::Values;
 
 pub(crate) fn describe(command: &ApprovalCommand) -> Description<'_> {
     let request = |id: &Revision| Target::named(format!("approvals/{}", id.0));
@@ -262,9 +263,13 @@ pub(crate) fn delete_requests_of(ctx: &mut ApplyContext<'_>, requester: &Princip
 }
 
 fn set_rules(ctx: &mut ApplyContext<'_>, required: Option<&BTreeMap<ApprovalKind, u32>>) -> HandlerResult {
+    let values = |required: &BTreeMap<ApprovalKind, u32>| {
+        Values::new().list("rules", required.iter().map(|(kind, count)| format!("{}={count}", kind.as_str())))
+    };
+    let old_values = ctx.state.approval_rules().map(|rules| values(&rules.required)).unwrap_or_default();
     let Some(required) = required else {
         ctx.state.remove_approval_rules();
-        ctx.audit_text("rules", "none");
+        ctx.audit_changes(&old_values, &Values::new());
         return Ok(Reply::Done);
     };
     let required: BTreeMap<_, _> =
@@ -295,8 +300,7 @@ fn set_rules(ctx: &mut ApplyContext<'_>, required: Option<&BTreeMap<ApprovalKind
     let tokens: Vec<_> =
         ctx.state.token_table().iter().filter(|(_, row)| admits_node(&row.kind)).map(|(id, _)| *id).collect();
     tokens.iter().for_each(|id| ctx.state.remove_token(id));
-    let parts: Vec<_> = required.iter().map(|(kind, count)| format!("{}={count}", kind.as_str())).collect();
-    ctx.audit_text("rules", &parts.join(" "));
+    ctx.audit_changes(&old_values, &values(&required));
     ctx.state.put_approval_rules(ApprovalRules { required, revision: ctx.revision });
     ctx.bump_global_revision();
     Ok(Reply::Done)

@@ -78,8 +78,8 @@ pub(crate) fn recover(
         .put_recovery(name.clone(), Recovery { at: now, seal_proof: seal_proof.clone(), marked_by: None, revision });
     ctx.bump_global_revision();
     ctx.push_effect(Effect::OperatorRecovered { name: name.clone(), seal_proof: seal_proof.clone() });
-    ctx.audit_text("spki_sha256", &spki.to_hex());
-    ctx.audit_text("expires", &expires.to_rfc3339());
+    ctx.audit_text_change("spki_sha256", "", &spki.to_hex());
+    ctx.audit_text_change("expires", "", &expires.to_rfc3339());
     ctx.audit_text("role", Role::Admin.as_str());
     Ok(Reply::Done)
 }

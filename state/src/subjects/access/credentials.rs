@@ -26,6 +26,12 @@ impl State {
         self.revoked_spki_table().contains(spki)
     }
 
+    /// Returns the principal that a public key is or was enrolled for, even if the key is no longer valid.
+    #[must_use]
+    pub fn spki_holder(&self, spki: &SpkiHash) -> Option<&Principal> {
+        self.indexes().spkis.get(spki).or_else(|| self.revoked_spki_table().get(spki))
+    }
+
     /// Returns the operator, agent or node that owns a public key. `now` should be the later of cluster time and the
     /// node's own clock.
     ///

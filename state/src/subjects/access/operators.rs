@@ -14,6 +14,7 @@ use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, ApprovalContext, Description, Impact, Target};
 use crate::subjects::page::{Page, page, range_after};
 use crate::subjects::seal::peer_unseal;
+use crate::subjects::values::Values;
 
 pub(crate) fn describe(command: &OperatorCommand) -> Description<'_> {
     match command {
@@ -109,6 +110,7 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
     // Re-enrolling a valid operator with the same key grants no new access.
     let was_valid = old.as_ref().is_some_and(|old| old.spki == spki && old.revoked.is_none() && old.expires > ctx.now);
     let suspended_until = old.as_ref().filter(|old| old.spki == spki).and_then(|old| old.suspended_until);
+    let old_values = old.as_ref().map(values).unwrap_or_default();
     match old {
         Some(old) if old.spki != spki => {
             ctx.state.put_revoked_spki(old.spki, principal.clone());
@@ -126,11 +128,10 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
         approvals::delete_requests_of(ctx, &principal);
     }
     let row = Operator { spki, enrolled: ctx.now, expires, revoked: None, suspended_until, revision: ctx.revision };
+    ctx.audit_changes(&old_values, &values(&row));
     ctx.state.put_operator(name.clone(), row);
     break_glass::on_enrolled(ctx, name, was_valid);
     ctx.bump_global_revision();
-    ctx.audit_text("spki_sha256", &spki.to_hex());
-    ctx.audit_text("expires", &expires.to_rfc3339());
     Ok(Reply::Done)
 }
 
@@ -146,11 +147,13 @@ pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> Handler
     roles::check_not_last_admin(ctx, name)?;
     ctx.state.put_revoked_spki(row.spki, principal.clone());
     ctx.add_to_journal(RevokedItem::OperatorRevoked(name.clone(), row.spki));
+    ctx.audit_changes(&values(&row), &Values::new());
     let now = ctx.now;
     ctx.state.put_operator(name.clone(), Operator { revoked: Some(now), revision: ctx.revision, ..row });
     ctx.state.remove_recovery(name);
     peer_unseal::cancel_grants_by(ctx, &principal);
     let bindings: Vec<_> = ctx.state.bindings_of(&principal).cloned().collect();
+    roles::audit_removed(ctx, &bindings);
     for binding in &bindings {
         roles::remove(ctx, binding);
     }
@@ -174,7 +177,6 @@ pub(crate) fn suspend(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> Handle
     join_tokens::revoke_created_by(ctx, &principal);
     peer_unseal::cancel_grants_by(ctx, &principal);
     let until = ctx.leader_time.after(OPERATOR_SUSPENSION);
-    ctx.audit_text("until", &until.to_rfc3339());
     write(ctx, name, Operator { suspended_until: Some(until), ..row });
     Ok(Reply::Done)
 }
@@ -209,8 +211,6 @@ pub(crate) fn renew(ctx: &mut ApplyContext<'_>, name: &OperatorName, expires: Ti
         );
         return refuse(Reason::PreconditionFailed, message);
     }
-    ctx.audit_text("expires_before", &row.expires.to_rfc3339());
-    ctx.audit_text("expires", &expires.to_rfc3339());
     write(ctx, name, Operator { expires, ..row });
     Ok(Reply::Done)
 }
@@ -226,6 +226,8 @@ fn find_unrevoked(ctx: &ApplyContext<'_>, name: &OperatorName) -> Result<Operato
 }
 
 fn write(ctx: &mut ApplyContext<'_>, name: &OperatorName, row: Operator) {
+    let old_values = ctx.state.operator(name).map(values).unwrap_or_default();
+    ctx.audit_changes(&old_values, &values(&row));
     ctx.state.put_operator(name.clone(), Operator { revision: ctx.revision, ..row });
     ctx.bump_global_revision();
 }
@@ -250,4 +252,12 @@ fn changes_admin_credential(ctx: &ApprovalContext<'_>, name: &OperatorName, spki
 fn is_in_cooldown(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
     let last_end = ctx.state.operator(name).and_then(|row| row.suspended_until);
     last_end.is_some_and(|end| ctx.leader_time < end.after(OPERATOR_SUSPENSION_COOLDOWN))
+}
+
+/// Returns an operator's credential for its audit records.
+fn values(row: &Operator) -> Values {
+    Values::new()
+        .text("spki_sha256", &row.spki.to_hex())
+        .text("expires", &row.expires.to_rfc3339())
+        .list("suspended_until", row.suspended_until.map(|until| until.to_rfc3339()))
 }

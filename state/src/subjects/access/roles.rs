@@ -13,6 +13,7 @@ use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
 use crate::subjects::page::{Page, page, range_after};
 use crate::subjects::seal::peer_unseal;
+use crate::subjects::values::Values;
 
 pub(crate) fn describe(command: &RoleCommand) -> Description<'_> {
     match command {
@@ -124,6 +125,12 @@ pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerRe
     remove(ctx, binding);
     audit_binding(ctx, binding);
     Ok(Reply::Done)
+}
+
+/// Records the roles that a principal loses together with its credential.
+pub(crate) fn audit_removed(ctx: &mut ApplyContext<'_>, bindings: &[Binding]) {
+    let roles = bindings.iter().map(|binding| format!("{}@{}", binding.role, binding.scope));
+    ctx.audit_changes(&Values::new().list("roles", roles), &Values::new());
 }
 
 /// Removes a binding and bumps the revision of its scope.

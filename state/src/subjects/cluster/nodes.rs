@@ -177,18 +177,15 @@ pub(crate) fn update(ctx: &mut ApplyContext<'_>, node: NodeId, change: &NodeChan
         NodeChange::Addresses { peer, api } => {
             checks::address("peer", peer)?;
             checks::address("API", api)?;
-            ctx.audit_text("peer_address", peer);
-            ctx.audit_text("peer_address_before", &old.peer_address);
-            ctx.audit_text("api_address", api);
-            ctx.audit_text("api_address_before", &old.api_address);
+            ctx.audit_text_change("peer_address", &old.peer_address, peer);
+            ctx.audit_text_change("api_address", &old.api_address, api);
             NodeInfo { peer_address: peer.clone(), api_address: api.clone(), ..old.clone() }
         }
         NodeChange::Seals(seals) if seals.is_empty() => {
             return refuse(Reason::InvalidArgument, format!("{node} must have at least one seal"));
         }
         NodeChange::Seals(seals) => {
-            ctx.audit_text("seal_types", &SealKind::list(seals));
-            ctx.audit_text("seal_types_before", &SealKind::list(&old.seals));
+            ctx.audit_text_change("seal_types", &SealKind::list(&old.seals), &SealKind::list(seals));
             NodeInfo { seals: seals.clone(), ..old.clone() }
         }
     };

@@ -55,7 +55,6 @@ pub(crate) fn raise_version(ctx: &mut ApplyContext<'_>, version: u32) -> Handler
     let row = Version { number: version, since: ctx.now, revision: ctx.revision };
     ctx.state.put_version_number(row);
     ctx.bump_global_revision();
-    ctx.audit_count("version", u64::from(version));
-    ctx.audit_count("version_before", u64::from(current));
+    ctx.audit_count_change("version", current.into(), version.into());
     Ok(Reply::Done)
 }

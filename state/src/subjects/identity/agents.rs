@@ -118,12 +118,12 @@ pub(crate) fn enroll(
 ) {
     let principal = Principal::Agent(name.clone());
     let old = ctx.state.agent(name).cloned();
+    let old_spki = old.as_ref().map(|old| old.spki.to_hex()).unwrap_or_default();
     let (same_key, replaced) =
         old.map_or((None, None), |old| if old.spki == spki { (Some(old), None) } else { (None, Some(old)) });
     if let Some(old) = replaced {
         ctx.state.put_revoked_spki(old.spki, principal.clone());
         ctx.add_to_journal(RevokedItem::AgentKeyReplaced(name.clone(), old.spki));
-        ctx.audit_text("replaced_spki_sha256", &old.spki.to_hex());
     }
     let row = Agent {
         spki,
@@ -140,7 +140,7 @@ pub(crate) fn enroll(
     };
     ctx.state.put_agent(name.clone(), row);
     ctx.audit_text("agent", name.as_str());
-    ctx.audit_text("spki_sha256", &spki.to_hex());
+    ctx.audit_text_change("spki_sha256", &old_spki, &spki.to_hex());
 }
 
 fn revoke(ctx: &mut ApplyContext<'_>, name: &AgentName, ban: bool) -> HandlerResult {
@@ -164,9 +164,12 @@ fn revoke(ctx: &mut ApplyContext<'_>, name: &AgentName, ban: bool) -> HandlerRes
     for token in tokens.collect::<Vec<_>>() {
         ctx.state.remove_token(&token);
     }
+    ctx.audit_text_change("spki_sha256", &row.spki.to_hex(), "");
+    ctx.audit_flag_change("banned", row.banned, ban);
     let now = ctx.now;
     ctx.state.put_agent(name.clone(), Agent { revoked: Some(now), banned: ban, revision: ctx.revision, ..row });
     let bindings: Vec<_> = ctx.state.bindings_of(&principal).cloned().collect();
+    roles::audit_removed(ctx, &bindings);
     bindings.iter().for_each(|binding| roles::remove(ctx, binding));
     ctx.bump_global_revision();
     Ok(Reply::Done)
@@ -184,7 +187,7 @@ fn prune(ctx: &mut ApplyContext<'_>, name: &AgentName) -> HandlerResult {
     ctx.state.remove_agent(name);
     ctx.bump_global_revision();
     ctx.audit_text("last_seen", &row.last_seen.to_rfc3339());
-    ctx.audit_text("spki_sha256", &row.spki.to_hex());
+    ctx.audit_text_change("spki_sha256", &row.spki.to_hex(), "");
     Ok(Reply::Done)
 }
 

@@ -13,6 +13,7 @@ use crate::store::State;
 use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
+use crate::subjects::values::Values;
 
 pub(crate) fn describe(command: &ApiTlsCommand) -> Description<'_> {
     // Serving certificates grant no access, so none of these commands revokes access.
@@ -28,9 +29,10 @@ pub(crate) fn describe(command: &ApiTlsCommand) -> Description<'_> {
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ApiTlsCommand) -> HandlerResult {
+    let old_values = ctx.state.api_tls().map(values).unwrap_or_default();
     let row = match (command, ctx.state.api_tls().cloned()) {
         (ApiTlsCommand::Initialize(root), None) => {
-            ApiTls { active: accept_root(ctx, root)?, prepared: None, names: BTreeSet::new() }
+            ApiTls { active: accept_root(root)?, prepared: None, names: BTreeSet::new() }
         }
         (ApiTlsCommand::Initialize(_), Some(_)) => {
             return refuse(Reason::NotDue, "the cluster already has an API root");
@@ -38,10 +40,11 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ApiTlsCommand) -> Hand
         (ApiTlsCommand::Prepare(_) | ApiTlsCommand::Activate(_) | ApiTlsCommand::SetNames(_), None) => {
             return refuse(Reason::NoAuthority, "the cluster has no API root yet: try again in a moment");
         }
-        (ApiTlsCommand::Prepare(root), Some(row)) => ApiTls { prepared: Some(accept_root(ctx, root)?), ..row },
-        (ApiTlsCommand::Activate(id), Some(row)) => activate(ctx, row, *id)?,
+        (ApiTlsCommand::Prepare(root), Some(row)) => ApiTls { prepared: Some(accept_root(root)?), ..row },
+        (ApiTlsCommand::Activate(id), Some(row)) => activate(row, *id)?,
         (ApiTlsCommand::SetNames(names), Some(row)) => ApiTls { names: accept_names(ctx, names)?, ..row },
     };
+    ctx.audit_changes(&old_values, &values(&row));
     ctx.state.put_api_tls(row);
     Ok(Reply::Done)
 }
@@ -54,24 +57,21 @@ impl State {
     }
 }
 
-fn accept_root(ctx: &mut ApplyContext<'_>, root: &ApiRoot) -> Result<ApiRoot, Refusal> {
+fn accept_root(root: &ApiRoot) -> Result<ApiRoot, Refusal> {
     checks::wrapped(&root.key_wrapped)?;
-    ctx.audit_text("api_root", &root.id.to_hex());
     Ok(root.clone())
 }
 
-fn activate(ctx: &mut ApplyContext<'_>, row: ApiTls, id: SpkiHash) -> Result<ApiTls, Refusal> {
+fn activate(row: ApiTls, id: SpkiHash) -> Result<ApiTls, Refusal> {
     let Some(prepared) = row.prepared.filter(|root| root.id == id) else {
         let message = format!("`{}` is not the prepared API root: see `chancery ca root describe`", id.to_hex());
         return refuse(Reason::PreconditionFailed, message);
     };
-    ctx.audit_text("api_root", &id.to_hex());
-    ctx.audit_text("previous_api_root", &row.active.id.to_hex());
     Ok(ApiTls { active: prepared, prepared: None, names: row.names })
 }
 
 /// Validates the names and returns them in canonical form.
-fn accept_names(ctx: &mut ApplyContext<'_>, names: &[String]) -> Result<BTreeSet<String>, Refusal> {
+fn accept_names(ctx: &ApplyContext<'_>, names: &[String]) -> Result<BTreeSet<String>, Refusal> {
     if names.len() > API_NAMES_MAX {
         return refuse(Reason::LimitExceeded, format!("the API can have at most {API_NAMES_MAX} extra names"));
     }
@@ -89,6 +89,14 @@ fn accept_names(ctx: &mut ApplyContext<'_>, names: &[String]) -> Result<BTreeSet
             return refuse(Reason::PreconditionFailed, message);
         }
     }
-    ctx.audit_text("names", &Vec::from_iter(names.iter().map(String::as_str)).join(" "));
     Ok(names)
+}
+
+/// Returns the API's TLS settings for their audit records.
+fn values(row: &ApiTls) -> Values {
+    let ApiTls { active, prepared, names } = row;
+    Values::new()
+        .text("api_root", &active.id.to_hex())
+        .list("prepared_api_root", prepared.as_ref().map(|root| root.id))
+        .list("names", names)
 }

@@ -12,9 +12,10 @@ use crate::store::State;
 use crate::subjects::access::roles;
 use crate::subjects::checks;
 use crate::subjects::cluster::join_tokens;
-use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
+use crate::subjects::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
 use crate::subjects::page::{Page, page, range_after};
+use crate::subjects::values::Values;
 
 pub(crate) fn describe(command: &AttestorCommand) -> Description<'_> {
     // None of these commands has to wait for all nodes to apply it (no fence), because only the leader admits agents.
@@ -34,8 +35,13 @@ pub(crate) fn describe(command: &AttestorCommand) -> Description<'_> {
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AttestorCommand) -> HandlerResult {
     match command {
         AttestorCommand::Set { name, attestor } => set(ctx, name, attestor),
-        AttestorCommand::Delete { name } if ctx.state.remove_attestor(name) => Ok(Reply::Done),
-        AttestorCommand::Delete { name } => Err(Refusal::not_found("attestor", name)),
+        AttestorCommand::Delete { name } => {
+            let row = ctx.state.attestor(name).ok_or_else(|| Refusal::not_found("attestor", name))?;
+            let old_values = settings(&row.attestor);
+            ctx.state.remove_attestor(name);
+            ctx.audit_changes(&old_values, &Values::new());
+            Ok(Reply::Done)
+        }
         AttestorCommand::Admit { name, revision, agent, values, spki, expires } => {
             admit(ctx, name, *revision, agent, values, *spki, *expires)
         }
@@ -80,10 +86,10 @@ fn set(ctx: &mut ApplyContext<'_>, name: &AttestorName, attestor: &ca::Attestor)
     if !ctx.state.attestor_table().contains(name) {
         checks::capacity("attestors", ctx.state.attestor_table().len(), ATTESTORS_MAX)?;
     }
-    ctx.audit_text("agent", attestor.agent.as_str());
-    ctx.audit_text("conditions", &attestor.conditions.join(" "));
     let (set, revision, mut attestor) = (ctx.now, ctx.revision, attestor.clone());
     keep_fetched_keys(&mut attestor, ctx.state.attestor(name));
+    let old_values = ctx.state.attestor(name).map(|old| settings(&old.attestor)).unwrap_or_default();
+    ctx.audit_changes(&old_values, &settings(&attestor));
     ctx.state.put_attestor(name.clone(), Attestor { attestor, updated: set, revision, fetch_error: None });
     Ok(Reply::Done)
 }
@@ -128,10 +134,11 @@ fn update_keys(ctx: &mut ApplyContext<'_>, name: &AttestorName, revision: Revisi
         return refuse(Reason::NotDue, "the issuer's keys are static or unchanged");
     }
     let count = ca::attest::TokenIssuer::count_usable_keys(keys)?;
+    let jwks = |keys: &str| Values::new().digest("jwks_sha256", keys.as_bytes());
+    ctx.audit_changes(&jwks(&issuer.keys), &jwks(keys));
     keys.clone_into(&mut issuer.keys);
     ctx.audit_text("issuer", &issuer.issuer);
     ctx.audit_count("keys", count as u64);
-    ctx.audit_text("jwks_sha256", &SpkiHash(crypto::hash::sha256(keys.as_bytes())).to_hex());
     ctx.state.put_attestor(name.clone(), row);
     Ok(Reply::Done)
 }
@@ -195,4 +202,23 @@ fn new_bindings(ctx: &ApplyContext<'_>, attestor: &ca::Attestor, agent: &AgentNa
         return refuse(Reason::PreconditionFailed, "none of the attestor's allowed namespaces exists anymore");
     }
     join_tokens::missing_deliverer_bindings(ctx.state, agent, &namespaces)
+}
+
+/// Returns an attestor's settings for its audit records.
+fn settings(attestor: &ca::Attestor) -> Values {
+    let ca::Attestor { trust_source, conditions, agent, allowed_namespaces } = attestor;
+    let values = Values::new()
+        .text("agent", agent.as_str())
+        .list("conditions", conditions)
+        .list("allowed_namespaces", allowed_namespaces);
+    match trust_source {
+        ca::TrustSource::Issuer(issuer) => values
+            .text("issuer", &issuer.issuer)
+            .text("audience", &issuer.audience)
+            .flag("discovery", issuer.uses_discovery)
+            .digest("jwks_sha256", issuer.keys.as_bytes()),
+        ca::TrustSource::Roots(machine) => {
+            values.list("roots_sha256", machine.roots.iter().map(|root| hex(&crypto::hash::sha256(root))))
+        }
+    }
 }

@@ -15,6 +15,7 @@ use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
 use crate::subjects::page::{Page, lower_bound, page};
+use crate::subjects::values::Values;
 
 /// Audit detail fields across which the summary of a batch is split. With the three count fields, they use all the
 /// detail fields that an audit record allows.
@@ -254,6 +255,7 @@ fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
     ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
     ctx.state.remove_entry(namespace, name);
     ctx.audit_text("spiffe_id", old.spec().spiffe_id.as_str());
+    ctx.audit_changes(&values(old.spec()), &Values::new());
     Ok(Reply::Done)
 }
 
@@ -322,7 +324,8 @@ fn parse(scope: &NamespaceScope<'_>, body: &EntryBody) -> Result<EntrySpec, Refu
 
 fn write(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName, entry: ca::Entry) {
     ctx.audit_text("spiffe_id", entry.spec().spiffe_id.as_str());
-    ctx.audit_text("parent", &entry.parent().to_string());
+    let old_values = ctx.state.entry(namespace, name).map(|old| values(old.spec())).unwrap_or_default();
+    ctx.audit_changes(&old_values, &values(entry.spec()));
     ctx.state.put_entry(namespace.clone(), name.clone(), entry);
 }
 
@@ -337,4 +340,19 @@ fn target<'a>(namespace: &'a NamespaceName, name: &'a EntryName) -> Target<'a> {
 fn batch_revision(state: &State, batch: &EntryBatch) -> Option<Revision> {
     let names = batch.names().into_iter().flatten();
     names.filter_map(|name| state.entry(&batch.namespace, name)).map(ca::Entry::revision).max()
+}
+
+/// Returns an entry's settings for its audit records.
+fn values(spec: &EntrySpec) -> Values {
+    let EntrySpec { spiffe_id, parent, selectors, svid_ttl, dns_names, hint, expires, labels, federates_with } = spec;
+    Values::new()
+        .text("spiffe_id", spiffe_id.as_str())
+        .text("parent", &parent.to_string())
+        .list("selectors", selectors)
+        .count("svid_ttl_ms", svid_ttl.0)
+        .list("dns_names", dns_names)
+        .text("hint", hint)
+        .list("expires", expires.map(|expires| expires.to_rfc3339()))
+        .labels(labels)
+        .list("federates_with", federates_with)
 }

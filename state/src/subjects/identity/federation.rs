@@ -12,6 +12,7 @@ use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
 use crate::subjects::page::{Page, page, range_after};
+use crate::subjects::values::Values;
 
 pub(crate) fn describe(command: &FederationCommand) -> Description<'_> {
     // None of these commands has to wait for all nodes to apply it (no fence), because nodes do not serve workloads of
@@ -38,8 +39,13 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &FederationCommand) -> 
         FederationCommand::Set { trust_domain, endpoint, document } => {
             set(ctx, trust_domain, endpoint.as_ref(), document.as_ref())
         }
-        FederationCommand::Delete { trust_domain } if ctx.state.remove_federation(trust_domain) => Ok(Reply::Done),
-        FederationCommand::Delete { trust_domain } => Err(Refusal::not_found("trust domain", trust_domain)),
+        FederationCommand::Delete { trust_domain } => {
+            let old_values = ctx.state.federation(trust_domain).map(values);
+            let old_values = old_values.ok_or_else(|| Refusal::not_found("trust domain", trust_domain))?;
+            ctx.state.remove_federation(trust_domain);
+            ctx.audit_changes(&old_values, &Values::new());
+            Ok(Reply::Done)
+        }
         FederationCommand::UpdateBundle { trust_domain, revision, document } => {
             update_bundle(ctx, trust_domain, *revision, document)
         }
@@ -104,7 +110,6 @@ fn set(
         );
         return refuse(Reason::InvalidArgument, message);
     }
-    ctx.audit_text("endpoint", endpoint.map_or("none", |endpoint| &endpoint.url));
     let changed = existing.filter(|row| row.document == bundle).map_or(ctx.now, |row| row.changed);
     let row = Federation {
         endpoint: endpoint.cloned(),
@@ -113,7 +118,7 @@ fn set(
         revision: ctx.revision,
         fetch_error: None,
     };
-    ctx.state.put_federation(trust_domain.clone(), row);
+    write(ctx, trust_domain, row);
     Ok(Reply::Done)
 }
 
@@ -149,6 +154,25 @@ fn update_bundle(
     ctx.audit_count("sequence", fetched.sequence);
     ctx.audit_count("roots", fetched.roots.len() as u64);
     let row = Federation { document: document.to_owned(), changed: ctx.now, ..existing };
-    ctx.state.put_federation(trust_domain.clone(), row);
+    write(ctx, trust_domain, row);
     Ok(Reply::Done)
+}
+
+fn write(ctx: &mut ApplyContext<'_>, trust_domain: &TrustDomain, row: Federation) {
+    let old_values = ctx.state.federation(trust_domain).map(values).unwrap_or_default();
+    ctx.audit_changes(&old_values, &values(&row));
+    ctx.state.put_federation(trust_domain.clone(), row);
+}
+
+/// Returns a relationship's settings for its audit records.
+fn values(row: &Federation) -> Values {
+    let values = Values::new().digest("bundle_sha256", row.document.as_bytes());
+    let Some(endpoint) = &row.endpoint else { return values };
+    let values = values.text("endpoint", &endpoint.url);
+    match &endpoint.profile {
+        EndpointProfile::Web => values.text("profile", "https_web"),
+        EndpointProfile::Spiffe(id) => {
+            values.text("profile", "https_spiffe").text("endpoint_spiffe_id", &id.to_string())
+        }
+    }
 }

@@ -84,7 +84,7 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &AliasNam
     check_target(ctx, namespace, key)?;
     let row = Alias { key: key.clone(), created: ctx.now, revision: ctx.revision };
     ctx.state.put_alias(namespace.clone(), name.clone(), row);
-    ctx.audit_text("key", key.as_str());
+    ctx.audit_text_change("key", "", key.as_str());
     Ok(Reply::Done)
 }
 
@@ -94,15 +94,14 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &AliasNam
     check_target(ctx, namespace, key)?;
     let row = Alias { key: key.clone(), created: old.created, revision: ctx.revision };
     ctx.state.put_alias(namespace.clone(), name.clone(), row);
-    ctx.audit_text("key", key.as_str());
-    ctx.audit_text("key_before", old.key.as_str());
+    ctx.audit_text_change("key", old.key.as_str(), key.as_str());
     Ok(Reply::Done)
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &AliasName) -> HandlerResult {
     let old = find_alias(ctx, namespace, name)?;
     ctx.state.remove_alias(namespace, name);
-    ctx.audit_text("key_before", old.key.as_str());
+    ctx.audit_text_change("key", old.key.as_str(), "");
     Ok(Reply::Done)
 }
 

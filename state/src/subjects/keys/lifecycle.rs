@@ -2,16 +2,17 @@
 
 use kms::key::ChangeStamp;
 use kms::{
-    Algorithm, Key, KeyChange, KeySettings, KeyVersion, MinPeriods, Origin, RotationCause, UsageChange, WrappedMaterial,
+    Algorithm, Key, KeyChange, KeySettings, KeyVersion, MinPeriods, Origin, RotationCause, UsagePolicy, WrappedMaterial,
 };
 use types::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VERSIONS_MAX};
-use types::{KeyId, KeyName, Labels, Millis, NamespaceName, Reason, Refusal};
+use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
 
 use super::activity::check_not_in_use;
 use crate::model::{Reply, RevokedItem};
 use crate::subjects::backup::journal::VERSION_JOURNAL_INTERVAL;
 use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
+use crate::subjects::values::Values;
 
 /// Parameters of a new key.
 pub(crate) struct NewKey<'a> {
@@ -55,22 +56,11 @@ pub(crate) fn create(
     checks::material(algorithm, material)?;
     let (key, version) = Key::create(id, algorithm, settings.clone(), min_periods, material.clone(), at(ctx))?;
     let number = key.primary;
+    ctx.audit_changes(&Values::new(), &values(&key));
     write(ctx, namespace, name, key, Some((number, version)));
     ctx.audit_count("version", u64::from(number));
     ctx.audit_text("algorithm", algorithm.as_str());
     audit_origin(ctx, material.origin);
-    if settings.exportable {
-        ctx.audit_text("exportable", "yes");
-    }
-    audit_rotation_period(ctx, settings.rotation_period);
-    audit_jitter(ctx, Some(settings.rotation_jitter).filter(|jitter| *jitter != Millis::ZERO));
-    audit_usage_limits(ctx, UsageChange::from_policy(settings.usage));
-    audit_waiting_period(ctx, settings.waiting_period);
-    audit_labels_and_protection(
-        ctx,
-        Some(&settings.labels).filter(|labels| !labels.is_empty()),
-        settings.deletion_protection.then_some(true),
-    );
     Ok(Reply::Version(number))
 }
 
@@ -86,6 +76,7 @@ pub(crate) fn update(
     let (primary, old_min_version) = (find_version(ctx, &key, key.primary)?, key.min_version);
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let level = key.usage_level(usage.as_ref());
+    let old_values = values(&key);
     key.update(change.clone(), min_periods, &primary, ctx.revision)?;
     if key.min_version > old_min_version {
         check_not_in_use(ctx, (name, &key), old_min_version..=key.min_version.saturating_sub(1), change.force)?;
@@ -96,19 +87,8 @@ pub(crate) fn update(
     if key.min_version > old_min_version {
         ctx.add_to_journal(RevokedItem::MinVersionRaised { key: key.id, version: key.min_version });
     }
-    if change.min_version.is_some() {
-        ctx.audit_count("min_version", u64::from(key.min_version));
-        ctx.audit_count("min_version_before", u64::from(old_min_version));
-    }
-    audit_waiting_period(ctx, change.waiting_period);
+    ctx.audit_changes(&old_values, &values(&key));
     write(ctx, namespace, name, key, None);
-    audit_rotation_period(ctx, change.rotation_period.flatten());
-    if change.rotation_period == Some(None) {
-        ctx.audit_text("rotation", "none");
-    }
-    audit_jitter(ctx, change.rotation_jitter);
-    audit_usage_limits(ctx, change.usage);
-    audit_labels_and_protection(ctx, change.labels.as_ref(), change.deletion_protection);
     Ok(Reply::Done)
 }
 
@@ -191,7 +171,7 @@ pub(crate) fn activate(
     let (mut row, before) = (find_version(ctx, &key, number)?, key.primary);
     key.activate(number, &mut row, at(ctx))?;
     write(ctx, namespace, name, key, Some((number, row)));
-    ctx.audit_count("primary_before", u64::from(before));
+    ctx.audit_count_change("primary", before.into(), number.into());
     Ok(Reply::Version(number))
 }
 
@@ -222,13 +202,16 @@ pub(crate) fn set_enabled(
     }
     let Some(number) = version else {
         if key.set_enabled(enabled, ctx.revision)? {
+            ctx.audit_flag_change("enabled", !enabled, enabled);
             journal_if_disabled(ctx, &key, version, enabled);
             write(ctx, namespace, name, key, None);
         }
         return Ok(Reply::Done);
     };
     let mut row = find_version(ctx, &key, number)?;
+    let old_state = row.state;
     if row.set_enabled(enabled, ctx.revision)? {
+        ctx.audit_text_change("state", old_state.as_str(), row.state.as_str());
         // Bump the key's revision too, so that pending decisions about the key fail their preconditions.
         key.revision = ctx.revision;
         journal_if_disabled(ctx, &key, version, enabled);
@@ -287,47 +270,19 @@ fn audit_origin(ctx: &mut ApplyContext<'_>, origin: Origin) {
     }
 }
 
-/// Records deletion protection and the number of labels. The labels are too many to list, and the key stores them.
-fn audit_labels_and_protection(ctx: &mut ApplyContext<'_>, labels: Option<&Labels>, deletion_protection: Option<bool>) {
-    if let Some(labels) = labels {
-        ctx.audit_count("labels", labels.len() as u64);
-    }
-    if let Some(enabled) = deletion_protection {
-        ctx.audit_text("deletion_protection", if enabled { "on" } else { "off" });
-    }
-}
-
-fn audit_waiting_period(ctx: &mut ApplyContext<'_>, period: Option<Millis>) {
-    if let Some(period) = period {
-        ctx.audit_count("waiting_period_ms", period.0);
-    }
-}
-
-fn audit_rotation_period(ctx: &mut ApplyContext<'_>, period: Option<Millis>) {
-    if let Some(period) = period {
-        ctx.audit_count("rotation_period_ms", period.0);
-    }
-}
-
-fn audit_jitter(ctx: &mut ApplyContext<'_>, jitter: Option<Millis>) {
-    if let Some(jitter) = jitter {
-        ctx.audit_count("rotation_jitter_ms", jitter.0);
-    }
-}
-
-/// Records the usage limits that were set or removed.
-fn audit_usage_limits(ctx: &mut ApplyContext<'_>, change: UsageChange) {
-    let UsageChange { rotate_after, usage_limit } = change;
-    for (name, limit) in [
-        ("rotate_after_uses", rotate_after.uses),
-        ("rotate_after_bytes", rotate_after.bytes),
-        ("usage_limit_uses", usage_limit.uses),
-        ("usage_limit_bytes", usage_limit.bytes),
-    ] {
-        match limit {
-            Some(Some(limit)) => ctx.audit_count(name, limit),
-            Some(None) => ctx.audit_text(name, "none"),
-            None => {}
-        }
-    }
+/// Returns a key's settings for its audit records.
+fn values(key: &Key) -> Values {
+    let UsagePolicy { rotate_after, usage_limit } = key.usage;
+    Values::new()
+        .count("rotation_period_ms", key.rotation.map(|rotation| rotation.period.0))
+        .count("rotation_jitter_ms", key.rotation.map(|rotation| rotation.jitter.0))
+        .count("waiting_period_ms", key.waiting_period.0)
+        .count("min_version", u64::from(key.min_version))
+        .count("rotate_after_uses", rotate_after.uses)
+        .count("rotate_after_bytes", rotate_after.bytes)
+        .count("usage_limit_uses", usage_limit.uses)
+        .count("usage_limit_bytes", usage_limit.bytes)
+        .flag("deletion_protection", key.deletion_protection)
+        .flag("exportable", key.exportable)
+        .labels(&key.labels)
 }

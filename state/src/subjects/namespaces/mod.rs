@@ -17,6 +17,7 @@ use crate::model::{
     Namespace, NamespaceCommand, NamespaceLifecycle, NamespaceSettings, Quarantine, Reply, RevokedItem,
 };
 use crate::store::State;
+use crate::subjects::values::Values;
 
 /// Maximum number of DNS suffixes per namespace.
 const SUFFIXES_MAX: usize = types::limits::DNS_NAMES_MAX;
@@ -213,7 +214,7 @@ pub(crate) fn create(
     }
     let row = Namespace::new(id, settings.clone(), kek_wrapped.to_vec(), ctx.now, ctx.revision);
     ctx.state.put_namespace(name.clone(), row);
-    audit_settings(ctx, settings);
+    ctx.audit_changes(&Values::new(), &values(settings));
     Ok(Reply::Done)
 }
 
@@ -228,6 +229,7 @@ pub(crate) fn update(ctx: &mut ApplyContext<'_>, name: &NamespaceName, settings:
     let added_selectors = settings.selectors.iter().filter(|selector| !row.settings.selectors.contains(selector));
     let added_selectors: Vec<String> = added_selectors.cloned().collect();
     let denied: Vec<Profile> = settings.denied_profiles.difference(&row.settings.denied_profiles).copied().collect();
+    let old_values = values(&row.settings);
     let row = Namespace { settings: settings.clone(), revision: ctx.revision, ..row.clone() };
     ctx.state.put_namespace(name.clone(), row);
     removed_suffixes
@@ -237,7 +239,7 @@ pub(crate) fn update(ctx: &mut ApplyContext<'_>, name: &NamespaceName, settings:
         .into_iter()
         .for_each(|selector| ctx.add_to_journal(RevokedItem::SelectorRequired(name.clone(), selector)));
     denied.into_iter().for_each(|profile| ctx.add_to_journal(RevokedItem::ProfileDenied(name.clone(), profile)));
-    audit_settings(ctx, settings);
+    ctx.audit_changes(&old_values, &values(settings));
     Ok(Reply::Done)
 }
 
@@ -266,34 +268,6 @@ pub(crate) fn check_settings(settings: &NamespaceSettings) -> Result<(), Refusal
     }
     dns_suffixes.iter().try_for_each(|suffix| ca::DnsName::parse_canonical(suffix).map(drop))?;
     selectors.iter().try_for_each(|selector| ca::Selector::parse(selector).map(drop))
-}
-
-fn audit_settings(ctx: &mut ApplyContext<'_>, settings: &NamespaceSettings) {
-    ctx.audit_count("min_rotation_period_ms", settings.min_rotation_period.0);
-    ctx.audit_count("min_waiting_period_ms", settings.min_waiting_period.0);
-    for (name, max) in [
-        ("keys_max", settings.keys_max),
-        ("entries_max", settings.entries_max),
-        ("versions_max", settings.versions_max),
-    ] {
-        if let Some(max) = max {
-            ctx.audit_count(name, u64::from(max));
-        }
-    }
-    if !settings.limits.is_empty() {
-        let limits: Vec<_> = settings.limits.iter().map(|(limit, value)| format!("{limit}={value}")).collect();
-        ctx.audit_text("limits", &limits.join(" "));
-    }
-    if !settings.dns_suffixes.is_empty() {
-        ctx.audit_text("dns_suffixes", &settings.dns_suffixes.join(" "));
-    }
-    if !settings.selectors.is_empty() {
-        ctx.audit_text("selectors", &settings.selectors.join(" "));
-    }
-    if !settings.denied_profiles.is_empty() {
-        let denied: Vec<_> = settings.denied_profiles.iter().copied().map(Profile::as_str).collect();
-        ctx.audit_text("denied_profiles", &denied.join(" "));
-    }
 }
 
 /// Releases a namespace from restore quarantine.
@@ -326,4 +300,29 @@ fn lowers_minimum(state: &State, name: &NamespaceName, settings: &NamespaceSetti
         let MinPeriods { rotation, waiting_period } = row.settings.min_periods();
         settings.min_rotation_period < rotation || settings.min_waiting_period < waiting_period
     })
+}
+
+/// Returns a namespace's settings for its audit records.
+fn values(settings: &NamespaceSettings) -> Values {
+    let NamespaceSettings {
+        min_rotation_period,
+        dns_suffixes,
+        min_waiting_period,
+        keys_max,
+        entries_max,
+        selectors,
+        denied_profiles,
+        versions_max,
+        limits,
+    } = settings;
+    Values::new()
+        .count("min_rotation_period_ms", min_rotation_period.0)
+        .count("min_waiting_period_ms", min_waiting_period.0)
+        .count("keys_max", keys_max.map(u64::from))
+        .count("entries_max", entries_max.map(u64::from))
+        .count("versions_max", versions_max.map(u64::from))
+        .list("limits", limits.iter().map(|(limit, value)| format!("{limit}={value}")))
+        .list("dns_suffixes", dns_suffixes)
+        .list("selectors", selectors)
+        .list("denied_profiles", denied_profiles)
 }

@@ -79,7 +79,7 @@ impl State {
 fn set_enabled(ctx: &mut ApplyContext<'_>, enabled: bool) -> HandlerResult {
     let before = current(ctx);
     let grants = if enabled { before.grants } else { Default::default() };
-    ctx.audit_text("peer_unseal", if enabled { "on" } else { "off" });
+    ctx.audit_flag_change("peer_unseal", before.enabled, enabled);
     put(ctx, PeerUnseal { enabled, grants, ..before });
     Ok(Reply::Done)
 }

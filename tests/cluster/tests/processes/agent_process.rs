@@ -147,7 +147,7 @@ async fn displaced_agent_reattests_with_new_key() {
         start_agent(&cluster, "original", &mut attesting_agent_command(&cluster, "original", &evidence, 0)).await;
     wait_until("an SVID", async || can_fetch_svid(&cluster, "original")).await;
     assert!(key() != displaced_key && agent.log().contains("joining with a new key"), "{}", agent.log());
-    let is_recorded = || run(&cluster, &["audit", "search", "-o", "json"]).contains("replaced_spki_sha256");
+    let is_recorded = || run(&cluster, &["audit", "search", "-o", "json"]).contains("old_spki_sha256");
     wait_until("the replacement to be in the audit log", async || is_recorded()).await;
 }
 

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use types::{AttestorName, ClusterId, SpiffeId, SpkiHash};
 
 use crate::common::cache_file::Cache;
+use crate::common::rate_limits::Limits;
 
 /// The default path of the workload socket.
 pub const SOCKET_PATH_DEFAULT: &str = "/run/chancery/agent.sock";
@@ -33,6 +34,8 @@ pub struct Config {
     pub deliveries: Vec<FileDelivery>,
     /// The kubelet of this host. If `None`, entries with `k8s` selectors do not match.
     pub kubelet: Option<KubeletConfig>,
+    /// The rate limits for workloads.
+    pub limits: Limits,
 }
 
 /// The configuration of the services that an agent provides to local workloads.
@@ -46,13 +49,15 @@ pub struct ServeConfig {
     pub kubelet: Option<KubeletConfig>,
     /// The cache that preserves state across restarts.
     pub cache: Option<Arc<Cache>>,
+    /// The rate limits for workloads.
+    pub limits: Limits,
 }
 
 impl ServeConfig {
     /// Creates a configuration that serves `socket_path`, without file delivery, kubelet or cache.
     #[must_use]
     pub fn new(socket_path: PathBuf) -> Self {
-        Self { socket_path, deliveries: Vec::new(), kubelet: None, cache: None }
+        Self { socket_path, deliveries: Vec::new(), kubelet: None, cache: None, limits: Limits::default() }
     }
 }
 

@@ -31,6 +31,7 @@ mod run;
 mod testkit;
 
 pub use common::cache_file::Cache;
+pub use common::rate_limits::Limits;
 pub use config::{Attestation, Config, Evidence, FileDelivery, KubeletConfig, SOCKET_PATH_DEFAULT, ServeConfig};
 pub use endpoints::health::{HealthStatus, check_health};
 pub use error::AgentError;

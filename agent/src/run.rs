@@ -14,6 +14,7 @@ use types::limits::TOKEN_CALLS_PER_UID_MAX;
 
 use crate::attest::ProcessAttestor;
 use crate::attest::peer;
+use crate::common::rate_limits::RateLimits;
 use crate::common::uid_limiter::UidLimiter;
 use crate::config::{Config, ServeConfig};
 use crate::endpoints::context::WorkloadContext;
@@ -57,7 +58,7 @@ pub async fn serve<U: Upstream>(
     config: ServeConfig,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
-    let ServeConfig { socket_path, deliveries, kubelet, cache } = config;
+    let ServeConfig { socket_path, deliveries, kubelet, cache, limits } = config;
     peer::check_kernel_support().map_err(AgentError::Kernel)?;
     let limiter = connection_limiter()?;
     let socket =
@@ -97,6 +98,7 @@ pub async fn serve<U: Upstream>(
         attestor,
         mismatches: Arc::default(),
         jwt_limiter,
+        rate_limits: Arc::new(RateLimits::new(limits)),
         shutdown: cancel.clone(),
     };
     for delivery in deliveries {
@@ -148,6 +150,7 @@ async fn run_inner(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Resul
         deliveries: config.deliveries,
         kubelet: config.kubelet,
         cache: Some(Arc::clone(enrollment.cache())),
+        limits: config.limits,
     };
     serve(GrpcUpstream::new(enrollment), serve_config, shutdown).await
 }

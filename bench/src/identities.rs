@@ -308,6 +308,7 @@ fn config(dir: &Path, token: &str, deliveries: Vec<FileDelivery>) -> Result<agen
         attestation: None,
         deliveries,
         kubelet: None,
+        limits: agent::Limits::default(),
     })
 }
 

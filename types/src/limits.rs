@@ -205,8 +205,10 @@ pub const JWT_SVID_TTL: Millis = Millis::from_secs(300);
 pub const JWT_LEEWAY: Millis = Millis::from_secs(10);
 /// Maximum size of a JWT-SVID that is parsed.
 pub const JWT_BYTES_MAX: usize = 64 * 1_024;
-/// Maximum number of JWT-SVIDs in an agent's cache.
-pub const JWT_CACHE_ENTRIES_MAX: usize = 10_000;
+/// Maximum size of the JWT-SVIDs in an agent's cache.
+pub const JWT_CACHE_BYTES_MAX: usize = 32 * 1_024 * 1_024;
+/// Maximum size of one workload's JWT-SVIDs in an agent's cache.
+pub const JWT_CACHE_BYTES_PER_WORKLOAD_MAX: usize = 1_024 * 1_024;
 /// Maximum number of audiences of a JWT-SVID.
 pub const AUDIENCES_MAX: usize = 8;
 /// Maximum length of an audience.

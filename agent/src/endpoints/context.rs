@@ -8,10 +8,11 @@ use tonic::Status;
 
 use crate::attest::ProcessAttestor;
 use crate::attest::peer::Peer;
+use crate::common::rate_limits::RateLimits;
 use crate::common::uid_limiter::UidLimiter;
 use crate::endpoints::matching::{MatchedEntry, match_entries};
 use crate::endpoints::mismatch_log::MismatchLog;
-use crate::endpoints::status::{attest_error_status, retry_later};
+use crate::endpoints::status::{attest_error_status, rate_limited, retry_later};
 use crate::manager::subscribers::Subscribers;
 use crate::manager::svid_manager::WorkloadSet;
 use crate::manager::view::View;
@@ -26,11 +27,20 @@ pub(crate) struct WorkloadContext {
     pub(crate) mismatches: Arc<MismatchLog>,
     /// Limits concurrent JWT-SVID calls per uid.
     pub(crate) jwt_limiter: Arc<UidLimiter>,
+    pub(crate) rate_limits: Arc<RateLimits>,
     /// Canceled when the agent stops, which closes all streams so that clients reconnect.
     pub(crate) shutdown: CancellationToken,
 }
 
 impl WorkloadContext {
+    /// Counts a call against the rate limit of the caller's UID.
+    ///
+    /// # Errors
+    /// Returns `ResourceExhausted` if the limit is exceeded.
+    pub(crate) fn admit(&self, peer: &Peer) -> Result<(), Status> {
+        self.rate_limits.admit_call(peer.uid()).map_err(|refusal| rate_limited(&refusal))
+    }
+
     /// Attests the process and returns its matching entries, oldest first.
     ///
     /// # Errors

@@ -313,10 +313,12 @@ impl<P: Protocol> SdsStream<P> {
                         RequestKind::Stale => {}
                         RequestKind::Ack => *can_send = true,
                         RequestKind::Nack => {
+                            updates.admit()?;
                             updates.mark_rejected();
                             *can_send = true;
                         }
                         RequestKind::Subscribe(names) => {
+                            updates.admit()?;
                             *can_send = !names.is_empty();
                             updates.reset(names);
                         }
@@ -343,7 +345,9 @@ impl SdsService {
 
     fn open_stream<P: Protocol>(&self, request: Request<Streaming<P::Request>>) -> StreamResult<P::Response> {
         let no_names = ResourceNames::Only(BTreeSet::new());
-        let updates = UpdateStream::new(self.context.clone(), request_peer(&request)?, no_names);
+        let peer = request_peer(&request)?;
+        self.context.admit(&peer)?;
+        let updates = UpdateStream::new(self.context.clone(), peer, no_names);
         let stream = SdsStream { requests: request.into_inner(), protocol: P::default(), updates, can_send: false };
         let responses = futures::stream::unfold(Some(stream), |stream| async move {
             let mut stream = stream?;
@@ -382,6 +386,7 @@ impl SecretDiscoveryService for SdsService {
         request: Request<wire::DiscoveryRequest>,
     ) -> Result<Response<wire::DiscoveryResponse>, Status> {
         let (peer, request) = (request_peer(&request)?, request.into_inner());
+        self.context.admit(&peer)?;
         check_type(&request.type_url)?;
         let secrets = UpdateStream::new(self.context.clone(), peer, ResourceNames::from_list(request.resource_names))
             .next()

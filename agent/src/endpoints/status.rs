@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
+use types::Refusal;
 
 use crate::attest::AttestError;
 use crate::upstream::UpstreamError;
@@ -15,7 +16,14 @@ pub(crate) fn upstream_status(error: &UpstreamError) -> Status {
     match error {
         UpstreamError::Refused(_) => Status::permission_denied(format!("no identity issued: {error}")),
         UpstreamError::Unavailable(_) | UpstreamError::InvalidResponse(_) => retry_later(error.to_string()),
+        UpstreamError::RateLimited(refusal) => rate_limited(refusal),
     }
+}
+
+/// Returns a `ResourceExhausted` status with the refusal's retry delay.
+pub(crate) fn rate_limited(refusal: &Refusal) -> Status {
+    let details = ErrorDetails::with_retry_info(Some(refusal.retry_delay().unwrap_or(RETRY_DELAY)));
+    Status::with_error_details(Code::ResourceExhausted, refusal.message.clone(), details)
 }
 
 /// Returns an `Unavailable` status with a retry delay.

@@ -58,6 +58,14 @@ impl<C: ResponseBuilder> UpdateStream<C> {
             .unwrap_or_else(|_| Err(retry_later("timed out waiting for the cluster to issue an SVID; try again")))
     }
 
+    /// Counts a request on this stream against the caller's rate limit.
+    ///
+    /// # Errors
+    /// Returns the status with which to close the stream.
+    pub(crate) fn admit(&self) -> Result<(), Status> {
+        self.context.admit(&self.peer)
+    }
+
     /// Replaces the response builder. The next message is sent even if it equals the previous one.
     pub(crate) fn reset(&mut self, builder: C) {
         self.builder = builder;
@@ -174,6 +182,7 @@ mod tests {
             subscribers: Arc::new(Subscribers::default()),
             attestor: ProcessAttestor::new(None),
             mismatches: Arc::default(),
+            rate_limits: Arc::default(),
             jwt_limiter: Arc::new(crate::common::uid_limiter::UidLimiter::new(1)),
             shutdown: tokio_util::sync::CancellationToken::new(),
         };

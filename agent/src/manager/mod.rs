@@ -7,6 +7,7 @@
 pub(crate) mod cached_state;
 pub(crate) mod cluster_sync;
 pub(crate) mod jwt_cache;
+mod jwt_store;
 pub(crate) mod subscribers;
 pub(crate) mod svid;
 pub(crate) mod svid_manager;

@@ -110,6 +110,11 @@ impl Upstream for GrpcUpstream {
 /// Classifies a client error. Errors that a retry or another node may resolve become `Unavailable`, so that the
 /// workload retries.
 fn to_upstream_error(error: &Error) -> UpstreamError {
+    if let Error::Refused { refusal, .. } = error
+        && refusal.reason == Reason::RateLimited
+    {
+        return UpstreamError::RateLimited(refusal.clone());
+    }
     match error.reason() {
         Some(
             Reason::NotFound
@@ -120,5 +125,17 @@ fn to_upstream_error(error: &Error) -> UpstreamError {
             | Reason::Unimplemented,
         ) => UpstreamError::Refused(error.to_string()),
         _ => UpstreamError::Unavailable(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rate_limit_is_not_an_outage() {
+        let refusal = types::Refusal::rate_limited("too many calls", std::time::Duration::from_secs(2));
+        let error = Error::Refused { refusal: refusal.clone(), code: tonic::Code::ResourceExhausted };
+        assert_eq!(to_upstream_error(&error), UpstreamError::RateLimited(refusal));
     }
 }

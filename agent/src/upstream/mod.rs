@@ -13,7 +13,7 @@ pub(crate) mod wire;
 use std::future::Future;
 
 use futures::stream::BoxStream;
-use types::Time;
+use types::{Refusal, Time};
 
 pub use self::snapshot::{Registration, Snapshot, Workload};
 pub use self::trust::{Trust, TrustPolicy};
@@ -60,6 +60,9 @@ pub enum UpstreamError {
     /// The cluster is unreachable or temporarily unable to serve the request.
     #[error("the cluster is unavailable: {0}")]
     Unavailable(String),
+    /// A rate limit of the cluster or the agent is exceeded. The cluster is still available.
+    #[error("{}", .0.message)]
+    RateLimited(Refusal),
     /// The response is invalid, which indicates a bug in the cluster or the agent.
     #[error("invalid response from the cluster: {0}")]
     InvalidResponse(String),

@@ -26,7 +26,7 @@ use crate::endpoints::socket::call_tracking::request_peer;
 use crate::endpoints::status::{retry_later, upstream_status};
 use crate::endpoints::update_stream::UpdateStream;
 use crate::manager::jwt_cache::JwtSvidCache;
-use crate::upstream::Upstream;
+use crate::upstream::{Upstream, UpstreamError};
 
 /// Required on every call, to block requests forged through a browser or proxy (Workload Endpoint §3).
 const SECURITY_HEADER: &str = "workload.spiffe.io";
@@ -44,6 +44,7 @@ impl<U: Upstream> WorkloadApi<U> {
 
     /// Opens a response stream. The first message is built before returning, so that an error fails the call itself.
     async fn stream<C: ResponseBuilder>(&self, peer: Arc<Peer>, builder: C) -> StreamResult<C::Message> {
+        self.context.admit(&peer)?;
         let mut updates = UpdateStream::new(self.context.clone(), peer, builder);
         let first = updates.next().await?;
         let rest = futures::stream::unfold(Some(updates), |updates| async move {
@@ -64,6 +65,7 @@ impl<U: Upstream> WorkloadApi<U> {
         peer: &Arc<Peer>,
         request: wire::JwtsvidRequest,
     ) -> Result<wire::JwtsvidResponse, Status> {
+        self.context.admit(peer)?;
         // Ignore empty audience values (JWT-SVID §3.2).
         let audience: Vec<String> = request.audience.into_iter().filter(|item| !item.is_empty()).collect();
         ca::jwt::check_audience(&audience).map_err(|refusal| Status::invalid_argument(refusal.message))?;
@@ -80,12 +82,15 @@ impl<U: Upstream> WorkloadApi<U> {
         let (mut svids, mut failure, mut hints) = (Vec::new(), None, BTreeSet::new());
         for item in matched.iter().filter(is_requested) {
             let hint = &item.entry.spec.hint;
-            match self.jwt_svids.get(&item.workload, &item.identity.spiffe_id, &audience, snapshot).await {
+            let admit = || self.context.rate_limits.admit_jwt(peer.uid(), &item.identity.spiffe_id, &audience);
+            match self.jwt_svids.get(&item.workload, &item.identity.spiffe_id, &audience, snapshot, admit).await {
                 Ok(token) => svids.push(wire::Jwtsvid {
                     spiffe_id: item.identity.spiffe_id.to_string(),
                     svid: token.token,
                     hint: if hints.insert(hint) { hint.clone() } else { String::new() },
                 }),
+                // A partial response could make another identity the default.
+                Err(error @ UpstreamError::RateLimited(_)) => return Err(upstream_status(&error)),
                 Err(error) => failure = Some(error),
             }
         }
@@ -101,6 +106,7 @@ impl<U: Upstream> WorkloadApi<U> {
         peer: &Arc<Peer>,
         request: wire::ValidateJwtsvidRequest,
     ) -> Result<wire::ValidateJwtsvidResponse, Status> {
+        self.context.admit(peer)?;
         for (value, field) in
             [(&request.svid, "`svid` (the token)"), (&request.audience, "`audience` (the expected recipient)")]
         {

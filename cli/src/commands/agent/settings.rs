@@ -60,6 +60,9 @@ pub(super) struct Settings {
     pub(super) addr: Vec<Address>,
     #[arg(skip)]
     pub(super) log: LogSettings,
+    /// Rate limits for workloads.
+    #[arg(skip)]
+    limits: agent::Limits,
     /// Programs that receive their SVIDs as files.
     #[arg(skip)]
     program: Vec<agent::FileDelivery>,
@@ -84,6 +87,7 @@ impl Settings {
             kubelet_token: self.kubelet_token.or(file.kubelet_token),
             addr: if self.addr.is_empty() { file.addr } else { self.addr },
             log: LogSettings { level: self.log.level.or(file.log.level), format: file.log.format },
+            limits: file.limits,
             program: file.program,
         })
     }
@@ -131,6 +135,7 @@ impl Settings {
             attestation,
             deliveries: self.program,
             kubelet,
+            limits: self.limits,
         })
     }
 

@@ -30,6 +30,7 @@ fn config(dir: &Path) -> Config {
         socket_path: dir.join("agent.sock"),
         deliveries: Vec::new(),
         kubelet: None,
+        limits: agent::Limits::default(),
         endpoints: Vec::new(),
         join_token: None,
         attestation: None,

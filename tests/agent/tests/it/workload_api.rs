@@ -670,3 +670,56 @@ async fn path_and_hash_distinguish_program_copies() {
         assert!(stdout.contains(&expected), "{name}: {stdout}");
     }
 }
+
+/// Starts an agent on which the test process has one identity, and waits until it serves.
+async fn limited_agent(limits: agent::Limits) -> (Cluster, RunningAgent) {
+    let cluster = Cluster::new();
+    cluster.register("a", &[own_uid()], 1, "");
+    let agent = RunningAgent::start_with(cluster.clone(), |config| agent::ServeConfig { limits, ..config }).await;
+    // Health checks are not rate limited.
+    let socket = agent.socket();
+    eventually("the agent serves", || async {
+        agent::check_health(&socket).await.ok().filter(|health| *health == agent::HealthStatus::Healthy)
+    })
+    .await;
+    (cluster, agent)
+}
+
+/// Fetches JWT-SVIDs, each on a new connection, until a call fails. Returns its retry delay.
+async fn fetch_until_limited(agent: &RunningAgent, audience: impl Fn(usize) -> String) -> Option<Duration> {
+    for call in 0..200 {
+        let result = client(agent).await.fetch_jwtsvid(token_request(&[audience(call).as_str()], "")).await;
+        if let Err(status) = result {
+            assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+            assert!(status.message().contains("retry in"), "{status}");
+            return status.get_details_retry_info()?.retry_delay;
+        }
+    }
+    None
+}
+
+#[tokio::test]
+async fn new_jwts_are_rate_limited_but_cached_ones_are_served() {
+    let limits = agent::Limits { jwt_svids_per_second: std::num::NonZeroU32::MIN, ..agent::Limits::default() };
+    let (cluster, agent) = limited_agent(limits).await;
+    client(&agent).await.fetch_jwtsvid(token_request(&["db"], "")).await.expect("within the limit");
+    assert!(fetch_until_limited(&agent, |call| format!("{call:x<2048}")).await.is_some());
+    let issued = cluster.issued().iter().filter(|line| line.contains(" for ")).count();
+    assert!(issued < 10, "large audiences should count more: {issued}");
+    client(&agent).await.fetch_jwtsvid(token_request(&["db"], "")).await.expect("cached");
+}
+
+#[tokio::test]
+async fn calls_are_rate_limited_across_connections() {
+    let limits = agent::Limits { calls_per_second: std::num::NonZeroU32::MIN, ..agent::Limits::default() };
+    let (_cluster, agent) = limited_agent(limits).await;
+    assert!(fetch_until_limited(&agent, |_| "db".to_owned()).await.is_some());
+}
+
+#[tokio::test]
+async fn rate_limit_of_the_cluster_reaches_the_workload() {
+    let (cluster, agent) = limited_agent(agent::Limits::default()).await;
+    let delay = Duration::from_secs(7);
+    cluster.refuse(Some(UpstreamError::RateLimited(types::Refusal::rate_limited("too many calls", delay))));
+    assert_eq!(fetch_until_limited(&agent, |_| "db".to_owned()).await, Some(delay));
+}

@@ -424,27 +424,26 @@ pub const AUDIT_TEXT_BYTES_MAX: usize = SPIFFE_ID_BYTES_MAX;
 /// Maximum number of detail fields in an audit record, chosen so that a record fits in [`AUDIT_LEAF_BYTES_MAX`] even if
 /// every text field has its maximum length.
 pub const AUDIT_DETAIL_FIELDS_MAX: usize = 24;
-/// Size above which an audit log file is closed and a new one is started.
-pub const AUDIT_SEGMENT_BYTES: u64 = 64 * 1_024 * 1_024;
+/// Largest size at which an audit log segment is closed and a new one is started. Small disks use smaller segments.
+pub const AUDIT_SEGMENT_BYTES_MAX: u64 = 16 * 1_024 * 1_024;
 /// Maximum number of audit records waiting to be synced. When the queue is full, callers wait.
 pub const AUDIT_QUEUE_MAX: usize = 8_192;
 /// Maximum number of audit records per sync.
 pub const AUDIT_BATCH_MAX: usize = 4_096;
 /// Bytes after which a batch of audit records is written without waiting for more.
 pub const AUDIT_BATCH_BYTES: usize = 4 * 1_024 * 1_024;
-/// Number of records summarized by one entry of the audit search index.
-pub const AUDIT_INDEX_BLOCK: u64 = 256;
+/// Number of records in a block, which is the unit of reading, compression and indexing.
+pub const AUDIT_BLOCK_RECORDS: u64 = 256;
 /// Maximum number of records that a search call scans. At the limit, it returns a short page with a page token.
-pub const AUDIT_SEARCH_RECORDS_MAX: u64 = 65_536;
-/// Maximum number of index entries that a search call scans. At the limit, it returns a short page with a page token.
-pub const AUDIT_SEARCH_BLOCKS_MAX: u64 = 65_536;
+pub const AUDIT_SEARCH_RECORDS_MAX: u64 = 524_288;
 /// Maximum number of concurrent audit tail streams per node.
 pub const AUDIT_TAILS_MAX: usize = 128;
 /// Maximum number of concurrent audit tail streams per caller on a node.
 pub const AUDIT_TAILS_PER_CALLER_MAX: usize = 8;
 /// Maximum length of an audit tail cursor, which grows by a few bytes with each log.
 pub const AUDIT_CURSOR_BYTES_MAX: usize = 65_536;
-/// Disk space preallocated so that audit records can still be written when the disk is full.
+/// Disk space preallocated so that audit records can still be written when the disk is full. By default, at most a
+/// sixteenth of the disk is used.
 pub const AUDIT_RESERVE_BYTES: u64 = 256 * 1_024 * 1_024;
 /// Size of the page cache of the audit search index, which can be rebuilt.
 pub const AUDIT_INDEX_CACHE_BYTES: u64 = 32 * 1_024 * 1_024;

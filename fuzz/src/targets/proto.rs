@@ -60,7 +60,7 @@ messages! {
     cluster: DeleteApprovalRequest GetApprovalRequest ListApprovalsRequest GetApprovalRulesRequest ListBackupsRequest ListOperatorsRequest
         ConfirmTimeRequest WhoAmIRequest GetTrustDocumentRequest SealServiceGetStatusRequest CancelUnsealGrantRequest CancelRootKeyRotationRequest
         GetRootKeyRequest DestroyNamespaceRequest RestoreNamespaceRequest GetNamespaceRequest ListNamespacesRequest;
-    member: ListMembersRequest FindAgentRequest FlushActivityRequest;
+    member: ListMembersRequest FindAgentRequest FlushActivityRequest CommitAuditHeadRequest;
     ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
     member: SignNodeSvidRequest;
 }

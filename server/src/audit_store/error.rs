@@ -10,8 +10,8 @@ use types::{Reason, Refusal};
 pub enum OpenError {
     /// The log is shorter than the head committed to Raft.
     #[error(
-        "audit log `{log}` in `{}` has {local} records, but {committed} were committed: records are lost; restore the \
-             directory, or remove this node and join under a new id", dir.display()
+        "audit log `{log}` in `{}` has {local} records, but {committed} were committed: restore the \
+             directory, or replace this node with `chancery cluster replace`; the other nodes have copies of its records", dir.display()
     )]
     Truncated {
         /// The affected log.
@@ -67,8 +67,26 @@ pub struct AuditUnavailable {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The log is not stored on this node.
-    #[error("audit log `{0}` is not stored on this node: send the request to the node that the log is named after")]
+    #[error("audit log `{0}` is not stored on this node: `chancery audit status` lists the logs")]
     UnknownLog(LogName),
+    /// The records were pruned.
+    #[error("the records of audit log `{log}` before {start} were pruned: look for them in the archive")]
+    Pruned {
+        /// The affected log.
+        log: LogName,
+        /// Index of the first record that is not pruned.
+        start: u64,
+    },
+    /// This node does not have the records. It tries to fetch them from other nodes.
+    #[error("this node is missing records {start} to {} of audit log `{log}`: try another node", end.saturating_sub(1))]
+    Missing {
+        /// The affected log.
+        log: LogName,
+        /// Index of the first missing record.
+        start: u64,
+        /// Index after the last missing record.
+        end: u64,
+    },
     /// A stored record fails verification.
     #[error("audit log `{log}` is damaged at record {index}: {reason}; run `chancery audit verify`")]
     Damaged {
@@ -122,7 +140,7 @@ impl From<AuditUnavailable> for Refusal {
 impl From<ReadError> for Refusal {
     fn from(error: ReadError) -> Self {
         let reason = match error {
-            ReadError::UnknownLog(_) => Reason::NotFound,
+            ReadError::UnknownLog(_) | ReadError::Pruned { .. } | ReadError::Missing { .. } => Reason::NotFound,
             ReadError::InvalidPageToken => Reason::InvalidArgument,
             ReadError::Damaged { .. } | ReadError::Io { .. } | ReadError::Closing => Reason::Internal,
         };

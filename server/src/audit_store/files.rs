@@ -1,209 +1,253 @@
-//! Reads the segment files of one log: lists them, locates a record, and reads records in order.
+//! The segment files of one log, and a reader that finds records in them.
 //!
-//! Every frame is verified against the hash chain. The caller must limit reads to durable records.
+//! A segment is divided into blocks at every multiple of [`AUDIT_BLOCK_RECORDS`]. A block is the unit of reading and
+//! compression, and comes with the Merkle frontier before its first record.
 
 use std::fs::File;
-use std::io::{BufReader, Read as _, Seek as _, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use audit::{LogName, leaf_hash};
-use parking_lot::{Mutex, RwLock};
+use audit::{Chunk, Frontier, LogName};
+use parking_lot::RwLock;
+use types::limits::AUDIT_BLOCK_RECORDS;
 
-use super::error::{OpenError, ReadError};
-use super::frame::{CHAIN_BYTES, Chain, FRAME_HEADER_BYTES, FrameHeader, Header, next_chain};
+use super::compressed::{CompressedSegment, SegmentReader};
+use super::error::ReadError;
+use super::raw::RawSegment;
 
-/// Number of records between cached file offsets. A read skips at most this many records.
-const CHECKPOINT_INTERVAL: u64 = 256;
-
-/// The segment files of one log.
+/// The segments of one log.
 pub(super) struct LogFiles {
     pub(super) log: LogName,
     pub(super) dir: PathBuf,
-    /// Segments in log order. The last one is being written.
-    segments: RwLock<Vec<Arc<Segment>>>,
+    /// Segments in log order, possibly with gaps between them. The last one is being written.
+    segments: RwLock<Vec<Segment>>,
+    /// Index of the first record that is not pruned. The oldest segment may still contain earlier records.
+    pruned: AtomicU64,
 }
 
 /// One segment file.
-pub(super) struct Segment {
-    pub(super) first: u64,
-    pub(super) path: PathBuf,
-    /// File offsets of records `first + i * CHECKPOINT_INTERVAL`, filled in as the file is read.
-    checkpoints: Mutex<Vec<u64>>,
+#[derive(Clone)]
+pub(super) enum Segment {
+    Raw(Arc<RawSegment>),
+    Compressed(Arc<CompressedSegment>),
+}
+
+/// Reads blocks of one log. Keeps the last compressed segment open between reads.
+pub(super) struct LogReader<'a> {
+    pub(super) files: &'a LogFiles,
+    open: Option<(Arc<CompressedSegment>, SegmentReader)>,
 }
 
 impl Segment {
-    pub(super) fn new(dir: &Path, first: u64) -> Self {
-        Self { first, path: segment_path(dir, first), checkpoints: Mutex::default() }
+    /// Returns the indexes of the segment's durable records.
+    pub(super) fn range(&self) -> Range<u64> {
+        match self {
+            Self::Raw(raw) => raw.first..raw.end(),
+            Self::Compressed(compressed) => compressed.first..compressed.end,
+        }
+    }
+
+    /// Returns the segment's size in bytes.
+    pub(super) fn len(&self) -> u64 {
+        match self {
+            Self::Raw(raw) => raw.len(),
+            Self::Compressed(compressed) => compressed.len,
+        }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        match self {
+            Self::Raw(raw) => &raw.path,
+            Self::Compressed(compressed) => &compressed.path,
+        }
     }
 }
 
-/// Returns the path of the segment whose first record has index `first`.
-pub(super) fn segment_path(dir: &Path, first: u64) -> PathBuf {
-    dir.join(format!("{first:020}.log"))
+impl LogFiles {
+    pub(super) fn new(log: LogName, dir: &Path, segments: Vec<Segment>) -> Self {
+        Self { log, dir: dir.to_owned(), segments: RwLock::new(segments), pruned: AtomicU64::new(0) }
+    }
+
+    pub(super) fn reader(&self) -> LogReader<'_> {
+        LogReader { files: self, open: None }
+    }
+
+    /// Calls `inspect` with the segments in log order. It must not block, because the writer may be waiting.
+    pub(super) fn with_segments<T>(&self, inspect: impl FnOnce(&[Segment]) -> T) -> T {
+        inspect(&self.segments.read())
+    }
+
+    /// Returns all segments except the one that is being written.
+    pub(super) fn closed_segments(&self) -> Vec<Segment> {
+        self.with_segments(|segments| segments.split_last().map(|(_, closed)| closed.to_vec()).unwrap_or_default())
+    }
+
+    /// Returns the last segment that starts at or before `index`.
+    pub(super) fn segment_before(&self, index: u64) -> Option<Segment> {
+        self.with_segments(|segments| {
+            let after = segments.partition_point(|segment| segment.range().start <= index);
+            segments.get(after.checked_sub(1)?).cloned()
+        })
+    }
+
+    /// Returns the first position at or after `index` that lies within a segment or at its end.
+    pub(super) fn next_stored(&self, index: u64) -> Option<u64> {
+        self.with_segments(|segments| {
+            let next = segments.partition_point(|segment| segment.range().end < index);
+            segments.get(next).map(|segment| segment.range().start.max(index))
+        })
+    }
+
+    /// Adds a segment, replacing one that starts at the same index.
+    pub(super) fn insert(&self, segment: Segment) {
+        let mut segments = self.segments.write();
+        let position = segments.partition_point(|other| other.range().start < segment.range().start);
+        match segments.get_mut(position) {
+            Some(other) if other.range().start == segment.range().start => *other = segment,
+            _ => segments.insert(position, segment),
+        }
+    }
+
+    /// Removes a segment from the list, and deletes its file if it still exists.
+    pub(super) fn remove(&self, segment: &Segment) -> std::io::Result<()> {
+        remove_if_present(segment.path())?;
+        self.segments.write().retain(|other| other.range().start != segment.range().start);
+        Ok(())
+    }
+
+    /// Returns the size of all segments in bytes.
+    pub(super) fn len(&self) -> u64 {
+        self.with_segments(|segments| segments.iter().map(Segment::len).sum())
+    }
+
+    /// Returns the index of the first record that is not pruned.
+    pub(super) fn pruned(&self) -> u64 {
+        self.pruned.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_pruned(&self, start: u64) {
+        self.pruned.fetch_max(start, Ordering::Relaxed);
+    }
+
+    /// Returns the ranges before the last segment that are neither stored nor pruned.
+    pub(super) fn missing(&self) -> Vec<Range<u64>> {
+        let (mut next, mut missing) = (self.pruned(), Vec::new());
+        self.with_segments(|segments| {
+            for range in segments.iter().map(Segment::range) {
+                missing.extend(Some(next..range.start).filter(|gap| !gap.is_empty()));
+                next = next.max(range.end);
+            }
+        });
+        missing
+    }
+
+    /// Returns the error for a record that no segment contains.
+    pub(super) fn not_stored(&self, index: u64) -> ReadError {
+        let (log, pruned) = (self.log, self.pruned());
+        if index < pruned {
+            return ReadError::Pruned { log, start: pruned };
+        }
+        let gap = self.missing().into_iter().find(|gap| gap.contains(&index));
+        let Range { start, end } = gap.unwrap_or(index..index.saturating_add(1));
+        ReadError::Missing { log, start, end }
+    }
+}
+
+impl LogReader<'_> {
+    /// Reads the records `from..until`, which must be durable. Stops early at a gap or an error, or before the leaves
+    /// exceed `max_bytes`, but returns at least one.
+    pub(super) fn read(&mut self, from: u64, until: u64, max_bytes: usize) -> Result<Chunk, ReadError> {
+        if from < self.files.pruned() {
+            return Err(self.files.not_stored(from));
+        }
+        if from >= until {
+            return Ok(Chunk { start: self.frontier(from)?, leaves: Vec::new() });
+        }
+        let Chunk { mut start, mut leaves } = self.block(from, until)?;
+        let skipped = usize::try_from(from - start.size()).unwrap_or(usize::MAX).min(leaves.len());
+        for leaf in leaves.drain(..skipped) {
+            start.push(&leaf);
+        }
+        let (mut chunk, mut bytes) = (Chunk { start, leaves: Vec::new() }, 0_usize);
+        loop {
+            for leaf in leaves {
+                bytes = bytes.saturating_add(leaf.len());
+                if bytes > max_bytes && !chunk.leaves.is_empty() {
+                    return Ok(chunk);
+                }
+                chunk.leaves.push(leaf);
+            }
+            // An error is reported by the next read, which starts at the failing block.
+            match (chunk.end() < until).then(|| self.block(chunk.end(), until)) {
+                Some(Ok(block)) if block.start.size() == chunk.end() => leaves = block.leaves,
+                _ => return Ok(chunk),
+            }
+        }
+    }
+
+    /// Reads the block that contains record `index`, up to record `until`.
+    pub(super) fn block(&mut self, index: u64, until: u64) -> Result<Chunk, ReadError> {
+        match self.files.segment_before(index) {
+            Some(segment) if segment.range().contains(&index) => self.segment_block(&segment, index, until),
+            _ => Err(self.files.not_stored(index)),
+        }
+    }
+
+    /// Returns the frontier of the tree of the first `size` records.
+    pub(super) fn frontier(&mut self, size: u64) -> Result<Frontier, ReadError> {
+        match self.files.segment_before(size) {
+            Some(segment) if size <= segment.range().end => {
+                Ok(self.segment_block(&segment, size, size)?.end_frontier())
+            }
+            _ => Err(self.files.not_stored(size)),
+        }
+    }
+
+    fn segment_block(&mut self, segment: &Segment, index: u64, until: u64) -> Result<Chunk, ReadError> {
+        let compressed = match segment {
+            Segment::Raw(raw) => return raw.block(self.files.log, index, until),
+            Segment::Compressed(compressed) => compressed,
+        };
+        let reader = match self.open.take() {
+            Some((open, reader)) if Arc::ptr_eq(&open, compressed) => reader,
+            // The file may have been pruned since it was looked up.
+            _ => compressed.open(self.files.log).map_err(|error| match error {
+                ReadError::Missing { .. } if index < self.files.pruned() => self.files.not_stored(index),
+                error => error,
+            })?,
+        };
+        let block = reader.block(index, until);
+        self.open = Some((Arc::clone(compressed), reader));
+        block
+    }
+}
+
+/// Splits a range of records into blocks.
+pub(super) fn blocks(records: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    let numbers = records.start / AUDIT_BLOCK_RECORDS..records.end.div_ceil(AUDIT_BLOCK_RECORDS);
+    let block = move |number: u64| {
+        records.start.max(number * AUDIT_BLOCK_RECORDS)..records.end.min((number + 1) * AUDIT_BLOCK_RECORDS)
+    };
+    numbers.map(block).filter(|block| !block.is_empty())
 }
 
 /// Creates a directory and syncs its parent. Otherwise a power failure could lose the directory and the synced files in
 /// it.
 pub(super) fn create_dir_durably(dir: &Path) -> std::io::Result<()> {
+    if dir.is_dir() {
+        return Ok(());
+    }
     std::fs::create_dir_all(dir)?;
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-impl LogFiles {
-    /// Lists the segments in `dir`, creating the directory if needed. Removes temporary files left by a crash.
-    pub(super) fn list(dir: &Path, log: LogName) -> Result<Self, OpenError> {
-        create_dir_durably(dir).map_err(OpenError::io(dir))?;
-        let mut first_indexes = Vec::new();
-        for entry in std::fs::read_dir(dir).map_err(OpenError::io(dir))? {
-            let path = entry.map_err(OpenError::io(dir))?.path();
-            match path.extension().and_then(|e| e.to_str()) {
-                Some("log") => {
-                    first_indexes.extend(path.file_stem().and_then(|s| s.to_str()).and_then(|s| s.parse::<u64>().ok()))
-                }
-                Some("tmp") => std::fs::remove_file(&path).map_err(OpenError::io(&path))?,
-                _ => {}
-            }
-        }
-        first_indexes.sort_unstable();
-        let segments = first_indexes.into_iter().map(|first| Arc::new(Segment::new(dir, first))).collect();
-        Ok(Self { log, dir: dir.to_owned(), segments: RwLock::new(segments) })
-    }
-
-    /// Returns the segments in log order.
-    pub(super) fn segments(&self) -> Vec<Arc<Segment>> {
-        self.segments.read().clone()
-    }
-
-    /// Registers a new segment whose first record has index `first`.
-    pub(super) fn push(&self, first: u64) {
-        self.segments.write().push(Arc::new(Segment::new(&self.dir, first)));
-    }
-
-    /// Calls `visit` for each leaf in `from..until`, stopping early if it returns false.
-    pub(super) fn read(
-        &self,
-        from: u64,
-        until: u64,
-        mut visit: impl FnMut(u64, Vec<u8>) -> bool,
-    ) -> Result<(), ReadError> {
-        let mut next = from;
-        while next < until {
-            let segments = self.segments();
-            let after = segments.partition_point(|segment| segment.first <= next);
-            let damaged = ReadError::Damaged { log: self.log, index: next, reason: "the segment file is missing" };
-            let Some(segment) = after.checked_sub(1).and_then(|position| segments.get(position)) else {
-                return Err(damaged);
-            };
-            let end = segments.get(after).map_or(until, |following| following.first.min(until));
-            let mut reader = SegmentReader::open(self.log, segment, next)?;
-            while next < end {
-                if !visit(next, reader.next_leaf()?) {
-                    return Ok(());
-                }
-                next += 1;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Reads one segment sequentially, starting at a given record.
-struct SegmentReader<'a> {
-    log: LogName,
-    segment: &'a Segment,
-    file: BufReader<File>,
-    chain: Chain,
-    next: u64,
-    offset: u64,
-}
-
-impl<'a> SegmentReader<'a> {
-    fn open(log: LogName, segment: &'a Segment, index: u64) -> Result<Self, ReadError> {
-        let file = File::open(&segment.path).map_err(ReadError::io(&segment.path))?;
-        let mut reader =
-            Self { log, segment, file: BufReader::new(file), chain: Chain::default(), next: segment.first, offset: 0 };
-        let checkpoint = {
-            let checkpoints = segment.checkpoints.lock();
-            let target = usize::try_from((index - segment.first) / CHECKPOINT_INTERVAL).unwrap_or(usize::MAX);
-            let nearest = target.min(checkpoints.len().saturating_sub(1));
-            checkpoints.get(nearest).map(|offset| (nearest, *offset))
-        };
-        match checkpoint {
-            Some((i, offset)) if i > 0 => {
-                // The preceding frame ends with the chain hash that this frame links to.
-                let chain_offset =
-                    offset.checked_sub(CHAIN_BYTES as u64).ok_or_else(|| reader.damaged("invalid record offset"))?;
-                reader.file.seek(SeekFrom::Start(chain_offset)).map_err(ReadError::io(&segment.path))?;
-                reader.chain = reader.read_array()?;
-                reader.next = segment.first + i as u64 * CHECKPOINT_INTERVAL;
-                reader.offset = offset;
-            }
-            _ => reader.skip_header()?,
-        }
-        while reader.next < index {
-            reader.next_leaf()?;
-        }
-        Ok(reader)
-    }
-
-    fn skip_header(&mut self) -> Result<(), ReadError> {
-        let io = ReadError::io(&self.segment.path);
-        let mut bytes = Vec::new();
-        self.file.by_ref().take(Header::BYTES_MAX as u64).read_to_end(&mut bytes).map_err(io)?;
-        let parsed = Header::read(&bytes)
-            .filter(|(header, _)| header.log == self.log && header.tail.frontier.size() == self.segment.first);
-        let Some((header, len)) = parsed else { return Err(self.damaged("invalid segment header")) };
-        self.file.seek(SeekFrom::Start(len as u64)).map_err(ReadError::io(&self.segment.path))?;
-        self.chain = header.tail.chain;
-        self.offset = len as u64;
-        Ok(())
-    }
-
-    fn next_leaf(&mut self) -> Result<Vec<u8>, ReadError> {
-        self.record_checkpoint();
-        let head: [u8; FRAME_HEADER_BYTES] = self.read_array()?;
-        let Some(FrameHeader { leaf_bytes, synced }) = FrameHeader::read(&head) else {
-            return Err(self.damaged("invalid frame header"));
-        };
-        let mut leaf = vec![0; leaf_bytes];
-        self.file.read_exact(&mut leaf).map_err(|e| self.read_error(e))?;
-        let chain: Chain = self.read_array()?;
-        if next_chain(&self.chain, synced, leaf_hash(&leaf)) != chain {
-            return Err(self.damaged("chain hash mismatch"));
-        }
-        self.chain = chain;
-        self.next += 1;
-        self.offset += (FRAME_HEADER_BYTES + leaf_bytes + CHAIN_BYTES) as u64;
-        Ok(leaf)
-    }
-
-    fn record_checkpoint(&self) {
-        let index = self.next - self.segment.first;
-        if index.is_multiple_of(CHECKPOINT_INTERVAL) {
-            let mut checkpoints = self.segment.checkpoints.lock();
-            if checkpoints.len() as u64 == index / CHECKPOINT_INTERVAL {
-                checkpoints.push(self.offset);
-            }
-        }
-    }
-
-    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], ReadError> {
-        let mut bytes = [0; N];
-        self.file.read_exact(&mut bytes).map_err(|e| self.read_error(e))?;
-        Ok(bytes)
-    }
-
-    fn read_error(&self, error: std::io::Error) -> ReadError {
-        if error.kind() == std::io::ErrorKind::UnexpectedEof {
-            self.damaged("the record is truncated")
-        } else {
-            ReadError::io(&self.segment.path)(error)
-        }
-    }
-
-    fn damaged(&self, reason: &'static str) -> ReadError {
-        ReadError::Damaged { log: self.log, index: self.next, reason }
+/// Deletes a file. A file that does not exist is not an error.
+pub(super) fn remove_if_present(path: &Path) -> std::io::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        result => result,
     }
 }

@@ -121,7 +121,7 @@ impl FrameHeader {
 }
 
 /// Computes the next chain hash.
-pub(super) fn next_chain(previous: &Chain, synced: u64, leaf: Hash) -> Chain {
+fn next_chain(previous: &Chain, synced: u64, leaf: Hash) -> Chain {
     let mut hash = crypto::hash::Sha256::new();
     hash.update(CHAIN_DOMAIN);
     hash.update(previous);

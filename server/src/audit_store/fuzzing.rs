@@ -57,11 +57,11 @@ pub fn write_page_token() -> String {
     search::some_token(&Query::default())
 }
 
-/// Parses `body` as a block summary with a valid digest. Returns its encodings after one and two round trips.
+/// Parses `body` as a segment summary with a valid checksum. Returns its encodings after one and two round trips.
 #[must_use]
 pub fn summary(body: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let again = |bytes: &[u8]| {
-        Summary::from_bytes(b"key", &super::summary::with_digest(b"key", bytes)).map(|read| read.to_bytes(b"key"))
+        Summary::from_bytes(b"key", &super::summary::with_checksum(b"key", bytes)).map(|read| read.to_bytes(b"key"))
     };
     let once = again(body)?;
     let twice = again(once.get(32..)?)?;

@@ -1,145 +1,119 @@
 //! The search index, stored in sled. It holds only data derived from the logs, and no response waits for it.
 //!
 //! sled 0.34 panics on damaged files and loses unflushed writes; docs/spec/audit.md §5 explains why that is acceptable.
-//! After a panic, an error or an invalid summary, the index directory is deleted and the index is rebuilt from scratch.
-//! Until it has caught up, searches scan the logs.
+//! After a panic, an error or an invalid summary, the index directory is deleted. A search rebuilds the summaries that
+//! it needs.
 
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use audit::LogName;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use types::limits::AUDIT_INDEX_CACHE_BYTES;
 
-use super::summary::{Summary, summary_key};
+use super::compressed::CompressedSegment;
+use super::summary::Summary;
 
-/// The audit search index of one node.
+/// The audit search index of one node. It holds one [`Summary`] per compressed segment.
 pub(super) struct Index {
     dir: PathBuf,
-    state: Mutex<IndexState>,
+    /// `None` until first use, so that startup does not wait for sled.
+    state: Mutex<Option<IndexState>>,
 }
 
 struct IndexState {
-    /// `None` if the database is not open. Searches then scan the logs.
+    /// `None` if the database cannot be opened. Searches then scan the logs.
     db: Option<sled::Db>,
     /// Incremented each time the index is rebuilt. Each rebuild uses a new directory, because sled does not release its
     /// file lock immediately.
     generation: u64,
-    /// For each log, the number of leading blocks that were checked against the log or indexed since startup.
-    verified_blocks: BTreeMap<LogName, u64>,
 }
 
 /// The reason why the index cannot be trusted.
 struct IndexFault(String);
 
+impl From<sled::Error> for IndexFault {
+    fn from(error: sled::Error) -> Self {
+        Self(error.to_string())
+    }
+}
+
 impl Index {
-    /// Creates an index in `dir` without opening it. Lookups find nothing until [`Index::start`] has run.
     pub(super) fn new(dir: &Path) -> Self {
-        let generation = list_generations(dir).into_iter().max().unwrap_or(0);
-        Self {
-            dir: dir.to_owned(),
-            state: Mutex::new(IndexState { db: None, generation, verified_blocks: BTreeMap::new() }),
-        }
+        Self { dir: dir.to_owned(), state: Mutex::default() }
     }
 
-    /// Opens or creates the database, while searches continue without it. Never fails: without an index, searches are
-    /// slower but still correct.
-    pub(super) fn start(&self) {
-        let generation = self.lock().generation;
-        let result = open_db(&generation_dir(&self.dir, generation));
-        let mut state = self.lock();
-        match result {
-            Ok(db) => {
-                state.db = Some(db);
-                self.delete_other_generations(generation);
-            }
-            Err(fault) => self.reset_locked(&mut state, &fault),
-        }
-    }
-
-    /// Returns the summary of a block, if it exists and has been checked against the log.
-    pub(super) fn get(&self, log: LogName, block: u64) -> Option<Summary> {
-        if block < self.verified_blocks(log) { self.get_unverified(log, block) } else { None }
-    }
-
-    /// Returns the stored summary of a block, whether or not it has been checked against the log.
-    pub(super) fn get_unverified(&self, log: LogName, block: u64) -> Option<Summary> {
-        let key = summary_key(log, block);
-        self.with_db(|db| match db.get(&key) {
-            Ok(None) => Ok(None),
-            Ok(Some(bytes)) => Summary::from_bytes(&key, &bytes)
-                .map(Some)
-                .ok_or_else(|| IndexFault(format!("the summary of block {block} of {log} is corrupt"))),
-            Err(error) => Err(IndexFault(error.to_string())),
+    /// Returns the summary of a segment, if it is stored.
+    pub(super) fn get(&self, log: LogName, segment: &CompressedSegment) -> Option<Summary> {
+        let key = summary_key(log, segment);
+        self.with_db(|db| {
+            let corrupt = || IndexFault(format!("the summary of `{}` is corrupt", segment.path.display()));
+            db.get(&key)?.map(|bytes| Summary::from_bytes(&key, &bytes).ok_or_else(corrupt)).transpose()
         })
         .flatten()
     }
 
-    /// Stores the summary of a block. Returns true on success.
-    pub(super) fn put(&self, log: LogName, block: u64, summary: &Summary) -> bool {
-        let key = summary_key(log, block);
-        let bytes = summary.to_bytes(&key);
-        self.with_db(|db| db.insert(&key, bytes).map(drop).map_err(|error| IndexFault(error.to_string()))).is_some()
+    /// Stores the summary of a segment.
+    pub(super) fn put(&self, log: LogName, segment: &CompressedSegment, summary: &Summary) {
+        let key = summary_key(log, segment);
+        self.with_db(|db| Ok(db.insert(&key, summary.to_bytes(&key))?));
     }
 
-    /// Returns the number of leading blocks of `log` whose summaries searches may use.
-    pub(super) fn verified_blocks(&self, log: LogName) -> u64 {
-        self.lock().verified_blocks.get(&log).copied().unwrap_or(0)
+    /// Removes the summaries of the segments of `log` that end at or before `end`.
+    pub(super) fn remove_through(&self, log: LogName, end: u64) {
+        self.with_db(|db| {
+            for key in db.range(key_prefix(log, 0)..key_prefix(log, end.saturating_add(1))).keys() {
+                db.remove(key?)?;
+            }
+            Ok(())
+        });
     }
 
-    /// Lets searches use the summary of `block`, unless the index was reset in the meantime.
-    pub(super) fn mark_verified(&self, log: LogName, block: u64) {
-        let mut state = self.lock();
-        let verified = state.verified_blocks.entry(log).or_default();
-        if *verified == block {
-            *verified = block.saturating_add(1);
+    /// Stores raw bytes as the summary of a segment.
+    #[cfg(test)]
+    pub(super) fn put_raw(&self, log: LogName, segment: &CompressedSegment, bytes: &[u8]) {
+        self.with_db(|db| Ok(db.insert(summary_key(log, segment), bytes)?));
+    }
+
+    /// Opens or creates the database. Never fails: without an index, searches are slower but still correct.
+    fn open(&self) -> IndexState {
+        let generation = list_generations(&self.dir).into_iter().max().unwrap_or(0);
+        let mut state = IndexState { db: None, generation };
+        match open_db(&generation_dir(&self.dir, generation)) {
+            Ok(db) => {
+                state.db = Some(db);
+                self.delete_other_generations(generation);
+            }
+            Err(fault) => self.reset(&mut state, &fault),
         }
-    }
-
-    /// Deletes the index so that it is rebuilt.
-    pub(super) fn reset(&self, reason: &str) {
-        let mut state = self.lock();
-        self.reset_locked(&mut state, &IndexFault(reason.to_owned()));
-    }
-
-    /// Returns how many times the index has been reset.
-    #[cfg(test)]
-    pub(super) fn generation(&self) -> u64 {
-        self.lock().generation
-    }
-
-    /// Stores raw bytes under a summary's key.
-    #[cfg(test)]
-    pub(super) fn insert_raw(&self, key: &[u8], bytes: &[u8]) {
-        self.with_db(|db| db.insert(key, bytes).map(drop).map_err(|error| IndexFault(error.to_string())));
+        state
     }
 
     fn with_db<T>(&self, work: impl FnOnce(&sled::Db) -> Result<T, IndexFault>) -> Option<T> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
+        let state = state.get_or_insert_with(|| self.open());
         let db = state.db.as_ref()?;
         // After a panic the database is dropped and its files are deleted, so no inconsistent state is observed.
         match catch_unwind(AssertUnwindSafe(|| work(db))) {
             Ok(Ok(value)) => Some(value),
             Ok(Err(fault)) => {
-                self.reset_locked(&mut state, &fault);
+                self.reset(state, &fault);
                 None
             }
             Err(_) => {
-                self.reset_locked(&mut state, &IndexFault("sled panicked".to_owned()));
+                self.reset(state, &IndexFault("sled panicked".to_owned()));
                 None
             }
         }
     }
 
-    fn reset_locked(&self, state: &mut IndexState, fault: &IndexFault) {
+    fn reset(&self, state: &mut IndexState, fault: &IndexFault) {
         tracing::warn!(error = fault.0, "rebuilding the audit search index from the audit logs");
         if let Some(db) = state.db.take() {
             // Dropping flushes the database, which may panic because it is corrupt.
             let _ = catch_unwind(AssertUnwindSafe(|| drop(db)));
         }
         state.generation = state.generation.saturating_add(1);
-        state.verified_blocks.clear();
         self.delete_other_generations(state.generation);
         state.db = open_db(&generation_dir(&self.dir, state.generation))
             .inspect_err(|fault| {
@@ -156,10 +130,6 @@ impl Index {
             }
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, IndexState> {
-        self.state.lock()
-    }
 }
 
 impl Drop for IndexState {
@@ -170,6 +140,16 @@ impl Drop for IndexState {
             let _ = catch_unwind(AssertUnwindSafe(|| drop(db)));
         }
     }
+}
+
+/// Returns the key of a segment's summary. It includes the file size, so that a summary does not apply to another file
+/// with the same range.
+fn summary_key(log: LogName, segment: &CompressedSegment) -> Vec<u8> {
+    [key_prefix(log, segment.end).as_slice(), &segment.first.to_be_bytes(), &segment.len.to_be_bytes()].concat()
+}
+
+fn key_prefix(log: LogName, end: u64) -> Vec<u8> {
+    [log.to_string().as_bytes(), b"\0", &end.to_be_bytes()].concat()
 }
 
 fn generation_dir(dir: &Path, generation: u64) -> PathBuf {
@@ -184,7 +164,7 @@ fn list_generations(dir: &Path) -> Vec<u64> {
 fn open_db(path: &Path) -> Result<sled::Db, IndexFault> {
     let open = || {
         let config = sled::Config::new().path(path).cache_capacity(AUDIT_INDEX_CACHE_BYTES);
-        config.open().map_err(|error| IndexFault(error.to_string()))
+        Ok(config.open()?)
     };
     catch_unwind(AssertUnwindSafe(open)).unwrap_or_else(|_| Err(IndexFault("sled panicked on open".to_owned())))
 }

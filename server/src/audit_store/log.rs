@@ -5,26 +5,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::Thread;
 
-use audit::{Event, Head, LogName, Record, Report, verify::Verifier};
+use audit::{Chunk, Event, Frontier, Head, LogName, Record};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use types::limits::AUDIT_QUEUE_MAX;
 
-use super::disk::Disk;
 use super::error::{AuditUnavailable, OpenError, ReadError};
 use super::files::LogFiles;
-use super::proofs::BlockRoots;
 use super::recover::recover;
 use super::reserve::Reserve;
-use super::writer::{Job, SyncedBatch, Writer};
+use super::writer::{Job, Observer, Writer, WriterOptions};
 use crate::common::wake_batch;
 
 /// An open log.
 pub(super) struct Log {
     name: LogName,
-    files: Arc<LogFiles>,
+    pub(super) files: Arc<LogFiles>,
     head: watch::Receiver<Head>,
-    pub(super) blocks: BlockRoots,
     pending_issuances: Arc<AtomicU32>,
     failed: Arc<AtomicBool>,
     /// `None` once the log is closed.
@@ -65,31 +62,29 @@ impl Receipt {
 }
 
 impl Log {
+    /// Opens or creates the log `committed.log` under the store's directory `dir`.
     pub(super) fn open(
-        disk: Arc<dyn Disk>,
-        reserve: Arc<Reserve>,
+        options: &Arc<WriterOptions>,
+        reserve: Option<&Arc<Reserve>>,
         dir: &Path,
         committed: &Head,
-        configure: impl FnOnce(Writer) -> Writer,
-        after_sync: impl FnMut(SyncedBatch<'_>) + Send + 'static,
+        observer: Option<Observer>,
     ) -> Result<Self, OpenError> {
-        let recovered = recover(&*disk, dir, committed)?;
+        let recovered = recover(&*options.disk, &dir.join(committed.log.to_string()), committed)?;
         if recovered.truncated_bytes > 0 {
             tracing::warn!(log = %committed.log, bytes = recovered.truncated_bytes, "truncated a torn write at the end of the audit log");
         }
-        let (writer, files) = Writer::new(disk, reserve, recovered);
-        let writer = configure(writer);
-        let (pending_issuances, failed) = (writer.pending_issuances(), writer.failed());
+        let writer = Writer::new(Arc::clone(options), reserve.cloned(), recovered);
+        let (files, pending_issuances, failed) = (writer.files(), writer.pending_issuances(), writer.failed());
         let (head_tx, head) = watch::channel(writer.head());
         let (jobs, job_rx) = mpsc::channel(AUDIT_QUEUE_MAX);
         let name = committed.log;
         let thread = std::thread::Builder::new()
             .name(format!("audit-{name}"))
-            .spawn(move || writer.run(job_rx, &head_tx, after_sync))
+            .spawn(move || writer.run(job_rx, &head_tx, observer.as_ref()))
             .map_err(OpenError::io(dir))?;
         let (jobs, writer) = (Mutex::new(Some(jobs)), thread.thread().clone());
-        let (blocks, thread) = (BlockRoots::default(), Mutex::new(Some(thread)));
-        Ok(Self { name, files, head, blocks, pending_issuances, failed, jobs, thread, writer })
+        Ok(Self { name, files, head, pending_issuances, failed, jobs, thread: Mutex::new(Some(thread)), writer })
     }
 
     /// Returns the durable head.
@@ -122,40 +117,15 @@ impl Log {
         self.submit(|done| Job::Leaves(first, leaves, done)).await
     }
 
-    /// Calls `visit` for each durable leaf in `from..until`, stopping early if it returns false.
-    pub(super) fn read(&self, from: u64, until: u64, visit: impl FnMut(u64, Vec<u8>) -> bool) -> Result<(), ReadError> {
-        self.files.read(from, until.min(self.head().size), visit)
+    /// Closes the current segment. The next one starts at `start` if that is beyond the end of the log.
+    pub(super) async fn rotate(&self, start: Frontier) -> Result<(), AuditUnavailable> {
+        self.submit(|done| Job::Rotate(start, done)).await?.recorded().await.map(drop)
     }
 
-    /// Calls `visit` for each durable record in `from..until`, stopping early if it returns false.
-    pub(super) fn records(
-        &self,
-        from: u64,
-        until: u64,
-        mut visit: impl FnMut(Record) -> bool,
-    ) -> Result<(), ReadError> {
-        let mut damage = None;
-        self.read(from, until, |index, leaf| match Record::from_leaf(&leaf) {
-            Ok(record) if record.log == self.name && record.index == index => visit(record),
-            _ => {
-                damage = Some(ReadError::Damaged { log: self.name, index, reason: "invalid or misplaced record" });
-                false
-            }
-        })?;
-        damage.map_or(Ok(()), Err)
-    }
-
-    /// Reads and verifies all records that were durable when the call began.
-    pub(super) fn verify(&self, heads: &[Head]) -> Result<Report, ReadError> {
-        let head = self.head();
-        let mut heads = heads.to_vec();
-        heads.push(head);
-        let mut verifier = Verifier::new(self.name, &heads);
-        self.files.read(0, head.size, |_, leaf| {
-            verifier.push(&leaf);
-            true
-        })?;
-        Ok(verifier.finish())
+    /// Reads durable records in `from..until`. See [`AuditStore::read`](super::AuditStore::read).
+    pub(super) fn read(&self, from: u64, until: u64, max_bytes: usize) -> Result<Chunk, ReadError> {
+        let size = self.head().size;
+        self.files.reader().read(from.min(size), until.min(size), max_bytes)
     }
 
     /// Returns the number of jobs that the writer has not received yet.
@@ -203,6 +173,12 @@ impl Drop for Log {
     fn drop(&mut self) {
         self.close();
     }
+}
+
+/// Decodes the leaf that is stored at `index` of `log`.
+pub(super) fn decode(log: LogName, index: u64, leaf: &[u8]) -> Result<Record, ReadError> {
+    let record = Record::from_leaf(leaf).ok().filter(|record| record.log == log && record.index == index);
+    record.ok_or(ReadError::Damaged { log, index, reason: "invalid or misplaced record" })
 }
 
 fn closed_error(log: LogName) -> AuditUnavailable {

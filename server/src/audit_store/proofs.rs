@@ -1,16 +1,16 @@
-//! Inclusion proofs for audit records (docs/spec/audit.md §3). The root hashes of complete blocks are cached, so the
-//! first proof reads the whole log and later proofs read only the new blocks.
+//! Inclusion and consistency proofs (docs/spec/audit.md §3).
+//!
+//! Subtree roots are taken from the frontiers that are stored with each block. A proof therefore reads only a few
+//! blocks, and needs no pruned record.
+
+use std::cell::RefCell;
 
 use audit::proof::{self, SubtreeHashes};
 use audit::{Hash, leaf_hash};
-use parking_lot::Mutex;
-use types::limits::AUDIT_INDEX_BLOCK;
 
 use super::error::ReadError;
+use super::files::LogReader;
 use super::log::Log;
-
-/// Height of a block, which is a perfect subtree.
-const BLOCK_LEVEL: u32 = AUDIT_INDEX_BLOCK.trailing_zeros();
 
 /// A proof that a record is included in a log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,28 +21,6 @@ pub struct InclusionProof {
     pub path: Vec<Hash>,
 }
 
-/// Cached root hashes of a log's complete blocks, computed on demand.
-#[derive(Debug, Default)]
-pub(super) struct BlockRoots(Mutex<Vec<Hash>>);
-
-/// The hashes needed for one proof: the roots of complete blocks, and the leaves of the record's block and the final
-/// partial block.
-struct ProofTree<'a> {
-    blocks: &'a [Hash],
-    leaves: [(u64, Vec<Hash>); 2],
-}
-
-impl SubtreeHashes for ProofTree<'_> {
-    fn subtree_root(&self, level: u32, index: u64) -> Option<Hash> {
-        if let Some(block_level) = level.checked_sub(BLOCK_LEVEL) {
-            return self.blocks.subtree_root(block_level, index);
-        }
-        let block = index >> (BLOCK_LEVEL - level);
-        let (_, leaves) = self.leaves.iter().find(|(number, _)| *number == block)?;
-        leaves.as_slice().subtree_root(level, index - (block << (BLOCK_LEVEL - level)))
-    }
-}
-
 impl Log {
     /// Returns an inclusion proof for record `index` in the tree of the first `size` records. Returns `None` if `index`
     /// is not below `size`, or if fewer than `size` records are durable.
@@ -50,40 +28,52 @@ impl Log {
         if index >= size || size > self.head().size {
             return Ok(None);
         }
-        // Concurrent callers wait here and then reuse the cached roots.
-        let mut blocks = self.blocks.0.lock();
-        self.extend_block_roots(&mut blocks, size / AUDIT_INDEX_BLOCK)?;
-        let block_of = |number: u64| number / AUDIT_INDEX_BLOCK;
-        let leaves = |block: u64| Ok::<_, ReadError>((block, self.leaf_hashes(block, size)?));
-        let tree = ProofTree { blocks: &blocks, leaves: [leaves(block_of(index))?, leaves(block_of(size))?] };
-        let mut leaf = Vec::new();
-        self.read(index, index + 1, |_, bytes| {
-            leaf = bytes;
-            false
-        })?;
-        Ok(proof::inclusion_proof(&tree, index, size).map(|path| InclusionProof { leaf, path }))
+        let leaf = self.read(index, index + 1, 0)?.leaves.pop();
+        let path = self.with_tree(|tree| proof::inclusion_proof(tree, index, size))?;
+        Ok(leaf.zip(path).map(|(leaf, path)| InclusionProof { leaf, path }))
     }
 
-    fn extend_block_roots(&self, blocks: &mut Vec<Hash>, block_count: u64) -> Result<(), ReadError> {
-        let mut leaves = Vec::new();
-        let from = blocks.len() as u64 * AUDIT_INDEX_BLOCK;
-        self.read(from, block_count * AUDIT_INDEX_BLOCK, |_, leaf| {
-            leaves.push(leaf_hash(&leaf));
-            if leaves.len() as u64 == AUDIT_INDEX_BLOCK {
-                blocks.extend(leaves.as_slice().subtree_root(BLOCK_LEVEL, 0));
-                leaves.clear();
-            }
-            true
-        })
+    /// Returns a proof that the tree of `new` records extends the tree of `old` records. Returns `None` if `old`
+    /// exceeds `new`, or if fewer than `new` records are durable.
+    pub(super) fn prove_consistency(&self, old: u64, new: u64) -> Result<Option<Vec<Hash>>, ReadError> {
+        if new > self.head().size {
+            return Ok(None);
+        }
+        self.with_tree(|tree| proof::consistency_proof(tree, old, new))
     }
 
-    /// Returns the leaf hashes of `block`, limited to the first `size` leaves of the log.
-    fn leaf_hashes(&self, block: u64, size: u64) -> Result<Vec<Hash>, ReadError> {
-        let (first, mut hashes) = (block * AUDIT_INDEX_BLOCK, Vec::new());
-        self.read(first, size.min(first + AUDIT_INDEX_BLOCK), |_, leaf| {
-            hashes.push(leaf_hash(&leaf));
-            true
-        })?;
-        Ok(hashes)
+    fn with_tree<T>(&self, build: impl FnOnce(&StoredTree<'_>) -> T) -> Result<T, ReadError> {
+        let tree = StoredTree { reader: RefCell::new(self.files.reader()), error: RefCell::default() };
+        let proof = build(&tree);
+        tree.error.into_inner().map_or(Ok(proof), Err)
     }
+}
+
+/// The Merkle tree of a stored log.
+struct StoredTree<'a> {
+    reader: RefCell<LogReader<'a>>,
+    /// Why a subtree root was not available.
+    error: RefCell<Option<ReadError>>,
+}
+
+impl SubtreeHashes for StoredTree<'_> {
+    fn subtree_root(&self, level: u32, index: u64) -> Option<Hash> {
+        subtree_root(&mut self.reader.borrow_mut(), level, index).map_err(|error| self.error.replace(Some(error))).ok()
+    }
+}
+
+/// Returns the root of the `1 << level` leaves that start at `index << level`.
+fn subtree_root(reader: &mut LogReader<'_>, level: u32, index: u64) -> Result<Hash, ReadError> {
+    let (start, end) = (index << level, (index + 1) << level);
+    let root = if index.is_multiple_of(2) {
+        // A left child is part of every frontier from its own end until its right sibling is complete.
+        let size = reader.files.next_stored(end).filter(|size| size >> level == index + 1);
+        let frontier = size.map(|size| reader.frontier(size)).transpose()?;
+        frontier.and_then(|frontier| frontier.peaks().get(index.count_ones() as usize).copied())
+    } else if let Some(level) = level.checked_sub(1) {
+        Some(Hash::node(subtree_root(reader, level, 2 * index)?, subtree_root(reader, level, 2 * index + 1)?))
+    } else {
+        reader.block(start, end)?.leaves.last().map(|leaf| leaf_hash(leaf))
+    };
+    root.ok_or_else(|| reader.files.not_stored(end))
 }

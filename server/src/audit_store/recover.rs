@@ -1,103 +1,136 @@
 //! Crash recovery for a log: finds its end, truncates a torn write, and rejects any other damage.
+//!
+//! Only uncompressed segments are read, so the time does not depend on the size of the history.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use audit::{Head, LogName};
 
+use super::compressed::CompressedSegment;
 use super::disk::{Disk, LogFile};
 use super::error::OpenError;
-use super::files::{LogFiles, Segment, segment_path};
+use super::files::{LogFiles, Segment, create_dir_durably};
 use super::frame::{Header, Tail, proves_durable};
+use super::raw::{Layout, RawSegment};
 
 /// A recovered log, ready for appending.
 pub(super) struct RecoveredLog {
     pub(super) files: LogFiles,
     pub(super) tail: Tail,
-    /// The last segment file. `len` is its length.
-    pub(super) file: Box<dyn LogFile>,
-    pub(super) len: u64,
+    pub(super) active: ActiveSegment,
     /// Number of bytes of a torn write that were truncated.
     pub(super) truncated_bytes: u64,
 }
 
-/// Opens or creates a log, which must contain all the records that the head `committed` covers. Only the cluster log
-/// may be shorter.
-pub(super) fn recover(disk: &dyn Disk, dir: &Path, committed: &Head) -> Result<RecoveredLog, OpenError> {
-    let log = committed.log;
-    let files = LogFiles::list(dir, log)?;
-    let segments = files.segments();
-    let Some(last) = segments.last() else {
-        let tail = Tail::default();
-        check_committed_head(committed, &tail, dir)?;
-        let (file, len) = create_segment(disk, dir, log, &tail).map_err(OpenError::io(dir))?;
-        files.push(0);
-        return Ok(RecoveredLog { files, tail, file, len, truncated_bytes: 0 });
-    };
-    if let Some(first) = segments.first().filter(|segment| segment.first != 0) {
-        let reason = "earlier segment files are missing";
-        return Err(OpenError::Damaged { log, index: 0, file: first.path.clone(), reason });
-    }
-    // Skip closed segments that end before the committed head. The next segment's header summarizes them, and `verify`
-    // checks them in full. For the cluster log, which may be shorter than its committed head, skip all closed segments.
-    let trusted_size = if is_only_copy(log) { committed.size } else { committed.size.max(last.first) };
-    let from = segments.partition_point(|segment| segment.first <= trusted_size).saturating_sub(1);
-    let mut scan = Scanner { committed, dir, tail: None };
-    let mut end = SegmentEnd { valid_bytes: 0, torn_bytes: 0 };
-    for segment in segments.iter().skip(from) {
-        end = scan.scan_segment(segment, segment.first == last.first)?;
-    }
-    let tail = scan.tail.unwrap_or_default();
-    check_committed_head(committed, &tail, dir)?;
-    let file = disk.open(&last.path, end.valid_bytes).map_err(OpenError::io(&last.path))?;
-    Ok(RecoveredLog { files, tail, file, len: end.valid_bytes, truncated_bytes: end.torn_bytes })
+/// The segment that is being written.
+pub(super) struct ActiveSegment {
+    pub(super) segment: Arc<RawSegment>,
+    pub(super) file: Box<dyn LogFile>,
 }
 
-/// Creates a segment file. It gets its final name only once its header is durable.
-pub(super) fn create_segment(
-    disk: &dyn Disk,
-    dir: &Path,
-    log: LogName,
-    tail: &Tail,
-) -> std::io::Result<(Box<dyn LogFile>, u64)> {
-    let path = segment_path(dir, tail.frontier.size());
+/// Opens or creates a log. A node's log must contain all the records that `committed` covers. The cluster log may be
+/// shorter, because Raft replay and the other nodes supply its records.
+pub(super) fn recover(disk: &dyn Disk, dir: &Path, committed: &Head) -> Result<RecoveredLog, OpenError> {
+    let log = committed.log;
+    let (compressed, raw) = list(dir).map_err(OpenError::io(dir))?;
+    let mut segments: Vec<_> = compressed.into_iter().map(|segment| Segment::Compressed(Arc::new(segment))).collect();
+    let mut scanner = Scanner { committed, dir, tail: Tail::default(), torn_bytes: 0 };
+    for first in &raw {
+        let layout = scanner.scan(*first, Some(first) == raw.last())?;
+        segments.push(Segment::Raw(Arc::new(RawSegment::open(dir, *first, layout).map_err(OpenError::io(dir))?)));
+    }
+    segments.sort_by_key(|segment| segment.range().start);
+    let Scanner { mut tail, torn_bytes, .. } = scanner;
+    let last = segments.last().cloned();
+    let files = LogFiles::new(log, dir, segments);
+    if let Some(Segment::Compressed(last)) = &last {
+        // The segment that was being written has been deleted.
+        let reason = "the newest segment cannot be read";
+        let damaged = |_| OpenError::Damaged { log, index: last.first, file: last.path.clone(), reason };
+        tail = Tail { frontier: files.reader().frontier(last.end).map_err(damaged)?, ..Tail::default() };
+    }
+    check_committed_head(committed, &tail, dir)?;
+    let active = match last {
+        Some(Segment::Raw(segment)) => {
+            let file = disk.open(&segment.path, segment.len()).map_err(OpenError::io(&segment.path))?;
+            ActiveSegment { segment, file }
+        }
+        _ => create_segment(disk, &files, &tail).map_err(OpenError::io(dir))?,
+    };
+    Ok(RecoveredLog { files, tail, active, truncated_bytes: torn_bytes })
+}
+
+/// Creates a segment that continues `tail`, and adds it to `files`. The file gets its final name only once its header
+/// is durable.
+pub(super) fn create_segment(disk: &dyn Disk, files: &LogFiles, tail: &Tail) -> std::io::Result<ActiveSegment> {
+    let first = tail.frontier.size();
+    let path = RawSegment::path(&files.dir, first);
     let temporary = path.with_extension("tmp");
-    let header = Header { log, tail: tail.clone() }.to_bytes();
+    let header = Header { log: files.log, tail: tail.clone() }.to_bytes();
+    create_dir_durably(&files.dir)?;
     let mut file = disk.create(&temporary)?;
     file.append(&header)?;
     file.sync()?;
     disk.publish(&temporary, &path)?;
-    Ok((file, header.len() as u64))
+    let segment = Arc::new(RawSegment::open(&files.dir, first, Layout::new(tail, header.len() as u64))?);
+    files.insert(Segment::Raw(Arc::clone(&segment)));
+    Ok(ActiveSegment { segment, file })
 }
 
-/// The length of a segment's valid prefix, and the length of the torn write after it.
-struct SegmentEnd {
-    valid_bytes: u64,
-    torn_bytes: u64,
+/// Returns the compressed segments in `dir`, and the first indexes of the uncompressed ones in ascending order. Creates
+/// the directory if needed, and removes the files that a crash left behind.
+fn list(dir: &Path) -> std::io::Result<(Vec<CompressedSegment>, Vec<u64>)> {
+    create_dir_durably(dir)?;
+    let (mut compressed, mut raw) = (Vec::new(), Vec::new());
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        let path = entry.path();
+        match path.extension().and_then(|extension| extension.to_str()) {
+            Some("log") => raw.extend(path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok())),
+            Some("zst") => compressed.extend(CompressedSegment::from_path(&path, entry.metadata()?.len())),
+            Some("tmp") => std::fs::remove_file(&path)?,
+            _ => {}
+        }
+    }
+    raw.sort_unstable();
+    for segment in &compressed {
+        if let Ok(position) = raw.binary_search(&segment.first) {
+            std::fs::remove_file(RawSegment::path(dir, raw.remove(position)))?;
+        }
+    }
+    Ok((compressed, raw))
 }
 
+/// Verifies uncompressed segments in order.
 struct Scanner<'a> {
     committed: &'a Head,
     dir: &'a Path,
-    /// The tail after the segments scanned so far, or `None` before the first one.
-    tail: Option<Tail>,
+    /// The tail after the segments scanned so far.
+    tail: Tail,
+    /// Length of the torn write at the end of the last segment.
+    torn_bytes: u64,
 }
 
 impl Scanner<'_> {
-    fn scan_segment(&mut self, segment: &Segment, is_last: bool) -> Result<SegmentEnd, OpenError> {
-        let bytes = std::fs::read(&segment.path).map_err(OpenError::io(&segment.path))?;
-        let log = self.committed.log;
-        let damaged = |index, reason| OpenError::Damaged { log, index, file: segment.path.clone(), reason };
+    fn scan(&mut self, first: u64, is_last: bool) -> Result<Layout, OpenError> {
+        let (log, path) = (self.committed.log, RawSegment::path(self.dir, first));
+        let bytes = std::fs::read(&path).map_err(OpenError::io(&path))?;
+        let damaged = |index, reason| OpenError::Damaged { log, index, file: path.clone(), reason };
         let header = Header::read(&bytes).filter(|(header, _)| header.log == log);
-        let Some((header, mut offset)) = header else {
-            return Err(damaged(segment.first, "invalid segment header"));
+        let Some((Header { mut tail, .. }, mut offset)) = header else {
+            return Err(damaged(first, "invalid segment header"));
         };
-        if header.tail.frontier.size() != segment.first || self.tail.as_ref().is_some_and(|tail| *tail != header.tail) {
-            return Err(damaged(segment.first, "the segment does not continue the previous one"));
+        // A gap before the segment is allowed: the records are compressed, pruned, or fetched from another node.
+        let follows_gap = self.tail.frontier.size() < first;
+        if tail.frontier.size() != first || !(follows_gap || self.tail.frontier == tail.frontier) {
+            return Err(damaged(first, "the segment does not continue the previous one"));
         }
-        let mut tail = header.tail;
+        let mut layout = Layout::new(&tail, offset as u64);
         self.check_head_if_reached(&tail)?;
         while let Some(frame) = bytes.get(offset..).and_then(|rest| tail.read_frame(rest)) {
             offset += frame.len;
+            layout.push(&tail, offset as u64);
             self.check_head_if_reached(&tail)?;
         }
         let rest = bytes.get(offset..).unwrap_or_default();
@@ -109,15 +142,15 @@ impl Scanner<'_> {
             if !is_last {
                 return Err(damaged(size, "invalid record before a later segment"));
             }
-            if size < self.committed.size && is_only_copy(log) {
+            if size < self.committed.size && log != LogName::Cluster {
                 return Err(damaged(size, "invalid record within the committed head"));
             }
             if proves_durable(&tail.chain, rest, size) {
                 return Err(damaged(size, "invalid record, although a later record shows that it was durable"));
             }
         }
-        self.tail = Some(tail);
-        Ok(SegmentEnd { valid_bytes: offset as u64, torn_bytes: torn_len as u64 })
+        (self.tail, self.torn_bytes) = (tail, torn_len as u64);
+        Ok(layout)
     }
 
     fn check_head_if_reached(&self, tail: &Tail) -> Result<(), OpenError> {
@@ -129,18 +162,12 @@ impl Scanner<'_> {
     }
 }
 
-/// Returns true if this node has the only reliable copy of the log, which is the case for its own log. The cluster log
-/// may lag behind the replicated state, because its leaves can be replayed or fetched from any node.
-const fn is_only_copy(log: LogName) -> bool {
-    matches!(log, LogName::Node(_))
-}
-
 /// Checks that a node's log is at least as long as its committed head, and that the root hashes match if the sizes are
 /// equal.
 fn check_committed_head(committed: &Head, tail: &Tail, dir: &Path) -> Result<(), OpenError> {
     let Head { log, size, root } = *committed;
     let local = tail.frontier.size();
-    if local < size && is_only_copy(log) {
+    if local < size && log != LogName::Cluster {
         return Err(OpenError::Truncated { log, dir: dir.to_owned(), local, committed: size });
     }
     if local == size && tail.frontier.root() != root {

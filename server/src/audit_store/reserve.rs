@@ -52,6 +52,11 @@ impl Reserve {
         self.lock().remaining_bytes
     }
 
+    /// Returns the size of the full reserve in bytes.
+    pub(super) const fn target_bytes(&self) -> u64 {
+        self.target_bytes
+    }
+
     /// Releases space for `bytes` bytes to the file system. Returns false if nothing could be released.
     pub(super) fn release(&self, bytes: u64) -> bool {
         let mut state = self.lock();

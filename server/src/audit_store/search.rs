@@ -3,16 +3,22 @@
 
 use std::collections::BTreeMap;
 
-use audit::{LogName, Outcome, Record, has_context};
+use audit::{LogName, Record, has_context};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
-use types::limits::{AUDIT_INDEX_BLOCK, AUDIT_SEARCH_BLOCKS_MAX, AUDIT_SEARCH_RECORDS_MAX, PAGE_SIZE_MAX};
-use types::{Principal, Time};
+use types::{Action, Principal, Time};
+use types::limits::{AUDIT_BLOCK_RECORDS, AUDIT_SEARCH_RECORDS_MAX, PAGE_SIZE_MAX};
 
+use super::compressed::CompressedSegment;
 use super::error::ReadError;
+use super::files::{LogReader, Segment, blocks};
 use super::index::Index;
-use super::log::Log;
+use super::log::{Log, decode};
+use super::summary::{LeafFields, Summary};
+
+/// The cost of decoding a record, relative to scanning one.
+const DECODE_COST: u64 = 4;
 
 /// Search criteria. A record must match all fields that are set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -21,6 +27,8 @@ pub struct Query {
     pub log: Option<LogName>,
     /// Matches records of exactly this caller.
     pub principal: Option<Principal>,
+    /// Matches records of this action.
+    pub action: Option<Action>,
     /// Matches this resource and the resources below it. With a trailing `/`, matches only those below it.
     pub resource_prefix: Option<String>,
     /// Start of the time range, inclusive.
@@ -71,33 +79,43 @@ impl OutcomeKind {
     pub fn parse(text: &str) -> Option<Self> {
         [Self::Allow, Self::Deny, Self::Fail].into_iter().find(|kind| kind.as_str() == text)
     }
-
-    const fn matches(self, outcome: Outcome) -> bool {
-        matches!(
-            (self, outcome),
-            (Self::Allow, Outcome::Allow) | (Self::Deny, Outcome::Deny(_)) | (Self::Fail, Outcome::Fail(_))
-        )
-    }
 }
 
 impl Query {
     /// Returns whether `record` meets all criteria.
     pub(crate) fn matches(&self, record: &Record) -> bool {
-        let Self { log, principal, resource_prefix, from, until, outcome, context } = self;
-        let event = &record.event;
-        log.is_none_or(|log| log == record.log)
-            && principal.as_ref().is_none_or(|principal| *principal == event.principal)
-            && resource_prefix.as_ref().is_none_or(|prefix| is_under(event.resource.as_str(), prefix))
-            && from.is_none_or(|from| event.at >= from)
-            && until.is_none_or(|until| event.at < until)
-            && outcome.is_none_or(|outcome| outcome.matches(event.outcome))
-            && context.as_ref().is_none_or(|context| has_context(&event.detail, context))
+        let (event, principal) = (&record.event, record.event.principal.to_string());
+        let fields = LeafFields {
+            at: event.at,
+            principal: &principal,
+            action: event.action.as_str(),
+            resource: event.resource.as_str(),
+            outcome: event.outcome.as_str(),
+        };
+        self.log.is_none_or(|log| log == record.log)
+            && self.matches_fields(self.principal.as_ref().map(ToString::to_string).as_deref(), &fields)
+            && self.matches_context(record)
+    }
+
+    fn matches_context(&self, record: &Record) -> bool {
+        self.context.as_ref().is_none_or(|context| has_context(&record.event.detail, context))
+    }
+
+    /// Returns whether a leaf matches all criteria except the log and the context. `principal` is the text of
+    /// `self.principal`.
+    fn matches_fields(&self, principal: Option<&str>, fields: &LeafFields<'_>) -> bool {
+        principal.is_none_or(|principal| principal == fields.principal)
+            && self.action.is_none_or(|action| action.as_str() == fields.action)
+            && self.resource_prefix.as_ref().is_none_or(|prefix| is_under(fields.resource, prefix))
+            && self.from.is_none_or(|from| fields.at >= from)
+            && self.until.is_none_or(|until| fields.at < until)
+            && self.outcome.is_none_or(|outcome| outcome.as_str() == fields.outcome)
     }
 
     /// Returns a digest that binds a page token to this query.
     fn digest(&self) -> [u8; 8] {
-        let Self { log, principal, resource_prefix, from, until, outcome, context } = self;
-        let parts = (log, principal, resource_prefix, from, until, outcome.map(OutcomeKind::as_str), context);
+        let Self { log, principal, action, resource_prefix, from, until, outcome, context } = self;
+        let parts = (log, principal, action, resource_prefix, from, until, outcome.map(OutcomeKind::as_str), context);
         let digest = crypto::hash::sha256(&postcard::to_stdvec(&parts).unwrap_or_default());
         digest.first_chunk().copied().unwrap_or_default()
     }
@@ -105,7 +123,7 @@ impl Query {
 
 /// Returns true if `resource` equals `prefix` or is below it. A prefix with a trailing slash matches only resources
 /// below it.
-pub(super) fn is_under(resource: &str, prefix: &str) -> bool {
+fn is_under(resource: &str, prefix: &str) -> bool {
     let rest = resource.strip_prefix(prefix);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || prefix.is_empty() || prefix.ends_with('/'))
 }
@@ -127,13 +145,14 @@ pub(super) fn search<'a>(
     token: Option<&str>,
 ) -> Result<Page, ReadError> {
     let token = token.map(|text| PageToken::decode(text, query)).transpose()?;
-    let mut budget = ScanBudget { blocks: AUDIT_SEARCH_BLOCKS_MAX, records: AUDIT_SEARCH_RECORDS_MAX };
+    let mut budget = AUDIT_SEARCH_RECORDS_MAX;
     let mut scans: Vec<LogScan<'_>> = logs
         .filter(|(name, _)| query.log.is_none_or(|log| log == *name))
         .map(|(name, log)| {
             let size = log.head().size;
             let below = token.as_ref().map_or(Some(size), |token| token.below.get(&name).copied());
-            LogScan { name, log, index, query, below: below.unwrap_or(0).min(size), matches: Vec::new() }
+            let below = below.unwrap_or(0).min(size);
+            LogScan { name, reader: log.files.reader(), index, query, below, candidates: None, matches: Vec::new() }
         })
         .collect();
     if let Some(log) = query.log.filter(|_| scans.is_empty()) {
@@ -159,57 +178,87 @@ pub(super) fn search<'a>(
     Ok(Page { records, next: has_more.then(|| PageToken { version: 1, query: query.digest(), below }.encode()) })
 }
 
-/// The number of blocks and records that one call may still scan.
-struct ScanBudget {
-    blocks: u64,
-    records: u64,
-}
-
 /// A backward scan of one log.
 struct LogScan<'a> {
     name: LogName,
-    log: &'a Log,
+    reader: LogReader<'a>,
     index: &'a Index,
     query: &'a Query,
     /// Records at or above this index have been scanned.
     below: u64,
+    /// The first index of the current compressed segment, and whether each of its blocks may contain a match.
+    candidates: Option<(u64, Vec<bool>)>,
     /// Matches that have not been returned yet, newest last.
     matches: Vec<Record>,
 }
 
 impl LogScan<'_> {
-    /// Scans until it finds a match, reaches the start of the log, or exhausts the budget.
-    fn advance(&mut self, budget: &mut ScanBudget) -> Result<(), ReadError> {
-        while self.matches.is_empty() && self.below > 0 && budget.blocks > 0 && budget.records > 0 {
-            let block = (self.below - 1) / AUDIT_INDEX_BLOCK;
-            let start = block * AUDIT_INDEX_BLOCK;
-            budget.blocks -= 1;
-            let candidates = self.index.get(self.name, block).map(|summary| summary.candidates(self.query));
-            let (first, last) = match &candidates {
-                None => (start, self.below - 1),
-                Some(positions) => match (positions.first(), positions.last()) {
-                    (Some(first), Some(last)) => {
-                        (start + u64::from(*first), (start + u64::from(*last)).min(self.below - 1))
-                    }
-                    _ => {
-                        self.below = start;
-                        continue;
-                    }
-                },
+    /// Scans until it finds a match, reaches the start of the log, or has used `budget`, which counts records. Skips
+    /// pruned and missing records.
+    fn advance(&mut self, budget: &mut u64) -> Result<(), ReadError> {
+        while self.matches.is_empty() && self.below > 0 && *budget > 0 {
+            let pruned = self.reader.files.pruned();
+            let segment = self.reader.files.segment_before(self.below - 1).filter(|_| self.below > pruned);
+            let Some(segment) = segment else {
+                self.below = 0;
+                break;
             };
-            if first <= last {
-                budget.records = budget.records.saturating_sub(last + 1 - first);
-                let matches = &mut self.matches;
-                self.log.records(first, last + 1, |record| {
-                    if self.query.matches(&record) {
-                        matches.push(record);
-                    }
-                    true
-                })?;
+            let range = segment.range();
+            self.below = self.below.min(range.end);
+            if self.below == range.start {
+                continue;
             }
-            self.below = start;
+            self.below = match self.scan_block(&segment, pruned, budget) {
+                Ok(block_start) => block_start,
+                Err(ReadError::Pruned { .. } | ReadError::Missing { .. }) => range.start,
+                Err(error) => return Err(error),
+            };
         }
         Ok(())
+    }
+
+    /// Collects the matches in the block that ends at `self.below`, and returns the index at which that block starts.
+    fn scan_block(&mut self, segment: &Segment, pruned: u64, budget: &mut u64) -> Result<u64, ReadError> {
+        let (first, number) = (segment.range().start, (self.below - 1) / AUDIT_BLOCK_RECORDS);
+        let start = first.max(number * AUDIT_BLOCK_RECORDS);
+        if let Segment::Compressed(segment) = segment {
+            if self.candidates.as_ref().is_none_or(|(current, _)| *current != first) {
+                self.candidates = Some((first, self.summary(segment, budget)?.candidates(self.query)));
+            }
+            let position = usize::try_from(number - first / AUDIT_BLOCK_RECORDS).unwrap_or(usize::MAX);
+            if self.candidates.as_ref().is_some_and(|(_, blocks)| blocks.get(position) == Some(&false)) {
+                *budget = budget.saturating_sub(1);
+                return Ok(start);
+            }
+        }
+        let block = self.reader.block(start, self.below)?;
+        *budget = budget.saturating_sub(block.leaves.len() as u64);
+        let principal = self.query.principal.as_ref().map(ToString::to_string);
+        for (index, leaf) in (start..).zip(&block.leaves).filter(|(index, _)| *index >= pruned) {
+            // A leaf that cannot be scanned is passed on, so that decoding reports it.
+            if LeafFields::scan(leaf).is_none_or(|fields| self.query.matches_fields(principal.as_deref(), &fields)) {
+                let record = decode(self.name, index, leaf)?;
+                *budget = budget.saturating_sub(DECODE_COST);
+                if self.query.matches_context(&record) {
+                    self.matches.push(record);
+                }
+            }
+        }
+        Ok(start)
+    }
+
+    /// Returns the summary of a segment. Builds and stores it if the index does not have it.
+    fn summary(&mut self, segment: &CompressedSegment, budget: &mut u64) -> Result<Summary, ReadError> {
+        if let Some(summary) = self.index.get(self.name, segment) {
+            return Ok(summary);
+        }
+        let mut summary = Summary::default();
+        for block in blocks(segment.first..segment.end) {
+            summary.push(&self.reader.block(block.start, block.end)?);
+        }
+        *budget = budget.saturating_sub(segment.end - segment.first);
+        self.index.put(self.name, segment, &summary);
+        Ok(summary)
     }
 
     /// Returns true if the scan ran out of budget before it found a match.

@@ -1,163 +1,114 @@
-//! Block summaries for the search index: a block's time range, and its record positions by principal, resource and
-//! outcome.
+//! The search index entry of one compressed segment: which blocks contain each principal, action, resource and outcome,
+//! and the time range of each block.
 
-use std::collections::BTreeMap;
-
-use audit::{Event, LogName, Record, leaf_hash};
+use audit::Chunk;
 use serde::{Deserialize, Serialize};
-use types::limits::AUDIT_INDEX_BLOCK;
+use types::Time;
 
-use super::search::{Query, is_under};
+use super::search::Query;
 
-/// Positions of records within a block, ascending.
-type Positions = Vec<u16>;
+/// Number of leading path components of a resource that are indexed, as in `namespaces/pay/keys/cards`.
+const RESOURCE_DEPTH: usize = 4;
 
-/// The summary of [`AUDIT_INDEX_BLOCK`] consecutive records.
+/// The summary of a segment. Blocks are numbered from 0 within the segment.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Summary {
-    earliest_ms: u64,
-    latest_ms: u64,
-    principals: BTreeMap<String, Positions>,
-    resources: BTreeMap<String, Positions>,
-    outcomes: BTreeMap<String, Positions>,
-    /// Hash of the block's last leaf. It distinguishes this log from another log with the same name.
-    last_leaf_hash: [u8; 32],
+    /// The earliest and latest record time of each block.
+    times: Vec<(Time, Time)>,
+    /// For each block, the sorted hashes of its search terms.
+    terms: Vec<Vec<u32>>,
+}
+
+/// The fields of a leaf that a search filters on.
+pub(super) struct LeafFields<'a> {
+    pub(super) at: Time,
+    pub(super) principal: &'a str,
+    pub(super) action: &'a str,
+    pub(super) resource: &'a str,
+    pub(super) outcome: &'a str,
+}
+
+impl<'a> LeafFields<'a> {
+    /// Extracts the fields without parsing JSON, which is several times faster. This works because a leaf's fields have
+    /// a fixed order and its strings contain no quotes (docs/spec/audit.md §2).
+    pub(super) fn scan(leaf: &'a [u8]) -> Option<Self> {
+        let mut parts = leaf.split(|byte| *byte == b'"');
+        let mut skip_and_read = |skipped| std::str::from_utf8(parts.nth(skipped)?).ok();
+        let at = Time(skip_and_read(10)?.strip_prefix(':')?.strip_suffix(',')?.parse().ok()?);
+        let (principal, action) = (skip_and_read(2)?, skip_and_read(3)?);
+        Some(Self { at, principal, action, resource: skip_and_read(3)?, outcome: skip_and_read(3)? })
+    }
 }
 
 impl Summary {
-    /// Summarizes the records of a block.
-    pub(super) fn from_records(records: &[Record]) -> Self {
-        let mut summary = Self::empty();
-        (0u16..).zip(records).for_each(|(position, record)| summary.add(position, &record.event));
-        if let Some(last) = records.last() {
-            summary.set_last(last);
+    /// Adds the segment's next block.
+    pub(super) fn push(&mut self, block: &Chunk) {
+        let (mut earliest, mut latest, mut values) = (Time::NEVER, Time::EPOCH, Vec::new());
+        let mut previous = [""; 4];
+        for fields in block.leaves.iter().filter_map(|leaf| LeafFields::scan(leaf)) {
+            (earliest, latest) = (earliest.min(fields.at), latest.max(fields.at));
+            let current = [fields.principal, fields.action, fields.outcome, fields.resource];
+            if current != previous {
+                values.extend([fields.principal, fields.action, fields.outcome]);
+                values.extend(resource_prefixes(fields.resource));
+                previous = current;
+            }
         }
-        summary
+        let mut terms: Vec<u32> = values.into_iter().map(term).collect();
+        terms.sort_unstable();
+        terms.dedup();
+        self.times.push((earliest, latest));
+        self.terms.push(terms);
     }
 
-    fn empty() -> Self {
-        Self { earliest_ms: u64::MAX, ..Self::default() }
+    /// Returns, for each block, whether it may contain a record that matches `query`.
+    pub(super) fn candidates(&self, query: &Query) -> Vec<bool> {
+        let principal = query.principal.as_ref().map(ToString::to_string);
+        let resource =
+            query.resource_prefix.as_deref().and_then(|prefix| resource_prefixes(prefix.trim_end_matches('/')).last());
+        let (action, outcome) = (query.action.map(|action| action.as_str()), query.outcome.map(|kind| kind.as_str()));
+        let required: Vec<u32> = [principal.as_deref(), resource, action, outcome].into_iter().flatten().map(term).collect();
+        let is_candidate = |((earliest, latest), terms): (&(Time, Time), &Vec<u32>)| {
+            query.from.is_none_or(|from| *latest >= from)
+                && query.until.is_none_or(|until| *earliest < until)
+                && required.iter().all(|term| terms.binary_search(term).is_ok())
+        };
+        self.times.iter().zip(&self.terms).map(is_candidate).collect()
     }
 
-    fn add(&mut self, position: u16, event: &Event) {
-        self.earliest_ms = self.earliest_ms.min(event.at.0);
-        self.latest_ms = self.latest_ms.max(event.at.0);
-        add_position(&mut self.principals, &event.principal.to_string(), position);
-        add_position(&mut self.resources, event.resource.as_str(), position);
-        add_position(&mut self.outcomes, event.outcome.as_str(), position);
-    }
-
-    fn set_last(&mut self, last: &Record) {
-        self.last_leaf_hash = leaf_hash(&last.to_leaf()).0;
-    }
-
-    /// Returns true if the summarized block ends with the record `last`.
-    pub(super) fn ends_with(&self, last: &Record) -> bool {
-        self.last_leaf_hash == leaf_hash(&last.to_leaf()).0
-    }
-
-    /// Returns the positions of the records that may match `query`. The result includes every actual match.
-    pub(super) fn candidates(&self, query: &Query) -> Vec<u16> {
-        let Query { log: _, principal, resource_prefix, from, until, outcome, context: _ } = query;
-        if from.is_some_and(|from| self.latest_ms < from.0) || until.is_some_and(|until| self.earliest_ms >= until.0) {
-            return Vec::new();
-        }
-        let mut candidates: Vec<u16> =
-            (0u16..).take(usize::try_from(AUDIT_INDEX_BLOCK).unwrap_or(usize::MAX)).collect();
-        let mut retain = |allowed: &[u16]| candidates.retain(|position| allowed.binary_search(position).is_ok());
-        if let Some(principal) = principal {
-            retain(self.principals.get(&principal.to_string()).map_or(&[], Vec::as_slice));
-        }
-        if let Some(outcome) = outcome {
-            retain(self.outcomes.get(outcome.as_str()).map_or(&[], Vec::as_slice));
-        }
-        if let Some(prefix) = resource_prefix {
-            let matching =
-                self.resources.range(prefix.clone()..).take_while(|(resource, _)| resource.starts_with(prefix));
-            let matching = matching.filter(|(resource, _)| is_under(resource, prefix));
-            let mut allowed: Vec<u16> = matching.flat_map(|(_, positions)| positions.iter().copied()).collect();
-            allowed.sort_unstable();
-            retain(&allowed);
-        }
-        candidates
-    }
-
-    /// Encodes the summary for storage, prefixed with a digest of `key` and the body.
+    /// Encodes the summary for storage, prefixed with a checksum of `key` and the body.
     pub(super) fn to_bytes(&self, key: &[u8]) -> Vec<u8> {
-        // Serializing maps of strings and numbers into a Vec cannot fail.
-        let body = postcard::to_stdvec(self).unwrap_or_default();
-        [&digest(key, &body)[..], &body].concat()
+        // Serializing numbers into a Vec cannot fail.
+        with_checksum(key, &postcard::to_stdvec(self).unwrap_or_default())
     }
 
     /// Decodes a stored summary. Returns `None` if it is corrupt or was written under another key.
     pub(super) fn from_bytes(key: &[u8], bytes: &[u8]) -> Option<Self> {
-        let (stored, body) = bytes.split_first_chunk::<32>()?;
-        if digest(key, body) != *stored {
-            return None;
-        }
-        postcard::from_bytes(body).ok()
+        let (stored, body) = bytes.split_first_chunk()?;
+        (checksum(key, body) == *stored).then(|| postcard::from_bytes(body).ok())?
     }
 }
 
-fn add_position(by_name: &mut BTreeMap<String, Positions>, name: &str, position: u16) {
-    match by_name.get_mut(name) {
-        Some(positions) => positions.push(position),
-        None => drop(by_name.insert(name.to_owned(), vec![position])),
-    }
+/// Prefixes `body` with a valid checksum.
+pub(super) fn with_checksum(key: &[u8], body: &[u8]) -> Vec<u8> {
+    [checksum(key, body).as_slice(), body].concat()
 }
 
-/// Fuzzing entry point: prefixes `body` with a valid digest.
-pub(super) fn with_digest(key: &[u8], body: &[u8]) -> Vec<u8> {
-    [&digest(key, body)[..], body].concat()
-}
-
-/// Builds the summary of a log's current block as events arrive, so that the indexer need not read them back.
-pub(super) struct SummaryBuilder {
-    log: LogName,
-    /// Index of the next expected event.
-    next: u64,
-    /// `None` until the first event of a block arrives.
-    summary: Option<Summary>,
-}
-
-impl SummaryBuilder {
-    pub(super) const fn new(log: LogName) -> Self {
-        Self { log, next: 0, summary: None }
-    }
-
-    /// Adds durable events, starting at index `first`. Returns the number and summary of each block that they complete.
-    pub(super) fn add(&mut self, first: u64, events: &[Event]) -> Vec<(u64, Summary)> {
-        if first != self.next {
-            self.summary = None;
-        }
-        let mut completed = Vec::new();
-        for (number, event) in (first..).zip(events) {
-            self.next = number.saturating_add(1);
-            let position = number % AUDIT_INDEX_BLOCK;
-            if position == 0 {
-                self.summary = Some(Summary::empty());
-            }
-            let Some(summary) = &mut self.summary else { continue };
-            // A block has fewer than 65,536 records, so the position fits.
-            summary.add(u16::try_from(position).unwrap_or(u16::MAX), event);
-            if position + 1 == AUDIT_INDEX_BLOCK {
-                summary.set_last(&event.clone().into_record(self.log, number));
-                completed.extend(self.summary.take().map(|summary| (number / AUDIT_INDEX_BLOCK, summary)));
-            }
-        }
-        completed
-    }
-}
-
-/// Returns the index key of a block's summary.
-pub(super) fn summary_key(log: LogName, block: u64) -> Vec<u8> {
-    [log.to_string().as_bytes(), b"\0", &block.to_be_bytes()].concat()
-}
-
-fn digest(key: &[u8], body: &[u8]) -> [u8; 32] {
+fn checksum(key: &[u8], body: &[u8]) -> [u8; 32] {
     let mut hash = crypto::hash::Sha256::new();
-    hash.update(b"chancery audit index v1");
+    hash.update(b"chancery audit index v2");
     hash.update(key);
     hash.update(body);
     hash.finish()
+}
+
+/// Hashes a search term. A collision only makes a search read a block needlessly.
+fn term(value: &str) -> u32 {
+    crc32fast::hash(value.as_bytes())
+}
+
+/// Returns the indexed prefixes of a resource name, shortest first.
+fn resource_prefixes(resource: &str) -> impl Iterator<Item = &str> {
+    let ends = resource.match_indices('/').map(|(at, _)| at).chain([resource.len()]);
+    ends.take(RESOURCE_DEPTH).filter_map(|end| resource.get(..end)).filter(|prefix| !prefix.is_empty())
 }

@@ -10,15 +10,16 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use audit::{Event, Head, LogName};
+use audit::{Event, Frontier, Head, LogName};
 use tokio::sync::{mpsc, oneshot, watch};
-use types::limits::{AUDIT_BATCH_BYTES, AUDIT_BATCH_MAX, AUDIT_LEAF_BYTES_MAX, AUDIT_SEGMENT_BYTES};
+use types::limits::{AUDIT_BATCH_BYTES, AUDIT_BATCH_MAX, AUDIT_LEAF_BYTES_MAX};
 
-use super::disk::{Disk, LogFile};
+use super::disk::Disk;
 use super::error::AuditUnavailable;
-use super::files::LogFiles;
+use super::files::{LogFiles, Segment, remove_if_present};
 use super::frame::Tail;
-use super::recover::{RecoveredLog, create_segment};
+use super::raw::{Layout, RawSegment};
+use super::recover::{ActiveSegment, RecoveredLog, create_segment};
 use super::reserve::Reserve;
 use crate::common::wake_batch;
 
@@ -33,7 +34,7 @@ const BUSY_BATCH_PAUSE: Duration = Duration::from_micros(100);
 ///
 /// Any other kind of record ends the wait and shares the sync. Without the delay, the syncs of a mass renewal would
 /// take disk time from encryption requests (ADR 0019).
-const ISSUANCE_DELAY: (Duration, Duration) = (Duration::from_micros(25), Duration::from_micros(2_500));
+pub(super) const ISSUANCE_DELAY: (Duration, Duration) = (Duration::from_micros(25), Duration::from_micros(2_500));
 
 /// Tells a caller that its records are durable, with the index of the first.
 pub(super) type CompletionSender = oneshot::Sender<Result<u64, AuditUnavailable>>;
@@ -42,8 +43,10 @@ pub(super) type CompletionSender = oneshot::Sender<Result<u64, AuditUnavailable>
 pub(super) enum Job {
     /// An event of this node, which is assigned the next index.
     Event(Box<Event>, CompletionSender),
-    /// Leaves produced by `apply`, with the index of the first. Leaves that are already stored are skipped.
+    /// Leaves from `apply` or another node, with the index of the first. Leaves that are already stored are skipped.
     Leaves(u64, Vec<Vec<u8>>, CompletionSender),
+    /// Closes the current segment. The next one starts at the given frontier if that is beyond the end of the log.
+    Rotate(Frontier, CompletionSender),
 }
 
 impl Job {
@@ -54,32 +57,30 @@ impl Job {
     }
 }
 
-/// The records that one sync made durable.
-pub(super) struct SyncedBatch<'a> {
-    /// The log's size before the sync.
-    pub(super) before: u64,
-    /// The log's size after the sync.
-    pub(super) after: u64,
-    /// The synced events, in order. A log receives either events or leaves, so the first event has index `before`.
-    pub(super) events: &'a [Event],
+/// A callback that receives events once they are durable, with the index of the first. It must not block.
+pub(crate) type Observer = Box<dyn Fn(u64, &[Event]) + Send>;
+
+/// The settings that all writers of a store share.
+pub(super) struct WriterOptions {
+    pub(super) disk: Arc<dyn Disk>,
+    /// Size at which a segment is closed.
+    pub(super) segment_bytes: u64,
+    /// The batching delay for issuance records; see [`ISSUANCE_DELAY`].
+    pub(super) issuance_delay: (Duration, Duration),
 }
 
 /// Appends to one log.
 pub(super) struct Writer {
     log: LogName,
-    disk: Arc<dyn Disk>,
+    options: Arc<WriterOptions>,
     files: Arc<LogFiles>,
-    file: Box<dyn LogFile>,
+    active: ActiveSegment,
     /// The durable end of the log.
     tail: Tail,
-    /// The durable length of the file.
-    len: u64,
-    segment_bytes: u64,
-    reserve: Arc<Reserve>,
+    /// `None` for a copy of another node's log, which must not use the space reserved for this node's records.
+    reserve: Option<Arc<Reserve>>,
     /// Number of issuances in progress whose records will be written to this log.
     pending_issuances: Arc<AtomicU32>,
-    /// The batching delay for issuance records; see `ISSUANCE_DELAY`.
-    issuance_delay: (Duration, Duration),
     /// The reason why the log is disabled, if it is.
     failure: Option<String>,
     /// Set together with `failure`, for other threads.
@@ -91,6 +92,11 @@ struct Batch {
     tail: Tail,
     synced: u64,
     bytes: Vec<u8>,
+    /// The file offset of `bytes`, and the position of their records.
+    offset: u64,
+    layout: Layout,
+    /// A rotation to perform after the batch is written.
+    rotation: Option<(Frontier, CompletionSender)>,
     waiters: Vec<(CompletionSender, u64)>,
     events: Vec<Event>,
     /// Number of jobs in the batch that are not issuance records.
@@ -99,29 +105,25 @@ struct Batch {
 
 impl Batch {
     fn is_full(&self) -> bool {
-        self.waiters.len() >= AUDIT_BATCH_MAX || self.bytes.len() >= AUDIT_BATCH_BYTES
+        self.waiters.len() >= AUDIT_BATCH_MAX || self.bytes.len() >= AUDIT_BATCH_BYTES || self.rotation.is_some()
+    }
+
+    fn push(&mut self, leaf: &[u8]) {
+        self.tail.push(self.synced, leaf, &mut self.bytes);
+        self.layout.push(&self.tail, self.offset + self.bytes.len() as u64);
     }
 }
 
 impl Writer {
-    pub(super) fn new(disk: Arc<dyn Disk>, reserve: Arc<Reserve>, recovered: RecoveredLog) -> (Self, Arc<LogFiles>) {
-        let RecoveredLog { files, tail, file, len, truncated_bytes: _ } = recovered;
+    pub(super) fn new(options: Arc<WriterOptions>, reserve: Option<Arc<Reserve>>, recovered: RecoveredLog) -> Self {
+        let RecoveredLog { files, tail, active, truncated_bytes: _ } = recovered;
         let (log, files) = (files.log, Arc::new(files));
-        let writer = Self {
-            log,
-            disk,
-            files: files.clone(),
-            file,
-            tail,
-            len,
-            segment_bytes: AUDIT_SEGMENT_BYTES,
-            reserve,
-            pending_issuances: Arc::default(),
-            issuance_delay: ISSUANCE_DELAY,
-            failure: None,
-            failed: Arc::default(),
-        };
-        (writer, files)
+        let (pending_issuances, failed) = (Arc::default(), Arc::default());
+        Self { log, options, files, active, tail, reserve, pending_issuances, failure: None, failed }
+    }
+
+    pub(super) fn files(&self) -> Arc<LogFiles> {
+        Arc::clone(&self.files)
     }
 
     /// Returns the counter of issuances in progress, which callers update before the records are created.
@@ -134,46 +136,35 @@ impl Writer {
         Arc::clone(&self.failed)
     }
 
-    /// Overrides the size at which a new segment is started.
-    #[cfg(test)]
-    pub(super) fn with_segment_bytes(self, segment_bytes: u64) -> Self {
-        Self { segment_bytes, ..self }
-    }
-
-    /// Overrides the batching delay for issuance records, both per issuance and in total.
-    #[cfg(test)]
-    pub(super) fn with_issuance_delay(self, delay: Duration) -> Self {
-        Self { issuance_delay: (delay, delay), ..self }
-    }
-
     /// Returns the durable head.
     pub(super) fn head(&self) -> Head {
         self.tail.frontier.head(self.log)
     }
 
-    /// Processes jobs until all senders are dropped. After each sync, updates `head` and calls `after_sync`, which must
-    /// not block.
-    pub(super) fn run(
-        mut self,
-        mut jobs: mpsc::Receiver<Job>,
-        head: &watch::Sender<Head>,
-        mut after_sync: impl FnMut(SyncedBatch<'_>),
-    ) {
+    /// Processes jobs until all senders are dropped. After each sync, updates `head` and calls `observer`.
+    pub(super) fn run(mut self, mut jobs: mpsc::Receiver<Job>, head: &watch::Sender<Head>, observer: Option<&Observer>) {
         let waker = wake_batch::waker();
         while let Some(job) = next_job(&mut jobs, &waker) {
             let mut batch = self.new_batch();
-            let before = batch.synced;
             self.stage(&mut batch, job);
             self.fill_batch(&mut batch, &mut jobs);
-            let (events, urgent) = (std::mem::take(&mut batch.events), batch.urgent);
-            let (waiters, result) = self.commit(batch);
+            let Batch { tail, synced, bytes, layout, rotation, waiters, events, urgent, .. } = batch;
+            let result = self.commit(&bytes, tail, layout);
             if result.is_ok() {
                 head.send_replace(self.head());
-                after_sync(SyncedBatch { before, after: self.tail.frontier.size(), events: &events });
+                observer.inspect(|observe| observe(synced, &events));
             }
             for (done, first) in waiters {
                 // The caller may have stopped waiting. Its record stays in the log.
                 let _ = done.send(result.clone().map(|()| first));
+            }
+            if let Some((start, done)) = rotation {
+                let result = self.rotate(start);
+                head.send_replace(self.head());
+                let _ = done.send(result.map(|()| self.tail.frontier.size()));
+            } else if result.is_ok() && self.active.segment.len() >= self.options.segment_bytes {
+                // After a failure the current segment keeps growing, until a later attempt succeeds.
+                let _ = self.rotate(Frontier::new());
             }
             if urgent >= BUSY_BATCH_JOBS {
                 std::thread::sleep(BUSY_BATCH_PAUSE);
@@ -184,7 +175,7 @@ impl Writer {
 
     /// Drains the queue into `batch`. While the batch holds only issuance records, waits briefly for more.
     fn fill_batch(&self, batch: &mut Batch, jobs: &mut mpsc::Receiver<Job>) {
-        let (per_issuance, max_delay) = self.issuance_delay;
+        let (per_issuance, max_delay) = self.options.issuance_delay;
         let others = self.pending_issuances.load(Ordering::Relaxed).saturating_sub(1);
         let (started, delay) = (Instant::now(), per_issuance.saturating_mul(others).min(max_delay));
         loop {
@@ -204,14 +195,22 @@ impl Writer {
     /// Trims the preallocated zeros from a segment that gets no more records. A failure is harmless.
     fn trim_preallocation(&mut self) {
         if self.failure.is_none() {
-            let _ = self.file.truncate(self.len);
+            let _ = self.active.file.truncate(self.active.segment.len());
         }
     }
 
     fn new_batch(&self) -> Batch {
-        let tail = self.tail.clone();
-        let (synced, bytes, waiters, events) = (tail.frontier.size(), Vec::new(), Vec::new(), Vec::new());
-        Batch { tail, synced, bytes, waiters, events, urgent: 0 }
+        Batch {
+            tail: self.tail.clone(),
+            synced: self.tail.frontier.size(),
+            bytes: Vec::new(),
+            offset: self.active.segment.len(),
+            layout: Layout::default(),
+            rotation: None,
+            waiters: Vec::new(),
+            events: Vec::new(),
+            urgent: 0,
+        }
     }
 
     fn stage(&self, batch: &mut Batch, job: Job) {
@@ -220,7 +219,7 @@ impl Writer {
             Job::Event(event, done) => {
                 let index = batch.tail.frontier.size();
                 let record = event.into_record(self.log, index);
-                batch.tail.push(batch.synced, &record.to_leaf(), &mut batch.bytes);
+                batch.push(&record.to_leaf());
                 batch.events.push(record.event);
                 batch.waiters.push((done, index));
             }
@@ -228,6 +227,7 @@ impl Writer {
                 Ok(()) => batch.waiters.push((done, first)),
                 Err(error) => drop(done.send(Err(error))),
             },
+            Job::Rotate(start, done) => batch.rotation = Some((start, done)),
         }
     }
 
@@ -238,75 +238,81 @@ impl Writer {
                 "cannot append record {first} where {size} is next: fetch the missing records from a peer"
             )));
         }
-        if leaves.iter().any(|leaf| leaf.is_empty() || leaf.len() > AUDIT_LEAF_BYTES_MAX) {
+        if leaves.iter().any(|leaf| leaf.is_empty() || leaf.len() > AUDIT_LEAF_BYTES_MAX || leaf.contains(&b'\n')) {
             return Err(self
-                .unavailable(format!("the leaves starting at record {first} include one that is empty or too long")));
+                .unavailable(format!("the leaves starting at record {first} include an invalid one")));
         }
         let already_stored = usize::try_from(size - first).unwrap_or(usize::MAX);
         for leaf in leaves.iter().skip(already_stored) {
-            batch.tail.push(batch.synced, leaf, &mut batch.bytes);
+            batch.push(leaf);
         }
         Ok(())
     }
 
-    fn commit(&mut self, batch: Batch) -> (Vec<(CompletionSender, u64)>, Result<(), AuditUnavailable>) {
-        let Batch { tail, synced: _, bytes, waiters, events: _, urgent: _ } = batch;
-        let result = match &self.failure {
-            Some(reason) => Err(self.unavailable(reason.clone())),
-            // Replayed leaves are durable already.
-            None if bytes.is_empty() => Ok(()),
-            None => self.write(&bytes),
-        };
-        if result.is_ok() && !bytes.is_empty() {
-            self.tail = tail;
-            self.len += bytes.len() as u64;
-            self.rotate_segment();
-            self.reserve.refill();
+    /// Makes a batch's frames durable, and advances the log to `tail`.
+    fn commit(&mut self, bytes: &[u8], tail: Tail, layout: Layout) -> Result<(), AuditUnavailable> {
+        self.check_enabled()?;
+        // Replayed leaves are durable already.
+        if bytes.is_empty() {
+            return Ok(());
         }
-        (waiters, result)
+        self.write(bytes)?;
+        self.tail = tail;
+        self.active.segment.extend(layout);
+        self.reserve.as_ref().inspect(|reserve| reserve.refill());
+        Ok(())
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), AuditUnavailable> {
-        while let Err(error) = self.file.append(bytes) {
+        while let Err(error) = self.active.file.append(bytes) {
             let reason = format!("write failed: {error}");
-            if let Err(error) = self.file.truncate(self.len) {
+            if let Err(error) = self.active.file.truncate(self.active.segment.len()) {
                 return Err(self.disable(format!("{reason}, and the partial write could not be truncated: {error}")));
             }
             // Each retry shrinks the reserve, so the loop terminates.
-            if error.kind() != ErrorKind::StorageFull || !self.reserve.release(bytes.len() as u64) {
+            let reserve = self.reserve.as_ref().filter(|_| error.kind() == ErrorKind::StorageFull);
+            if !reserve.is_some_and(|reserve| reserve.release(bytes.len() as u64)) {
                 return Err(self.unavailable(reason));
             }
         }
-        self.file
-            .sync()
-            .map_err(|error| self.disable(format!("sync failed: {error}; fix the disk and restart the node")))
+        let synced = self.active.file.sync();
+        synced.map_err(|error| self.disable(format!("sync failed: {error}; fix the disk and restart the node")))
     }
 
-    /// Starts a new segment once the current one is full. If that fails, the current one keeps growing until a later
-    /// attempt succeeds.
-    fn rotate_segment(&mut self) {
-        if self.len < self.segment_bytes {
-            return;
+    /// Starts a new segment, at `start` if that is beyond the end of the log.
+    fn rotate(&mut self, start: Frontier) -> Result<(), AuditUnavailable> {
+        self.check_enabled()?;
+        let skips_ahead = start.size() > self.tail.frontier.size();
+        let tail = if skips_ahead { Tail { frontier: start, ..Tail::default() } } else { self.tail.clone() };
+        let (previous, first) = (Arc::clone(&self.active.segment), tail.frontier.size());
+        let is_empty = previous.end() == previous.first;
+        if is_empty && !skips_ahead && previous.path.exists() {
+            return Ok(());
         }
-        match create_segment(&*self.disk, &self.files.dir, self.log, &self.tail) {
-            Ok((file, len)) => {
+        match create_segment(&*self.options.disk, &self.files, &tail) {
+            Ok(active) => {
                 self.trim_preallocation();
-                self.files.push(self.tail.frontier.size());
-                (self.file, self.len) = (file, len);
+                (self.active, self.tail) = (active, tail);
+                if is_empty && skips_ahead {
+                    let _ = self.files.remove(&Segment::Raw(previous));
+                }
+                Ok(())
             }
             Err(error) => {
                 tracing::warn!(log = %self.log, %error, "cannot create the next audit log segment; continuing with the current one");
                 // Remove the new segment file in case it was already renamed into place. It would conflict with further
                 // records appended to the current segment.
-                let path = super::files::segment_path(&self.files.dir, self.tail.frontier.size());
-                match std::fs::remove_file(&path) {
-                    Err(error) if error.kind() != ErrorKind::NotFound => {
-                        self.disable(format!("cannot remove `{}`: {error}", path.display()));
-                    }
-                    _ => {}
+                let path = RawSegment::path(&self.files.dir, first);
+                match remove_if_present(&path) {
+                    Ok(()) => Err(self.unavailable(format!("cannot create a segment: {error}"))),
+                    Err(error) => Err(self.disable(format!("cannot remove `{}`: {error}", path.display()))),
                 }
             }
         }
+    }
+
+    fn check_enabled(&self) -> Result<(), AuditUnavailable> {
+        self.failure.as_ref().map_or(Ok(()), |reason| Err(self.unavailable(reason.clone())))
     }
 
     fn disable(&mut self, reason: String) -> AuditUnavailable {

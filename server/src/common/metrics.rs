@@ -35,6 +35,13 @@ pub(crate) struct Metrics {
     pub audit_archive_lag: Gauge<i64, AtomicI64>,
     /// Number of failed attempts to archive audit records.
     pub audit_archive_failures: Counter<u64, AtomicU64>,
+    /// Disk space that the audit logs take, and that they may take.
+    pub audit_used_bytes: Gauge<i64, AtomicI64>,
+    pub audit_budget_bytes: Gauge<i64, AtomicI64>,
+    /// Committed audit records that this node should have but does not.
+    pub audit_missing_records: Gauge<i64, AtomicI64>,
+    /// 1 while `chancery audit status` shows a warning for this node.
+    pub audit_warning: Gauge<i64, AtomicI64>,
     /// Seconds by which the node's clock is ahead of the cluster's median clock.
     clock_skew: Gauge<f64, AtomicU64>,
     /// Nodes, including this one, whose latest state hash equals ours at the same index.
@@ -185,6 +192,10 @@ impl Default for Metrics {
             applied: gauge("raft_applied_index", "Last applied log index"),
             lease: gauge("node_lease", "1 while the node may serve and sign"),
             audit_records: gauge("audit_records", "Records in this node's audit log"),
+            audit_used_bytes: gauge("audit_used_bytes", "Disk space that the audit logs take"),
+            audit_budget_bytes: gauge("audit_budget_bytes", "Disk space that the audit logs may take"),
+            audit_missing_records: gauge("audit_missing_records", "Committed audit records that this node lacks"),
+            audit_warning: gauge("audit_warning", "1 while `chancery audit status` shows a warning for this node"),
             journal_behind: gauge(
                 "journal_behind",
                 "1 while the revocation journal cannot be written and revocations are waiting for it",

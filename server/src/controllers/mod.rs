@@ -5,8 +5,10 @@
 
 mod admin_expiry;
 mod audit_archive;
-mod audit_replication;
 mod audit_sinks;
+mod audit_copies;
+mod audit_recorder;
+mod audit_retention;
 mod audit_threads;
 mod authn_failures;
 mod authority;
@@ -32,15 +34,17 @@ mod root_key_rotation;
 
 use std::sync::Arc;
 
+use audit_recorder::AuditRecorder;
+use audit_retention::Retention;
+use backup_schedule::BackupScheduler;
+use peer_allowlist::PeerPinner;
+use root_key_rotation::RootKeyRotator;
+
+use crate::node::{Node, key_activity, quota};
 use crate::node::peer_discovery::PeerDiscovery;
 use crate::node::serving::CertificateRenewer;
 use crate::node::state_machine::MachineChannels;
 use crate::node::unsealed::UnsealedNode;
-use crate::node::{Node, key_activity, quota};
-use audit_replication::AuditRecorder;
-use backup_schedule::BackupScheduler;
-use peer_allowlist::PeerPinner;
-use root_key_rotation::RootKeyRotator;
 
 /// Spawns the background tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
 pub(crate) fn start(
@@ -55,6 +59,8 @@ pub(crate) fn start(
 
     // Work that every node does.
     tasks.spawn("audit recorder", AuditRecorder { unsealed: unsealed(), leaves, durable_leaves }.run());
+    tasks.spawn("audit copies", audit_copies::run(unsealed()));
+    tasks.spawn("audit retention", Retention::new(node(), unsealed()).run());
     tasks.spawn("peer key pinning", PeerPinner { node: node(), unsealed: unsealed(), members: members.clone() }.run());
     tasks.spawn("peer discovery", PeerDiscovery { node: node(), unsealed: unsealed() }.run());
     tasks.spawn("node controller", node_loop::run(node(), unsealed(), members));

@@ -54,6 +54,7 @@ async fn reconcile_loop(node: &Arc<Node>, unsealed: &UnsealedNode, mut members: 
     loop {
         tokio::select! {
             _ = tick.tick() => {}
+            () = unsealed.audit_logs.report_now.notified() => steps.report = NodeReporter::default(),
             changed = members.changed() => if changed.is_err() { std::future::pending().await },
         }
         let is_removed = steps.removal.reconcile(node, unsealed, &members).await;

@@ -25,6 +25,7 @@ use crate::keystore::key_transfer;
 use crate::keystore::key_transfer::StagedKeyTransfer;
 use crate::lifecycle::decommission;
 use crate::lifecycle::peer_unseal;
+use crate::node::audit_logs;
 use crate::node::fence::LeaseGrant;
 use crate::node::key_activity;
 use crate::node::peer_auth;
@@ -282,26 +283,6 @@ impl PeerService {
         }
         decommission::retire(&self.node, &unsealed).await.map(|audit_size| wire::DecommissionResponse { audit_size })
     }
-
-    async fn handle_fetch_leaves(
-        &self,
-        request: &Request<wire::FetchAuditLeavesRequest>,
-    ) -> Result<wire::FetchAuditLeavesResponse, Refusal> {
-        let (unsealed, _) = self.authenticate_peer(request)?;
-        let wire::FetchAuditLeavesRequest { start_index, max_count: count_max } = *request.get_ref();
-        let count = usize::try_from(count_max).unwrap_or(usize::MAX).min(limits::PAGE_SIZE_MAX);
-        let leaves = unsealed.audit.leaves(LogName::Cluster, start_index, count).await;
-        let mut leaves = leaves.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))?;
-        // A leaf can be 64 KiB and a message only a few MiB. The caller requests the remaining leaves separately.
-        let mut bytes_left = limits::MESSAGE_BYTES_MAX / 2;
-        let fits = leaves.iter().take_while(|leaf| {
-            bytes_left = bytes_left.saturating_sub(leaf.len());
-            bytes_left > 0
-        });
-        let fits = fits.count();
-        leaves.truncate(fits);
-        Ok(wire::FetchAuditLeavesResponse { leaves })
-    }
 }
 
 /// Checks that a request is addressed to this node, and returns the sender ID that it claims.
@@ -387,7 +368,16 @@ impl MemberService for PeerService {
         &self,
         request: Request<wire::FetchAuditLeavesRequest>,
     ) -> Result<Response<wire::FetchAuditLeavesResponse>, Status> {
-        into_response(self.handle_fetch_leaves(&request).await)
+        let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
+        into_response(audit_logs::serve_leaves(&unsealed, request.get_ref()).await)
+    }
+
+    async fn commit_audit_head(
+        &self,
+        request: Request<wire::CommitAuditHeadRequest>,
+    ) -> Result<Response<wire::CommitAuditHeadResponse>, Status> {
+        let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
+        into_response(audit_logs::commit_head(&unsealed).await.map(|()| wire::CommitAuditHeadResponse {}))
     }
 
     async fn decommission(

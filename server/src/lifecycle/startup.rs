@@ -22,6 +22,7 @@ use crate::keystore::seal::{SealError, SealRecord, SealStore};
 use crate::keystore::storage_cipher::StorageCipher;
 use crate::lifecycle::peer_api::PeerService;
 use crate::node::Node;
+use crate::node::audit_logs::AuditLogs;
 use crate::node::clock_skew::ClockMonitor;
 use crate::node::fence::LeaseTracker;
 use crate::node::journal::RevocationJournal;
@@ -147,6 +148,7 @@ impl StartedRaft {
             activity,
             connected_agents: Arc::default(),
             audit,
+            audit_logs: AuditLogs::default(),
             supervisor: node.supervisor.scoped(stop.clone()),
             stop,
             tasks: TaskTracker::new(),
@@ -209,8 +211,8 @@ fn open_ca_keys(
 /// This creates the audit directory, which marks a node as having served a cluster. `init` must therefore call it only
 /// after writing `node.json`.
 pub(crate) async fn begin_audit(node: &Arc<Node>, id: NodeId) -> Result<audit_store::PartialAuditStore, StartupError> {
-    let (audit_dir, reserve) = (node.data_dir.join("audit"), node.config.audit.reserve_bytes);
-    Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&audit_dir, id, reserve)).await?)
+    let (dir, reserve, budget) = (node.data_dir.join("audit"), node.config.audit.reserve_bytes, node.config.audit.max_bytes);
+    Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&dir, id, reserve, budget)).await?)
 }
 
 /// Finishes opening the audit store, which must contain every record covered by the committed head in the local state.
@@ -224,8 +226,8 @@ async fn finish_audit(
     // Only this node's own log is checked. Replay from the last snapshot rebuilds the cluster log.
     let anchored: Vec<Head> =
         raft.state().state.state.audit_heads().into_iter().filter(|head| head.log == own_log).collect();
-    let observer = Box::new(move |first, events: &[audit::Event]| activity.observe(first, events));
-    Ok(run_blocking(move || partial.finish(&anchored, observer)).await?)
+    let observer: audit_store::Observer = Box::new(move |first, events: &[audit::Event]| activity.observe(first, events));
+    Ok(run_blocking(move || partial.finish(&anchored, Some(observer))).await?)
 }
 
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

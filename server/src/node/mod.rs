@@ -12,6 +12,7 @@
 //! - Clients: `connection_limits`, `rate_limits`, `connected_agents` and `authn_failures`.
 
 pub(crate) mod audit_handover;
+pub(crate) mod audit_logs;
 pub(crate) mod audit_signer;
 pub(crate) mod authn_failures;
 pub(crate) mod authority;

@@ -25,6 +25,7 @@ use crate::keystore::ca_keys::CaKeyStore;
 use crate::keystore::keyring::Keyring;
 use crate::keystore::seal::SealStore;
 use crate::keystore::storage_cipher::StorageCipher;
+use crate::node::audit_logs::AuditLogs;
 use crate::node::clock_skew::ClockMonitor;
 use crate::node::connected_agents::ConnectedAgents;
 use crate::node::fence::{GrantId, LeaseTracker};
@@ -84,6 +85,7 @@ pub(crate) struct UnsealedNode {
     /// The agents with a watch stream on this node.
     pub(crate) connected_agents: Arc<ConnectedAgents>,
     pub(crate) audit: AuditStore,
+    pub(crate) audit_logs: AuditLogs,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
     /// Supervises the tasks that must run until `stop`.

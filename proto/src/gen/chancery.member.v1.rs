@@ -311,14 +311,20 @@ pub struct FindAgentResponse {
     pub connected: bool,
 }
 /// Request for `MemberService.FetchAuditLeaves`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchAuditLeavesRequest {
     /// Index of the first leaf to return.
     #[prost(uint64, tag = "1")]
     pub start_index: u64,
-    /// Maximum number of leaves to return. Values above 1,000 are reduced to 1,000.
-    #[prost(uint32, tag = "2")]
-    pub max_count: u32,
+    /// Index after the last leaf to return.
+    #[prost(uint64, tag = "2")]
+    pub end_index: u64,
+    /// Name of the log.
+    #[prost(string, tag = "3")]
+    pub log: ::prost::alloc::string::String,
+    /// Size of the committed tree against which the caller verifies the leaves.
+    #[prost(uint64, tag = "4")]
+    pub tree_size: u64,
 }
 /// Response for `MemberService.FetchAuditLeaves`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -326,7 +332,22 @@ pub struct FetchAuditLeavesResponse {
     /// Consecutive leaves, truncated at 2 MiB.
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub leaves: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The concatenated subtree roots of the tree before the first leaf, largest first.
+    #[prost(bytes = "vec", tag = "2")]
+    pub start_peaks: ::prost::alloc::vec::Vec<u8>,
+    /// The concatenated hashes of the consistency proof from the tree that ends with the leaves to the committed tree.
+    #[prost(bytes = "vec", tag = "3")]
+    pub proof: ::prost::alloc::vec::Vec<u8>,
+    /// True if the node cannot give the proof, because its own copy is incomplete.
+    #[prost(bool, tag = "4")]
+    pub unproven: bool,
 }
+/// Request for `MemberService.CommitAuditHead`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitAuditHeadRequest {}
+/// Response for `MemberService.CommitAuditHead`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitAuditHeadResponse {}
 /// Request for `MemberService.Propose`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProposeRequest {
@@ -729,7 +750,7 @@ pub mod member_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Returns leaves of the `cluster` audit log to a node that is missing them.
+        /// Returns leaves of an audit log to a node that is missing them.
         pub async fn fetch_audit_leaves(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchAuditLeavesRequest>,
@@ -755,6 +776,36 @@ pub mod member_service_client {
                     GrpcMethod::new(
                         "chancery.member.v1.MemberService",
                         "FetchAuditLeaves",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Commits the current head of the node's audit log, and returns when it is committed.
+        pub async fn commit_audit_head(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CommitAuditHeadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CommitAuditHeadResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.member.v1.MemberService/CommitAuditHead",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.member.v1.MemberService",
+                        "CommitAuditHead",
                     ),
                 );
             self.inner.unary(req, path, codec).await
@@ -949,12 +1000,20 @@ pub mod member_service_server {
             tonic::Response<super::FindAgentResponse>,
             tonic::Status,
         >;
-        /// Returns leaves of the `cluster` audit log to a node that is missing them.
+        /// Returns leaves of an audit log to a node that is missing them.
         async fn fetch_audit_leaves(
             &self,
             request: tonic::Request<super::FetchAuditLeavesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::FetchAuditLeavesResponse>,
+            tonic::Status,
+        >;
+        /// Commits the current head of the node's audit log, and returns when it is committed.
+        async fn commit_audit_head(
+            &self,
+            request: tonic::Request<super::CommitAuditHeadRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CommitAuditHeadResponse>,
             tonic::Status,
         >;
         /// Proposes a command about the calling node, such as its status report or a new CA.
@@ -1506,6 +1565,52 @@ pub mod member_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchAuditLeavesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.member.v1.MemberService/CommitAuditHead" => {
+                    #[allow(non_camel_case_types)]
+                    struct CommitAuditHeadSvc<T: MemberService>(pub Arc<T>);
+                    impl<
+                        T: MemberService,
+                    > tonic::server::UnaryService<super::CommitAuditHeadRequest>
+                    for CommitAuditHeadSvc<T> {
+                        type Response = super::CommitAuditHeadResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CommitAuditHeadRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MemberService>::commit_audit_head(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CommitAuditHeadSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

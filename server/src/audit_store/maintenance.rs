@@ -60,7 +60,8 @@ impl AuditStore {
                 return true;
             }
             let Range { start, end } = segment.range();
-            let is_old = || older_than.is_some_and(|limit| record_time(&log.files, start).is_some_and(|time| time < limit));
+            let is_old =
+                || older_than.is_some_and(|limit| record_time(&log.files, start).is_some_and(|time| time < limit));
             start < end && (end <= log.files.pruned() || is_old())
         };
         let due = self.run_blocking(move |shared| Ok(shared.all_logs().into_iter().filter(is_due).collect::<Vec<_>>()));
@@ -77,7 +78,9 @@ impl AuditStore {
             let _guard = shared.lock_for_maintenance()?;
             for log in shared.all_logs() {
                 for segment in log.files.closed_segments() {
-                    if matches!(segment, Segment::Compressed(_)) && segment.path().try_exists().is_ok_and(|exists| !exists) {
+                    if matches!(segment, Segment::Compressed(_))
+                        && segment.path().try_exists().is_ok_and(|exists| !exists)
+                    {
                         tracing::error!(file = %segment.path().display(), "an audit log file was deleted");
                         log.files.remove(&segment).map_err(ReadError::io(segment.path()))?;
                     }
@@ -172,7 +175,9 @@ impl Shared {
     /// Stores the part of `chunk` that falls into a missing range which starts with it.
     pub(super) fn fill_gap(&self, files: &LogFiles, chunk: Chunk) -> io::Result<()> {
         let _guard = self.lock_for_maintenance().map_err(io::Error::other)?;
-        let Some(gap) = files.missing().into_iter().find(|gap| gap.contains(&chunk.start.size())) else { return Ok(()) };
+        let Some(gap) = files.missing().into_iter().find(|gap| gap.contains(&chunk.start.size())) else {
+            return Ok(());
+        };
         let range = chunk.start.size()..chunk.end().min(gap.end);
         let (mut start, mut leaves) = (chunk.start, chunk.leaves.into_iter());
         self.write_compressed(files, range, |block| {

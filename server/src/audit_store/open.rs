@@ -61,7 +61,8 @@ impl AuditStore {
         configure: impl FnOnce(&mut WriterOptions),
     ) -> Result<Self, OpenError> {
         let cluster_head = latest_head(committed, LogName::Cluster);
-        PartialAuditStore::begin_with(dir, node, &cluster_head, (reserve_bytes, None), configure)?.finish(committed, None)
+        PartialAuditStore::begin_with(dir, node, &cluster_head, (reserve_bytes, None), configure)?
+            .finish(committed, None)
     }
 }
 
@@ -108,7 +109,11 @@ impl PartialAuditStore {
         let disk_bytes = stats.f_blocks.saturating_mul(stats.f_frsize);
         let budget_bytes = budget_bytes.unwrap_or(disk_bytes / 100 * BUDGET_PERCENT_DEFAULT);
         if budget_bytes > disk_bytes {
-            tracing::warn!(budget_bytes, disk_bytes, "`audit.max_size` exceeds the size of the disk, which will fill up");
+            tracing::warn!(
+                budget_bytes,
+                disk_bytes,
+                "`audit.max_size` exceeds the size of the disk, which will fill up"
+            );
         }
         let reserve_bytes = reserve_bytes.unwrap_or(AUDIT_RESERVE_BYTES.min(disk_bytes / RESERVE_DIVISOR));
         let path = dir.join("reserve");
@@ -121,7 +126,8 @@ impl PartialAuditStore {
         let cluster = Log::open(&options, Some(&reserve), dir, cluster_head, None)?;
         let names = std::fs::read_dir(dir).map_err(OpenError::io(dir))?.flatten();
         let names = names.filter_map(|entry| LogName::parse(entry.file_name().to_str()?));
-        let copies = names.filter(|log| ![own, LogName::Cluster].contains(log)).map(|log| open_copy(&options, dir, log));
+        let copies =
+            names.filter(|log| ![own, LogName::Cluster].contains(log)).map(|log| open_copy(&options, dir, log));
         let copies = copies.collect::<Result<_, _>>()?;
         Ok(Self { dir: dir.to_owned(), own, options, reserve, budget_bytes, cluster, copies })
     }

@@ -7,8 +7,8 @@ use audit::{LogName, Record, has_context};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
-use types::{Action, Principal, Time};
 use types::limits::{AUDIT_BLOCK_RECORDS, AUDIT_SEARCH_RECORDS_MAX, PAGE_SIZE_MAX};
+use types::{Action, Principal, Time};
 
 use super::compressed::CompressedSegment;
 use super::error::ReadError;

@@ -67,7 +67,8 @@ impl Summary {
         let resource =
             query.resource_prefix.as_deref().and_then(|prefix| resource_prefixes(prefix.trim_end_matches('/')).last());
         let (action, outcome) = (query.action.map(|action| action.as_str()), query.outcome.map(|kind| kind.as_str()));
-        let required: Vec<u32> = [principal.as_deref(), resource, action, outcome].into_iter().flatten().map(term).collect();
+        let required: Vec<u32> =
+            [principal.as_deref(), resource, action, outcome].into_iter().flatten().map(term).collect();
         let is_candidate = |((earliest, latest), terms): (&(Time, Time), &Vec<u32>)| {
             query.from.is_none_or(|from| *latest >= from)
                 && query.until.is_none_or(|until| *earliest < until)

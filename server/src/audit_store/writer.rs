@@ -142,7 +142,12 @@ impl Writer {
     }
 
     /// Processes jobs until all senders are dropped. After each sync, updates `head` and calls `observer`.
-    pub(super) fn run(mut self, mut jobs: mpsc::Receiver<Job>, head: &watch::Sender<Head>, observer: Option<&Observer>) {
+    pub(super) fn run(
+        mut self,
+        mut jobs: mpsc::Receiver<Job>,
+        head: &watch::Sender<Head>,
+        observer: Option<&Observer>,
+    ) {
         let waker = wake_batch::waker();
         while let Some(job) = next_job(&mut jobs, &waker) {
             let mut batch = self.new_batch();
@@ -239,8 +244,7 @@ impl Writer {
             )));
         }
         if leaves.iter().any(|leaf| leaf.is_empty() || leaf.len() > AUDIT_LEAF_BYTES_MAX || leaf.contains(&b'\n')) {
-            return Err(self
-                .unavailable(format!("the leaves starting at record {first} include an invalid one")));
+            return Err(self.unavailable(format!("the leaves starting at record {first} include an invalid one")));
         }
         let already_stored = usize::try_from(size - first).unwrap_or(usize::MAX);
         for leaf in leaves.iter().skip(already_stored) {

@@ -5,10 +5,10 @@
 
 mod admin_expiry;
 mod audit_archive;
-mod audit_sinks;
 mod audit_copies;
 mod audit_recorder;
 mod audit_retention;
+mod audit_sinks;
 mod audit_threads;
 mod authn_failures;
 mod authority;
@@ -40,11 +40,11 @@ use backup_schedule::BackupScheduler;
 use peer_allowlist::PeerPinner;
 use root_key_rotation::RootKeyRotator;
 
-use crate::node::{Node, key_activity, quota};
 use crate::node::peer_discovery::PeerDiscovery;
 use crate::node::serving::CertificateRenewer;
 use crate::node::state_machine::MachineChannels;
 use crate::node::unsealed::UnsealedNode;
+use crate::node::{Node, key_activity, quota};
 
 /// Spawns the background tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
 pub(crate) fn start(

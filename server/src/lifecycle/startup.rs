@@ -211,7 +211,8 @@ fn open_ca_keys(
 /// This creates the audit directory, which marks a node as having served a cluster. `init` must therefore call it only
 /// after writing `node.json`.
 pub(crate) async fn begin_audit(node: &Arc<Node>, id: NodeId) -> Result<audit_store::PartialAuditStore, StartupError> {
-    let (dir, reserve, budget) = (node.data_dir.join("audit"), node.config.audit.reserve_bytes, node.config.audit.max_bytes);
+    let (dir, reserve, budget) =
+        (node.data_dir.join("audit"), node.config.audit.reserve_bytes, node.config.audit.max_bytes);
     Ok(run_blocking(move || audit_store::PartialAuditStore::begin(&dir, id, reserve, budget)).await?)
 }
 
@@ -226,7 +227,8 @@ async fn finish_audit(
     // Only this node's own log is checked. Replay from the last snapshot rebuilds the cluster log.
     let anchored: Vec<Head> =
         raft.state().state.state.audit_heads().into_iter().filter(|head| head.log == own_log).collect();
-    let observer: audit_store::Observer = Box::new(move |first, events: &[audit::Event]| activity.observe(first, events));
+    let observer: audit_store::Observer =
+        Box::new(move |first, events: &[audit::Event]| activity.observe(first, events));
     Ok(run_blocking(move || partial.finish(&anchored, Some(observer))).await?)
 }
 

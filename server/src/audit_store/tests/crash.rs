@@ -2,7 +2,7 @@
 
 use std::io;
 
-use types::limits::AUDIT_SEGMENT_BYTES;
+use types::limits::AUDIT_SEGMENT_BYTES_MAX;
 
 use super::*;
 use crate::audit_store::disk::LogFile;
@@ -54,7 +54,7 @@ struct SampleLog {
 async fn sample_log() -> SampleLog {
     let dir = tempfile::tempdir().expect("temp dir");
     // This disk does not preallocate, so the file length equals the bytes written.
-    let store = open_on(Arc::new(NoSyncDisk), dir.path(), &[], AUDIT_SEGMENT_BYTES).expect("opens");
+    let store = open_on(Arc::new(NoSyncDisk), dir.path(), &[], AUDIT_SEGMENT_BYTES_MAX).expect("opens");
     let mut starts = Vec::new();
     let mut heads = Vec::new();
     for n in 0..10 {
@@ -69,13 +69,13 @@ async fn sample_log() -> SampleLog {
 
 /// Recovers a log whose only segment contains `bytes`. The index is not involved.
 fn open_bytes(dir: &Path, bytes: &[u8], committed: &Head) -> Result<(Head, u64), OpenError> {
-    let path = crate::audit_store::files::segment_path(dir, 0);
+    let path = crate::audit_store::raw::RawSegment::path(dir, 0);
     std::fs::create_dir_all(dir).expect("creates directory");
     // Recreate the file, because some file systems sync a file that is truncated and rewritten.
     let _ = std::fs::remove_file(&path);
     std::fs::write(&path, bytes).expect("writes");
     let recovered = crate::audit_store::recover::recover(&NoSyncDisk, dir, committed)?;
-    assert_eq!(std::fs::metadata(&path).expect("file exists").len(), recovered.len);
+    assert_eq!(std::fs::metadata(&path).expect("file exists").len(), recovered.active.segment.len());
     Ok((recovered.tail.frontier.head(LOG), recovered.truncated_bytes))
 }
 
@@ -135,7 +135,7 @@ async fn trims_trailing_zeros_and_rejects_lost_log() {
     let empty = tempfile::tempdir().expect("temp dir");
     let error = open(empty.path(), &[head_at_ten]).expect_err("the directory is empty");
     assert!(matches!(error, OpenError::Truncated { local: 0, committed: 10, .. }), "{error}");
-    assert!(error.to_string().contains("join under a new id"), "{error}");
+    assert!(error.to_string().contains("chancery cluster replace"), "{error}");
 }
 
 #[tokio::test]
@@ -166,7 +166,7 @@ async fn preallocates_and_trims_segment_space() {
 }
 
 #[tokio::test]
-async fn rejects_gaps_between_segments() {
+async fn reports_missing_segments_and_rejects_a_short_log() {
     let dir = tempfile::tempdir().expect("temp dir");
     let store = open_small(dir.path(), &[], 2_000).expect("opens");
     fill(&store, 0, 40).await;
@@ -177,12 +177,18 @@ async fn rejects_gaps_between_segments() {
     let saved: Vec<Vec<u8>> = all.iter().map(|file| std::fs::read(file).expect("reads")).collect();
     let early = Head { size: 1, root: audit::leaf_hash(&event(0).into_record(LOG, 0).to_leaf()), log: LOG };
 
-    // Remove the first, a middle and the last segment in turn.
-    for (missing, committed) in [(0, early), (1, early), (all.len() - 1, head)] {
+    for missing in [0, 1] {
         std::fs::remove_file(&all[missing]).expect("removes");
-        assert!(open_small(dir.path(), &[committed], 2_000).is_err(), "file {missing}");
+        let store = open_small(dir.path(), &[head], 2_000).expect("opens without an old segment");
+        let [gap] = store.missing(LOG).try_into().expect("one gap");
+        let error = store.records(LOG, gap.start, 1).await.expect_err("the records are missing");
+        assert!(matches!(error, ReadError::Missing { start, end, .. } if gap == (start..end)), "{error}");
         std::fs::write(&all[missing], &saved[missing]).expect("restores");
     }
+    // The newest segment may be empty, so remove two.
+    all.iter().rev().take(2).for_each(|file| std::fs::remove_file(file).expect("removes"));
+    assert!(matches!(open_small(dir.path(), &[head], 2_000), Err(OpenError::Truncated { .. })));
+    all.iter().zip(&saved).for_each(|(file, bytes)| std::fs::write(file, bytes).expect("restores"));
     // Truncate the last record of a closed segment. It cannot be a torn write, because a later segment exists.
     std::fs::write(&all[1], &saved[1][..saved[1].len() - 1]).expect("cuts");
     assert!(matches!(open_small(dir.path(), &[early], 2_000), Err(OpenError::Damaged { .. })));
@@ -194,9 +200,9 @@ async fn rejects_gaps_between_segments() {
     fill(&store, 40, 1).await;
 }
 
-/// Regression test: startup time used to grow with the length of the cluster log.
+/// Regression test: startup time used to grow with the size of the history.
 #[tokio::test]
-async fn startup_reads_only_newest_cluster_segment() {
+async fn startup_reads_no_compressed_segment() {
     let dir = tempfile::tempdir().expect("temp dir");
     let store = open_small(dir.path(), &[], 2_000).expect("opens");
     let leaf = |n: u64| event(n).into_record(LogName::Cluster, n).to_leaf();
@@ -209,6 +215,7 @@ async fn startup_reads_only_newest_cluster_segment() {
             .await
             .expect("recorded");
     }
+    store.compress_closed().await.expect("compresses");
     drop(store);
     let all = segment_files(dir.path(), LogName::Cluster);
     assert!(all.len() >= 4);
@@ -221,7 +228,7 @@ async fn startup_reads_only_newest_cluster_segment() {
         .recorded()
         .await
         .expect("append succeeds");
-    assert!(store.verify(LogName::Cluster, Vec::new()).await.is_err(), "verify reads all segments");
+    assert!(verify(&store, LogName::Cluster, Vec::new()).await.is_err(), "verify reads all segments");
 }
 
 #[tokio::test]
@@ -236,7 +243,7 @@ async fn read_and_verify_detect_live_tampering() {
     tampered[at + 11] = b'5';
     std::fs::write(path, &tampered).expect("edits");
     for error in [
-        store.verify(LOG, Vec::new()).await.expect_err("found"),
+        verify(&store, LOG, Vec::new()).await.expect_err("found"),
         store.records(LOG, 4, 1).await.map(drop).expect_err("found"),
     ] {
         assert!(error.to_string().contains("damaged at record 4"), "{error}");

@@ -128,7 +128,7 @@ async fn records_share_sync_and_are_acknowledged_after() {
     }
     // While the first sync is blocked, a thousand more records queue up and none is acknowledged.
     appends.extend((1..=1_000).map(append));
-    while store.shared.logs[&LOG].queued() < 1_000 {
+    while store.shared.own.queued() < 1_000 {
         tokio::task::yield_now().await;
     }
     assert_eq!((acknowledged.load(Ordering::SeqCst), store.head(LOG).map(|head| head.size)), (0, Some(0)));
@@ -147,9 +147,11 @@ async fn issuance_records_wait_until_urgent_record_arrives() {
     let dir = tempfile::tempdir().expect("temp dir");
     let disk = FaultyDisk::default();
     let (syncs, disk) = (disk.syncs.clone(), Arc::new(disk) as Arc<dyn Disk>);
-    let with_long_delay = |writer: Writer| writer.with_issuance_delay(Duration::from_secs(600));
-    let store = AuditStore::open_with(dir.path(), NODE, &[], &disk, RESERVE_BYTES, with_long_delay).expect("opens");
-    let log = &store.shared.logs[&LOG];
+    let store = AuditStore::open_with(dir.path(), NODE, &[], Some(RESERVE_BYTES), |options| {
+        (options.disk, options.issuance_delay) = (disk, (Duration::from_secs(600), Duration::from_secs(600)));
+    });
+    let store = store.expect("opens");
+    let log = &store.shared.own;
     let submit =
         async |action| log.append_event(Box::new(Event { action, ..event(0) })).await.expect("queue has capacity");
     let (_guards, before) = ([store.track_issuance(), store.track_issuance()], syncs.load(Ordering::SeqCst));
@@ -212,7 +214,7 @@ async fn full_disk_fails_writes_then_recovers() {
     assert_eq!(store.reserve_left_bytes(), 0, "the reserve is exhausted before a write is refused");
     fill(&store, 4, 4).await;
     let head = store.head(LOG).expect("should be present");
-    assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_valid());
+    assert!(verify(&store, LOG, Vec::new()).await.expect("reads").is_valid());
     drop(store);
     assert_eq!(open(dir.path(), &[head]).expect("opens").head(LOG), Some(head));
 }
@@ -243,7 +245,7 @@ async fn failed_rotation_continues_in_current_segment() {
     fill(&store, 20, 20).await;
     assert!(files(dir.path()).len() > 1, "a new segment is created once there is space");
     let head = store.head(LOG).expect("should be present");
-    assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_valid());
+    assert!(verify(&store, LOG, Vec::new()).await.expect("reads").is_valid());
     drop(store);
     assert_eq!(open_small(dir.path(), &[head], 1_000).expect("opens").head(LOG), Some(head));
 }
@@ -256,7 +258,7 @@ async fn real_full_disk_exhausts_reserve_then_recovers() {
     let dir = tempfile::tempdir_in(&disk).expect("temp dir");
     let filler = dir.path().join("filler");
     std::fs::write(&filler, vec![0; 512 * 1_024]).expect("fills");
-    let store = AuditStore::open(dir.path(), NODE, &[], RESERVE_BYTES).expect("opens");
+    let store = AuditStore::open(dir.path(), NODE, &[], Some(RESERVE_BYTES)).expect("opens");
     assert_eq!(store.reserve_left_bytes(), RESERVE_BYTES);
     let long = Text::sanitize(&"x".repeat(2_000));
     let mut recorded = 0;
@@ -270,7 +272,7 @@ async fn real_full_disk_exhausts_reserve_then_recovers() {
     store.append(event(0)).await.expect("the log recovers without a restart");
     let head = store.head(LOG).expect("should be present");
     assert_eq!(head.size, recorded + 1);
-    assert!(store.verify(LOG, Vec::new()).await.expect("reads").is_valid());
+    assert!(verify(&store, LOG, Vec::new()).await.expect("reads").is_valid());
     drop(store);
     assert_eq!(open(dir.path(), &[head]).expect("opens").head(LOG), Some(head));
 }

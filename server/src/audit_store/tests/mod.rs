@@ -2,18 +2,19 @@
 
 mod crash;
 mod faults;
+mod retention;
 mod search;
 mod store;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use audit::{Event, Head, LogName, Text};
+use audit::verify::Verifier;
+use audit::{Event, Head, LogName, Report, Text};
 use types::{Action, NodeId, OperatorName, Principal, Time};
 
 use super::disk::{Disk, RealDisk};
-use super::writer::Writer;
-use super::{AuditStore, OpenError};
+use super::{AuditStore, OpenError, ReadError};
 
 const NODE: NodeId = NodeId(1);
 /// Two reserve chunks, so the third write to a full disk fails.
@@ -35,7 +36,7 @@ fn cluster_leaf(index: u64) -> Vec<u8> {
 }
 
 fn open(dir: &Path, committed: &[Head]) -> Result<AuditStore, OpenError> {
-    AuditStore::open(dir, NODE, committed, 0)
+    AuditStore::open(dir, NODE, committed, Some(0))
 }
 
 /// Opens a store whose segments rotate after `segment_bytes` bytes.
@@ -44,9 +45,22 @@ fn open_small(dir: &Path, committed: &[Head], segment_bytes: u64) -> Result<Audi
 }
 
 fn open_on(disk: Arc<dyn Disk>, dir: &Path, committed: &[Head], segment_bytes: u64) -> Result<AuditStore, OpenError> {
-    AuditStore::open_with(dir, NODE, committed, &disk, RESERVE_BYTES, |writer: Writer| {
-        writer.with_segment_bytes(segment_bytes)
+    AuditStore::open_with(dir, NODE, committed, Some(RESERVE_BYTES), |options| {
+        (options.disk, options.segment_bytes) = (disk, segment_bytes);
     })
+}
+
+/// Reads a whole log and verifies it against its own head and `heads`.
+async fn verify(store: &AuditStore, log: LogName, mut heads: Vec<Head>) -> Result<Report, ReadError> {
+    let head = store.head(log).expect("the log exists");
+    heads.push(head);
+    let (mut verifier, mut next) = (Verifier::new(log, &heads), 0);
+    while next < head.size {
+        let chunk = store.read(log, next, head.size, 10_000).await?;
+        chunk.leaves.iter().for_each(|leaf| verifier.push(leaf));
+        next = chunk.end();
+    }
+    Ok(verifier.finish())
 }
 
 /// Appends `count` events sequentially, starting at index `from`.

@@ -2,13 +2,15 @@
 
 use audit::{Detail, DetailValue, Outcome, Record};
 use types::Reason;
-use types::limits::AUDIT_INDEX_BLOCK;
+use types::limits::AUDIT_BLOCK_RECORDS;
 
 use super::*;
-use crate::audit_store::summary::{Summary, SummaryBuilder, summary_key};
-use crate::audit_store::{OutcomeKind, Query, ReadError};
+use crate::audit_store::files::Segment;
+use crate::audit_store::{OutcomeKind, Query};
 
-const COUNT: u64 = 2 * AUDIT_INDEX_BLOCK + 100;
+const COUNT: u64 = 2 * AUDIT_BLOCK_RECORDS + 100;
+/// The records before this index are in a compressed segment.
+const COMPRESSED: u64 = 2 * AUDIT_BLOCK_RECORDS + 30;
 /// Number of events in the cluster log, which is less than one block.
 const CLUSTER_COUNT: u64 = 200;
 
@@ -31,51 +33,26 @@ fn mixed_event(n: u64) -> Event {
         24 => Detail::new().with("context", DetailValue::Hmac([1; 32])),
         _ => Detail::new(),
     };
-    Event { outcome, resource, detail, ..Event::allowed(Time(10 * n), principal, Action::Decrypt) }
+    let action = if n == 301 { Action::Sign } else { Action::Decrypt };
+    Event { outcome, resource, detail, ..Event::allowed(Time(10 * n), principal, action) }
 }
 
 async fn populated_store(dir: &Path) -> AuditStore {
     let store = open(dir, &[]).expect("opens");
     let mut receipts = Vec::new();
     for n in 0..COUNT {
-        receipts.push(store.shared.logs[&LOG].append_event(Box::new(mixed_event(n))).await.expect("queued"));
+        if n == COMPRESSED {
+            store.shared.own.rotate(audit::Frontier::new()).await.expect("rotates");
+        }
+        receipts.push(store.shared.own.append_event(Box::new(mixed_event(n))).await.expect("queued"));
     }
     for receipt in receipts {
         receipt.recorded().await.expect("recorded");
     }
     let leaves = (0..CLUSTER_COUNT).map(|n| mixed_event(n * 3).into_record(LogName::Cluster, n).to_leaf()).collect();
     store.append_cluster(0, leaves).await.expect("queued").recorded().await.expect("recorded");
+    store.compress_closed().await.expect("compresses");
     store
-}
-
-/// Waits until the index has both full blocks of the node's log.
-async fn wait_until_indexed(store: &AuditStore) {
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(30);
-    while store.shared.index.verified_blocks(LOG) < 2 {
-        assert!(std::time::Instant::now() < deadline, "timed out waiting for the index");
-        let _ = store.shared.indexer_tx.try_send(crate::audit_store::indexer::IndexerMessage::Wake);
-        tokio::task::yield_now().await;
-    }
-}
-
-#[test]
-fn incremental_summary_equals_summary_from_records() {
-    let records: Vec<Record> = (0..3 * AUDIT_INDEX_BLOCK).map(|n| mixed_event(n).into_record(LOG, n)).collect();
-    let from_records = |block: u64| {
-        let first = usize::try_from(block * AUDIT_INDEX_BLOCK).expect("fits");
-        (block, Summary::from_records(&records[first..first + usize::try_from(AUDIT_INDEX_BLOCK).expect("fits")]))
-    };
-    let events: Vec<Event> = records.iter().map(|record| record.event.clone()).collect();
-    let mut builder = SummaryBuilder::new(LOG);
-    // Start in the middle of a block, as after a restart. The builder skips that block.
-    let (mut built, mut first) = (Vec::new(), 100);
-    for count in [1, 200, 300, 167].into_iter().cycle().take(12) {
-        let end = events.len().min(first + count);
-        built.extend(builder.add(first as u64, &events[first..end]));
-        first = end;
-    }
-    assert!(built == [from_records(1), from_records(2)]);
-    assert!(SummaryBuilder::new(LOG).add(0, &events) == [from_records(0), from_records(1), from_records(2)]);
 }
 
 fn queries() -> Vec<Query> {
@@ -92,6 +69,7 @@ fn queries() -> Vec<Query> {
         Query { resource_prefix: Some("namespaces/default/keys/key-3".to_owned()), log: Some(LOG), ..any.clone() },
         Query { from: Some(Time(2_990)), until: Some(Time(3_300)), ..any.clone() },
         Query { outcome: Some(OutcomeKind::Deny), ..any.clone() },
+        Query { action: Some(Action::Sign), ..any.clone() },
         Query { context: Some(CONTEXT), ..any.clone() },
         Query { context: Some(CONTEXT), principal: Some(operator("bob")), ..any.clone() },
         Query { outcome: Some(OutcomeKind::Fail), principal: Some(operator("bob")), until: Some(Time(4_000)), ..any },
@@ -114,6 +92,7 @@ fn expected(query: &Query) -> Vec<Record> {
                     };
                     parts(event.resource.as_str()).starts_with(&parts(prefix))
                 })
+                && query.action.is_none_or(|action| action == event.action)
                 && query.from.is_none_or(|from| event.at.0 >= from.0)
                 && query.until.is_none_or(|until| event.at.0 < until.0)
                 && query.outcome.is_none_or(|kind| kind.as_str() == event.outcome.as_str())
@@ -151,8 +130,6 @@ async fn assert_search_results(store: &AuditStore, label: &str) {
 async fn results_do_not_depend_on_index_state() {
     let dir = tempfile::tempdir().expect("temp dir");
     let store = populated_store(dir.path()).await;
-    assert_search_results(&store, "while the index is built").await;
-    wait_until_indexed(&store).await;
     assert_search_results(&store, "with an index").await;
 
     let index_dirs = || {
@@ -178,29 +155,18 @@ async fn results_do_not_depend_on_index_state() {
         let bytes = std::fs::read(&path).expect("reads");
         std::fs::write(path, &bytes[..bytes.len() / 2]).expect("damages");
     };
-    // A well-formed index of another log, which would hide records if it were trusted.
-    let foreign = |index: &Path| {
-        let db = sled::open(index).expect("opens");
-        let other: Vec<Record> = (0..AUDIT_INDEX_BLOCK).map(|n| event(n).into_record(LOG, n)).collect();
-        let key = summary_key(LOG, 0);
-        let bytes = Summary::from_records(&other).to_bytes(&key);
-        db.insert(key, bytes).expect("inserts");
-        db.flush().expect("flushes");
-    };
     let untouched = |_: &Path| {};
     type Damage<'a> = (&'a str, &'a dyn Fn(&Path));
-    let damages: [Damage<'_>; 5] = [
+    let damages: [Damage<'_>; 4] = [
         ("untouched", &untouched),
         ("deleted", &delete),
         ("garbage", &garbage),
         ("truncated", &truncate),
-        ("from another log", &foreign),
     ];
     let mut store = store;
     for (label, damage) in damages {
         store = reopen(store, damage);
         assert_search_results(&store, label).await;
-        wait_until_indexed(&store).await;
         assert_search_results(&store, &format!("{label}, rebuilt")).await;
     }
 }
@@ -209,13 +175,13 @@ async fn results_do_not_depend_on_index_state() {
 async fn corrupt_summary_triggers_rebuild() {
     let dir = tempfile::tempdir().expect("temp dir");
     let store = populated_store(dir.path()).await;
-    wait_until_indexed(&store).await;
-    let generation = store.shared.index.generation();
-    store.shared.index.insert_raw(&summary_key(LOG, 1), b"nonsense");
+    let Some(Segment::Compressed(segment)) = store.shared.own.files.segment_before(0) else { panic!("not compressed") };
+    let summary = store.shared.index.get(LOG, &segment).expect("compressing stores a summary");
+    let rare_action = Query { action: Some(Action::Sign), ..Query::default() };
+    assert_eq!(summary.candidates(&rare_action), [false, true, false], "the index rules out blocks");
+    store.shared.index.put_raw(LOG, &segment, b"nonsense");
     assert_search_results(&store, "planted").await;
-    assert!(store.shared.index.generation() > generation, "the index was reset");
-    wait_until_indexed(&store).await;
-    assert_search_results(&store, "corrupt summary, rebuilt").await;
+    assert_eq!(store.shared.index.get(LOG, &segment), Some(summary), "the search rebuilt the summary");
 }
 
 #[tokio::test]

@@ -1,11 +1,8 @@
 //! Tests appending, reading, subscribing, verifying and reopening.
 
 use audit::{Finding, Frontier};
-use futures::FutureExt as _;
-use types::limits::PAGE_SIZE_MAX;
 
 use super::*;
-use crate::audit_store::{Follower, ReadError};
 
 #[tokio::test]
 async fn records_survive_restart_and_verify() {
@@ -27,7 +24,7 @@ async fn records_survive_restart_and_verify() {
             assert_eq!(record, event(n).into_record(LOG, n));
         }
     }
-    let report = store.verify(LOG, vec![head]).await.expect("verifies");
+    let report = verify(&store, LOG, vec![head]).await.expect("verifies");
     assert!(report.is_valid(), "{report:?}");
     assert_eq!((report.head.size, report.uncommitted), (120, 0));
     let mut frontier = Frontier::new();
@@ -118,7 +115,7 @@ async fn cluster_log_accepts_replays_and_rejects_gaps() {
         .recorded()
         .await
         .expect("the log still accepts leaves");
-    let report = store.verify(LogName::Cluster, vec![head]).await.expect("reads");
+    let report = verify(&store, LogName::Cluster, vec![head]).await.expect("reads");
     assert!(report.is_valid(), "{report:?}");
     assert_eq!(report.head.size, 10);
 }
@@ -136,13 +133,13 @@ async fn lagging_cluster_log_opens_and_catches_up() {
     store.append_cluster(0, leaves(0..4)).await.expect("queued").recorded().await.expect("recorded");
     drop(store);
     // Tear the last record. Replay supplies it again.
-    let path = crate::audit_store::files::segment_path(&dir.path().join("cluster"), 0);
+    let path = crate::audit_store::raw::RawSegment::path(&dir.path().join("cluster"), 0);
     let bytes = std::fs::read(&path).expect("reads");
     std::fs::write(&path, &bytes[..bytes.len() - 1]).expect("cuts");
     let store = open(dir.path(), &committed).expect("a torn log opens");
     assert_eq!(store.head(LogName::Cluster).map(|head| head.size), Some(3));
     store.append_cluster(3, leaves(3..9)).await.expect("queued").recorded().await.expect("recorded");
-    assert!(store.verify(LogName::Cluster, committed.to_vec()).await.expect("reads").is_valid());
+    assert!(verify(&store, LogName::Cluster, committed.to_vec()).await.expect("reads").is_valid());
     drop(store);
     open(dir.path(), &committed).expect("the log has caught up with its head");
 }
@@ -157,7 +154,7 @@ async fn committed_head_detects_divergent_replay() {
         forked.push(&cluster_leaf(n + 1));
     }
     let head = forked.head(LogName::Cluster);
-    let report = store.verify(LogName::Cluster, vec![head]).await.expect("reads");
+    let report = verify(&store, LogName::Cluster, vec![head]).await.expect("reads");
     assert!(report.findings.contains(&Finding::ConflictingHeads { size: 4 }), "{report:?}");
     drop(store);
     assert!(matches!(open(dir.path(), &[head]), Err(OpenError::HeadMismatch { committed: 4, .. })));
@@ -177,18 +174,4 @@ async fn acknowledged_records_survive_unclean_shutdown() {
     }
     let after = open(copy.path(), &[store.head(LOG).expect("should be present")]).expect("opens");
     assert_eq!(after.head(LOG), store.head(LOG));
-}
-
-#[tokio::test]
-async fn follower_reads_backlog_larger_than_a_page_without_new_writes() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let store = open(dir.path(), &[]).expect("opens");
-    let mut follower = Follower::new(store.subscribe(LogName::Cluster).expect("the log exists"));
-    let leaves = (0..=PAGE_SIZE_MAX as u64).map(cluster_leaf).collect();
-    store.append_cluster(0, leaves).await.expect("queued").recorded().await.expect("recorded");
-    for expected in [PAGE_SIZE_MAX, 1] {
-        assert_eq!(tokio::time::timeout(std::time::Duration::from_secs(10), follower.wait()).await, Ok(true));
-        assert_eq!(follower.next_page(&store).await.expect("reads").len(), expected);
-    }
-    assert_eq!(follower.wait().now_or_never(), None, "no record is unread");
 }

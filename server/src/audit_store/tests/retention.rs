@@ -14,7 +14,10 @@ const SEGMENT_BYTES: u64 = 40_000;
 /// Returns the records `from..until` of [`COPY`].
 fn chunk(from: u64, until: u64) -> Chunk {
     let leaves = |range: std::ops::Range<u64>| range.map(|n| event(n).into_record(COPY, n).to_leaf()).collect();
-    Chunk { start: Chunk { start: Frontier::new(), leaves: leaves(0..from) }.end_frontier(), leaves: leaves(from..until) }
+    Chunk {
+        start: Chunk { start: Frontier::new(), leaves: leaves(0..from) }.end_frontier(),
+        leaves: leaves(from..until),
+    }
 }
 
 fn head(size: u64) -> Head {
@@ -159,7 +162,10 @@ async fn space_is_attributed_by_compressed_size() {
     let leaf = |n: u64| {
         let random = |salt: u8| DetailValue::Hmac(leaf_hash(&[&n.to_be_bytes()[..], &[salt]].concat()).0);
         let (namespace, detail) = match n % 8 {
-            0 => ("flood", ["a", "b", "c", "d", "e"].into_iter().zip(0..).fold(Detail::new(), |d, (k, i)| d.with(k, random(i)))),
+            0 => (
+                "flood",
+                ["a", "b", "c", "d", "e"].into_iter().zip(0..).fold(Detail::new(), |d, (k, i)| d.with(k, random(i))),
+            ),
             _ => ("shop", Detail::new()),
         };
         let resource = Text::sanitize(&format!("namespaces/{namespace}/keys/k"));

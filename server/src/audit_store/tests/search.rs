@@ -157,12 +157,8 @@ async fn results_do_not_depend_on_index_state() {
     };
     let untouched = |_: &Path| {};
     type Damage<'a> = (&'a str, &'a dyn Fn(&Path));
-    let damages: [Damage<'_>; 4] = [
-        ("untouched", &untouched),
-        ("deleted", &delete),
-        ("garbage", &garbage),
-        ("truncated", &truncate),
-    ];
+    let damages: [Damage<'_>; 4] =
+        [("untouched", &untouched), ("deleted", &delete), ("garbage", &garbage), ("truncated", &truncate)];
     let mut store = store;
     for (label, damage) in damages {
         store = reopen(store, damage);

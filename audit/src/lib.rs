@@ -22,6 +22,7 @@ pub mod proof;
 pub mod record;
 pub mod tenant;
 pub mod text;
+pub mod tiles;
 pub mod verify;
 
 pub use batch::{BatchItem, BatchSummary, format_version_counts, has_context};

@@ -372,6 +372,10 @@ actions! {
     ReportArchived = "AuditService"."ReportArchived", Mutate;
     /// Record that audit records were delivered to a sink. Called by the leader.
     ReportDelivered = "AuditService"."ReportDelivered", Mutate;
+    /// Prove that an audit log extends an earlier tree head.
+    GetConsistencyProof = "AuditService"."GetConsistencyProof", Read;
+    /// Read the raw leaves of an audit log, for export or verification.
+    ReadLeaves = "AuditService"."ReadLeaves", Read;
 }
 
 #[cfg(test)]

@@ -33,7 +33,10 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["agent run"], &[&["addr"]]),
     (&["agent health"], &[OUTPUT, &["timeout"]]),
     (&["svid fetch"], &[OUTPUT, &["timeout"]]),
-    (&["svid watch", "svid token", "svid validate", "backup keygen", "backup list --dir"], &[OUTPUT]),
+    (
+        &["svid watch", "svid token", "svid validate", "backup keygen", "backup list --dir", "audit verify --dir"],
+        &[OUTPUT],
+    ),
     (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
     (&["cluster set-addresses", "cluster recover"], &[OUTPUT]),
     (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),

@@ -18,7 +18,7 @@ pub(crate) const CLUSTER_LOG: &str = "cluster";
 
 /// Returns the number of records in the node's copy of the cluster audit log.
 pub(crate) async fn size(node: &Client) -> Result<u64, StepError> {
-    let heads = node.audit().get_heads(GetHeadsRequest {}).await?;
+    let heads = node.audit().get_heads(GetHeadsRequest::default()).await?;
     Ok(heads.local.iter().find(|head| head.log == CLUSTER_LOG).map_or(0, |head| head.size))
 }
 

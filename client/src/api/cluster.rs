@@ -2,8 +2,9 @@
 
 use proto::audit::v1::audit_service_client::AuditServiceClient;
 use proto::audit::v1::{
-    GetHeadsRequest, GetHeadsResponse, GetInclusionProofRequest, InclusionProof, ListRecordsRequest,
-    ListRecordsResponse, SearchRequest, SearchResponse, TailRequest, TailResponse,
+    ConsistencyProof, GetConsistencyProofRequest, GetHeadsRequest, GetHeadsResponse, GetInclusionProofRequest,
+    InclusionProof, ListRecordsRequest, ListRecordsResponse, ReadLeavesRequest, ReadLeavesResponse, SearchRequest,
+    SearchResponse, TailRequest, TailResponse,
 };
 use proto::cluster::v1::approval_service_client::ApprovalServiceClient;
 use proto::cluster::v1::backup_service_client::BackupServiceClient;
@@ -176,8 +177,12 @@ service! {
     stream tail(TailRequest) -> TailResponse = tail;
     /// Searches all logs, newest first.
     local search(SearchRequest) -> SearchResponse = search;
-    /// Returns the size and Merkle root of each log.
+    /// Returns the size, Merkle root and signed checkpoint of each log.
     local get_heads(GetHeadsRequest) -> GetHeadsResponse = get_heads;
     /// Returns a record with its inclusion proof.
     local get_inclusion_proof(GetInclusionProofRequest) -> InclusionProof = get_inclusion_proof;
+    /// Returns the proof that a log extends an earlier tree head.
+    local get_consistency_proof(GetConsistencyProofRequest) -> ConsistencyProof = get_consistency_proof;
+    /// Returns consecutive raw leaves of a log.
+    local read_leaves(ReadLeavesRequest) -> ReadLeavesResponse = read_leaves;
 }

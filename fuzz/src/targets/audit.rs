@@ -1,7 +1,10 @@
 //! Fuzz targets for offline audit verification: records, checkpoints, proofs and revocation journals.
 
 use ::audit::archive::{ArchiveObject, LEAF_BYTES_MAX, object_name, parse_object_name};
+use ::audit::manifest::Manifest;
+use ::audit::note::{NoteSigner, NoteVerifier};
 use ::audit::proof::{consistency_proof, inclusion_proof, verify_consistency, verify_inclusion};
+use ::audit::tiles;
 use ::audit::{
     Checkpoint, Event, Frontier, Hash, Head, JournalEvent, JournalLine, JournalPosition, JournalReader, LogName,
     Record, leaf_hash, salvage_journal, verify_journal, verify_log,
@@ -27,6 +30,29 @@ pub(super) const CHECKPOINT: Target = Target::new("audit-checkpoint", checkpoint
     ])
 })
 .tokens(&[b"\n", b"chancery/", b"=", b"+"]);
+
+/// A signed note, or the text form of its public key.
+pub(super) const NOTE: Target = Target::new("audit-note", note, || {
+    vec![note_signer().sign(MANIFEST_TEXT).into_bytes(), note_signer().verifier().to_string().into_bytes()]
+})
+.tokens(&[b"\n\n", b"\xe2\x80\x94 ", b"=", b"+"]);
+
+/// The text of a manifest.
+pub(super) const MANIFEST: Target = Target::new("audit-manifest", manifest, || text_seeds(&[MANIFEST_TEXT])).tokens(&[
+    b"\nlog ",
+    b"\ngap ",
+    b"node-",
+    b" lost",
+    b" unknown_tail",
+]);
+
+/// An export's entry bundle or `start` file.
+pub(super) const BUNDLE: Target = Target::new("audit-bundle", bundle, || {
+    text_seeds(&["\0\x02ab\0\0", "4\n47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=\n"])
+});
+
+const MANIFEST_TEXT: &str = "chancery audit manifest v1\ncluster 000102030405060708090a0b0c0d0e0f\ntime 1\n\
+                             log node-1 88 47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=\ngap node-1 0 40 pruned\n";
 
 /// Inclusion and consistency proofs for a known log. Only the correct proofs may verify.
 pub(super) const PROOF: Target = Target::new("audit-proof", proof, || {
@@ -82,6 +108,36 @@ fn leaf(input: &[u8]) {
     }
     let report = verify_log(LogName::Cluster, input.split(|byte| *byte == b'\n'), &[]);
     assert_eq!(report.is_valid(), report.first_bad_position().is_none());
+}
+
+fn note_signer() -> NoteSigner {
+    NoteSigner::for_cluster(ClusterId([1; 16]), &::crypto::Secret::from_bytes([1; 32])).unwrap()
+}
+
+fn note(input: &[u8]) {
+    let Some(text) = text(input) else { return };
+    if let Ok(opened) = note_signer().verifier().open(text) {
+        assert_eq!(opened, MANIFEST_TEXT, "opened a text that was never signed");
+    }
+    if let Ok(key) = text.parse::<NoteVerifier>() {
+        assert_eq!(key.to_string(), text);
+    }
+}
+
+fn manifest(input: &[u8]) {
+    let Some(text) = text(input) else { return };
+    let Ok(manifest) = Manifest::parse(text) else { return };
+    assert_eq!(manifest.to_string(), text);
+    assert!(Checkpoint::parse(text).is_err(), "a manifest is also a checkpoint");
+}
+
+fn bundle(input: &[u8]) {
+    if let Some(leaves) = tiles::decode_bundle(input) {
+        assert_eq!(tiles::encode_bundle(&leaves).as_deref(), Some(input));
+    }
+    if let Some(start) = text(input).and_then(tiles::parse_start) {
+        assert_eq!(tiles::format_start(&start).as_bytes(), input);
+    }
 }
 
 fn checkpoint(input: &[u8]) {

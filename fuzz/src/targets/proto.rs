@@ -40,7 +40,8 @@ messages! {
         UnsealRequest SealRequest AddSealRequest DeleteSealRequest RotateRootKeyRequest RecoverOperatorRequest SetPeerUnsealRequest ApproveUnsealRequest
         CreateNamespaceRequest UpdateNamespaceRequest ReleaseNamespaceRequest CreateBackupRequest EnrollOperatorRequest RevokeOperatorRequest
         GrantRoleRequest RevokeRoleRequest ListBindingsRequest;
-    audit: ListRecordsRequest TailRequest SearchRequest Record GetHeadsRequest GetInclusionProofRequest InclusionProof;
+    audit: ListRecordsRequest TailRequest SearchRequest Record GetHeadsRequest GetInclusionProofRequest InclusionProof
+        GetConsistencyProofRequest ReadLeavesRequest;
     member: HelloRequest HelloResponse ListMembersResponse ForwardRequest ForwardResponse FetchInitialRootKeyRequest FetchStagedRootKeyRequest UnsealPeerRequest
         RenewLeaseRequest RenewLeaseResponse AwaitAppliedRequest FetchAuditLeavesRequest FetchAuditLeavesResponse ProposeRequest ProposeResponse DecommissionRequest;
     workload: X509svidRequest X509svidResponse X509BundlesResponse JwtsvidRequest ValidateJwtsvidRequest;

@@ -68,7 +68,7 @@ pub struct Gap {
 /// Request for `AuditService.ListRecords`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRecordsRequest {
-    /// Log to read: `cluster` (the default), or `node-{n}` if the request is sent to that node.
+    /// Log to read: `cluster` (the default) or `node-{n}`.
     #[prost(string, tag = "1")]
     pub log: ::prost::alloc::string::String,
     /// Index of the first record to return.
@@ -204,7 +204,7 @@ pub struct SearchResponse {
 /// Request for `AuditService.GetInclusionProof`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetInclusionProofRequest {
-    /// Log to read: `cluster` (the default), or `node-{n}` if the request is sent to that node.
+    /// Log to read: `cluster` (the default) or `node-{n}`.
     #[prost(string, tag = "1")]
     pub log: ::prost::alloc::string::String,
     /// Index of the record.
@@ -224,9 +224,60 @@ pub struct InclusionProof {
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub hashes: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
+/// Request for `AuditService.GetConsistencyProof`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetConsistencyProofRequest {
+    /// Log to read: `cluster` (the default) or `node-{n}`.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// Size of the earlier tree.
+    #[prost(uint64, tag = "2")]
+    pub old_size: u64,
+    /// Size of the later tree.
+    #[prost(uint64, tag = "3")]
+    pub new_size: u64,
+}
+/// The proof that one Merkle tree extends another.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConsistencyProof {
+    /// Consistency path (RFC 9162 §2.1.4). Empty if the sizes are equal or the earlier tree is empty.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub hashes: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
+/// Request for `AuditService.ReadLeaves`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadLeavesRequest {
+    /// Log to read: `cluster` (the default) or `node-{n}`.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+    /// Index of the first leaf to return.
+    #[prost(uint64, tag = "2")]
+    pub start_index: u64,
+    /// Index after the last leaf to return. Required: take it from a tree head, because each call adds a record.
+    #[prost(uint64, tag = "3")]
+    pub end_index: u64,
+}
+/// Response for `AuditService.ReadLeaves`. Empty if the node has no record in the range.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadLeavesResponse {
+    /// Index of the first leaf. Greater than the requested index if records were skipped.
+    #[prost(uint64, tag = "1")]
+    pub start_index: u64,
+    /// The 32-byte roots of the perfect subtrees before the first leaf, largest first, concatenated.
+    #[prost(bytes = "vec", tag = "2")]
+    pub frontier: ::prost::alloc::vec::Vec<u8>,
+    /// Consecutive leaves. They may end before the requested range does.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub leaves: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
 /// Request for `AuditService.GetHeads`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetHeadsRequest {}
+pub struct GetHeadsRequest {
+    /// If true, every reachable node first commits its head and this node copies up to it, so that the response covers
+    /// all calls that have completed. Adds at most 2 seconds.
+    #[prost(bool, tag = "1")]
+    pub catch_up: bool,
+}
 /// The Merkle tree head of an audit log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TreeHead {
@@ -249,6 +300,42 @@ pub struct GetHeadsResponse {
     /// Tree heads committed through Raft, for the `cluster` log and the nodes' logs.
     #[prost(message, repeated, tag = "2")]
     pub committed: ::prost::alloc::vec::Vec<TreeHead>,
+    /// Signed checkpoint of each committed head, by log name (docs/spec/audit-export.md).
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub checkpoints: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Signed manifest of the committed heads and the cluster's gaps.
+    #[prost(string, tag = "4")]
+    pub manifest: ::prost::alloc::string::String,
+    /// Key that verifies the checkpoints and the manifest, in the C2SP signed-note format.
+    #[prost(string, tag = "5")]
+    pub public_key: ::prost::alloc::string::String,
+    /// The gaps of the manifest, and committed records that the responding node lacks.
+    #[prost(message, repeated, tag = "6")]
+    pub gaps: ::prost::alloc::vec::Vec<Gap>,
+    /// Index after the last archived record, by log name.
+    #[prost(btree_map = "string, uint64", tag = "7")]
+    pub archived_sizes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// Disk space that the responding node's audit logs use, in bytes.
+    #[prost(uint64, tag = "8")]
+    pub used_bytes: u64,
+    /// Disk space that they may use, in bytes.
+    #[prost(uint64, tag = "9")]
+    pub budget_bytes: u64,
+    /// A storage problem that an operator should act on. Empty if there is none.
+    #[prost(string, tag = "10")]
+    pub warning: ::prost::alloc::string::String,
+    /// IDs of the nodes that did not respond to `catch_up`. Their newest records may not be covered.
+    #[prost(uint64, repeated, tag = "11")]
+    pub unreachable_nodes: ::prost::alloc::vec::Vec<u64>,
+    /// ID of the responding node.
+    #[prost(uint64, tag = "12")]
+    pub node: u64,
 }
 /// Generated client implementations.
 pub mod audit_service_client {
@@ -264,8 +351,7 @@ pub mod audit_service_client {
     /// Reads the audit logs, which are append-only Merkle trees (RFC 6962).
     ///
     /// The `cluster` log records changes and is replicated to every node. Each node also has its own log, `node-{n}`, which
-    /// records all other requests that it serves. A node can return records only from the `cluster` log and from its own
-    /// log.
+    /// records all other requests that it serves. Every node stores a copy of every log.
     #[derive(Debug, Clone)]
     pub struct AuditServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -421,7 +507,7 @@ pub mod audit_service_client {
                 .insert(GrpcMethod::new("chancery.audit.v1.AuditService", "Search"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns the tree heads of the node's logs, and the tree heads committed through Raft.
+        /// Returns the tree heads of the node's copies, the signed heads committed through Raft, and the storage status.
         pub async fn get_heads(
             &mut self,
             request: impl tonic::IntoRequest<super::GetHeadsRequest>,
@@ -474,6 +560,63 @@ pub mod audit_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the proof that a log at one size extends the log at an earlier size. Fails with NOT_FOUND if the node does
+        /// not have the records in between.
+        pub async fn get_consistency_proof(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetConsistencyProofRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConsistencyProof>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.audit.v1.AuditService/GetConsistencyProof",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.audit.v1.AuditService",
+                        "GetConsistencyProof",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns about 2 MiB of consecutive leaves of one log, undecoded, for export and verification. Skips records at the
+        /// start of the range that were pruned or that this node lacks.
+        pub async fn read_leaves(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadLeavesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadLeavesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.audit.v1.AuditService/ReadLeaves",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.audit.v1.AuditService", "ReadLeaves"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -514,7 +657,7 @@ pub mod audit_service_server {
             &self,
             request: tonic::Request<super::SearchRequest>,
         ) -> std::result::Result<tonic::Response<super::SearchResponse>, tonic::Status>;
-        /// Returns the tree heads of the node's logs, and the tree heads committed through Raft.
+        /// Returns the tree heads of the node's copies, the signed heads committed through Raft, and the storage status.
         async fn get_heads(
             &self,
             request: tonic::Request<super::GetHeadsRequest>,
@@ -528,12 +671,29 @@ pub mod audit_service_server {
             &self,
             request: tonic::Request<super::GetInclusionProofRequest>,
         ) -> std::result::Result<tonic::Response<super::InclusionProof>, tonic::Status>;
+        /// Returns the proof that a log at one size extends the log at an earlier size. Fails with NOT_FOUND if the node does
+        /// not have the records in between.
+        async fn get_consistency_proof(
+            &self,
+            request: tonic::Request<super::GetConsistencyProofRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ConsistencyProof>,
+            tonic::Status,
+        >;
+        /// Returns about 2 MiB of consecutive leaves of one log, undecoded, for export and verification. Skips records at the
+        /// start of the range that were pruned or that this node lacks.
+        async fn read_leaves(
+            &self,
+            request: tonic::Request<super::ReadLeavesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadLeavesResponse>,
+            tonic::Status,
+        >;
     }
     /// Reads the audit logs, which are append-only Merkle trees (RFC 6962).
     ///
     /// The `cluster` log records changes and is replicated to every node. Each node also has its own log, `node-{n}`, which
-    /// records all other requests that it serves. A node can return records only from the `cluster` log and from its own
-    /// log.
+    /// records all other requests that it serves. Every node stores a copy of every log.
     #[derive(Debug)]
     pub struct AuditServiceServer<T> {
         inner: Arc<T>,
@@ -822,6 +982,97 @@ pub mod audit_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetInclusionProofSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.audit.v1.AuditService/GetConsistencyProof" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetConsistencyProofSvc<T: AuditService>(pub Arc<T>);
+                    impl<
+                        T: AuditService,
+                    > tonic::server::UnaryService<super::GetConsistencyProofRequest>
+                    for GetConsistencyProofSvc<T> {
+                        type Response = super::ConsistencyProof;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetConsistencyProofRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuditService>::get_consistency_proof(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetConsistencyProofSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.audit.v1.AuditService/ReadLeaves" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadLeavesSvc<T: AuditService>(pub Arc<T>);
+                    impl<
+                        T: AuditService,
+                    > tonic::server::UnaryService<super::ReadLeavesRequest>
+                    for ReadLeavesSvc<T> {
+                        type Response = super::ReadLeavesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadLeavesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AuditService>::read_leaves(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadLeavesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

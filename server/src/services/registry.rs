@@ -152,6 +152,8 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<audit::SearchRequest>().http("GET /v1/audit/records:search"),
     query::<audit::GetHeadsRequest>().http("GET /v1/audit/heads"),
     query::<audit::GetInclusionProofRequest>().http("GET /v1/audit/inclusionProof"),
+    query::<audit::GetConsistencyProofRequest>().http("GET /v1/audit/consistencyProof"),
+    query::<audit::ReadLeavesRequest>().http("GET /v1/audit/leaves"),
     server_streaming::<audit::TailRequest, _>(),
 ];
 

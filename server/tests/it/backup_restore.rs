@@ -264,7 +264,7 @@ async fn check_quarantine_and_release(client: &Client, old: &[u8]) {
 /// Checks that the cluster audit log continues from the backup without a gap.
 async fn check_audit(client: &Client) {
     use proto::audit::v1 as audit;
-    let heads = client.audit().get_heads(audit::GetHeadsRequest {}).await.expect("heads");
+    let heads = client.audit().get_heads(audit::GetHeadsRequest::default()).await.expect("heads");
     let head = heads.local.iter().find(|head| head.log == "cluster").expect("cluster log should have a tree head");
     let list = audit::ListRecordsRequest { log: "cluster".into(), start_index: 0, page_size: 1_000 };
     let records = client.audit().list(list).await.expect("lists").records;

@@ -1,11 +1,19 @@
 //! `chancery audit`: reads the audit logs and verifies them without trusting the nodes that store them.
 
+mod checkpoint;
+mod export;
+mod log_check;
+mod offline;
 mod prove;
 mod record_view;
+mod report;
 mod search;
+mod signed;
+mod status;
 mod tail;
 mod verify;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use audit::{Hash, Head as AuditHead, LogName};
@@ -15,6 +23,7 @@ use clap::Subcommand;
 use self::record_view::RecordView;
 use crate::context::Context;
 use crate::failure::Failure;
+use crate::output::note;
 
 /// Delay between polls of a node that has not caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,25 +41,43 @@ pub(crate) enum AuditCommand {
     Search(search::SearchArgs),
     /// Show an audit record with an inclusion proof that can be verified independently
     ///
-    /// With -o json, prints the record as it was hashed, the Merkle path from the record to the root, and the
-    /// checkpoint for that root (docs/spec/audit.md).
-    Prove {
-        /// Record number as printed by `tail` and `search`: 431, or node-1/431
-        #[arg(value_name = "RECORD", value_parser = prove::RecordId::parse)]
-        record: prove::RecordId,
+    /// With -o json, prints the record as it was hashed, the Merkle path from the record to the root, and the signed
+    /// checkpoint for that root (docs/spec/audit.md). With --checkpoint, prints a consistency proof instead.
+    Prove(prove::ProveArgs),
+    /// Verify all audit logs on all nodes, or an export or archive, against signed checkpoints
+    Verify(verify::VerifyArgs),
+    /// Show the size of each log, what was pruned and archived, and the disk use
+    Status,
+    /// Print the public key that verifies checkpoints, exports and archives
+    PublicKey,
+    /// Print a signed statement of all logs, to keep outside the cluster for `audit verify --checkpoint`
+    Checkpoint(checkpoint::CheckpointArgs),
+    /// Download all retained records into a directory that can be verified offline (C2SP tlog-tiles)
+    Export {
+        /// Directory to create; it must be empty if it exists
+        #[arg(long, value_name = "DIR")]
+        out: PathBuf,
     },
-    /// Verify all audit logs on all nodes against the tree heads committed through Raft
-    Verify,
 }
 
 /// Runs an `audit` subcommand.
 pub(crate) async fn run(command: AuditCommand, context: &Context) -> Result<(), Failure> {
-    let client = context.client().await?;
     match command {
-        AuditCommand::Tail(args) => tail::run(args, &client, context).await,
-        AuditCommand::Search(args) => search::run(args, &client, context).await,
-        AuditCommand::Prove { record } => prove::run(record, &client, context).await,
-        AuditCommand::Verify => verify::run(&client, context).await,
+        AuditCommand::Tail(args) => tail::run(args, &context.client().await?, context).await,
+        AuditCommand::Search(args) => search::run(args, &context.client().await?, context).await,
+        AuditCommand::Prove(args) => prove::run(args, &context.client().await?, context).await,
+        AuditCommand::Verify(args) => verify::run(args, context).await,
+        AuditCommand::Status => status::run(&context.client().await?, context).await,
+        AuditCommand::PublicKey => checkpoint::public_key(&context.client().await?, context).await,
+        AuditCommand::Checkpoint(args) => checkpoint::run(args, &context.client().await?, context).await,
+        AuditCommand::Export { out } => export::run(&out, &context.client().await?, context).await,
+    }
+}
+
+/// Names the nodes whose newest records the heads may not cover.
+fn warn_unreachable(heads: &signed::Heads) {
+    for node in &heads.response.unreachable_nodes {
+        note(&format!("warning: {} did not respond, so its newest records may not be included", types::NodeId(*node)));
     }
 }
 

@@ -1,20 +1,34 @@
-//! `chancery audit prove`: fetches and verifies an inclusion proof for an audit record.
+//! `chancery audit prove`: fetches and verifies an inclusion proof for a record, or a consistency proof for a log.
 
-use std::time::Instant;
+use std::path::{Path, PathBuf};
 
-use audit::proof::verify_inclusion;
-use audit::{Hash, Head as AuditHead, LogName, leaf_hash};
-use chancery_client::Client;
-use chancery_client::proto::audit::v1::{GetHeadsRequest, GetHeadsResponse, GetInclusionProofRequest, InclusionProof};
+use audit::proof::{verify_consistency, verify_inclusion};
+use audit::{Hash, LogName, leaf_hash};
+use chancery_client::proto::audit::v1::{GetConsistencyProofRequest, GetInclusionProofRequest};
+use chancery_client::{Client, Error};
+use clap::Args;
 use serde::Serialize;
-use types::Reason;
 
-use super::{CATCH_UP_POLL_INTERVAL, RecordView, parse_head};
+use super::RecordView;
+use super::signed::{Heads, file_failure, open_checkpoint, open_manifest, read_note, skip_gaps};
 use crate::context::Context;
-use crate::context::all_nodes::{MISSING_HINT, Nodes};
+use crate::context::all_nodes::Nodes;
 use crate::exit::Exit;
-use crate::failure::Failure;
-use crate::output::Show;
+use crate::failure::{Failure, is_request_error};
+use crate::output::Show as _;
+
+const ARCHIVE_HINT: &str = "if the records were archived, use `chancery audit verify --dir` on the archive";
+
+/// Arguments of `audit prove`.
+#[derive(Args, Debug)]
+pub(crate) struct ProveArgs {
+    /// Record number as printed by `tail` and `search`: 431, or node-1/431
+    #[arg(value_name = "RECORD", value_parser = RecordId::parse, required_unless_present = "checkpoint")]
+    record: Option<RecordId>,
+    /// Prove instead that a log still extends this earlier output of `audit checkpoint --log`
+    #[arg(long, value_name = "FILE", conflicts_with = "record")]
+    checkpoint: Option<PathBuf>,
+}
 
 /// A record's log and index, as printed by `tail` and `search`: `#431` for the cluster log, `#node-1/431` for a node's
 /// log.
@@ -36,98 +50,127 @@ impl RecordId {
 }
 
 #[derive(Serialize)]
-struct ProofView {
+struct InclusionView {
     record: RecordView,
     /// The hashed form of the record: one line of JSON.
     leaf: String,
-    /// The checkpoint, as three lines: log, size and root hash.
-    checkpoint: String,
+    index: u64,
     /// The Merkle path in base64, from the leaf's sibling up to the root.
     hashes: Vec<String>,
-    #[serde(skip)]
-    summary: String,
+    /// The signed checkpoint.
+    checkpoint: String,
 }
 
-impl Show for ProofView {
-    fn text(&self) -> String {
-        format!("{}\n{}", self.record.text(), self.summary)
+#[derive(Serialize)]
+struct ConsistencyView {
+    old_checkpoint: String,
+    checkpoint: String,
+    /// The proof in base64 (RFC 9162 §2.1.4).
+    hashes: Vec<String>,
+}
+
+/// Runs `audit prove`.
+pub(super) async fn run(args: ProveArgs, client: &Client, context: &Context) -> Result<(), Failure> {
+    match (args.record, args.checkpoint) {
+        (Some(record), _) => prove_inclusion(record, client, context).await,
+        (None, Some(path)) => prove_consistency(&path, client, context).await,
+        (None, None) => Err(Failure::new(Exit::Usage, "pass a record number or `--checkpoint`")),
     }
 }
 
-/// Requests an inclusion proof against the latest committed head from a node that stores the log, and verifies it
-/// locally.
-pub(super) async fn run(record_id: RecordId, client: &Client, context: &Context) -> Result<(), Failure> {
-    let nodes: Vec<_> = Nodes::connect(client, context).await.reached.into_iter().map(|node| node.client).collect();
-    let started = Instant::now();
-    let (committed, responses) = loop {
-        let mut responses = Vec::new();
-        for node_client in &nodes {
-            responses
-                .extend(node_client.audit().get_heads(GetHeadsRequest {}).await.ok().map(|heads| (node_client, heads)));
-        }
-        match latest_committed_head(record_id, &responses) {
-            Some(committed) => break (committed, responses),
-            // A committed head normally covers a new record within about a second.
-            None if started.elapsed() < context.timeout() => tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await,
-            None => return Err(record_not_found(record_id)),
-        }
-    };
-    let request =
-        GetInclusionProofRequest { log: record_id.log.to_string(), index: record_id.index, log_size: committed.size };
-    for (node_client, heads) in &responses {
-        if !heads.local.iter().filter_map(parse_head).any(|local| local.log == record_id.log) {
-            continue;
-        }
-        match node_client.audit().get_inclusion_proof(request.clone()).await {
-            Ok(proof) => return context.print(&verify_proof(record_id, committed, proof, client)?),
-            // This node is lagging, so try the next one.
-            Err(error) if error.reason() == Some(Reason::NotFound) => {}
-            Err(error) => return Err(error.into()),
-        }
+async fn prove_inclusion(record_id: RecordId, client: &Client, context: &Context) -> Result<(), Failure> {
+    let RecordId { log, index } = record_id;
+    let heads = Heads::fetch(client).await?;
+    let (head, checkpoint) = heads.checkpoint(log)?;
+    if let Some(gap) = heads.manifest.gaps.iter().find(|gap| gap.log == log && (gap.start..gap.end).contains(&index)) {
+        return Err(Failure::new(Exit::NotFound, format!("cannot prove record {index}: {gap}")).hint(ARCHIVE_HINT));
     }
-    let message = format!("no reachable node has the log `{}`", record_id.log);
-    Err(Failure::new(Exit::Unavailable, message).hint(MISSING_HINT))
-}
-
-/// Returns the latest committed head that includes the record.
-fn latest_committed_head(record_id: RecordId, responses: &[(&Client, GetHeadsResponse)]) -> Option<AuditHead> {
-    let committed = responses.iter().flat_map(|(_, heads)| &heads.committed).filter_map(parse_head);
-    committed.filter(|head| head.log == record_id.log && head.size > record_id.index).max_by_key(|head| head.size)
-}
-
-fn record_not_found(record_id: RecordId) -> Failure {
-    let message = format!("log `{}` has no committed record {}", record_id.log, record_id.index);
-    Failure::new(Exit::NotFound, message).hint("chancery audit search")
-}
-
-fn verify_proof(
-    record_id: RecordId,
-    committed: AuditHead,
-    proof: InclusionProof,
-    client: &Client,
-) -> Result<ProofView, Failure> {
-    let hashes = proof.hashes.iter().map(|hash| <[u8; 32]>::try_from(hash.as_slice()).map(Hash));
-    let hashes = hashes.collect::<Result<Vec<_>, _>>().unwrap_or_default();
-    let record = proof.record.unwrap_or_default();
-    if !verify_inclusion(leaf_hash(&record.leaf), record_id.index, &committed, &hashes) {
-        let message =
-            format!("the inclusion proof from log `{}` for record {} is invalid", record_id.log, record_id.index);
+    if index >= head.size {
+        let message = format!("log `{log}` has no committed record {index}");
+        return Err(Failure::new(Exit::NotFound, message).hint("chancery audit search"));
+    }
+    let proof = ask_any_node(client, context, move |node: Client| async move {
+        let request = GetInclusionProofRequest { log: log.to_string(), index, log_size: head.size };
+        node.audit().get_inclusion_proof(request).await
+    })
+    .await?;
+    let (record, hashes) = (proof.record.unwrap_or_default(), parse_hashes(&proof.hashes));
+    if !verify_inclusion(leaf_hash(&record.leaf), index, &head, &hashes) {
+        let message = format!("the inclusion proof from log `{log}` for record {index} is invalid");
         return Err(Failure::new(Exit::Unverified, message).hint("chancery audit verify"));
     }
-    let summary = format!(
-        "verified as record {} of the first {} in log `{}`; committed root: {}",
-        record_id.index,
-        committed.size,
-        record_id.log,
-        committed.root.to_base64()
+    let leaf = String::from_utf8_lossy(&record.leaf).into_owned();
+    let view = InclusionView { record: RecordView::from(record), leaf, index, hashes: to_base64(&hashes), checkpoint };
+    let text = format!(
+        "{}\nverified as record {index} of the first {} in log `{log}`; committed root: {}",
+        view.record.text(),
+        head.size,
+        head.root.to_base64()
     );
-    Ok(ProofView {
-        leaf: String::from_utf8_lossy(&record.leaf).into_owned(),
-        checkpoint: committed.checkpoint(client.trust_document().statement().cluster_id).to_string(),
-        hashes: hashes.iter().map(|hash| hash.to_base64()).collect(),
-        record: RecordView::from(record),
-        summary,
-    })
+    context.print_as(&view, &text)
+}
+
+async fn prove_consistency(path: &Path, client: &Client, context: &Context) -> Result<(), Failure> {
+    let old_checkpoint = read_note(path).map_err(|error| file_failure("read", path, &error))?;
+    let (heads, file) = (Heads::fetch(client).await?, path.display());
+    if open_manifest(&old_checkpoint, &heads.key).is_ok() {
+        let hint = "use `chancery audit verify --checkpoint`, or save one log with `chancery audit checkpoint --log`";
+        return Err(Failure::new(Exit::Invalid, format!("`{file}` covers all logs, but a proof covers one")).hint(hint));
+    }
+    let old = open_checkpoint(&old_checkpoint, &heads.key)
+        .map_err(|reason| Failure::new(Exit::Unverified, format!("cannot verify `{file}`: {reason}")))?;
+    let (log, old_size) = (old.log, old.size);
+    let new_size = heads.manifest.head(log).map_or(0, |head| head.size);
+    if old_size > new_size {
+        let message = format!("rollback: `{file}` covers {old_size} records of log `{log}`, which now has {new_size}");
+        return Err(Failure::new(Exit::Unverified, message));
+    }
+    let (new, checkpoint) = heads.checkpoint(log)?;
+    let hashes = if old_size == 0 || old_size == new_size {
+        Vec::new()
+    } else if old_size < skip_gaps(&heads.manifest.gaps, log, 0) {
+        let message = format!("cannot prove consistency: the records of log `{log}` that follow `{file}` were pruned");
+        return Err(Failure::new(Exit::NotFound, message).hint(ARCHIVE_HINT));
+    } else {
+        let proof = ask_any_node(client, context, move |node: Client| async move {
+            let request = GetConsistencyProofRequest { log: log.to_string(), old_size, new_size };
+            node.audit().get_consistency_proof(request).await
+        })
+        .await?;
+        parse_hashes(&proof.hashes)
+    };
+    if !verify_consistency(&old, &new, &hashes) {
+        let message = format!("log `{log}` is not consistent with `{file}`: history was rewritten");
+        return Err(Failure::new(Exit::Unverified, message).hint("chancery audit verify"));
+    }
+    let text = format!("verified that the {new_size} records of log `{log}` begin with the {old_size} in `{file}`");
+    context.print_as(&ConsistencyView { old_checkpoint, checkpoint, hashes: to_base64(&hashes) }, &text)
+}
+
+/// Makes a call, and repeats it on the other nodes if the first one cannot answer, as when it lacks the records.
+async fn ask_any_node<T, F>(client: &Client, context: &Context, call: impl Fn(Client) -> F) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    let error = match call(client.clone()).await {
+        Err(error) if !is_request_error(&error) => error,
+        result => return result.map_err(Failure::from),
+    };
+    for node in Nodes::connect(client, context).await.reached {
+        if let Ok(response) = call(node.client).await {
+            return Ok(response);
+        }
+    }
+    Err(error.into())
+}
+
+/// Drops malformed hashes, so that the proof fails verification.
+fn parse_hashes(hashes: &[Vec<u8>]) -> Vec<Hash> {
+    hashes.iter().filter_map(|hash| <[u8; 32]>::try_from(hash.as_slice()).ok()).map(Hash).collect()
+}
+
+fn to_base64(hashes: &[Hash]) -> Vec<String> {
+    hashes.iter().map(|hash| hash.to_base64()).collect()
 }
 
 #[cfg(test)]

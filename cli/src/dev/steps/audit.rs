@@ -25,19 +25,12 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     let heads = collect_heads(cluster).await?;
     let (mut count, mut gaps, mut logs) = (0, 0, 0);
     let mut rotations = Rotations::default();
-    let mut verified: Vec<LogName> = Vec::new();
-    for node in &cluster.nodes {
-        let client = cluster.node_client(node)?;
-        for log in local_heads(&client).await?.into_iter().map(|head| head.log) {
-            // Every node has a copy of the cluster-wide audit log. Reading one copy is enough, because it is checked
-            // against the tree heads of all nodes.
-            if verified.contains(&log) {
-                continue;
-            }
-            let report = verify(&client, log, &heads, &mut rotations).await?;
-            verified.push(log);
-            (count, gaps, logs) = (count + report.head.size, gaps + report.gaps, logs + 1);
-        }
+    // Every node has a copy of every log. Reading one copy is enough, because it is checked against the tree heads of
+    // all nodes.
+    let client = cluster.first_node_client()?;
+    for copy in wait_for_copies(&client, &heads).await? {
+        let report = verify(&client, copy.log, &heads, &mut rotations).await?;
+        (count, gaps, logs) = (count + report.head.size, gaps + report.gaps, logs + 1);
     }
     StepError::ensure(logs == cluster.nodes.len() + 1, || {
         format!("expected one log per node plus the cluster log, found {logs}")
@@ -53,7 +46,7 @@ async fn collect_heads(cluster: &mut DevCluster) -> Result<Vec<Head>, StepError>
         cluster.check_running()?;
         let mut heads = Vec::new();
         for node in &cluster.nodes {
-            let response = cluster.node_client(node)?.audit().get_heads(GetHeadsRequest {}).await?;
+            let response = cluster.node_client(node)?.audit().get_heads(GetHeadsRequest::default()).await?;
             let node_heads = response.local.iter().filter(|head| head.log != records::CLUSTER_LOG);
             let is_committed = |log: &str| response.committed.iter().any(|head| head.log == log && head.size > 0);
             if let Some(head) = node_heads.into_iter().find(|head| !is_committed(&head.log)) {
@@ -68,8 +61,19 @@ async fn collect_heads(cluster: &mut DevCluster) -> Result<Vec<Head>, StepError>
     .await
 }
 
-async fn local_heads(client: &Client) -> Result<Vec<Head>, StepError> {
-    client.audit().get_heads(GetHeadsRequest {}).await?.local.iter().map(parse_head).collect()
+/// Waits until the node's copies reach all of `heads`, then returns their tree heads.
+async fn wait_for_copies(client: &Client, heads: &[Head]) -> Result<Vec<Head>, StepError> {
+    poll_until(COMMIT_TIMEOUT, async || {
+        let response = client.audit().get_heads(GetHeadsRequest { catch_up: true }).await?;
+        let copies = response.local.iter().map(parse_head).collect::<Result<Vec<Head>, StepError>>()?;
+        let behind =
+            heads.iter().find(|head| !copies.iter().any(|copy| copy.log == head.log && copy.size >= head.size));
+        Ok(match behind {
+            Some(head) => PollResult::Pending(format!("the first node lacks records of log {}", head.log)),
+            None => PollResult::Ready(copies),
+        })
+    })
+    .await
 }
 
 fn parse_head(head: &wire::TreeHead) -> Result<Head, StepError> {

@@ -171,7 +171,7 @@ async fn check_audit_roots_agree(cluster: &Cluster) -> Result<(), BoxError> {
     let agreed = wait_until("all nodes to agree on the cluster audit log root", async || {
         tree_heads.clear();
         for client in &cluster.clients.per_node {
-            let Ok(heads) = client.audit().get_heads(audit::GetHeadsRequest {}).await else { return false };
+            let Ok(heads) = client.audit().get_heads(audit::GetHeadsRequest::default()).await else { return false };
             let cluster_head = |heads: &[audit::TreeHead]| {
                 heads.iter().find(|head| head.log == "cluster").map(|head| (head.size, head.root.clone()))
             };

@@ -43,7 +43,7 @@ async fn each_request_writes_exactly_one_audit_record() {
         assert_eq!(search(&client, "operators/worker").await, records, "every node should find the same records");
         let last_index = records.iter().filter(|record| record.log == node_log).map(|record| record.index).max();
         wait_until("the node's tree head to be committed", async || {
-            let heads = client.audit().get_heads(wire::GetHeadsRequest {}).await.expect("heads");
+            let heads = client.audit().get_heads(wire::GetHeadsRequest::default()).await.expect("heads");
             max_log_size(&heads.committed, &node_log) > last_index.expect("each node should have served requests")
         })
         .await;
@@ -226,7 +226,7 @@ async fn search(client: &Client, principal: &str) -> Vec<wire::Record> {
 
 /// Reads an entire log and verifies it against every tree head that the node reports.
 async fn read_and_verify_log(client: &Client, log: &str) -> Report {
-    let heads = client.audit().get_heads(wire::GetHeadsRequest {}).await.expect("heads");
+    let heads = client.audit().get_heads(wire::GetHeadsRequest::default()).await.expect("heads");
     let heads: Vec<Head> = heads.local.iter().chain(&heads.committed).map(head).collect();
     let mut leaves = Vec::new();
     loop {

@@ -82,7 +82,7 @@ async fn cluster_wide_commands_report_unreachable_nodes() {
     let learner = join_learner(&mut cluster).await;
     let first = cluster.nodes[0].api_address().to_string();
     let output = run(&cluster, &["audit", "verify", "--addr", &first], 0);
-    assert!(output.contains("4 of 4 logs verified"), "{output}");
+    assert!(output.contains("6 of 6 logs verified"), "{output}");
 
     // Simulate a port forward: node-2 is not reachable at its advertised address.
     cluster.nodes[learner].stop();
@@ -103,7 +103,7 @@ async fn cluster_wide_commands_report_unreachable_nodes() {
     assert!(!output.contains("passphrase") && output.contains("--addr: node-2"), "{output}");
 
     // The commands succeed when given a working address for each node.
-    assert!(run(&cluster, &["audit", "verify"], 0).contains("4 of 4 logs verified"));
+    assert!(run(&cluster, &["audit", "verify"], 0).contains("6 of 6 logs verified"));
     run(&cluster, &[&add[..], &["--node", "3"]].concat(), 3);
     run(&cluster, &[&add[..], &["--node", "2"]].concat(), 0);
     assert_eq!(run(&cluster, &["seal", "status"], 0).matches("passphrase").count(), 1);
@@ -153,7 +153,7 @@ async fn ca_rotation_waits_for_bundle_endpoint_consumers() {
     let client = cluster.client().await;
     // Wait until an audit tree head written after the restart is committed. The same node report also announces the
     // bundle endpoint.
-    let heads = async || client.audit().get_heads(audit::GetHeadsRequest {}).await.expect("heads");
+    let heads = async || client.audit().get_heads(audit::GetHeadsRequest::default()).await.expect("heads");
     let size = |heads: &[audit::TreeHead]| heads.iter().find(|head| head.log == "node-1").map_or(0, |head| head.size);
     let local_size = size(&heads().await.local);
     wait_until("a node report after the restart", async || size(&heads().await.committed) > local_size).await;

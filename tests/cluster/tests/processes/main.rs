@@ -8,6 +8,7 @@
 mod admin_restrictions;
 mod agent_process;
 mod api_tls;
+mod audit_export;
 mod audit_log;
 mod backup_restore;
 mod baseline;

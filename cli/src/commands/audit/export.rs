@@ -1,0 +1,261 @@
+//! `chancery audit export`: downloads all logs into a directory in the C2SP tlog-tiles format.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use audit::archive::MANIFEST_NAME;
+use audit::tiles::{self, TileBuilder};
+use audit::{Chunk, Frontier, Gap, GapCause, Head, LogName};
+use chancery_client::Client;
+use serde::Serialize;
+
+use super::report::serialize_gaps;
+use super::signed::{Heads, file_failure, read_leaves, skip_gaps};
+use super::{CATCH_UP_POLL_INTERVAL, offline, warn_unreachable};
+use crate::context::Context;
+use crate::context::all_nodes::Nodes;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::{Show, printable};
+
+/// How often to start again from a new manifest, because records were pruned before they were read. Each attempt keeps
+/// the logs that the previous ones downloaded.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// Writes the bundles and hash tiles of one log. It holds at most one bundle in memory.
+pub(super) struct LogWriter {
+    dir: PathBuf,
+    start: u64,
+    builder: TileBuilder,
+    bundle: Vec<Vec<u8>>,
+}
+
+#[derive(Serialize)]
+struct ExportView {
+    dir: String,
+    logs: usize,
+    records: u64,
+    public_key: String,
+    #[serde(serialize_with = "serialize_gaps")]
+    gaps: Vec<Gap>,
+}
+
+impl Show for ExportView {
+    fn text(&self) -> String {
+        let summary = format!("exported {} records of {} logs to {}", self.records, self.logs, self.dir);
+        let gaps = self.gaps.iter().map(|gap| format!("gap: {gap}"));
+        std::iter::once(summary).chain(gaps).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Runs `audit export`. The files are written to a temporary directory, verified, and then renamed to `out`.
+pub(super) async fn run(out: &Path, client: &Client, context: &Context) -> Result<(), Failure> {
+    let target = resolve_target(out)?;
+    let parent = target.parent().unwrap_or(&target);
+    let staging = tempfile::Builder::new().prefix(".chancery-export-").tempdir_in(parent);
+    let staging = staging.map_err(|error| file_failure("create a directory in", parent, &error))?;
+    let reached = Nodes::connect(client, context).await.reached;
+    let mut nodes: Vec<Client> = reached.into_iter().filter(|node| !node.sealed).map(|node| node.client).collect();
+    if nodes.is_empty() {
+        nodes.push(client.clone());
+    }
+    let (heads, writers) = download(client, &mut nodes, staging.path()).await?;
+    for writer in writers.into_values() {
+        writer.finish()?;
+    }
+    for head in &heads.manifest.heads {
+        let (_, note) = heads.checkpoint(head.log)?;
+        write(&staging.path().join(head.log.to_string()).join(tiles::CHECKPOINT_NAME), note.as_bytes())?;
+    }
+    write(&staging.path().join(MANIFEST_NAME), heads.response.manifest.as_bytes())?;
+
+    // Gaps that the manifest lists do not prevent an export, even if they fail `audit verify`.
+    let report = offline::verify_dir(staging.path(), &heads.key, &[])?;
+    if !report.findings.is_empty() || report.logs.iter().any(|log| !log.verified) {
+        let problem = printable(&report.problems().into_iter().next().unwrap_or_default());
+        let message = format!("the downloaded records failed verification: {problem}");
+        return Err(Failure::new(Exit::Unverified, message).hint("chancery audit verify"));
+    }
+    publish(staging.path(), &target).map_err(|error| file_failure("create", out, &error))?;
+    warn_unreachable(&heads);
+    context.print(&ExportView {
+        dir: out.display().to_string(),
+        logs: report.logs.len(),
+        records: report.records,
+        public_key: heads.key.to_string(),
+        gaps: report.gaps,
+    })
+}
+
+impl LogWriter {
+    /// Starts a log in `dir`. The next record is `start.size()`.
+    pub(super) fn create(dir: PathBuf, start: &Frontier) -> Result<Self, Failure> {
+        if start.size() > 0 {
+            write(&dir.join(tiles::START_NAME), tiles::format_start(start).as_bytes())?;
+        }
+        Ok(Self { dir, start: start.size(), builder: TileBuilder::new(start.clone()), bundle: Vec::new() })
+    }
+
+    /// Appends the next records.
+    pub(super) fn append(&mut self, leaves: Vec<Vec<u8>>) -> Result<(), Failure> {
+        for leaf in leaves {
+            for tile in self.builder.push(&leaf) {
+                write(&self.dir.join(&tile.path), &tile.bytes)?;
+            }
+            self.bundle.push(leaf);
+            if self.builder.size().is_multiple_of(tiles::WIDTH) {
+                self.write_bundle()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the partial bundle and tiles.
+    pub(super) fn finish(mut self) -> Result<(), Failure> {
+        self.write_bundle()?;
+        for tile in self.builder.finish() {
+            write(&self.dir.join(&tile.path), &tile.bytes)?;
+        }
+        Ok(())
+    }
+
+    fn write_bundle(&mut self) -> Result<(), Failure> {
+        let leaves = std::mem::take(&mut self.bundle);
+        if leaves.is_empty() {
+            return Ok(());
+        }
+        let size = self.builder.size();
+        let (path, _) = tiles::bundle_at(size.saturating_sub(leaves.len() as u64), size);
+        let bytes = tiles::encode_bundle(&leaves);
+        let bytes = bytes.ok_or_else(|| Failure::new(Exit::Unverified, "a node sent a record that is too long"))?;
+        write(&self.dir.join(path), &bytes)
+    }
+
+    /// Returns whether the records written so far can be continued to cover `first..size`.
+    fn can_cover(&self, first: u64, size: u64) -> bool {
+        first < size && (self.start..=self.builder.size()).contains(&first) && self.builder.size() <= size
+    }
+
+    fn discard(self) -> Result<(), Failure> {
+        match fs::remove_dir_all(&self.dir) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_failure("remove", &self.dir, &error)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the absolute path of `out`, which must be an empty directory or not exist.
+fn resolve_target(out: &Path) -> Result<PathBuf, Failure> {
+    let path = match fs::read_dir(out).map(|mut entries| entries.next().is_none()) {
+        Ok(true) => fs::canonicalize(out),
+        Ok(false) => {
+            let message = format!("`{}` is not empty", out.display());
+            return Err(Failure::new(Exit::Conflict, message).hint("pass a new directory as `--out`"));
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => std::path::absolute(out),
+        Err(error) => Err(error),
+    };
+    path.map_err(|error| file_failure("export to", out, &error))
+}
+
+fn publish(staging: &Path, target: &Path) -> io::Result<()> {
+    rustix::fs::syncfs(File::open(staging)?)?;
+    fs::rename(staging, target)
+}
+
+/// Downloads all records that one manifest covers. Returns that manifest and the unfinished writers.
+async fn download(
+    client: &Client,
+    nodes: &mut [Client],
+    dir: &Path,
+) -> Result<(Heads, BTreeMap<LogName, LogWriter>), Failure> {
+    let mut writers: BTreeMap<LogName, LogWriter> = BTreeMap::new();
+    let mut attempts = 0;
+    loop {
+        let heads = Heads::fetch(client).await?;
+        let first = |log: LogName| skip_gaps(&heads.manifest.gaps, log, 0);
+        for (log, writer) in std::mem::take(&mut writers) {
+            if heads.manifest.head(log).is_some_and(|head| writer.can_cover(first(log), head.size)) {
+                writers.insert(log, writer);
+            } else {
+                writer.discard()?;
+            }
+        }
+        let mut missing = Vec::new();
+        for head in &heads.manifest.heads {
+            missing.extend(download_log(nodes, dir, *head, first(head.log), &mut writers).await?);
+        }
+        attempts += 1;
+        if missing.is_empty() {
+            return Ok((heads, writers));
+        }
+        if attempts == ATTEMPTS_MAX {
+            let ranges: Vec<String> = missing.iter().map(Gap::to_string).collect();
+            let message = format!("cannot export: on every reachable node, {}", ranges.join(", and "));
+            let hint = "start the node that has the records; if it is permanently lost, remove it from the cluster";
+            return Err(Failure::new(Exit::Unavailable, message).hint(hint));
+        }
+        tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+    }
+}
+
+/// Downloads records `first..head.size`, except those already written. Stops at a range that no node has, and returns
+/// it.
+async fn download_log(
+    nodes: &mut [Client],
+    dir: &Path,
+    head: Head,
+    first: u64,
+    writers: &mut BTreeMap<LogName, LogWriter>,
+) -> Result<Option<Gap>, Failure> {
+    let log = head.log;
+    let mut next = writers.get(&log).map_or(first, |writer| writer.builder.size());
+    while next < head.size {
+        let chunk = match read_from_any(nodes, log, next, head.size).await? {
+            Ok(chunk) => chunk,
+            Err(gap) => return Ok(Some(gap)),
+        };
+        next = chunk.end();
+        let mut writer = match writers.remove(&log) {
+            Some(writer) => writer,
+            None => LogWriter::create(dir.join(log.to_string()), &chunk.start)?,
+        };
+        writer.append(chunk.leaves)?;
+        writers.insert(log, writer);
+    }
+    Ok(None)
+}
+
+/// Reads a chunk that starts exactly at `from`, or returns the range that all responding nodes lack. The node that had
+/// the chunk is asked first next time.
+async fn read_from_any(
+    nodes: &mut [Client],
+    log: LogName,
+    from: u64,
+    until: u64,
+) -> Result<Result<Chunk, Gap>, Failure> {
+    let (mut end, mut failures) = (until, Vec::new());
+    for _ in 0..nodes.len() {
+        let Some(node) = nodes.first() else { break };
+        match read_leaves(node, log, from, until).await {
+            Ok(Some(chunk)) if chunk.start.size() == from => return Ok(Ok(chunk)),
+            Ok(Some(chunk)) => end = end.min(chunk.start.size()),
+            Ok(None) => {}
+            Err(failure) if failure.exit() == Exit::NotFound => {}
+            Err(failure) => failures.push(failure),
+        }
+        nodes.rotate_left(1);
+    }
+    let all_failed = failures.len() == nodes.len();
+    match failures.pop() {
+        Some(failure) if all_failed => Err(failure),
+        _ => Ok(Err(Gap { log, start: from, end, cause: GapCause::Missing })),
+    }
+}
+
+fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+    let created = path.parent().map_or(Ok(()), fs::create_dir_all);
+    created.and_then(|()| fs::write(path, bytes)).map_err(|error| file_failure("write", path, &error))
+}

@@ -1,0 +1,222 @@
+//! Verifies an export or an archive with only the public key (docs/spec/audit-export.md).
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use audit::archive::{ArchiveObject, MANIFEST_NAME, OBJECT_BYTES_MAX, object_name, parse_object_name};
+use audit::manifest::Manifest;
+use audit::note::NoteVerifier;
+use audit::tiles::{self, Tile, TileBuilder};
+use audit::{Chunk, Frontier, GapCause, Head, LogName};
+
+use super::log_check::{LogCheck, Source, expected_logs};
+use super::report::Report;
+use super::signed::{SavedHead, file_failure, open_checkpoint, open_manifest, read_file, read_note, skip_gaps};
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// Verifies an export, a cluster's directory in an archive, or the archive directory above it.
+pub(super) fn verify_dir(dir: &Path, key: &NoteVerifier, saved: &[SavedHead]) -> Result<Report, Failure> {
+    let dir = find_cluster_dir(dir, key)?;
+    let path = dir.join(MANIFEST_NAME);
+    let manifest = read_note(&path).map_err(|error| error.to_string()).and_then(|note| open_manifest(&note, key));
+    let Manifest { heads, mut gaps, .. } = match manifest {
+        Ok(manifest) => manifest,
+        Err(reason) => {
+            let finding = format!("cannot verify `{}`: {reason}", path.display());
+            return Ok(Report::new(Vec::new(), Vec::new(), vec![finding], Vec::new()));
+        }
+    };
+    let mut logs = expected_logs(&heads, saved);
+    logs.extend(list(&dir)?.iter().filter_map(|name| LogName::parse(name)));
+    let is_export = logs.iter().any(|log| dir.join(log.to_string()).join(tiles::CHECKPOINT_NAME).exists());
+    let source = if is_export { Source::Export } else { Source::Archive };
+    if source == Source::Archive {
+        // That records were archived does not excuse their absence from the archive.
+        gaps.retain(|gap| gap.cause != GapCause::Archived);
+    }
+    let (mut reports, mut notes) = (Vec::new(), Vec::new());
+    for log in logs {
+        let mut check = LogCheck::new(log, &heads, saved);
+        let log_dir = dir.join(log.to_string());
+        match (source, heads.iter().find(|head| head.log == log), log_dir.is_dir()) {
+            (Source::Archive, _, true) => notes.extend(verify_archived_log(&log_dir, log, key, &mut check)?),
+            (Source::Export, Some(head), true) => {
+                let mut exported = ExportedLog { dir: &log_dir, check: &mut check, files_read: 0 };
+                exported.verify(*head, key, skip_gaps(&gaps, log, 0));
+            }
+            (Source::Export, Some(_), false) => check.fail("the log's directory was deleted".to_owned()),
+            (Source::Export, None, true) => check.fail("the log is not in the manifest".to_owned()),
+            _ => {}
+        }
+        reports.push(check.finish(&gaps, source));
+    }
+    let mut report = Report::new(reports, gaps, Vec::new(), Vec::new());
+    report.notes.extend(notes);
+    Ok(report)
+}
+
+/// Returns the directory that should contain the manifest: `dir`, or its subdirectory for the key's cluster.
+fn find_cluster_dir(dir: &Path, key: &NoteVerifier) -> Result<PathBuf, Failure> {
+    let mut names = list(dir)?;
+    let cluster = key.cluster().map(|cluster| cluster.to_string());
+    names.retain(|name| cluster.as_ref().is_some_and(|cluster| name.starts_with(cluster.as_str())));
+    match names.as_slice() {
+        _ if dir.join(MANIFEST_NAME).exists() => Ok(dir.to_owned()),
+        [] => Ok(dir.to_owned()),
+        [name] => Ok(dir.join(name)),
+        _ => {
+            let message = format!("`{}` has several generations of the cluster: {}", dir.display(), names.join(", "));
+            Err(Failure::new(Exit::Invalid, message).hint("pass one of these directories as `--dir`"))
+        }
+    }
+}
+
+/// Returns the sorted names in a directory.
+fn list(dir: &Path) -> Result<Vec<String>, Failure> {
+    let failure = |error: io::Error| file_failure("read", dir, &error);
+    let mut names = Vec::new();
+    for entry in std::fs::read_dir(dir).map_err(failure)? {
+        names.push(entry.map_err(failure)?.file_name().to_string_lossy().into_owned());
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// Verifies the objects of one log. Returns a note if the directory has other files, such as an interrupted upload.
+fn verify_archived_log(
+    dir: &Path,
+    log: LogName,
+    key: &NoteVerifier,
+    check: &mut LogCheck<'_>,
+) -> Result<Option<String>, Failure> {
+    let names = list(dir)?;
+    let ranges: Vec<(u64, u64)> = names.iter().filter_map(|name| parse_object_name(name)).collect();
+    for (_, end) in &ranges {
+        check.watch(*end);
+    }
+    for &(start, end) in &ranges {
+        let name = object_name(start, end);
+        match read_object(&dir.join(&name), key) {
+            Ok((head, chunk)) if (head.log, chunk.start.size(), head.size) == (log, start, end) => {
+                check.add(&chunk);
+                if check.root_at(end) != Some(head.root) {
+                    check.fail(format!("`{name}` is not consistent with the objects before it: the log was forked"));
+                }
+            }
+            Ok(_) => check.fail(format!("`{name}` contains other records than its name says")),
+            Err(reason) => check.fail(format!("cannot verify `{name}`: {reason}")),
+        }
+    }
+    let ignored = names.len() - ranges.len();
+    Ok((ignored > 0).then(|| format!("ignored {ignored} files in `{}` that are not archive objects", dir.display())))
+}
+
+/// Reads an object and verifies it against its own checkpoint.
+fn read_object(path: &Path, key: &NoteVerifier) -> Result<(Head, Chunk), String> {
+    let bytes = read_file(path, OBJECT_BYTES_MAX as u64).map_err(|error| error.to_string())?;
+    let ArchiveObject { checkpoint, chunk } = ArchiveObject::decode(&bytes).map_err(|error| error.to_string())?;
+    let head = open_checkpoint(&checkpoint, key)?;
+    if chunk.end_frontier().head(head.log) != head {
+        return Err("its records were changed: they do not match its signed checkpoint".to_owned());
+    }
+    Ok((head, chunk))
+}
+
+/// Reads one log of an export.
+struct ExportedLog<'a, 'b> {
+    dir: &'a Path,
+    check: &'a mut LogCheck<'b>,
+    files_read: u64,
+}
+
+impl ExportedLog<'_, '_> {
+    /// Verifies every file. `first` is the first record that the manifest requires.
+    fn verify(&mut self, head: Head, key: &NoteVerifier, first: u64) {
+        if let Some(note) = self.read(tiles::CHECKPOINT_NAME) {
+            match open_checkpoint(&String::from_utf8_lossy(&note), key) {
+                Ok(signed) if signed == head => {}
+                Ok(_) => self.check.fail("`checkpoint` differs from the manifest".to_owned()),
+                Err(reason) => self.check.fail(format!("cannot verify `checkpoint`: {reason}")),
+            }
+        }
+        if first < head.size && self.verify_records(head.size).is_none() {
+            return;
+        }
+        // A reader of the export could mistake an added bundle for verified records.
+        match count_files(self.dir) {
+            Ok(count) if count <= self.files_read => {}
+            Ok(count) => self.check.fail(format!("{} files are not part of the export", count - self.files_read)),
+            Err(error) => self.check.fail(format!("cannot list the log's files: {error}")),
+        }
+    }
+
+    /// Verifies the bundles and hash tiles. Returns `None` if a finding prevents reading them all.
+    fn verify_records(&mut self, size: u64) -> Option<()> {
+        let Some(start) = self.read_start().filter(|start| start.size() < size) else {
+            self.check.fail("`start` is not a valid frontier of this log".to_owned());
+            self.check.stop(0);
+            return None;
+        };
+        self.check.seek(&start);
+        let mut builder = TileBuilder::new(start);
+        while builder.size() < size {
+            let first = builder.size();
+            let (path, end) = tiles::bundle_at(first, size);
+            let leaves = self.read(&path).and_then(|bytes| tiles::decode_bundle(&bytes));
+            let Some(leaves) = leaves.filter(|leaves| leaves.len() as u64 == end - first) else {
+                self.check.fail(format!("`{path}` was deleted, truncated or changed: verification stops at {first}"));
+                self.check.stop(end);
+                return None;
+            };
+            for leaf in &leaves {
+                self.check.push(leaf);
+                self.compare(builder.push(leaf));
+            }
+        }
+        self.compare(builder.finish());
+        Some(())
+    }
+
+    fn read_start(&mut self) -> Option<Frontier> {
+        if !self.dir.join(tiles::START_NAME).exists() {
+            return Some(Frontier::new());
+        }
+        tiles::parse_start(&String::from_utf8_lossy(&self.read(tiles::START_NAME)?))
+    }
+
+    fn compare(&mut self, computed: Vec<Tile>) {
+        for tile in computed {
+            if self.read(&tile.path).is_some_and(|bytes| bytes != tile.bytes) {
+                self.check.fail(format!("`{}` does not match the records: one of them was changed", tile.path));
+            }
+        }
+    }
+
+    /// Reads a file, or reports a finding.
+    fn read(&mut self, path: &str) -> Option<Vec<u8>> {
+        match read_file(&self.dir.join(path), tiles::BUNDLE_BYTES_MAX) {
+            Ok(bytes) => {
+                self.files_read += 1;
+                Some(bytes)
+            }
+            Err(error) => {
+                self.check.fail(format!("cannot read `{path}`: {error}"));
+                None
+            }
+        }
+    }
+}
+
+/// Counts the files below `dir`, without following symbolic links.
+fn count_files(dir: &Path) -> io::Result<u64> {
+    let mut count = 0;
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        count += if entry.file_type()?.is_dir() { count_files(&entry.path())? } else { 1 };
+    }
+    Ok(count)
+}

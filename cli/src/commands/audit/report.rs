@@ -1,0 +1,191 @@
+//! The result of `audit verify`, online and offline.
+
+use audit::Gap;
+use serde::{Serialize, Serializer};
+
+use crate::context::Context;
+use crate::context::all_nodes::MISSING_HINT;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::{Show, Table, printable};
+
+/// The result for one copy of one log.
+#[derive(Serialize, Default, Debug)]
+pub(super) struct LogReport {
+    /// The node that stores the copy. Absent for an export or archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) address: Option<String>,
+    pub(super) log: String,
+    pub(super) records: u64,
+    pub(super) uncommitted: u64,
+    pub(super) root: String,
+    pub(super) verified: bool,
+    /// Number of earlier checkpoints with which the copy is consistent.
+    pub(super) checkpoints_matched: u64,
+    pub(super) findings: Vec<String>,
+    /// The error, if the node stopped responding.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
+    #[serde(skip)]
+    pub(super) missing: Vec<Gap>,
+    #[serde(skip)]
+    pub(super) notes: Vec<String>,
+}
+
+/// The result for all logs.
+#[derive(Serialize, Debug)]
+pub(super) struct Report {
+    pub(super) ok: bool,
+    pub(super) records: u64,
+    #[serde(serialize_with = "serialize_gaps")]
+    pub(super) gaps: Vec<Gap>,
+    /// Problems that do not belong to one log.
+    pub(super) findings: Vec<String>,
+    /// What could not be checked, although it is not a failure.
+    pub(super) notes: Vec<String>,
+    pub(super) unreachable: Vec<String>,
+    pub(super) logs: Vec<LogReport>,
+}
+
+#[derive(Serialize)]
+struct GapView {
+    log: String,
+    start: u64,
+    end: u64,
+    cause: &'static str,
+}
+
+/// Serializes gaps as objects with `log`, `start`, `end` and `cause`.
+pub(super) fn serialize_gaps<S: Serializer>(gaps: &[Gap], serializer: S) -> Result<S::Ok, S::Error> {
+    let view =
+        |gap: &Gap| GapView { log: gap.log.to_string(), start: gap.start, end: gap.end, cause: gap.cause.as_str() };
+    serializer.collect_seq(gaps.iter().map(view))
+}
+
+impl Report {
+    /// Combines the results of the logs with the signed gaps.
+    pub(super) fn new(
+        logs: Vec<LogReport>,
+        mut gaps: Vec<Gap>,
+        findings: Vec<String>,
+        unreachable: Vec<String>,
+    ) -> Self {
+        gaps.extend(logs.iter().flat_map(|log| log.missing.iter().copied()));
+        // Nodes report the same gaps, or longer ones if pruning has advanced. Keep the longest.
+        gaps.sort_by_key(|gap| (gap.log, gap.start, gap.cause.as_str(), std::cmp::Reverse(gap.end)));
+        gaps.dedup_by_key(|gap| (gap.log, gap.start, gap.cause));
+        let mut notes: Vec<String> = logs.iter().flat_map(|log| log.notes.iter().cloned()).collect();
+        notes.sort();
+        notes.dedup();
+        let records: u64 = logs.iter().map(|log| log.records).sum();
+        let mut report = Self { ok: false, records, gaps, findings, notes, unreachable, logs };
+        report.ok = report.problems().is_empty() && report.unread().is_empty();
+        report
+    }
+
+    /// Returns everything that fails verification.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let mut problems = self.findings.clone();
+        for log in &self.logs {
+            problems.extend(log.findings.iter().map(|finding| format!("{}: {finding}", log.name())));
+        }
+        // A gap that was found in a copy is already among that copy's findings.
+        let is_signed = |gap: &Gap| !self.logs.iter().any(|log| log.missing.contains(gap));
+        let failures = self.gaps.iter().filter(|gap| gap.cause.is_failure() && is_signed(gap));
+        problems.extend(failures.map(ToString::to_string));
+        problems
+    }
+
+    /// Prints the report. Fails if a log is invalid or could not be read.
+    pub(super) fn print(&self, context: &Context) -> Result<(), Failure> {
+        context.print(self)?;
+        if let Some(problem) = self.problems().first() {
+            let message = format!("audit log verification failed: {}", printable(problem));
+            return Err(Failure::new(Exit::Unverified, message));
+        }
+        if self.ok {
+            return Ok(());
+        }
+        let message = format!("verification is incomplete: cannot read {}", printable(&self.unread().join("; ")));
+        Err(Failure::new(Exit::Unavailable, message).hint(MISSING_HINT))
+    }
+
+    fn unread(&self) -> Vec<String> {
+        let logs = self.logs.iter().filter(|log| log.error.is_some()).map(LogReport::name);
+        self.unreachable.iter().cloned().chain(logs).collect()
+    }
+}
+
+impl Show for Report {
+    fn text(&self) -> String {
+        let is_online = self.logs.iter().any(|log| log.address.is_some());
+        let mut table = if is_online {
+            Table::new(["ADDRESS", "LOG", "RECORDS", "UNCOMMITTED", "STATE"])
+        } else {
+            Table::new(["LOG", "RECORDS", "STATE"])
+        };
+        for log in &self.logs {
+            let (name, records) = (log.log.clone(), log.records.to_string());
+            match &log.address {
+                Some(address) => table.row([address.clone(), name, records, log.uncommitted.to_string(), log.state()]),
+                None => table.row([name, records, log.state()]),
+            }
+        }
+        let verified = self.logs.iter().filter(|log| log.verified).count();
+        let (records, logs, gaps) = (self.records, self.logs.len(), self.gaps.len());
+        let mut lines = vec![format!("{records} records, {verified} of {logs} logs verified, {gaps} gaps")];
+        let matched = self.logs.iter().filter(|log| log.checkpoints_matched > 0 && log.verified).count();
+        if matched > 0 {
+            lines.push(format!("{matched} logs are consistent with earlier checkpoints"));
+        }
+        let expected = self.gaps.iter().filter(|gap| !gap.cause.is_failure());
+        lines.extend(expected.map(|gap| format!("gap: {gap}")));
+        lines.extend(self.notes.iter().map(|note| format!("note: {note}")));
+        lines.extend(self.unreachable.iter().map(|node| format!("unreachable: {node}")));
+        lines.extend(self.problems().iter().map(|problem| format!("FAILED: {problem}")));
+        let lines: Vec<String> = lines.iter().map(|line| printable(line)).collect();
+        if self.logs.is_empty() { lines.join("\n") } else { format!("{}\n{}", table.text(), lines.join("\n")) }
+    }
+}
+
+impl LogReport {
+    fn name(&self) -> String {
+        match &self.address {
+            Some(address) => format!("{} at {address}", self.log),
+            None => self.log.clone(),
+        }
+    }
+
+    fn state(&self) -> String {
+        match (&self.error, self.verified) {
+            (Some(error), _) => format!("unreadable: {error}"),
+            (None, true) => "verified".to_owned(),
+            (None, false) => "FAILED".to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use audit::{GapCause, LogName};
+
+    use super::*;
+
+    #[test]
+    fn only_lost_records_and_unreachable_nodes_fail_an_intact_log() {
+        let report = |gaps: Vec<Gap>, unreachable: Vec<String>| {
+            Report::new(vec![LogReport { verified: true, ..LogReport::default() }], gaps, Vec::new(), unreachable)
+        };
+        let gap = |end, cause| Gap { log: LogName::Cluster, start: 0, end, cause };
+        let pruned = report(vec![gap(5, GapCause::Pruned), gap(9, GapCause::Pruned)], Vec::new());
+        assert!(pruned.ok);
+        assert_eq!(
+            serde_json::to_value(&pruned).expect("serializes")["gaps"],
+            serde_json::json!([{"log": "cluster", "start": 0, "end": 9, "cause": "pruned"}])
+        );
+        let lost = report(vec![gap(5, GapCause::Lost)], Vec::new());
+        assert!(!lost.ok && lost.text().contains("FAILED: records 0 to 4 of cluster were lost"), "{}", lost.text());
+        let down = report(Vec::new(), vec!["node-2".to_owned()]);
+        assert!(!down.ok && down.problems().is_empty() && down.text().contains("unreachable: node-2"));
+    }
+}

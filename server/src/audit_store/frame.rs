@@ -106,9 +106,6 @@ impl Header {
         // Require the canonical encoding: postcard ignores trailing bytes and accepts overlong integers.
         (header.to_bytes() == bytes.get(..header_len)?).then_some((header, header_len))
     }
-
-    /// Maximum length of an encoded header.
-    pub(super) const BYTES_MAX: usize = MAGIC.len() + 4 + HEADER_BODY_BYTES_MAX + 32;
 }
 
 impl FrameHeader {

@@ -293,7 +293,9 @@ mod tests {
     fn oldest_segments_across_logs_are_pruned_first() {
         let segment = |end: u64, time| {
             let mut frontier = Frontier::new();
-            (0..end).for_each(|_| drop(frontier.push(b"leaf")));
+            for _ in 0..end {
+                frontier.push(b"leaf");
+            }
             SegmentInfo { end: frontier, last_record: Time(time), bytes: 10 }
         };
         let (one, two) = (LogName::Node(NodeId(1)), LogName::Node(NodeId(2)));

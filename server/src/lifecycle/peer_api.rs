@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use audit::{Detail, Event, LogName, Text};
+use audit::{Detail, Event, Text};
 use chancery_client::journal_header::{JOURNAL_HEADER, JOURNAL_NONE};
 use proto::member::v1 as wire;
 use proto::member::v1::member_service_server::MemberService;

@@ -8,7 +8,7 @@ import re
 import shutil
 from pathlib import Path
 
-from harness import tools
+from harness import audit, tools
 from harness.cluster import DAY, Cluster
 from harness.process import run, step, wait_for
 
@@ -63,7 +63,23 @@ def force_snapshot(cluster, node):
     wait_for("a snapshot", lambda: list(node.data.glob("raft/snapshots/*.snapshot")))
 
 
+def record_audit_files(cluster, node, out):
+    """Makes the node compress a segment, and saves a checkpoint, an export and the archive."""
+
+    def has_compressed_segment():
+        cluster.cli("key", "list")
+        return list(node.data.glob("audit/node-1/*.zst"))
+
+    wait_for("a compressed segment", has_compressed_segment, timeout=600)
+    (out / "audit-key.txt").write_text(audit.public_key(cluster) + "\n")
+    cluster.cli("audit", "checkpoint", "--out", out / "audit-checkpoint.txt")
+    cluster.cli("audit", "export", "--out", out / "audit-export")
+    audit.wait_for_archive(cluster)
+
+
 def record(cluster, out):
+    archive = cluster.directory / "archive"
+    cluster.config = '[audit]\nmax_size = "4MiB"\n' + audit.archive_config(archive, interval="20s")
     (out / "message.txt").write_text(MESSAGE)
     recipient = run(tools.chancery(), "backup", "keygen", "--out", out / "backup-identity.txt").split()[0]
     cluster.env["CHANCERY_BACKUP_RECIPIENTS"] = recipient
@@ -83,10 +99,12 @@ def record(cluster, out):
         cluster.cli("key", "rotate", key)
     use_keys(cluster, out, 2)
     add_rows(cluster, "b")
+    record_audit_files(cluster, node, out)
     cluster.cli("backup", "create", "--out", out / "backup.chybackup")
     # Killed, as in a crash, so that it cannot compact its log on the way out.
     node.process.child.kill()
     node.process.child.wait()
+    shutil.copytree(archive, out / "audit-archive")
     # The node recreates these files, which are large or cannot be committed.
     shutil.copytree(node.data, out / "data", ignore=shutil.ignore_patterns("*.sock", "reserve*", "index-*"))
     for segment in out.glob("data/audit/*/*.log"):

@@ -5,6 +5,7 @@ mod agent_attestation;
 mod approvals;
 mod audit_archive;
 mod audit_context_search;
+mod audit_retention;
 mod audit_search;
 mod audit_sinks;
 mod backup_restore;

@@ -18,7 +18,7 @@ use proto::cluster::v1::seal_service_client::SealServiceClient;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{RootKeyRef, UnsealPeerRequest};
 use server::Config;
-use server::config::{ArchiveSettings, BackupSettings, SealKind, SinkSettings, WebSettings};
+use server::config::{ArchiveSettings, AuditConfig, BackupSettings, SealKind, SinkSettings, WebSettings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -40,12 +40,23 @@ pub(crate) struct ClusterOptions {
     pub(crate) web: Option<WebSettings>,
     pub(crate) archive: Option<ArchiveSettings>,
     pub(crate) sinks: Vec<SinkSettings>,
+    /// Changes the resolved audit settings, which allows values below the limits of the configuration file.
+    pub(crate) configure_audit: fn(&mut AuditConfig),
 }
 
 impl Default for ClusterOptions {
     fn default() -> Self {
         let (backup, trust_domain) = (BackupSettings::default(), "test.chancery");
-        Self { size: 1, seal: SealKind::File, backup, trust_domain, web: None, archive: None, sinks: Vec::new() }
+        Self {
+            size: 1,
+            seal: SealKind::File,
+            backup,
+            trust_domain,
+            web: None,
+            archive: None,
+            sinks: Vec::new(),
+            configure_audit: |_| {},
+        }
     }
 }
 
@@ -97,7 +108,7 @@ impl Cluster {
     }
 
     async fn bootstrap(dir: tempfile::TempDir, options: ClusterOptions, journal_dir: Option<&Path>) -> Self {
-        let ClusterOptions { size, seal, backup, trust_domain, web, archive, sinks } = options;
+        let ClusterOptions { size, seal, backup, trust_domain, web, archive, sinks, configure_audit } = options;
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
         let node = |n: usize| {
@@ -108,6 +119,7 @@ impl Cluster {
             node.web = web.clone();
             node.archive = archive.clone();
             node.sinks = sinks.clone();
+            node.configure_audit = configure_audit;
             node.journal = journal_dir.map(|dir| dir.join(format!("{n}.journal")));
             node
         };

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use server::Config;
-use server::config::{ArchiveSettings, BackupSettings, SealKind, Settings, SinkSettings, WebSettings};
+use server::config::{ArchiveSettings, AuditConfig, BackupSettings, SealKind, Settings, SinkSettings, WebSettings};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +20,7 @@ pub(super) struct Node {
     pub(super) web: Option<WebSettings>,
     pub(super) archive: Option<ArchiveSettings>,
     pub(super) sinks: Vec<SinkSettings>,
+    pub(super) configure_audit: fn(&mut AuditConfig),
     /// Whether the node joins as a learner.
     pub(super) learner: bool,
     /// IP address of the node's peer port.
@@ -51,6 +52,7 @@ impl Node {
             web: None,
             archive: None,
             sinks: Vec::new(),
+            configure_audit: |_| {},
             learner: false,
             peer_ip,
             running: None,
@@ -86,7 +88,8 @@ impl Node {
         if let Some(web) = &self.web {
             settings.web = WebSettings { listen: listen(self.ports[3]), ..web.clone() };
         }
-        let resolved = Config::resolve(settings).expect("complete");
+        let mut resolved = Config::resolve(settings).expect("complete");
+        (self.configure_audit)(&mut resolved.audit);
         Config { join_as_learner: self.learner, ..resolved }
     }
 

@@ -1,5 +1,6 @@
-//! Every build must open the data directory, backup and ciphertexts in `tests/baseline`, which an earlier build wrote.
-//! A failure means that existing clusters could not upgrade to this build. See `docs/spec/compatibility.md`.
+//! Every build must open the data directory, backup, ciphertexts and audit files in `tests/baseline`, which an earlier
+//! build wrote. A failure means that existing clusters could not upgrade to this build.
+//! See `docs/spec/compatibility.md`.
 
 use std::fs::{DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
@@ -52,7 +53,10 @@ impl Baseline {
 
     /// Starts the node and enrolls a new admin, because the baseline's credentials have expired.
     async fn start(&mut self) {
-        self.node.start(&[]);
+        // The baseline's audit records would otherwise be pruned because of their age.
+        let config = self.dir.path().join("node.toml");
+        std::fs::write(&config, "audit.max_age = '36500d'").expect("writes");
+        self.node.start(&["--config", config.to_str().expect("is text")]);
         wait_until("the node to be ready", async || self.node.is_ready()).await;
         self.run("operator recover rescue --data-dir node-1 --dangerous-unencrypted-key");
     }
@@ -90,7 +94,7 @@ impl Baseline {
             let list = self.run(&format!("{kind} list -o json"));
             assert!(list.contains(&format!("{name}-a")) && list.contains(&format!("{name}-b")), "{list}");
         }
-        self.run("audit verify");
+        self.run("audit verify --key audit-key.txt");
     }
 }
 
@@ -100,6 +104,10 @@ async fn data_directory_opens() {
     std::fs::rename(baseline.dir.path().join("data"), baseline.node.dir()).expect("renames");
     baseline.start().await;
     baseline.assert_intact();
+    baseline.run("audit verify --checkpoint audit-checkpoint.txt");
+    for dir in ["audit-export", "audit-archive"] {
+        baseline.run(&format!("audit verify --dir {dir} --key audit-key.txt --checkpoint audit-checkpoint.txt"));
+    }
     // The Raft log contains the state hashes that the earlier build reported. During replay, the node compares them
     // with its own.
     let log = baseline.node.log();

@@ -130,6 +130,7 @@ spec:
     - metadata: { name: data }
       spec:
         accessModes: [ReadWriteOnce]
+        # The audit logs use up to 40% of the volume (docs/operate/audit.md).
         resources: { requests: { storage: 10Gi } }
 
 ---

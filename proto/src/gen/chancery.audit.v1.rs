@@ -61,7 +61,7 @@ pub struct Gap {
     /// Index after the last missing record. Equal to `start_index` if the cause is `unknown_tail`.
     #[prost(uint64, tag = "3")]
     pub end_index: u64,
-    /// `archived`, `pruned`, `not_restored`, `unknown_tail`, `lost` or `missing` (docs/spec/audit.md).
+    /// `archived`, `pruned`, `not_restored`, `unknown_tail`, `lost` or `missing` (docs/spec/audit.md §1).
     #[prost(string, tag = "4")]
     pub cause: ::prost::alloc::string::String,
 }
@@ -350,8 +350,10 @@ pub mod audit_service_client {
     use tonic::codegen::http::Uri;
     /// Reads the audit logs, which are append-only Merkle trees (RFC 6962).
     ///
-    /// The `cluster` log records changes and is replicated to every node. Each node also has its own log, `node-{n}`, which
-    /// records all other requests that it serves. Every node stores a copy of every log.
+    /// The `cluster` log records changes. Each node records its other calls in the log `node-{n}`. Every node stores
+    /// all logs, including those of removed nodes, so any node can serve these calls. Old records may have been pruned.
+    ///
+    /// `Search` and `Tail` can be limited to a namespace. The other calls need a cluster-wide role.
     #[derive(Debug, Clone)]
     pub struct AuditServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -692,8 +694,10 @@ pub mod audit_service_server {
     }
     /// Reads the audit logs, which are append-only Merkle trees (RFC 6962).
     ///
-    /// The `cluster` log records changes and is replicated to every node. Each node also has its own log, `node-{n}`, which
-    /// records all other requests that it serves. Every node stores a copy of every log.
+    /// The `cluster` log records changes. Each node records its other calls in the log `node-{n}`. Every node stores
+    /// all logs, including those of removed nodes, so any node can serve these calls. Old records may have been pruned.
+    ///
+    /// `Search` and `Tail` can be limited to a namespace. The other calls need a cluster-wide role.
     #[derive(Debug)]
     pub struct AuditServiceServer<T> {
         inner: Arc<T>,

@@ -2908,7 +2908,7 @@ pub struct RemoveNodeRequest {
     /// ID of the node to remove.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// If true, removes the node even if its audit log cannot be closed or fewer than a majority of the remaining voters
+    /// If true, removes the node even if its audit log cannot be copied or fewer than a majority of the remaining voters
     /// are up. Otherwise these cases fail with PRECONDITION_FAILED.
     #[prost(bool, tag = "2")]
     pub force: bool,

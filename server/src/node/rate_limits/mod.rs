@@ -91,7 +91,7 @@ pub(crate) struct Rejection {
 }
 
 /// The accounts that pay for an admitted call. A stream counts as open until every clone is dropped. The default
-/// charges nobody.
+/// has no accounts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Admission {
     accounts: [Option<Arc<Account>>; 2],

@@ -84,16 +84,22 @@ impl LogFiles {
         self.with_segments(|segments| segments.split_last().map(|(_, closed)| closed.to_vec()).unwrap_or_default())
     }
 
+    /// Returns the number of consecutive uncompressed segments at the end of the log.
+    pub(super) fn trailing_raw_segments(&self) -> usize {
+        let segments = self.segments.read();
+        segments.iter().rev().take_while(|segment| matches!(segment, Segment::Raw(_))).count()
+    }
+
     /// Returns the last segment that starts at or before `index`.
-    pub(super) fn segment_before(&self, index: u64) -> Option<Segment> {
+    pub(super) fn segment_at_or_before(&self, index: u64) -> Option<Segment> {
         self.with_segments(|segments| {
             let after = segments.partition_point(|segment| segment.range().start <= index);
             segments.get(after.checked_sub(1)?).cloned()
         })
     }
 
-    /// Returns the first position at or after `index` that lies within a segment or at its end.
-    pub(super) fn next_stored(&self, index: u64) -> Option<u64> {
+    /// Returns the smallest tree size, at least `index`, whose frontier can be read from a stored segment.
+    pub(super) fn next_stored_size(&self, index: u64) -> Option<u64> {
         self.with_segments(|segments| {
             let next = segments.partition_point(|segment| segment.range().end < index);
             segments.get(next).map(|segment| segment.range().start.max(index))
@@ -189,7 +195,7 @@ impl LogReader<'_> {
 
     /// Reads the block that contains record `index`, up to record `until`.
     pub(super) fn block(&mut self, index: u64, until: u64) -> Result<Chunk, ReadError> {
-        match self.files.segment_before(index) {
+        match self.files.segment_at_or_before(index) {
             Some(segment) if segment.range().contains(&index) => self.segment_block(&segment, index, until),
             _ => Err(self.files.not_stored(index)),
         }
@@ -197,7 +203,7 @@ impl LogReader<'_> {
 
     /// Returns the frontier of the tree of the first `size` records.
     pub(super) fn frontier(&mut self, size: u64) -> Result<Frontier, ReadError> {
-        match self.files.segment_before(size) {
+        match self.files.segment_at_or_before(size) {
             Some(segment) if size <= segment.range().end => {
                 Ok(self.segment_block(&segment, size, size)?.end_frontier())
             }

@@ -26,7 +26,7 @@ pub(crate) struct SegmentInfo {
     pub end: Frontier,
     /// The time of its last record.
     pub last_record: Time,
-    /// The disk space that pruning up to `end` frees, in addition to the earlier candidates.
+    /// The disk space between the previous candidate and `end`, in bytes.
     pub bytes: u64,
 }
 
@@ -39,9 +39,7 @@ impl AuditStore {
         let compress_all = |shared: &Shared| {
             let mut result = Ok(());
             for log in shared.all_logs() {
-                for segment in log.files.closed_segments().iter().filter(|segment| matches!(segment, Segment::Raw(_))) {
-                    result = shared.compress(&log.files, segment).and(result);
-                }
+                result = shared.compress_log(&log.files).and(result);
             }
             Ok(result)
         };
@@ -54,9 +52,9 @@ impl AuditStore {
     /// A deleted file is still open, so compressing it afterward saves its records.
     pub(crate) async fn close_segments(&self, older_than: Option<Time>) -> Result<(), AuditUnavailable> {
         let is_due = move |log: &Arc<Log>| {
-            let Some(segment) = log.files.segment_before(u64::MAX) else { return false };
+            let Some(segment) = log.files.segment_at_or_before(u64::MAX) else { return false };
             if !segment.path().exists() {
-                tracing::error!(file = %segment.path().display(), "an audit log file was deleted; saving its records again");
+                tracing::error!(file = %segment.path().display(), "an open audit log file was deleted; rewriting it");
                 return true;
             }
             let Range { start, end } = segment.range();
@@ -112,8 +110,8 @@ impl AuditStore {
 
     /// Returns at most `count` of the oldest closed segments of `log`, up to the first one that `is_allowed` rejects.
     ///
-    /// A segment that cannot be read, or that is dated in the future because a clock was wrong, is merged with the
-    /// next. It would otherwise block pruning.
+    /// A segment that cannot be read, or that is dated in the future because a clock was wrong, would block pruning.
+    /// It is therefore skipped, and pruned together with the next segment that is allowed.
     pub(crate) async fn oldest_segments(
         &self,
         log: LogName,
@@ -172,7 +170,7 @@ impl AuditStore {
 }
 
 impl Shared {
-    /// Stores the part of `chunk` that falls into a missing range which starts with it.
+    /// Stores the leaves of `chunk` up to the end of the missing range that contains its first leaf.
     pub(super) fn fill_gap(&self, files: &LogFiles, chunk: Chunk) -> io::Result<()> {
         let _guard = self.lock_for_maintenance().map_err(io::Error::other)?;
         let Some(gap) = files.missing().into_iter().find(|gap| gap.contains(&chunk.start.size())) else {
@@ -187,9 +185,22 @@ impl Shared {
         })
     }
 
+    /// Compresses the closed segments of one log. Continues after an error, and returns the last one.
+    pub(super) fn compress_log(&self, files: &LogFiles) -> io::Result<()> {
+        let mut result = Ok(());
+        for segment in files.closed_segments().iter().filter(|segment| matches!(segment, Segment::Raw(_))) {
+            result = self.compress(files, segment).and(result);
+        }
+        result
+    }
+
     /// Replaces a closed, uncompressed segment with a compressed one.
     fn compress(&self, files: &LogFiles, segment: &Segment) -> io::Result<()> {
         let _guard = self.lock_for_maintenance().map_err(io::Error::other)?;
+        // Another task may have compressed or pruned the segment while this one waited for the lock.
+        if files.segment_at_or_before(segment.range().start).is_none_or(|current| current.path() != segment.path()) {
+            return Ok(());
+        }
         if segment.range().is_empty() {
             return files.remove(segment);
         }

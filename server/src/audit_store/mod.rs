@@ -51,6 +51,9 @@ use log::Log;
 use reserve::Reserve;
 use writer::WriterOptions;
 
+/// Number of uncompressed segments of a log, including the open one, above which [`AuditStore::insert`] compresses.
+const RAW_SEGMENTS_MAX: usize = 2;
+
 /// The audit store of one node. Clones share the store; dropping the last one syncs the queued records and closes it.
 #[derive(Clone)]
 pub struct AuditStore {
@@ -76,7 +79,7 @@ struct Shared {
     index: Index,
     reserve: Arc<Reserve>,
     budget_bytes: u64,
-    /// Held while a closed segment or a log is added or removed. The value is true once the store is closed.
+    /// Serializes changes to the set of logs and closed segments. The value is true once the store is closed.
     maintenance: Mutex<bool>,
 }
 
@@ -116,8 +119,11 @@ impl AuditStore {
     /// Durably stores leaves that the caller has verified. Creates the log if needed. The chunk may extend the log,
     /// start beyond its end, or start in a missing range. Leaves that are already stored are skipped.
     ///
+    /// If background compression has fallen behind, the log's closed segments are compressed first. Copying a long
+    /// history would otherwise take several times its usual disk space.
+    ///
     /// # Errors
-    /// Fails if the leaves could not be made durable.
+    /// Fails if that compression fails, or if the leaves could not be made durable.
     pub async fn insert(&self, name: LogName, chunk: Chunk) -> Result<(), AuditUnavailable> {
         let failed = move |error: &dyn std::fmt::Display| AuditUnavailable { log: name, reason: error.to_string() };
         let log = match self.shared.log(name) {
@@ -134,6 +140,11 @@ impl AuditStore {
             let fill = move |shared: &Shared| shared.fill_gap(&log.files, chunk).map_err(ReadError::io(&log.files.dir));
             self.run_blocking(fill).await.map_err(|error| failed(&error))
         } else {
+            if log.files.trailing_raw_segments() > RAW_SEGMENTS_MAX {
+                let files = Arc::clone(&log.files);
+                let compress = move |shared: &Shared| shared.compress_log(&files).map_err(ReadError::io(&files.dir));
+                self.run_blocking(compress).await.map_err(|error| failed(&error))?;
+            }
             log.append_leaves(first, chunk.leaves).await?.recorded().await.map(drop)
         }
     }

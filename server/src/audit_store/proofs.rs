@@ -67,7 +67,7 @@ fn subtree_root(reader: &mut LogReader<'_>, level: u32, index: u64) -> Result<Ha
     let (start, end) = (index << level, (index + 1) << level);
     let root = if index.is_multiple_of(2) {
         // A left child is part of every frontier from its own end until its right sibling is complete.
-        let size = reader.files.next_stored(end).filter(|size| size >> level == index + 1);
+        let size = reader.files.next_stored_size(end).filter(|size| size >> level == index + 1);
         let frontier = size.map(|size| reader.frontier(size)).transpose()?;
         frontier.and_then(|frontier| frontier.peaks().get(index.count_ones() as usize).copied())
     } else if let Some(level) = level.checked_sub(1) {

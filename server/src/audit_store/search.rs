@@ -198,7 +198,7 @@ impl LogScan<'_> {
     fn advance(&mut self, budget: &mut u64) -> Result<(), ReadError> {
         while self.matches.is_empty() && self.below > 0 && *budget > 0 {
             let pruned = self.reader.files.pruned();
-            let segment = self.reader.files.segment_before(self.below - 1).filter(|_| self.below > pruned);
+            let segment = self.reader.files.segment_at_or_before(self.below - 1).filter(|_| self.below > pruned);
             let Some(segment) = segment else {
                 self.below = 0;
                 break;

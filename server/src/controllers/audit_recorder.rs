@@ -54,7 +54,7 @@ impl AuditRecorder {
             let received = match timeout(RETRY_DELAY, self.leaves.recv_many(&mut batch, limits::PAGE_SIZE_MAX)).await {
                 Ok(0) => return,
                 Ok(received) => received,
-                // The leaves of `applied` would have arrived by now, so any that are missing were in a snapshot.
+                // All leaves below `applied` would have arrived by now, so the missing ones were in a snapshot.
                 Err(_) => {
                     self.fill_gap(applied).await;
                     continue;
@@ -95,5 +95,7 @@ impl AuditRecorder {
                 sleep(RETRY_DELAY).await;
             }
         }
+        // `copy_log` may have stopped short of the committed head, but `apply` supplies the remaining leaves.
+        audit_logs::mark_caught_up(&self.unsealed, LogName::Cluster);
     }
 }

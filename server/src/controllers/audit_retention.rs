@@ -29,11 +29,13 @@ const SEGMENT_AGE_MAX: Millis = Millis::from_days(1);
 /// Maximum number of segments of one log that one pass prunes.
 const PRUNE_SEGMENTS_MAX: usize = 1_024;
 
-/// Percentages of the budget. Without an archive, a warning announces the pruning.
+/// Percentage of the budget at which a node without an archive warns.
 const WARN_PERCENT: u64 = 60;
-/// Pruning starts at `PRUNE_PERCENT` and stops at `TARGET_PERCENT`.
+/// Percentage of the budget at which pruning by size stops.
 const TARGET_PERCENT: u64 = 70;
+/// Percentage of the budget at which pruning by size starts.
 const PRUNE_PERCENT: u64 = 80;
+/// Percentage of the budget at which the largest tenants are throttled.
 const THROTTLE_PERCENT: u64 = 90;
 
 /// The retention controller of one node.
@@ -112,17 +114,17 @@ impl Retention {
             }
         }
         let used = store.used_bytes();
-        if used < self.percent(PRUNE_PERCENT) {
+        if used < self.budget_percent(PRUNE_PERCENT) {
             return Ok(());
         }
         let mut candidates = BTreeMap::new();
         for log in store.logs() {
-            // Records of changes give way only to other records of changes.
+            // The cluster log is kept while it is small, so that a flood of calls cannot push out the changes.
             if log != LogName::Cluster || store.log_bytes(log) > store.budget_bytes() / 4 {
                 candidates.insert(log, self.candidates(log, PruneCause::Size).await?);
             }
         }
-        for (log, start) in choose_oldest(candidates, used - self.percent(TARGET_PERCENT)) {
+        for (log, start) in choose_oldest(candidates, used - self.budget_percent(TARGET_PERCENT)) {
             self.propose(log, start, PruneCause::Size).await?;
         }
         Ok(())
@@ -152,16 +154,16 @@ impl Retention {
     async fn pressure(&mut self) -> AuditPressure {
         let (store, config) = (&self.unsealed.audit, &self.node.config.audit);
         let used = store.used_bytes();
-        if used < self.percent(THROTTLE_PERCENT) {
+        if used < self.budget_percent(THROTTLE_PERCENT) {
             return AuditPressure::default();
         }
         if self.usage.as_ref().is_none_or(|(measured, _)| measured.elapsed() >= MEASURE_INTERVAL) {
             self.usage = Some((Instant::now(), store.bytes_by_tenant().await.unwrap_or_default()));
         }
         let usage = self.usage.iter().flat_map(|(_, usage)| usage);
-        let (share, tenants) = over_fair_share(usage, self.percent(TARGET_PERCENT));
+        let (share, tenants) = over_fair_share(usage, self.budget_percent(TARGET_PERCENT));
         let is_full = used >= store.budget_bytes();
-        // At this rate, a tenant writes no more than its share before its oldest records may be pruned.
+        // At this rate, a tenant takes `min_age` to write its share. After that, its oldest records may be pruned.
         let rate = if is_full { 0 } else { (share.saturating_mul(1_000) / config.min_age.0.max(1)).max(1) };
         AuditPressure {
             throttled: tenants.into_iter().map(|tenant| (tenant, rate)).collect(),
@@ -169,7 +171,7 @@ impl Retention {
         }
     }
 
-    /// Describes what an operator should act on. The text has no changing figures, so it is logged only once.
+    /// Returns the warning for operators, if any. It omits the current size, because each new text is logged.
     fn warning(&self, pressure: &AuditPressure) -> Option<String> {
         let config = &self.node.config.audit;
         let remedy = if config.archive.is_some() { "check the archive" } else { "configure `audit.archive`" };
@@ -178,7 +180,7 @@ impl Retention {
         } else if !pressure.throttled.is_empty() {
             let tenants: Vec<_> = pressure.throttled.keys().map(ToString::to_string).collect();
             format!("the audit logs are nearly full, so these tenants are throttled: {}", tenants.join(", "))
-        } else if config.archive.is_some() || self.unsealed.audit.used_bytes() < self.percent(WARN_PERCENT) {
+        } else if config.archive.is_some() || self.unsealed.audit.used_bytes() < self.budget_percent(WARN_PERCENT) {
             return None;
         } else if config.when_full == WhenFull::Prune {
             format!(
@@ -207,12 +209,12 @@ impl Retention {
         }
     }
 
-    fn percent(&self, percent: u64) -> u64 {
+    fn budget_percent(&self, percent: u64) -> u64 {
         self.unsealed.audit.budget_bytes() / 100 * percent
     }
 }
 
-/// Which records may be pruned for one cause: those written before a time that depends on whether they are archived.
+/// The cutoff times for one [`PruneCause`]. Records written before their cutoff may be pruned.
 #[derive(Clone, Copy, Debug)]
 struct PrunePolicy {
     archived_before: Time,
@@ -257,7 +259,7 @@ fn over_fair_share<'a>(
     for (tenant, bytes) in usage {
         match tenant {
             Some(tenant) => tenants.push((*bytes, tenant.clone())),
-            // The cluster's own records cannot be throttled, but may take at most half from the tenants.
+            // Records without a tenant cannot be throttled. They reduce the capacity, but by at most half.
             None => capacity -= (*bytes).min(capacity / 2),
         }
     }

@@ -225,11 +225,11 @@ async fn finish_audit(
 ) -> Result<AuditStore, StartupError> {
     let own_log = LogName::Node(id);
     // Only this node's own log is checked. Replay from the last snapshot rebuilds the cluster log.
-    let anchored: Vec<Head> =
+    let committed: Vec<Head> =
         raft.state().state.state.audit_heads().into_iter().filter(|head| head.log == own_log).collect();
     let observer: audit_store::Observer =
         Box::new(move |first, events: &[audit::Event]| activity.observe(first, events));
-    Ok(run_blocking(move || partial.finish(&anchored, Some(observer))).await?)
+    Ok(run_blocking(move || partial.finish(&committed, Some(observer))).await?)
 }
 
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

@@ -3,19 +3,29 @@
 use audit::{Head, LogName};
 use types::{NodeId, Reason, Refusal};
 
-use crate::node::audit_logs::copy_log;
+use crate::node::audit_logs::{Accept, copy_log, extend_copy};
 use crate::node::unsealed::UnsealedNode;
 
 /// Copies the audit log of node `id` up to its committed head, from any node that has it. Returns the head of this
 /// node's copy.
 ///
+/// Unless `forced` is set, first copies as much as possible of the cluster log and the closed logs. When all nodes are
+/// replaced in quick succession, node `id` may be the last one that has them.
+///
 /// # Errors
-/// Fails if the copy is incomplete, unless `forced` is set.
+/// Fails if the copy of the node's own log is incomplete, unless `forced` is set.
 pub(crate) async fn take_over_log(unsealed: &UnsealedNode, id: NodeId, forced: bool) -> Result<Head, Refusal> {
     let log = LogName::Node(id);
     // The node's final report may have been committed a moment ago.
-    let committed = unsealed.fresh_state().await?.audit_head(log);
-    let Some(committed) = committed else { return Ok(Head::empty(log)) };
+    let state = unsealed.fresh_state().await?;
+    if !forced {
+        for head in state.audit_heads() {
+            if head.log == LogName::Cluster || state.audit_log(head.log).closed.is_some() {
+                extend_copy(unsealed, &head, Accept::Proven).await;
+            }
+        }
+    }
+    let Some(committed) = state.audit_head(log) else { return Ok(Head::empty(log)) };
     let copied = copy_log(unsealed, &committed).await;
     if copied.size >= committed.size || forced {
         return Ok(copied);

@@ -27,14 +27,14 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for each of the two steps of [`catch_up`].
 const CATCH_UP_STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the background tasks know about the logs, and how to wake them.
+/// State that the audit controllers share with request handlers.
 #[derive(Debug, Default)]
 pub(crate) struct AuditLogs {
     /// Asks for this node's head to be committed before the next periodic report.
     pub report_now: Notify,
     /// The logs whose copy is more than one fetch behind, or whose last fetch failed.
     behind: Mutex<BTreeSet<LogName>>,
-    /// Set by the retention controller.
+    /// The current storage warning, set by the retention controller.
     pub warning: Mutex<Option<String>>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct AuditLogs {
 pub(crate) struct StorageStatus {
     pub used_bytes: u64,
     pub budget_bytes: u64,
-    /// What an operator should act on, if anything.
+    /// A problem that needs an operator, if any.
     pub warning: Option<String>,
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn gaps(unsealed: &UnsealedNode, state: &State) -> Vec<Gap> {
 }
 
 /// Makes every node commit its head, and copies up to those heads. Afterward this node has the records of all calls
-/// that were answered before. Returns the nodes for which that failed.
+/// that were answered earlier, unless [`gaps`] reports them. Returns the peers that did not commit their heads.
 pub(crate) async fn catch_up(unsealed: &UnsealedNode) -> Vec<NodeId> {
     let nodes: Vec<NodeId> = unsealed.state().nodes().map(|(node, _)| node).collect();
     let commit = async |node| {
@@ -156,12 +156,17 @@ pub(crate) async fn extend_copy(unsealed: &UnsealedNode, head: &Head, accept: Ac
             }
         }
     }
-    unsealed.audit_logs.behind.lock().remove(&log);
+    mark_caught_up(unsealed, log);
 }
 
 /// Makes [`gaps`] report the records that the copy of `log` lacks, until the copy has caught up.
 pub(crate) fn mark_behind(unsealed: &UnsealedNode, log: LogName) {
     unsealed.audit_logs.behind.lock().insert(log);
+}
+
+/// Reverts [`mark_behind`].
+pub(crate) fn mark_caught_up(unsealed: &UnsealedNode, log: LogName) {
+    unsealed.audit_logs.behind.lock().remove(&log);
 }
 
 /// Fetches committed records that are missing before the end of a local log, for example because a file was deleted.

@@ -130,6 +130,21 @@ async fn deleted_files_are_saved_again_or_reported() {
     assert_eq!(verify(&store, LOG, vec![head]).await.expect("reads").head.size, 15);
 }
 
+/// Regression test: a new node or a quorum recovery wrote the whole history uncompressed.
+#[tokio::test]
+async fn long_copy_is_compressed_while_it_is_inserted() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = open_small(dir.path(), &[], 1).expect("opens");
+    for index in 0..12 {
+        store.insert(COPY, chunk(index, index + 1)).await.expect("inserts");
+    }
+    assert_eq!(store.read(COPY, 0, 12, usize::MAX).await.expect("reads"), chunk(0, 12));
+    drop(store);
+    let mut raw = segment_files(dir.path(), COPY);
+    raw.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
+    assert!(raw.len() <= 4, "{raw:?}");
+}
+
 #[tokio::test]
 async fn crash_after_compressing_leaves_one_segment() {
     let dir = tempfile::tempdir().expect("temp dir");

@@ -171,7 +171,9 @@ async fn results_do_not_depend_on_index_state() {
 async fn corrupt_summary_triggers_rebuild() {
     let dir = tempfile::tempdir().expect("temp dir");
     let store = populated_store(dir.path()).await;
-    let Some(Segment::Compressed(segment)) = store.shared.own.files.segment_before(0) else { panic!("not compressed") };
+    let Some(Segment::Compressed(segment)) = store.shared.own.files.segment_at_or_before(0) else {
+        panic!("not compressed")
+    };
     let summary = store.shared.index.get(LOG, &segment).expect("compressing stores a summary");
     let rare_action = Query { action: Some(Action::Sign), ..Query::default() };
     assert_eq!(summary.candidates(&rare_action), [false, true, false], "the index rules out blocks");

@@ -219,7 +219,7 @@ impl Archiver {
                 None if row.pruned.size() > row.archive_end => (row.pruned.size(), row.pruned.head(log)),
                 None if row.pruned.size() == row.archive_end => (row.archive_start, row.pruned.head(log)),
                 None => {
-                    // If this node still lacks the last archived record, list the part that it can attest to.
+                    // If this node has not copied the last archived record yet, fall back to the pruned head.
                     let head = self.archived_head(log, row.archive_end).await;
                     (row.archive_start, head.unwrap_or_else(|| row.pruned.head(log)))
                 }

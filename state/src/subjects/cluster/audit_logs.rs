@@ -1,5 +1,4 @@
-//! The committed heads of the audit logs, and what has been pruned, archived, delivered or lost of each
-//! (`docs/spec/state.md`).
+//! The committed head of each audit log, and its pruned, archived, delivered and lost ranges (`docs/spec/state.md`).
 
 use std::collections::BTreeMap;
 
@@ -62,7 +61,7 @@ impl State {
         std::iter::once(self.cluster_audit_head()).chain(live).chain(closed).collect()
     }
 
-    /// Returns what has been pruned and archived of a log, and whether it is closed.
+    /// Returns a log's pruned and archived ranges, and whether it is closed.
     #[must_use]
     pub fn audit_log(&self, log: LogName) -> AuditLog {
         self.audit_log_table().get(&log).cloned().unwrap_or_default()
@@ -88,19 +87,19 @@ impl State {
         self.audit_log_table().iter().flat_map(|(log, row)| gaps(*log, row)).collect()
     }
 
-    /// Returns the index of the next record to deliver to a sink, per log. Nothing was delivered of the other logs.
+    /// Returns the index of the next record to deliver to a sink, per log. A log that is absent starts at 0.
     #[must_use]
     pub fn sink_cursors(&self, sink: &str) -> BTreeMap<LogName, u64> {
         self.audit_sink_table().get(&sink.to_owned()).map(|row| row.cursors.clone()).unwrap_or_default()
     }
 }
 
-/// Closes the log of a node that is about to be removed from the node table. `held` is the head up to which the cluster
-/// has the log.
-pub(crate) fn close(ctx: &mut ApplyContext<'_>, node: NodeId, held: Head, cause: CloseCause) -> ClosedLog {
+/// Closes the log of a node that is about to be removed from the node table. `copied` is the head of the leader's
+/// copy.
+pub(crate) fn close(ctx: &mut ApplyContext<'_>, node: NodeId, copied: Head, cause: CloseCause) -> ClosedLog {
     let log = LogName::Node(node);
     let row = ctx.state.audit_log(log);
-    let head = including_pruned(held, &row);
+    let head = including_pruned(copied, &row);
     let report = ctx.state.report(node);
     let committed_size = report.map_or(0, |report| report.audit_size).max(head.size);
     let admitted = ctx.state.node(node).map_or(ctx.now, |row| row.admitted);
@@ -116,11 +115,11 @@ pub(crate) fn close(ctx: &mut ApplyContext<'_>, node: NodeId, held: Head, cause:
 /// Each generation has its own directory in the archive, so archiving starts again at the first unpruned record. Sink
 /// cursors need no change: they are rolled back with the rest of the state.
 pub(crate) fn close_all(ctx: &mut ApplyContext<'_>, copies: &[Head], cause: CloseCause) {
-    let held = |log| copies.iter().find(|head| head.log == log).copied().unwrap_or_else(|| Head::empty(log));
+    let copy_of = |log| copies.iter().find(|head| head.log == log).copied().unwrap_or_else(|| Head::empty(log));
     let rows: Vec<_> = ctx.state.audit_log_table().iter().map(|(log, row)| (*log, row.clone())).collect();
     for (log, mut row) in rows {
         (row.archive_start, row.archive_end) = (row.pruned.size(), row.pruned.size());
-        let head = including_pruned(held(log), &row);
+        let head = including_pruned(copy_of(log), &row);
         if let Some(closed) = row.closed.filter(|closed| head.size < closed.head.size) {
             let cause = if cause == CloseCause::Restored { cause } else { closed.cause };
             row.closed = Some(ClosedLog { head, cause, ..closed });
@@ -129,7 +128,7 @@ pub(crate) fn close_all(ctx: &mut ApplyContext<'_>, copies: &[Head], cause: Clos
     }
     let nodes: Vec<NodeId> = ctx.state.nodes().map(|(node, _)| node).collect();
     for node in nodes {
-        let copy = held(LogName::Node(node));
+        let copy = copy_of(LogName::Node(node));
         // Prefer the committed root, so that verification detects a copy that was edited.
         let head = ctx.state.audit_head(copy.log).filter(|committed| committed.size == copy.size).unwrap_or(copy);
         close(ctx, node, head, cause);

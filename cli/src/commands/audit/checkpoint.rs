@@ -9,7 +9,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::signed::Heads;
-use super::warn_unreachable;
+use super::{parse_log, warn_unreachable};
 use crate::context::Context;
 use crate::failure::Failure;
 
@@ -45,8 +45,4 @@ pub(super) async fn run(args: CheckpointArgs, client: &Client, context: &Context
     private_file::write(&path, note.as_bytes())?;
     let file = path.display().to_string();
     context.print_as(&json!({ "checkpoint": note, "file": file }), &format!("wrote {file}"))
-}
-
-fn parse_log(text: &str) -> Result<LogName, String> {
-    LogName::parse(text).ok_or_else(|| "expected cluster or node-1, as printed by `audit status`".to_owned())
 }

@@ -30,7 +30,7 @@ pub(super) struct LogCheck<'a> {
     next: u64,
     /// The ranges that the source skipped.
     holes: Vec<Range<u64>>,
-    /// The tree sizes of interest, with their roots once they are reached.
+    /// The tree sizes whose root is needed later, and each root once the records have reached that size.
     roots: BTreeMap<u64, Option<Hash>>,
     /// True if reading ended early, so that nothing is known about the remaining records.
     stopped: bool,
@@ -111,7 +111,7 @@ impl<'a> LogCheck<'a> {
         }
     }
 
-    /// Records that reading cannot continue, and that the records from the last one up to `missing_until` are missing.
+    /// Marks reading as ended early. The unread records below `missing_until` count as missing.
     pub(super) fn stop(&mut self, missing_until: u64) {
         self.holes.push(self.next..missing_until);
         self.stopped = true;
@@ -133,7 +133,7 @@ impl<'a> LogCheck<'a> {
             }
         }
         for saved in std::mem::take(&mut self.saved) {
-            self.compare_saved(saved, size, skip_gaps(gaps, self.log, 0), source);
+            self.compare_saved(saved, size, gaps, source);
         }
         if source == Source::Archive {
             // Each object has its own checkpoint, even if the manifest does not cover it yet.
@@ -143,15 +143,19 @@ impl<'a> LogCheck<'a> {
         self.report
     }
 
-    fn compare_saved(&mut self, saved: &SavedHead, size: u64, first_retained: u64, source: Source) {
+    fn compare_saved(&mut self, saved: &SavedHead, size: u64, gaps: &[Gap], source: Source) {
         let (file, log, saved_size) = (&saved.file, self.log, saved.head.size);
         let signed_root = self.heads.iter().find(|head| head.size == saved_size).map(|head| head.root);
+        // A `lost` gap fails verification by itself, so it is not also reported as a rollback.
+        let is_lost = gaps.iter().any(|gap| {
+            gap.log == log && gap.cause == GapCause::Lost && gap.start < saved_size && saved_size <= gap.end
+        });
         match self.root_at(saved_size).or(signed_root) {
             Some(root) if root == saved.head.root => self.report.checkpoints_matched += 1,
             Some(_) => self.fail(format!(
                 "the first {saved_size} records are not consistent with checkpoint `{file}`: history was rewritten"
             )),
-            None if saved_size > size => {
+            None if saved_size > size && !is_lost => {
                 let cause = match source {
                     Source::Node => "the log was rolled back, for example by a restore",
                     Source::Export => "the log was rolled back, or the export is older than the checkpoint",
@@ -162,7 +166,13 @@ impl<'a> LogCheck<'a> {
                 ));
             }
             None => {
-                let cause = if saved_size <= first_retained { "were pruned" } else { "could not be read" };
+                let cause = if is_lost {
+                    "were lost"
+                } else if saved_size <= skip_gaps(gaps, log, 0) {
+                    "were pruned"
+                } else {
+                    "could not be read"
+                };
                 self.report.notes.push(format!(
                     "checkpoint `{file}` could not be checked for {log}: the records at its size, {saved_size}, {cause}"
                 ));

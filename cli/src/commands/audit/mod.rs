@@ -74,11 +74,15 @@ pub(crate) async fn run(command: AuditCommand, context: &Context) -> Result<(), 
     }
 }
 
-/// Names the nodes whose newest records the heads may not cover.
+/// Warns about each node that did not respond, because the signed heads may omit its newest records.
 fn warn_unreachable(heads: &signed::Heads) {
     for node in &heads.response.unreachable_nodes {
         note(&format!("warning: {} did not respond, so its newest records may not be included", types::NodeId(*node)));
     }
+}
+
+fn parse_log(text: &str) -> Result<LogName, String> {
+    LogName::parse(text).ok_or_else(|| "expected a log that `audit status` lists, such as cluster or node-1".to_owned())
 }
 
 fn parse_head(wire: &TreeHead) -> Option<AuditHead> {

@@ -1,6 +1,6 @@
 //! The result of `audit verify`, online and offline.
 
-use audit::Gap;
+use audit::{Gap, GapCause, LogName};
 use serde::{Serialize, Serializer};
 
 use crate::context::Context;
@@ -39,9 +39,11 @@ pub(super) struct Report {
     pub(super) records: u64,
     #[serde(serialize_with = "serialize_gaps")]
     pub(super) gaps: Vec<Gap>,
+    /// The logs whose `lost` gap does not fail verification.
+    accepted_lost: Vec<String>,
     /// Problems that do not belong to one log.
     pub(super) findings: Vec<String>,
-    /// What could not be checked, although it is not a failure.
+    /// Checks that were skipped. They do not fail verification.
     pub(super) notes: Vec<String>,
     pub(super) unreachable: Vec<String>,
     pub(super) logs: Vec<LogReport>,
@@ -78,9 +80,29 @@ impl Report {
         notes.sort();
         notes.dedup();
         let records: u64 = logs.iter().map(|log| log.records).sum();
-        let mut report = Self { ok: false, records, gaps, findings, notes, unreachable, logs };
+        let mut report =
+            Self { ok: false, records, gaps, accepted_lost: Vec::new(), findings, notes, unreachable, logs };
         report.ok = report.problems().is_empty() && report.unread().is_empty();
         report
+    }
+
+    /// Stops the `lost` gaps of `logs` from failing verification. Fails if one of the logs has no such gap.
+    pub(super) fn accept_lost(&mut self, logs: &[LogName]) -> Result<(), Failure> {
+        let has_findings = !self.findings.is_empty() || self.logs.iter().any(|log| !log.findings.is_empty());
+        for log in logs {
+            if self.gaps.iter().any(|gap| gap.log == *log && gap.cause == GapCause::Lost) {
+                self.accepted_lost.push(log.to_string());
+                continue;
+            }
+            let message = format!("log `{log}` has no lost records: remove `--accept-lost {log}`");
+            if !has_findings {
+                return Err(Failure::new(Exit::Invalid, message));
+            }
+            // Tampering may be why the gap is absent, so the findings must still be printed.
+            self.findings.push(message);
+        }
+        self.ok = self.problems().is_empty() && self.unread().is_empty();
+        Ok(())
     }
 
     /// Returns everything that fails verification.
@@ -90,8 +112,8 @@ impl Report {
             problems.extend(log.findings.iter().map(|finding| format!("{}: {finding}", log.name())));
         }
         // A gap that was found in a copy is already among that copy's findings.
-        let is_signed = |gap: &Gap| !self.logs.iter().any(|log| log.missing.contains(gap));
-        let failures = self.gaps.iter().filter(|gap| gap.cause.is_failure() && is_signed(gap));
+        let is_listed = |gap: &Gap| self.logs.iter().any(|log| log.missing.contains(gap));
+        let failures = self.gaps.iter().filter(|gap| self.is_failure(gap) && !is_listed(gap));
         problems.extend(failures.map(ToString::to_string));
         problems
     }
@@ -101,7 +123,11 @@ impl Report {
         context.print(self)?;
         if let Some(problem) = self.problems().first() {
             let message = format!("audit log verification failed: {}", printable(problem));
-            return Err(Failure::new(Exit::Unverified, message));
+            let failure = Failure::new(Exit::Unverified, message);
+            return Err(match self.lost_hint() {
+                Some(hint) => failure.hint(hint),
+                None => failure,
+            });
         }
         if self.ok {
             return Ok(());
@@ -110,6 +136,17 @@ impl Report {
         Err(Failure::new(Exit::Unavailable, message).hint(MISSING_HINT))
     }
 
+    fn is_failure(&self, gap: &Gap) -> bool {
+        let is_accepted = gap.cause == GapCause::Lost && self.accepted_lost.contains(&gap.log.to_string());
+        gap.cause.is_failure() && !is_accepted
+    }
+
+    fn lost_hint(&self) -> Option<String> {
+        let gap = self.gaps.iter().find(|gap| gap.cause == GapCause::Lost && self.is_failure(gap))?;
+        Some(format!("once you have investigated the lost records, pass `--accept-lost {}`", gap.log))
+    }
+
+    /// Returns the nodes and logs that could not be read.
     fn unread(&self) -> Vec<String> {
         let logs = self.logs.iter().filter(|log| log.error.is_some()).map(LogReport::name);
         self.unreachable.iter().cloned().chain(logs).collect()
@@ -138,7 +175,7 @@ impl Show for Report {
         if matched > 0 {
             lines.push(format!("{matched} logs are consistent with earlier checkpoints"));
         }
-        let expected = self.gaps.iter().filter(|gap| !gap.cause.is_failure());
+        let expected = self.gaps.iter().filter(|gap| !self.is_failure(gap));
         lines.extend(expected.map(|gap| format!("gap: {gap}")));
         lines.extend(self.notes.iter().map(|note| format!("note: {note}")));
         lines.extend(self.unreachable.iter().map(|node| format!("unreachable: {node}")));
@@ -167,9 +204,23 @@ impl LogReport {
 
 #[cfg(test)]
 mod tests {
-    use audit::{GapCause, LogName};
+    use types::NodeId;
 
     use super::*;
+
+    #[test]
+    fn accepted_loss_is_printed_but_does_not_fail() {
+        let [one, two] = [1, 2].map(|node| LogName::Node(NodeId(node)));
+        let gaps = [one, two].map(|log| Gap { log, start: 3, end: 5, cause: GapCause::Lost });
+        let mut report = Report::new(Vec::new(), gaps.to_vec(), Vec::new(), Vec::new());
+        assert!(report.accept_lost(&[one]).is_ok() && !report.ok);
+        assert!(report.lost_hint().is_some_and(|hint| hint.contains("--accept-lost node-2")));
+        assert!(report.accept_lost(&[two]).is_ok() && report.ok);
+        assert!(report.text().contains("gap: records 3 to 4 of node-1 were lost"), "{}", report.text());
+        assert_eq!(report.accept_lost(&[LogName::Cluster]).map_err(|failure| failure.exit()), Err(Exit::Invalid));
+        let mut forged = Report::new(Vec::new(), Vec::new(), vec!["bad signature".to_owned()], Vec::new());
+        assert!(forged.accept_lost(&[one]).is_ok() && !forged.ok, "the error must not hide a finding");
+    }
 
     #[test]
     fn only_lost_records_and_unreachable_nodes_fail_an_intact_log() {

@@ -11,7 +11,7 @@ use clap::Args;
 use super::log_check::{LogCheck, Source, expected_logs};
 use super::report::{LogReport, Report};
 use super::signed::{Heads, SavedHead, read_key, read_leaves, read_saved, skip_gaps};
-use super::{CATCH_UP_POLL_INTERVAL, offline, parse_head};
+use super::{CATCH_UP_POLL_INTERVAL, offline, parse_head, parse_log};
 use crate::context::Context;
 use crate::context::all_nodes::{MISSING_HINT, Nodes, ReachedNode};
 use crate::exit::Exit;
@@ -29,6 +29,9 @@ pub(crate) struct VerifyArgs {
     /// Also check that the logs extend this earlier output of `audit checkpoint`; can be repeated
     #[arg(long, value_name = "FILE")]
     checkpoint: Vec<PathBuf>,
+    /// Do not fail because records of this log were lost when its node was removed; can be repeated
+    #[arg(long, value_name = "LOG", value_parser = parse_log)]
+    accept_lost: Vec<LogName>,
 }
 
 impl VerifyArgs {
@@ -44,10 +47,11 @@ impl VerifyArgs {
 /// Runs `audit verify`.
 pub(super) async fn run(args: VerifyArgs, context: &Context) -> Result<(), Failure> {
     let key = args.key.as_deref().map(read_key).transpose()?;
-    let report = match (&args.dir, key) {
+    let mut report = match (&args.dir, key) {
         (Some(dir), Some(key)) => offline::verify_dir(dir, &key, &args.saved_heads(&key)?)?,
         (_, key) => verify_cluster(&args, key, context).await?,
     };
+    report.accept_lost(&args.accept_lost)?;
     report.print(context)
 }
 

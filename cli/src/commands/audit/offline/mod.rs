@@ -35,10 +35,13 @@ pub(super) fn verify_dir(dir: &Path, key: &NoteVerifier, saved: &[SavedHead]) ->
     let is_export = logs.iter().any(|log| dir.join(log.to_string()).join(tiles::CHECKPOINT_NAME).exists());
     let source = if is_export { Source::Export } else { Source::Archive };
     if source == Source::Archive {
-        // That records were archived does not excuse their absence from the archive.
+        // An `archived` gap explains why a node lacks records, but the archive must have them.
         gaps.retain(|gap| gap.cause != GapCause::Archived);
     }
     let (mut reports, mut notes) = (Vec::new(), Vec::new());
+    if source == Source::Export && gaps.iter().any(|gap| gap.cause == GapCause::Archived) {
+        notes.push("this directory is an export, not an archive: the archived records were not checked".to_owned());
+    }
     for log in logs {
         let mut check = LogCheck::new(log, &heads, saved);
         let log_dir = dir.join(log.to_string());
@@ -63,10 +66,15 @@ pub(super) fn verify_dir(dir: &Path, key: &NoteVerifier, saved: &[SavedHead]) ->
 fn find_cluster_dir(dir: &Path, key: &NoteVerifier) -> Result<PathBuf, Failure> {
     let mut names = list(dir)?;
     let cluster = key.cluster().map(|cluster| cluster.to_string());
+    let has_logs = names.iter().any(|name| name.as_str() == MANIFEST_NAME || LogName::parse(name).is_some());
     names.retain(|name| cluster.as_ref().is_some_and(|cluster| name.starts_with(cluster.as_str())));
     match names.as_slice() {
-        _ if dir.join(MANIFEST_NAME).exists() => Ok(dir.to_owned()),
         [] => Ok(dir.to_owned()),
+        // Verifying only one of the two would let an intact copy vouch for a changed one.
+        [name, ..] if has_logs => {
+            let message = format!("`{}` has both audit logs and the archive directory `{name}`", dir.display());
+            Err(Failure::new(Exit::Unverified, message).hint("move one of them elsewhere, and verify each separately"))
+        }
         [name] => Ok(dir.join(name)),
         _ => {
             let message = format!("`{}` has several generations of the cluster: {}", dir.display(), names.join(", "));
@@ -107,7 +115,7 @@ fn verify_archived_log(
                     check.fail(format!("`{name}` is not consistent with the objects before it: the log was forked"));
                 }
             }
-            Ok(_) => check.fail(format!("`{name}` contains other records than its name says")),
+            Ok(_) => check.fail(format!("`{name}` does not contain the records that its name says")),
             Err(reason) => check.fail(format!("cannot verify `{name}`: {reason}")),
         }
     }
@@ -211,11 +219,14 @@ impl ExportedLog<'_, '_> {
     }
 }
 
-/// Counts the files below `dir`, without following symbolic links.
+/// Counts the files below `dir`. Fails on a symbolic link, because a link to a directory would hide files.
 fn count_files(dir: &Path) -> io::Result<u64> {
     let mut count = 0;
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
+        if entry.file_type()?.is_symlink() {
+            return Err(io::Error::other(format!("`{}` is a symbolic link", entry.path().display())));
+        }
         count += if entry.file_type()?.is_dir() { count_files(&entry.path())? } else { 1 };
     }
     Ok(count)

@@ -134,7 +134,16 @@ fn intact_export_verifies_from_any_start() {
 
 #[test]
 fn tampered_export_fails() {
-    let attacks: [Attack; 11] = [
+    let attacks: [Attack; 12] = [
+        (
+            "hide a bundle behind a link",
+            |dir| {
+                fs::rename(dir.join("node-1/tile"), dir.join("moved")).expect("renames");
+                std::os::unix::fs::symlink("../moved", dir.join("node-1/tile")).expect("links");
+                write(dir.join("moved/entries/009"), "x");
+            },
+            "is a symbolic link",
+        ),
         ("edit", |dir| change_bundle(dir, |leaves| leaves[3] = leaf(259, Action::Encrypt)), "was changed: the root"),
         ("delete a record", |dir| change_bundle(dir, |leaves| drop(leaves.remove(3))), "`tile/entries/001` was"),
         ("reorder", |dir| change_bundle(dir, |leaves| leaves.swap(3, 4)), "position 259 contains record 260"),
@@ -193,7 +202,7 @@ fn tampered_archive_fails() {
         (
             "rename an object",
             |dir| fs::rename(object_path(dir, 4, 8), object_path(dir, 10, 20)).expect("renames"),
-            "contains other records than its name says",
+            "does not contain the records that its name says",
         ),
         ("signed fork in an overlap", |dir| write_object(dir, &forked(8), 4, 8), "the log was forked"),
         (
@@ -240,4 +249,29 @@ fn checkpoint_in_pruned_range_is_reported_as_unchecked() {
     assert!(report.ok && report.notes[0].contains("could not be checked"), "{report:?}");
     let at_boundary = verify(dir.path(), Some(checkpoint(frontier(&forked(10)).head(LOG))));
     assert_fails("fork at the first retained record", &at_boundary, "history was rewritten");
+}
+
+#[test]
+fn intact_copy_does_not_vouch_for_files_next_to_it() {
+    for name in ["node-1/tile/entries/000", "manifest"] {
+        let dir = archive();
+        write(dir.path().join(name), "forged");
+        let result = verify_dir(dir.path(), &signer(1).verifier(), &[]);
+        assert_eq!(result.err().map(|failure| failure.exit()), Some(Exit::Unverified), "{name}");
+    }
+}
+
+#[test]
+fn accepted_loss_is_not_a_rollback() {
+    let dir = export(&leaves(30), 0);
+    let heads = vec![Head::empty(LogName::Cluster), frontier(&leaves(30)).head(LOG)];
+    let gaps = vec![Gap { log: LOG, start: 30, end: 35, cause: GapCause::Lost }];
+    let manifest = Manifest { cluster: CLUSTER, at: Time(1), heads, gaps };
+    write(dir.path().join("manifest"), signer(1).sign(&manifest.to_string()));
+    for (saved_size, is_ok) in [(35, true), (36, false)] {
+        let mut report = verify(dir.path(), Some(checkpoint(frontier(&leaves(saved_size)).head(LOG))));
+        assert_fails("lost", &report, "were lost");
+        assert!(report.accept_lost(&[LOG]).is_ok());
+        assert_eq!(report.ok, is_ok, "{report:?}");
+    }
 }

@@ -148,6 +148,18 @@ fn entry_batch_is_atomic() {
     assert_eq!(cluster.state.check(), Ok(()));
 }
 
+#[test]
+fn batch_records_changed_selectors() {
+    let mut cluster = cluster_with_entries(&["api", "web"]);
+    let mut updates = batch(&[], &["api", "web"], &[]);
+    updates.updates.last_mut().expect("two updates").1.selectors = vec!["unix:uid:0".to_owned()];
+    let command = Command::Entry(EntryCommand::WriteBatch(updates));
+    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
+    let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+    let record = String::from_utf8(outcome.record.expect("audit record").bytes).expect("text");
+    assert!(record.contains(r#""selector_changes":{"text":"web: unix:uid:1000 -> unix:uid:0"}"#), "{record}");
+}
+
 /// Long names must not be able to push a registration out of the audit record.
 #[test]
 fn batch_must_fit_in_its_audit_record() {

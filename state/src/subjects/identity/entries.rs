@@ -17,8 +17,8 @@ use crate::subjects::description::{Actor, Approval, Description, Impact, Target}
 use crate::subjects::page::{Page, lower_bound, page};
 use crate::subjects::values::Values;
 
-/// Audit detail fields across which the summary of a batch is split. With the three count fields, they use all the
-/// detail fields that an audit record allows.
+/// Audit detail fields across which the summary of a batch is split. With the three counts and
+/// `selector_changes`, they use all the detail fields that an audit record allows.
 const CHANGE_FIELDS: [&str; ENTRY_BATCH_AUDIT_BYTES_MAX / AUDIT_TEXT_BYTES_MAX] = [
     "changes",
     "changes_02",
@@ -178,6 +178,10 @@ pub(crate) fn write_batch(ctx: &mut ApplyContext<'_>, batch: &EntryBatch) -> Han
         return Err(refusal.with_prefix(name));
     }
     ctx.effects.append(&mut trial_ctx.effects);
+    let changed_selectors = selector_changes(ctx.state, &copy, batch);
+    if !changed_selectors.is_empty() {
+        ctx.audit_text("selector_changes", &changed_selectors);
+    }
     *ctx.state = copy;
     for (count, names) in
         ["deleted", "updated", "created"].into_iter().zip(entry_names).filter(|(_, names)| !names.is_empty())
@@ -188,6 +192,16 @@ pub(crate) fn write_batch(ctx: &mut ApplyContext<'_>, batch: &EntryBatch) -> Han
         ctx.detail = std::mem::take(&mut ctx.detail).long_text(&CHANGE_FIELDS, &summary);
     }
     Ok(Reply::Done)
+}
+
+/// Lists the updated entries whose selectors differ between two states, for example `web: unix:uid:1 -> unix:uid:0`.
+fn selector_changes(before: &State, after: &State, batch: &EntryBatch) -> String {
+    let list = |spec: &EntrySpec| spec.selectors.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+    let changes = batch.updates.iter().filter_map(|(name, _)| {
+        let (old, new) = (before.entry(&batch.namespace, name)?.spec(), after.entry(&batch.namespace, name)?.spec());
+        (old.selectors != new.selectors).then(|| format!("{name}: {} -> {}", list(old), list(new)))
+    });
+    changes.collect::<Vec<_>>().join("; ")
 }
 
 /// Applies the changes in order. Stops at the first refusal and returns it with the entry's name.

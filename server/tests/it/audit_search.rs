@@ -11,7 +11,7 @@ use proto::kms::v1 as kms;
 use types::{Reason, limits};
 
 use crate::key_aliases::enroll_operator;
-use crate::support::Cluster;
+use crate::support::{Cluster, wait_until};
 
 const KEY: &str = "namespaces/default/keys/orders";
 const OTHER_KEY: &str = "namespaces/default2/keys/orders";
@@ -24,7 +24,8 @@ async fn one_node_searches_and_resumes_all_logs() {
     let (stopped, survivor) = ((leader + 1) % 3, (leader + 2) % 3);
     let nodes = [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await];
     let node = |index: usize| nodes.get(index).expect("three nodes");
-    create_key(node(leader), "namespaces/default").await;
+    // A follower forwards this change to the leader.
+    create_key(node(survivor), "namespaces/default").await;
     let follow = TailRequest { action: "GetKey".into(), follow: true, ..Default::default() };
     let mut first_stream = node(stopped).audit().tail(follow.clone()).await.expect("tails");
     assert_eq!(next_message(&mut first_stream).await.record, None, "the stream should start with a cursor");
@@ -39,6 +40,15 @@ async fn one_node_searches_and_resumes_all_logs() {
     assert_eq!((page.records.len(), Vec::from_iter(logs)), (6, vec!["node-1", "node-2", "node-3"]));
     assert!(page.gaps.is_empty() && page.unreachable_nodes.is_empty(), "{page:?}");
     assert!(page.records.iter().all(|record| record.source.starts_with("127.") && record.front_end == "grpc"));
+
+    let changes = SearchRequest { action: "KeyService.CreateKey".into(), ..Default::default() };
+    let changes = node(survivor).audit().search(changes).await.expect("searches").records;
+    let change = changes.iter().find(|record| record.log == "cluster").expect("the change should be recorded");
+    let credential = format!("key:{:.16}", hex::encode(crypto::hash::sha256(&cluster.operator_spki())));
+    for record in page.records.iter().chain([change]) {
+        assert_eq!(record.credential, credential, "{record:?}");
+    }
+    assert!(change.source.starts_with("127."), "{change:?}");
 
     // A cursor from the middle of the newest records resumes on another node.
     let newest = read_tail(node(leader), TailRequest { limit: 4, follow: false, ..follow.clone() }).await;
@@ -139,6 +149,19 @@ async fn namespace_auditor_sees_only_its_namespace() {
     }
     assert_eq!(reason(auditor.audit().tail(follow).await), Some(Reason::LimitExceeded));
     drop(streams);
+
+    // The log names a revoked operator, although its call is not authenticated.
+    let revoke = wire::RevokeOperatorRequest { name: "operators/eve".into(), ..Default::default() };
+    admin.operators().revoke(revoke).await.expect("revokes");
+    assert_eq!(reason(auditor.audit().search(scoped).await), Some(Reason::CredentialRejected));
+    let denied = SearchRequest { principal: "operators/eve".into(), outcome: "deny".into(), ..Default::default() };
+    wait_until("the revoked operator to be named", MESSAGE_TIMEOUT, || async {
+        let found = admin.audit().search(denied.clone()).await.expect("searches").records;
+        found.iter().any(|record| {
+            record.detail.get("cause").is_some_and(|cause| cause == "revoked") && record.credential.starts_with("key:")
+        })
+    })
+    .await;
     cluster.stop_all().await;
 }
 

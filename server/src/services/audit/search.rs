@@ -19,9 +19,9 @@ use crate::services::wire::{audit, kms, page, time};
 
 /// A search that ends at least this long ago does not ask the other nodes for their latest records.
 const RECENT_MS: u64 = 60_000;
-/// Replaces the name of a resource outside the namespace that is searched.
+/// Replaces the destination key of a re-encryption if it is outside the namespace that is searched.
 const OTHER_NAMESPACE: &str = "(another namespace)";
-/// The details of a re-encryption that describe its destination key, or may do so.
+/// The details of a re-encryption that can describe its destination key.
 const DESTINATION_DETAILS: [&str; 5] = ["alias", "to_alias", "to_refused_versions", "version", "versions"];
 
 impl Query for wire::SearchRequest {
@@ -38,7 +38,7 @@ impl Query for wire::SearchRequest {
         let filter = Filter::parse(context, Self::ACTION, self)?;
         let mut response = wire::SearchResponse::default();
         if token.is_none() {
-            // Both calls use the state from before the wait, so a head that is committed meanwhile is not a gap.
+            // Gaps are computed from the state before the catch-up, so that records committed during it are not gaps.
             let mut gaps = audit_logs::gaps(context.unsealed, &context.state);
             let is_recent = filter.query.until.is_none_or(|until| until.0.saturating_add(RECENT_MS) > clock::now().0);
             if is_recent || gaps.iter().any(|gap| gap.cause == GapCause::Missing) {
@@ -103,17 +103,16 @@ impl Filter {
         Ok(Self { query, namespace })
     }
 
-    /// Converts a matching record to wire form, without what it says about other namespaces.
+    /// Converts a matching record to wire form, without details about keys in other namespaces.
     pub(super) fn to_wire(&self, record: &Record) -> wire::Record {
         // The encoding is canonical, so encoding the record again yields its Merkle leaf.
         let mut record = audit::record(record, record.to_leaf());
         let Some(namespace) = &self.namespace else { return record };
-        let is_foreign = |value: &str| value.starts_with("namespaces/") && !is_within(value, namespace);
-        if record.detail.get("to").is_some_and(|key| is_foreign(key)) {
+        // Only `to` is hidden. A caller could otherwise hide text that it chooses, such as a JWT's audiences, by making
+        // it look like a resource name.
+        if record.detail.get("to").is_some_and(|key| !is_within(key, namespace)) {
             record.detail.retain(|name, _| !DESTINATION_DETAILS.contains(&name.as_str()));
-        }
-        for value in record.detail.values_mut().filter(|value| is_foreign(value)) {
-            OTHER_NAMESPACE.clone_into(value);
+            record.detail.insert("to".to_owned(), OTHER_NAMESPACE.to_owned());
             record.leaf.clear();
         }
         record
@@ -195,4 +194,21 @@ fn search_context_pseudonym(
         return Err(Refusal::new(Reason::PermissionDenied, text));
     }
     context_pseudonym(context, &kms::parse_encryption_context(pairs)?).map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use ::audit::{Event, LogName};
+    use types::Time;
+
+    use super::*;
+
+    #[test]
+    fn audience_that_looks_like_a_resource_is_not_hidden() {
+        let filter = Filter { query: audit_store::Query::default(), namespace: Some("namespaces/pay".to_owned()) };
+        let mut event = Event::allowed(Time(1), Principal::Seal, Action::IssueJwtSvid);
+        event.detail = Detail::new().text("audience", "namespaces/web vault");
+        let record = filter.to_wire(&event.into_record(LogName::Cluster, 0));
+        assert_eq!(record.detail.get("audience").map(String::as_str), Some("namespaces/web vault"));
+    }
 }

@@ -26,11 +26,11 @@ use crate::services::wire::audit;
 
 /// Delay between checks for new records.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Minimum delay between messages that only report that the cursor has passed records that do not match.
+/// Minimum delay between messages with only a cursor, which are sent while the filter skips records.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of records read from one log at a time.
 const BATCH_RECORDS: u64 = 256;
-/// The position of a log after its unknown tail was reported. The log has no more records.
+/// The position in a log after its `unknown_tail` gap was reported. The log has no more records.
 const LOG_ENDED: u64 = u64::MAX;
 
 impl Query for wire::TailRequest {
@@ -197,7 +197,7 @@ impl Tail {
         let (mut found, mut token) = (Vec::new(), None);
         while found.len() < limit {
             let page = self.unsealed.audit.search(self.filter.query.clone(), limit - found.len(), token).await?;
-            // Walk backward, and remember where each log continues after each record.
+            // Results are newest first. Move the cursor back to each record, and keep the position that follows it.
             for record in page.records {
                 let next = self.cursor.next(record.log);
                 if record.index < next {

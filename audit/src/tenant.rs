@@ -17,7 +17,7 @@ impl Tenant {
     /// Returns the tenant that is charged for a record, or `None` for nodes, the local admin and the seal.
     #[must_use]
     pub fn of(event: &Event) -> Option<Self> {
-        // A call can fail before it is authorized, except for issuance.
+        // A failure does not show that the call was authorized, unless it is an agent's issuance.
         let is_authorized = match event.outcome {
             Outcome::Allow => true,
             Outcome::Fail(_) => Self::is_delegated(&event.principal, event.action),

@@ -17,6 +17,9 @@ pub struct RateLimiter {
     burst: NonZeroU32,
     /// Units that were charged while the bucket did not hold them.
     debt: AtomicU64,
+    /// When the debt last changed, in milliseconds since `created`.
+    debt_changed_ms: AtomicU64,
+    created: Instant,
 }
 
 impl RateLimiter {
@@ -27,7 +30,14 @@ impl RateLimiter {
         let (per_second, burst) = (clamp(per_second), clamp(burst));
         let bucket =
             governor::RateLimiter::direct_with_clock(Quota::per_second(per_second).allow_burst(burst), TokioClock);
-        Self { bucket, per_second, burst, debt: AtomicU64::new(0) }
+        Self {
+            bucket,
+            per_second,
+            burst,
+            debt: AtomicU64::new(0),
+            debt_changed_ms: AtomicU64::new(0),
+            created: TokioClock.now(),
+        }
     }
 
     /// Takes `units`. A cost above the burst needs a full bucket, and the rest becomes debt.
@@ -56,7 +66,7 @@ impl RateLimiter {
     pub fn check(&self) -> Result<(), Duration> {
         while self.debt.load(Ordering::Relaxed) > 0 {
             // Claim the debt, so that concurrent callers do not pay it twice.
-            let debt = self.debt.swap(0, Ordering::Relaxed);
+            let debt = self.debt.swap(0, Ordering::Relaxed).saturating_sub(self.overflow());
             let payment = debt.min(self.burst.get().into());
             let paid = self.take(payment);
             self.add_debt(if paid.is_ok() { debt - payment } else { debt });
@@ -74,8 +84,20 @@ impl RateLimiter {
         }
     }
 
+    /// Returns the units that were gained since the debt last changed, but did not fit in the bucket. They also pay the
+    /// debt. Otherwise a caller that waits for the whole delay would have paid only one burst.
+    fn overflow(&self) -> u64 {
+        let idle_ms = self.age_ms().saturating_sub(self.debt_changed_ms.load(Ordering::Relaxed));
+        (idle_ms.saturating_mul(u64::from(self.per_second.get())) / 1_000).saturating_sub(u64::from(self.burst.get()))
+    }
+
+    fn age_ms(&self) -> u64 {
+        u64::try_from(TokioClock.now().saturating_duration_since(self.created).as_millis()).unwrap_or(u64::MAX)
+    }
+
     fn add_debt(&self, units: u64) {
         if units > 0 {
+            self.debt_changed_ms.store(self.age_ms(), Ordering::Relaxed);
             self.debt.fetch_add(units, Ordering::Relaxed);
         }
     }
@@ -106,6 +128,16 @@ mod tests {
         advance(Duration::from_millis(200)).await;
         assert_eq!(limiter.try_acquire(2), Ok(()));
         assert!(limiter.try_acquire(1).is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_for_the_delay_pays_a_debt_of_many_bursts() {
+        let limiter = RateLimiter::new(10, 20);
+        advance(Duration::from_secs(100)).await;
+        limiter.charge(220);
+        assert_eq!(limiter.check(), Err(Duration::from_secs(20)));
+        advance(Duration::from_secs(20)).await;
+        assert_eq!(limiter.check(), Ok(()));
     }
 
     #[tokio::test(start_paused = true)]

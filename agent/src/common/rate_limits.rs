@@ -15,13 +15,16 @@ use types::{Refusal, SpiffeId};
 
 /// A bucket holds this many seconds of its rate.
 const BURST_SECONDS: u64 = 10;
-/// A JWT-SVID counts once more for each this many bytes of audiences.
+/// Each time that a JWT-SVID's audiences reach a multiple of this size, it counts as one more JWT-SVID.
 const AUDIENCE_BYTES_PER_UNIT: usize = 512;
 /// A UID may fetch as many JWT-SVIDs as this many identities. Templates let one user have any number of identities.
 const IDENTITIES_PER_UID: u64 = 10;
+/// Identities get a bucket only while there are fewer buckets than this, and are otherwise limited only by their UID.
+/// One user's identities therefore cannot force other users into a shared bucket.
+const IDENTITY_BUCKETS_MAX: usize = BUCKETS_MAX / 2;
 /// How often rejections are logged and idle buckets removed. A bucket that is idle for this long is full again.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of buckets. Further callers share one bucket per limit.
+/// Maximum number of buckets. Further UIDs share one bucket per limit.
 const BUCKETS_MAX: usize = 16_384;
 
 /// The `[limits]` table of the agent's configuration.
@@ -54,12 +57,12 @@ struct Buckets {
     last_sweep: Option<Instant>,
 }
 
-/// A limit and the caller that it applies to. `None` stands for all callers beyond [`BUCKETS_MAX`].
+/// A limit and the caller that it applies to. `None` stands for all UIDs beyond [`BUCKETS_MAX`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Key {
     Calls(Option<u32>),
     JwtsOfUid(Option<u32>),
-    JwtsOfIdentity(Option<SpiffeId>),
+    JwtsOfIdentity(SpiffeId),
 }
 
 #[derive(Debug)]
@@ -92,15 +95,20 @@ impl RateLimits {
         let units = 1 + (audience.iter().map(String::len).sum::<usize>() / AUDIENCE_BYTES_PER_UNIT) as u64;
         let rate = u64::from(self.limits.jwt_svids_per_second.get());
         // Check the identity first, so that its rejected calls cost other identities with the same UID nothing.
-        self.acquire(Key::JwtsOfIdentity(Some(id.clone())), rate, units)?;
+        self.acquire(Key::JwtsOfIdentity(id.clone()), rate, units)?;
         self.acquire(Key::JwtsOfUid(Some(uid)), rate * IDENTITIES_PER_UID, units)
     }
 
     fn acquire(&self, key: Key, per_second: u64, units: u64) -> Result<(), Refusal> {
         let (now, mut buckets) = (Instant::now(), self.buckets.lock());
         buckets.sweep(now);
-        let has_room = buckets.by_key.len() < BUCKETS_MAX || buckets.by_key.contains_key(&key);
-        let key = if has_room { key } else { key.shared() };
+        let (count, exists) = (buckets.by_key.len(), buckets.by_key.contains_key(&key));
+        let key = match key {
+            Key::JwtsOfIdentity(_) if !exists && count >= IDENTITY_BUCKETS_MAX => return Ok(()),
+            Key::Calls(_) if !exists && count >= BUCKETS_MAX => Key::Calls(None),
+            Key::JwtsOfUid(_) if !exists && count >= BUCKETS_MAX => Key::JwtsOfUid(None),
+            key => key,
+        };
         let bucket = buckets.by_key.entry(key.clone()).or_insert_with(|| Bucket {
             limiter: RateLimiter::new(per_second, per_second * BURST_SECONDS),
             last_use: now,
@@ -138,26 +146,14 @@ impl Bucket {
     }
 }
 
-impl Key {
-    fn shared(&self) -> Self {
-        match self {
-            Self::Calls(_) => Self::Calls(None),
-            Self::JwtsOfUid(_) => Self::JwtsOfUid(None),
-            Self::JwtsOfIdentity(_) => Self::JwtsOfIdentity(None),
-        }
-    }
-}
-
 impl std::fmt::Display for Key {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Calls(Some(uid)) => write!(f, "calls by UID {uid} (`limits.calls_per_second`)"),
             Self::Calls(None) => f.write_str("calls (`limits.calls_per_second`)"),
             Self::JwtsOfUid(Some(uid)) => write!(f, "new JWT-SVIDs for UID {uid} (`limits.jwt_svids_per_second`)"),
-            Self::JwtsOfIdentity(Some(id)) => write!(f, "new JWT-SVIDs for `{id}` (`limits.jwt_svids_per_second`)"),
-            Self::JwtsOfUid(None) | Self::JwtsOfIdentity(None) => {
-                f.write_str("new JWT-SVIDs (`limits.jwt_svids_per_second`)")
-            }
+            Self::JwtsOfIdentity(id) => write!(f, "new JWT-SVIDs for `{id}` (`limits.jwt_svids_per_second`)"),
+            Self::JwtsOfUid(None) => f.write_str("new JWT-SVIDs (`limits.jwt_svids_per_second`)"),
         }
     }
 }
@@ -193,6 +189,16 @@ mod tests {
         assert_eq!(admitted(&limits, 1, 1, 2_048), 2);
         assert_eq!((2..50).map(|identity| admitted(&limits, 1, identity, 10)).sum::<usize>(), 80);
         assert_eq!(admitted(&limits, 2, 50, 10), 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_identities_of_one_uid_do_not_limit_another_uid() {
+        let limits = limits();
+        for identity in 0..BUCKETS_MAX + 100 {
+            let id = SpiffeId::parse(&format!("spiffe://td/ns/b/{identity}")).expect("valid SPIFFE ID");
+            let _result = limits.admit_jwt(1, &id, &[]);
+        }
+        assert_eq!(admitted(&limits, 2, 0, 10), 20);
     }
 
     #[tokio::test(start_paused = true)]

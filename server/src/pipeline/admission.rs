@@ -14,8 +14,10 @@ use crate::node::unsealed::StateView;
 /// Typical size of the field names, numbers, action and source address of an audit record.
 pub(super) const RECORD_OVERHEAD_BYTES: usize = 220;
 
-/// Charges a call, and remembers in `caller` who pays for its audit records. `authorized` is the call's target if the
-/// caller may act on it, and otherwise `None`, so that neither the charge nor the error depends on what exists.
+/// Charges a call, and stores in `caller` the accounts that pay for its audit records.
+///
+/// `authorized` is the call's target, or `None` if the caller may not act on it. The charge and the error of a denied
+/// call therefore do not reveal whether its target exists.
 ///
 /// # Errors
 /// Fails if a limit is exceeded. The rejection is counted, and must not get an audit record of its own.
@@ -28,7 +30,7 @@ pub(super) fn admit(
 ) -> Result<(), Refusal> {
     let principal = &caller.principal;
     let target_namespace = authorized.and_then(Target::containing_namespace);
-    // Only an admin's data-plane calls are limited, so that no tenant can lock an admin out.
+    // An admin is exempt except for data-plane calls, so that no tenant can lock an admin out.
     let is_data_plane = action.kind() == ActionKind::Use && target_namespace.is_some();
     if authorized.is_some() && !is_data_plane && state.bindings_of(principal).any(|binding| binding.role == Role::Admin)
     {

@@ -318,15 +318,25 @@ enum ForwardError {
     OutcomeUnknown(Refusal),
 }
 
-/// Writes the audit record for a request whose outcome this node could not determine, and returns `refusal`.
+/// Writes the audit record for a request whose outcome this node could not determine, and returns `refusal`. A
+/// request over a rate limit is only counted.
 async fn record_unknown_outcome<M: Mutation>(
     scope: &AuditScope<'_>,
     unsealed: &UnsealedNode,
     mut message: M,
-    caller: Caller,
+    mut caller: Caller,
     refusal: Refusal,
 ) -> Result<M::Output, Refusal> {
     let target = message.target(&caller);
+    {
+        // The leader may not have applied the rate limits, and this record must not bypass them.
+        let state = unsealed.state();
+        let authorized =
+            target.as_ref().ok().filter(|target| authorize(&state, &caller.principal, M::ACTION, target).is_ok());
+        if admit(scope.node, &state, &mut caller, (M::ACTION, authorized), Cost::default()).is_err() {
+            return Err(refusal);
+        }
+    }
     let request_id = take_idempotency_key::<M>(&mut message).ok().map(|request| request.id);
     scope.finish(unsealed, &caller, target.as_ref().ok(), request_id, Err(refusal)).await
 }
@@ -361,8 +371,10 @@ pub(crate) async fn execute<M: Mutation>(
             return Ok((response, 0));
         }
     }
-    // `apply` builds the record of a change from the request's fields, so the request's size stands in for it.
+    // `apply` builds the record of a change from the request's fields, so the request's size is the estimate. Charge it
+    // now, because a caller that cancels the call after the proposal would otherwise not pay.
     let record_bytes = (RECORD_OVERHEAD_BYTES + message.encoded_len()).min(limits::AUDIT_LEAF_BYTES_MAX) as u64;
+    caller.admission.charge_audit_bytes(record_bytes);
     let request_id = parsed.as_ref().ok().map(|request| request.id);
     let outcome = match (parsed, &target) {
         (Ok(request), Ok(target)) => {
@@ -374,10 +386,7 @@ pub(crate) async fn execute<M: Mutation>(
     };
     let result = match outcome {
         Outcome::NotLeader => return Err(ExecuteError::NotLeader),
-        Outcome::Applied(response, index) => {
-            caller.admission.charge_audit_bytes(record_bytes);
-            response.map(|response| (response, index))
-        }
+        Outcome::Applied(response, index) => response.map(|response| (response, index)),
         // `apply` did not record this refusal, so write the audit record here. The same holds for replays and dry runs.
         Outcome::Refused(refusal) => {
             let refused: Result<(M::Output, _), _> = Err(refusal);

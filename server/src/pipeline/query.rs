@@ -131,7 +131,7 @@ async fn execute_with_options<Q: Query>(
     let mut target = query.target(&state, &caller);
     let authorized =
         target.as_ref().ok().filter(|target| authorize(&state, &caller.principal, Q::ACTION, target).is_ok());
-    let is_authorized = authorized.is_some();
+    let mut is_authorized = authorized.is_some();
     admit(node, &state, &mut caller, (Q::ACTION, authorized), query.cost())
         .inspect_err(|refusal| scope.record_metrics(&Err::<(), _>(refusal.clone())))?;
     // Wait only for authorized callers. Otherwise the delay would reveal what exists, and let any caller put load on
@@ -141,6 +141,8 @@ async fn execute_with_options<Q: Query>(
         && let Ok(newer) = unsealed.fresh_state().await
     {
         state = newer;
+        // The decision was for the older state.
+        is_authorized = false;
         target = query.target(&state, &caller);
     }
     let read_state = state.clone();
@@ -158,7 +160,7 @@ async fn execute_with_options<Q: Query>(
             };
             // Boxed so that the handler's memory is freed before waiting for the audit record, and is still in the CPU
             // cache for the next request.
-            Box::pin(authorize_and_execute(context, query, requires_lease)).await
+            Box::pin(authorize_and_execute(context, query, is_authorized, requires_lease)).await
         }
         Err(refusal) => Err(refusal.clone()),
     };
@@ -203,13 +205,17 @@ async fn read_and_authenticate<Q: Query>(
     Ok((authenticate(&state, credentials)?, state, read_result.map(drop)))
 }
 
-/// Authorizes and executes a query, checking the lease if required.
+/// Executes a query, checking the lease if required. Authorizes it first, unless `is_authorized` says that it was
+/// authorized for the same state and target.
 async fn authorize_and_execute<Q: Query>(
     context: QueryContext<'_>,
     query: Q,
+    is_authorized: bool,
     requires_lease: bool,
 ) -> Result<(Q::Output, Detail), Refusal> {
-    authorize(&context.state, &context.caller.principal, Q::ACTION, context.target)?;
+    if !is_authorized {
+        authorize(&context.state, &context.caller.principal, Q::ACTION, context.target)?;
+    }
     if !requires_lease {
         return query.execute(&context).await;
     }

@@ -72,7 +72,8 @@ impl<'a> Delivery<'a> {
     pub(super) async fn run(mut self, sink: &mut Sink) {
         let mut retry_delay = RETRY_DELAY_MIN;
         loop {
-            // This comes first, so that records pruned before a new sink is reachable are reported as skipped.
+            // Commit before sending. That fixes a new sink's starting point, so records that are pruned before the sink
+            // is reachable are reported as skipped.
             self.commit_if_due().await;
             match self.deliver_round(sink).await {
                 Ok(has_more) => {

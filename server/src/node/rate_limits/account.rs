@@ -13,7 +13,7 @@ use types::{Limit, LimitValues, NamespaceName, Principal};
 /// A bucket holds this many seconds of its rate.
 pub(super) const BURST_SECONDS: u64 = 5;
 const SHARDS: usize = 64;
-/// A full shard gives no new account to a principal in a namespace, to which only the namespace's limits then apply.
+/// A full shard creates no account for a workload, so only its namespace's limits apply to that workload.
 /// The number of other accounts is bounded by the namespaces, operators and agents in the state.
 const SHARD_ACCOUNTS_MAX: usize = 512;
 /// The delay suggested to a caller with too many streams. It is not known when one will end.
@@ -83,7 +83,7 @@ impl Accounts {
         let open_streams = match shard.get(&key) {
             Some(account) if account.overrides == *overrides => return Some(Arc::clone(account)),
             Some(outdated) => Arc::clone(&outdated.open_streams),
-            None if key.0.is_some() && key.1.is_some() && shard.len() >= SHARD_ACCOUNTS_MAX => return None,
+            None if matches!(key.1, Some(Principal::Workload(_))) && shard.len() >= SHARD_ACCOUNTS_MAX => return None,
             None => Arc::default(),
         };
         let account = Arc::new(self.new_account(key.1.is_some(), overrides, open_streams));
@@ -160,8 +160,6 @@ pub(super) fn limiter(per_second: u64) -> Option<RateLimiter> {
 
 #[cfg(test)]
 mod tests {
-    use types::NodeId;
-
     use super::*;
 
     #[test]
@@ -170,9 +168,11 @@ mod tests {
         let size = || accounts.shards.iter().map(|shard| shard.read().len()).sum::<usize>();
         let namespace = NamespaceName::parse("pay").ok();
         for number in 0..40_000 {
-            accounts.get((namespace.clone(), Some(Principal::Node(NodeId(number)))), &none);
+            accounts.get((namespace.clone(), Principal::parse(&format!("spiffe://td/ns/pay/{number}"))), &none);
         }
         assert!(size() <= SHARDS * SHARD_ACCOUNTS_MAX);
+        let operator = (namespace.clone(), Principal::parse("operators/ann"));
+        assert!(accounts.get(operator, &none).is_some(), "workloads cannot crowd out an operator");
         let _stream = accounts.get((namespace, None), &none).expect("a namespace always has an account").open_stream();
         accounts.remove_idle();
         assert!(size() > 1, "used accounts survive one sweep");

@@ -26,6 +26,8 @@ use self::rejections::RejectionCounter;
 
 /// The delay suggested to a tenant whose share of the audit log allows no records at all.
 const NO_SHARE_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// This many bytes of a slowed call's audit records count as one more denied call.
+const SLOWED_CALL_BYTES: u64 = 1_024;
 const AUDIT_FULL_ADVICE: &str = "configure an archive, raise `audit.max_size`, or wait until old records are pruned";
 
 /// The limits of one node.
@@ -48,7 +50,7 @@ pub(crate) struct AuditPressure {
     pub(crate) refuse_all: bool,
 }
 
-/// What tenants may not do, so that an admin still has the disk space to revoke access.
+/// The restriction on tenants that keeps enough disk space for an admin to revoke access.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum DiskPressure {
     #[default]
@@ -57,7 +59,7 @@ pub(crate) enum DiskPressure {
     RefuseCalls,
 }
 
-/// A call that asks to be admitted.
+/// The facts about a call that decide whether it is admitted.
 #[derive(Debug)]
 pub(crate) struct Call<'a> {
     pub(crate) principal: &'a Principal,
@@ -94,9 +96,12 @@ pub(crate) struct Rejection {
 /// has no accounts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Admission {
+    /// The accounts of the principal and of the namespace.
     accounts: [Option<Arc<Account>>; 2],
     throttles: Vec<Arc<RateLimiter>>,
     stream_permits: Vec<Arc<StreamPermit>>,
+    /// Whether the call's tenant is restricted, so that the call runs only at the rate of denied calls.
+    is_slowed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -126,7 +131,7 @@ impl RateLimits {
         self.try_admit(call).inspect_err(|rejection| self.rejections.count(call, rejection))
     }
 
-    /// Returns whether a credential that the local state rejects may be checked again after a read from the leader.
+    /// Returns whether to ask the leader about a credential that the local state rejects. Such reads are rate limited.
     pub(crate) fn allow_unknown_caller_read(&self) -> bool {
         self.unknown_caller_reads.try_acquire(1).is_ok()
     }
@@ -165,7 +170,8 @@ impl RateLimits {
     fn try_admit(&self, call: &Call<'_>) -> Result<Admission, Rejection> {
         let mut admission = Admission::default();
         let is_slowed = self.restrictions.read().check(call, &mut admission.throttles)?;
-        // The principal comes first, so that the calls that it is refused cost its namespace nothing.
+        admission.is_slowed = is_slowed;
+        // Check the principal first, so that a call over the principal's limit costs its namespace nothing.
         let keys = [
             Some((call.namespace.clone(), Some(call.principal.clone()))),
             call.namespace.clone().map(|namespace| (Some(namespace), None)),
@@ -188,6 +194,9 @@ impl Admission {
     pub(crate) fn charge_audit_bytes(&self, bytes: u64) {
         self.accounts.iter().flatten().for_each(|account| account.audit_bytes.charge(bytes));
         self.throttles.iter().for_each(|throttle| throttle.charge(bytes));
+        if let (true, [Some(principal), _]) = (self.is_slowed, &self.accounts) {
+            principal.denied_calls.charge(bytes / SLOWED_CALL_BYTES);
+        }
     }
 }
 
@@ -195,9 +204,9 @@ impl DiskPressure {
     /// Derives the level from the free bytes of the data directory, and the remaining and full size of the audit
     /// reserve.
     ///
-    /// Tenants stop while Raft can still use the free space. If something else has already taken that space, stopping
-    /// them would not help Raft, which then has only its preallocated file. They may then make no changes, but use
-    /// keys until only the admins' part of the audit reserve is left.
+    /// Below `DISK_TENANT_STOP_BYTES`, all calls are refused to keep the free space for Raft. Below
+    /// `DISK_CRITICAL_BYTES`, Raft has only its preallocated file, so refusing calls no longer helps it. Only changes
+    /// are refused then, until the audit reserve has shrunk to the part that is kept for admins.
     pub(crate) fn from_space(free: u64, reserve_left: u64, reserve_target: u64) -> Self {
         let admin_reserve = (reserve_target / 2).min(ADMIN_AUDIT_RESERVE_BYTES);
         if free >= DISK_TENANT_STOP_BYTES {
@@ -211,8 +220,8 @@ impl DiskPressure {
 }
 
 impl Restrictions {
-    /// Checks a call, and adds the buckets that its audit records are charged to. Returns true if the call is let
-    /// through although its tenant is restricted, but only at the low rate of denied calls.
+    /// Checks a call, and adds the buckets that its audit records are charged to. Returns whether the call is slowed:
+    /// its tenant is restricted, but the call may run at the low rate of denied calls.
     fn check(&self, call: &Call<'_>, throttles: &mut Vec<Arc<RateLimiter>>) -> Result<bool, Rejection> {
         if self.disk == DiskPressure::Normal && !self.refuse_all && self.throttled.is_empty() {
             return Ok(false);

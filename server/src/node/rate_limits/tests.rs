@@ -116,6 +116,17 @@ async fn audit_pressure_throttles_one_tenant_or_refuses_all() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn throttled_operator_pays_for_large_records() {
+    let limits = RateLimits::new(LimitValues::new());
+    throttle_pay(&limits, 0);
+    let admitted = |operator, bytes| {
+        let admissions = (0..100).filter_map(|_| admit(&limits, (operator, "pay"), Action::BatchWriteEntries).ok());
+        admissions.inspect(|admission| admission.charge_audit_bytes(bytes)).count()
+    };
+    assert_eq!((admitted("operators/ann", 500), admitted("operators/bob", 49 * 1_024)), (100, 5));
+}
+
+#[tokio::test(start_paused = true)]
 async fn tenants_leave_disk_space_for_admins() {
     const MIB: u64 = 1 << 20;
     let limits = RateLimits::new(LimitValues::new());

@@ -26,7 +26,7 @@ impl NodeReporter {
         let report = build_node_report(node, unsealed);
         match unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await {
             Ok(_) => self.last_report = Some(now),
-            Err(refusal) => tracing::debug!(%refusal, "failed to anchor the audit head"),
+            Err(refusal) => tracing::debug!(%refusal, "failed to commit the audit log head"),
         }
     }
 }

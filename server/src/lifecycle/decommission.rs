@@ -33,7 +33,9 @@ pub(crate) async fn retire(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Re
     unsealed.raft.set_elections_enabled(false);
     node.in_flight_requests.close();
     if tokio::time::timeout(DRAIN_TIMEOUT, node.in_flight_requests.wait()).await.is_err() {
-        tracing::warn!("requests are still in flight while this node retires; their audit records may not be anchored");
+        tracing::warn!(
+            "requests are still in flight while this node retires; their audit records may not be committed"
+        );
     }
     node.in_flight_requests.reopen();
     // Return the node lease and stop renewing it, so that revocations do not wait for this node to apply them.

@@ -146,9 +146,9 @@ pub(crate) async fn extend_copy(unsealed: &UnsealedNode, head: &Head, accept: Ac
     if unsealed.audit.head(log).is_none_or(|local| local.size < pruned.size()) {
         store(unsealed, log, Chunk { start: pruned, leaves: Vec::new() }).await;
     }
-    let size = || local_head(unsealed, log).size;
+    let (size, mut peers) = (|| local_head(unsealed, log).size, sources(unsealed, log));
     while size() < head.size {
-        let progressed = fetch_and_store(unsealed, head, size()..head.size, accept).await;
+        let progressed = fetch_and_store(unsealed, &mut peers, head, size()..head.size, accept).await;
         if size() < head.size {
             mark_behind(unsealed, log);
             if !progressed {
@@ -172,6 +172,7 @@ pub(crate) fn mark_caught_up(unsealed: &UnsealedNode, log: LogName) {
 /// Fetches committed records that are missing before the end of a local log, for example because a file was deleted.
 pub(crate) async fn repair(unsealed: &UnsealedNode, head: &Head) {
     let pruned = unsealed.state().audit_log(head.log).pruned.size();
+    let mut peers = sources(unsealed, head.log);
     for gap in unsealed.audit.missing(head.log) {
         let (start, end) = (gap.start.max(pruned), gap.end.min(head.size));
         // Each chunk that is stored shortens the gap from its start.
@@ -180,7 +181,7 @@ pub(crate) async fn repair(unsealed: &UnsealedNode, head: &Head) {
             Some(gap.start.max(start)..end)
         };
         while let Some(range) = remaining().filter(|range| !range.is_empty()) {
-            if !fetch_and_store(unsealed, head, range.clone(), Accept::Proven).await {
+            if !fetch_and_store(unsealed, &mut peers, head, range.clone(), Accept::Proven).await {
                 break;
             }
             tracing::info!(log = %head.log, start = range.start, "fetched missing audit records from another node");
@@ -211,15 +212,28 @@ fn local_head(unsealed: &UnsealedNode, log: LogName) -> Head {
     unsealed.audit.head(log).unwrap_or_else(|| Head::empty(log))
 }
 
-/// Fetches the first chunk of `range` from any peer, starting with the log's own node. Returns whether it was stored.
-async fn fetch_and_store(unsealed: &UnsealedNode, head: &Head, range: Range<u64>, accept: Accept) -> bool {
+/// Returns the peers to ask for records of `log`, starting with the log's own node.
+fn sources(unsealed: &UnsealedNode, log: LogName) -> Vec<NodeId> {
     let mut peers: Vec<NodeId> = unsealed.raft.membership().all.keys().copied().collect();
     peers.retain(|peer| *peer != unsealed.node);
-    peers.sort_by_key(|peer| LogName::Node(*peer) != head.log);
-    for peer in peers {
+    peers.sort_by_key(|peer| LogName::Node(*peer) != log);
+    peers
+}
+
+/// Fetches the first chunk of `range` from any of `peers`, and returns whether it was stored. The peer that supplied it
+/// moves to the front, so that a long copy waits only once for a peer that does not respond.
+async fn fetch_and_store(
+    unsealed: &UnsealedNode,
+    peers: &mut [NodeId],
+    head: &Head,
+    range: Range<u64>,
+    accept: Accept,
+) -> bool {
+    for (position, peer) in (0..).zip(Vec::from(&*peers)) {
         // A node can always prove its own committed records.
         let accept = if LogName::Node(peer) == head.log { Accept::Proven } else { accept };
         if let Some(chunk) = fetch(unsealed, peer, head, range.clone(), accept).await {
+            peers.swap(0, position);
             return store(unsealed, head.log, chunk).await;
         }
     }

@@ -20,7 +20,7 @@ use crate::common::resource_name;
 use crate::node::unsealed::UnsealedNode;
 
 /// While a caller waits, how often to check whether the audit log head has been committed to Raft.
-const ANCHOR_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const COMMIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time to wait for a node to report its pending activity.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of audit records read to build one `CountUses` entry.
@@ -98,9 +98,9 @@ impl ActivityTracker {
     }
 
     /// Returns the next reporting step. The key uses of the first `counted` audit records have been reported, and the
-    /// head committed to Raft covers the first `anchored` records. The current tally is finished only if `due` is true.
-    fn next_step(&self, counted: u64, anchored: u64, due: bool) -> NextStep {
-        if counted >= anchored {
+    /// head committed to Raft covers the first `committed` records. The current tally is finished only if `due` is true.
+    fn next_step(&self, counted: u64, committed: u64, due: bool) -> NextStep {
+        if counted >= committed {
             return NextStep::Wait;
         }
         let mut counts = self.counts();
@@ -110,16 +110,16 @@ impl ActivityTracker {
             match &counts.current {
                 Some(current) if is_contiguous(current) && !due => return NextStep::Wait,
                 Some(current) if is_contiguous(current) => counts.finished = counts.current.take(),
-                Some(current) if current.from > counted => return NextStep::Read(current.from.min(anchored)),
+                Some(current) if current.from > counted => return NextStep::Read(current.from.min(committed)),
                 // This tally overlaps records that have since been counted from the audit log.
                 Some(_) => counts.current = None,
                 None => {}
             }
         }
-        match counts.finished.take_if(|finished| finished.upto <= anchored) {
+        match counts.finished.take_if(|finished| finished.upto <= committed) {
             Some(finished) => NextStep::Report(finished),
             None if counts.finished.is_some() => NextStep::Wait,
-            None => NextStep::Read(anchored),
+            None => NextStep::Read(committed),
         }
     }
 
@@ -221,7 +221,7 @@ pub(crate) async fn flush(unsealed: &UnsealedNode) -> Result<(), Refusal> {
             if unsealed.state().next_uncounted_record(unsealed.node) >= audit_size {
                 return Ok(());
             }
-            tokio::time::sleep(ANCHOR_POLL_INTERVAL).await;
+            tokio::time::sleep(COMMIT_POLL_INTERVAL).await;
         }
     };
     let timed_out = || Refusal::new(Reason::NoQuorum, "timed out reporting key activity");
@@ -252,9 +252,9 @@ async fn report_pending(unsealed: &UnsealedNode, mut due: bool) -> Result<bool, 
     let mut reported = false;
     loop {
         let state = unsealed.state();
-        let anchored = state.report(unsealed.node).map_or(0, |report| report.audit_size);
+        let committed = state.report(unsealed.node).map_or(0, |report| report.audit_size);
         let counted = state.next_uncounted_record(unsealed.node);
-        let tally = match unsealed.activity.next_step(counted, anchored, due) {
+        let tally = match unsealed.activity.next_step(counted, committed, due) {
             NextStep::Wait => return Ok(reported),
             NextStep::Report(tally) => {
                 due = false;
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_are_contiguous_and_anchored() {
+    fn reports_are_contiguous_and_committed() {
         let tracker = ActivityTracker::default();
         let events: Vec<_> = (0..10).map(|at| event(Action::Decrypt, at)).collect();
         assert_eq!(tracker.next_step(0, 0, true), NextStep::Wait, "there are no records yet");
@@ -379,7 +379,7 @@ mod tests {
         assert_eq!(tracker.next_step(12, 44, true), NextStep::Read(40));
         assert_eq!(tracker.next_step(12, 30, true), NextStep::Read(30));
         assert_eq!(tracker.next_step(40, 45, false), NextStep::Wait, "not yet due");
-        assert_eq!(tracker.next_step(40, 44, true), NextStep::Wait, "not yet anchored");
+        assert_eq!(tracker.next_step(40, 44, true), NextStep::Wait, "not yet committed");
         tracker.observe(45, &events[5..]);
         let step = tracker.next_step(40, 48, false);
         assert!(matches!(&step, NextStep::Report(Tally { from: 40, upto: 45, through: Time(4), .. })), "{step:?}");

@@ -45,6 +45,7 @@ pub(super) struct Report {
     pub(super) findings: Vec<String>,
     /// Checks that were skipped. They do not fail verification.
     pub(super) notes: Vec<String>,
+    #[serde(rename = "unreachable_nodes")]
     pub(super) unreachable: Vec<String>,
     pub(super) logs: Vec<LogReport>,
 }

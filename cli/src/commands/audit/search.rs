@@ -76,8 +76,8 @@ struct SearchView {
 #[derive(Serialize)]
 struct GapView {
     log: String,
-    start_index: u64,
-    end_index: u64,
+    start: u64,
+    end: u64,
     cause: String,
 }
 
@@ -122,8 +122,8 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
     view.unreachable_nodes = unreachable.into_iter().map(|node| NodeId(node).to_string()).collect();
     for gap in gaps {
         note_gap(&gap);
-        let (start_index, end_index) = (gap.start_index, gap.end_index);
-        view.gaps.push(GapView { log: gap.log, start_index, end_index, cause: gap.cause });
+        let (start, end) = (gap.start_index, gap.end_index);
+        view.gaps.push(GapView { log: gap.log, start, end, cause: gap.cause });
     }
     context.print_as(&view, "")
 }

@@ -248,10 +248,9 @@ impl Restrictions {
             let rejection = Rejection { limit: "audit_full", refusal: Refusal::new(Reason::AuditUnavailable, text) };
             return if is_management { Ok(true) } else { Err(rejection) };
         }
-        // A call that fails is charged to its principal (`Tenant::of`), unless it is an agent's issuance.
-        let is_delegated = call.namespace.is_some() && Tenant::is_delegated(call.principal, call.action);
-        let principal = (!is_delegated).then(|| Tenant::Principal(call.principal.clone()));
-        for tenant in call.namespace.clone().map(Tenant::Namespace).into_iter().chain(principal) {
+        // The outcome is not known yet, and the record of a denied call is charged to its principal (`Tenant::of`).
+        let principal = Tenant::Principal(call.principal.clone());
+        for tenant in call.namespace.clone().map(Tenant::Namespace).into_iter().chain([principal]) {
             let Some((_, limiter)) = self.throttled.get(&tenant) else { continue };
             if is_management {
                 return Ok(true);

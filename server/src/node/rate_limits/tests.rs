@@ -116,6 +116,14 @@ async fn audit_pressure_throttles_one_tenant_or_refuses_all() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn agent_over_its_share_is_throttled_in_every_namespace() {
+    let limits = RateLimits::new(LimitValues::new());
+    let agent = Tenant::Principal(Principal::parse(AGENT).expect("valid principal"));
+    limits.set_audit_pressure(AuditPressure { throttled: BTreeMap::from([(agent, 0)]), refuse_all: false });
+    assert_eq!(admit(&limits, (AGENT, "pay"), Action::IssueJwtSvid).err(), Some("audit_share"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn throttled_operator_pays_for_large_records() {
     let limits = RateLimits::new(LimitValues::new());
     throttle_pay(&limits, 0);

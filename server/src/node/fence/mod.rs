@@ -151,7 +151,7 @@ impl UnsealedNode {
         // be granted after `lease_to_settle` has found that none remains.
         let length = self.state().settings().lease.to_std();
         let table = table.as_mut().filter(|table| table.term() == term).ok_or_else(crate::node::unsealed::no_leader)?;
-        Ok(LeaseGrant { length, id: table.grants(node, received, length) })
+        Ok(LeaseGrant { length, id: table.grant(node, received, length) })
     }
 
     /// Records that a node has returned its lease because it is stopping.

@@ -12,8 +12,8 @@ use types::Reason;
 
 use crate::support::{Cluster, ClusterSpec, create_key, expect_refusal, files_under, wait_until};
 
-/// Number of records covered by one summary in the search index (docs/spec/audit.md §5).
-const RECORDS_PER_SUMMARY: u64 = 256;
+/// Number of records in a block (docs/spec/audit.md §5).
+const BLOCK_RECORDS: u64 = 256;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_request_writes_exactly_one_audit_record() {
@@ -94,6 +94,12 @@ async fn each_request_writes_exactly_one_audit_record() {
 async fn search_survives_deleted_or_corrupt_index() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     let client = cluster.client().await;
+    // Only compressed segments are indexed, and a small budget makes segments small.
+    let config = cluster.nodes[0].dir().with_extension("toml");
+    std::fs::write(&config, "audit.max_size = '4MiB'").expect("writes");
+    cluster.nodes[0].stop();
+    cluster.nodes[0].start(&["--config", config.to_str().expect("is text")]);
+    cluster.wait_for_voters(&client).await;
     let key = create_key(&client, "orders").await;
     let worker = cluster.enroll("worker", None).await;
     cluster.grant(&worker, "key-user", "namespaces/default").await;
@@ -106,7 +112,7 @@ async fn search_survives_deleted_or_corrupt_index() {
         .await
         .expect_err("caller without a role should be denied");
     let encrypt = kms::EncryptRequest { name: key.clone(), plaintext: b"x".to_vec(), ..Default::default() };
-    for _ in 0..2 * RECORDS_PER_SUMMARY {
+    for _ in 0..2 * BLOCK_RECORDS {
         worker_client.crypto().encrypt(encrypt.clone()).await.expect("encrypts");
     }
     needle_client
@@ -117,7 +123,7 @@ async fn search_survives_deleted_or_corrupt_index() {
     let expected = search(&client, "operators/needle").await;
     assert_eq!(expected.len(), 2);
     let worker_records = search(&client, "operators/worker").await;
-    assert_eq!(worker_records.len() as u64, 2 * RECORDS_PER_SUMMARY);
+    assert_eq!(worker_records.len() as u64, 2 * BLOCK_RECORDS);
 
     let audit = cluster.nodes[0].dir().join("audit");
     let corruptions: [fn(&Path); 3] = [

@@ -67,11 +67,11 @@ impl LeaseTable {
         self.term
     }
 
-    /// Records a node's report that its lease grant `id` has at most `remaining` left. The node measured this on its
-    /// own clock before it sent the report.
+    /// Shortens the lease expiry recorded for `node`, which reported that grant `id` has at most `remaining` left. The
+    /// node measured this on its own clock before it sent the report.
     ///
-    /// The expiry is shortened only if `id` is the node's newest grant. A node holds one lease at a time, so it no
-    /// longer uses any earlier grant.
+    /// A report about an older grant is ignored, because the node may since have received a newer one. A report about
+    /// the newest grant is enough, because a node drops its earlier lease when it takes a new one.
     pub(crate) fn record_remaining(&mut self, node: NodeId, received: Duration, id: GrantId, remaining: Duration) {
         if let Some(holder) = self.holders.get_mut(&node)
             && holder.newest_grant == Some(id)
@@ -82,7 +82,7 @@ impl LeaseTable {
 
     /// Grants a lease of `length` to a node whose request arrived at `received`. Must be called before the response is
     /// sent.
-    pub(crate) fn grants(&mut self, node: NodeId, received: Duration, length: Duration) -> GrantId {
+    pub(crate) fn grant(&mut self, node: NodeId, received: Duration, length: Duration) -> GrantId {
         self.grants += 1;
         let id = GrantId { term: self.term, number: self.grants };
         let expires_at = expiry_with_drift(received, length);

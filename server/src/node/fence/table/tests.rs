@@ -42,15 +42,15 @@ fn node_joining_after_fence_can_get_lease() {
     // Fences wait for the new node only after it has been granted its first lease.
     assert!(table.is_expired(NodeId(4), at(101)));
     assert!(!table.blocking_nodes(10, at(101)).contains_key(&NodeId(4)));
-    table.grants(NodeId(4), at(101), LEASE);
+    table.grant(NodeId(4), at(101), LEASE);
     assert!(table.blocking_nodes(10, at(101)).contains_key(&NodeId(4)));
 }
 
 #[test]
 fn grant_starts_at_request_and_never_shortens_lease() {
     let mut table = after_election(100);
-    table.grants(NodeId(3), at(140), LEASE);
-    table.grants(NodeId(3), at(140), at(5));
+    table.grant(NodeId(3), at(140), LEASE);
+    table.grant(NodeId(3), at(140), at(5));
     let remaining = table.blocking_nodes(1, at(150));
     assert_eq!(remaining.get(&NodeId(3)).copied(), Some(Duration::from_millis(20_300)));
     assert_eq!(remaining.len(), 1, "the other node's lease has expired");
@@ -59,8 +59,8 @@ fn grant_starts_at_request_and_never_shortens_lease() {
 #[test]
 fn only_report_of_newest_grant_shortens_lease() {
     let mut table = after_election(100);
-    let first = table.grants(NodeId(2), at(101), at(3_600));
-    let second = table.grants(NodeId(2), at(111), LEASE);
+    let first = table.grant(NodeId(2), at(101), at(3_600));
+    let second = table.grant(NodeId(2), at(111), LEASE);
     assert!(second > first);
     let remaining = |table: &LeaseTable| table.blocking_nodes(1, at(121)).get(&NodeId(2)).copied();
     // The node may not have received the second grant yet, and still uses the first, longer lease.
@@ -79,13 +79,13 @@ fn only_report_of_newest_grant_shortens_lease() {
 #[test]
 fn fence_skips_sealed_node_until_next_grant() {
     let mut table = after_election(100);
-    table.grants(NodeId(2), at(101), LEASE);
+    table.grant(NodeId(2), at(101), LEASE);
     // The poll was sent before the lease request, so its result is outdated.
     table.record_no_lease(NodeId(2), Duration::from_millis(100_999));
     assert!(table.blocking_nodes(1, at(102)).contains_key(&NodeId(2)));
     table.record_no_lease(NodeId(2), at(102));
     assert!(!table.blocking_nodes(1, at(102)).contains_key(&NodeId(2)));
-    table.grants(NodeId(2), at(103), LEASE);
+    table.grant(NodeId(2), at(103), LEASE);
     assert!(table.blocking_nodes(1, at(103)).contains_key(&NodeId(2)));
 }
 
@@ -313,7 +313,7 @@ impl Simulation {
                     self.table.record_remaining(id, received, grant, remaining_lease);
                     self.table.record_applied(id, applied);
                     if self.table.is_applied(id, self.table.fenced_index()) {
-                        let grant = self.table.grants(id, received, LEASE);
+                        let grant = self.table.grant(id, received, LEASE);
                         self.send(from, Message::Granted { to: from, request_number, sent, grant });
                     }
                 }

@@ -100,16 +100,17 @@ async fn sinks_get_every_record_despite_outages_and_a_hung_sink() {
     let dir = tempfile::tempdir().expect("create temp dir");
     let [file, ca_file, headers] = ["audit.jsonl", "ca.pem", "headers"].map(|name| dir.path().join(name));
     chancery_client::private_file::write(&headers, b"Authorization: Bearer token\n").expect("writes");
-    let bind = async || TcpListener::bind("127.0.0.1:0").await.expect("binds");
+    // The cluster issues no certificate for the address of a node.
+    let bind = async || TcpListener::bind("127.0.0.9:0").await.expect("binds");
     let (syslog, otlp, hung) = (bind().await, bind().await, bind().await);
     let [syslog_port, otlp_port, hung_port] =
         [&syslog, &otlp, &hung].map(|listener| listener.local_addr().expect("bound").port());
     let settings = format!(
         "sinks = [
-            {{ name = 'hung', type = 'otlp', endpoint = 'http://127.0.0.1:{hung_port}' }},
+            {{ name = 'hung', type = 'otlp', endpoint = 'http://127.0.0.9:{hung_port}' }},
             {{ name = 'file', type = 'file', path = {file:?} }},
-            {{ name = 'syslog', type = 'syslog', address = '127.0.0.1:{syslog_port}', ca_file = {ca_file:?} }},
-            {{ name = 'otlp', type = 'otlp', endpoint = 'http://127.0.0.1:{otlp_port}', headers_file = {headers:?} }},
+            {{ name = 'syslog', type = 'syslog', address = '127.0.0.9:{syslog_port}', ca_file = {ca_file:?} }},
+            {{ name = 'otlp', type = 'otlp', endpoint = 'http://127.0.0.9:{otlp_port}', headers_file = {headers:?} }},
         ]"
     );
     let sinks = toml::from_str::<AuditSettings>(&settings).expect("valid settings").sinks;
@@ -118,7 +119,7 @@ async fn sinks_get_every_record_despite_outages_and_a_hung_sink() {
     let cluster = Cluster::form_with_options(ClusterOptions { sinks, ..ClusterOptions::default() }).await;
     let client = cluster.client().await;
 
-    let identity = issue_certificate(&client, CertificateProfile::Server, "127.0.0.1").await;
+    let identity = issue_certificate(&client, CertificateProfile::Server, "127.0.0.9").await;
     let roots = own_bundle(&client).await.x509_authorities;
     std::fs::write(&ca_file, roots.iter().map(|root| ca::certificate_pem(root)).collect::<String>()).expect("writes");
     tokio::spawn(serve_syslog(syslog, identity, Arc::clone(&syslog_events)));

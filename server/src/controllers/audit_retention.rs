@@ -70,7 +70,15 @@ impl Retention {
             tracing::debug!(%refusal, "failed to prune the audit logs");
         }
         let pressure = self.pressure().await;
-        self.publish_status(failure.or_else(|| self.warning(&pressure)));
+        let mut warnings: Vec<String> = failure.or_else(|| self.warning(&pressure)).into_iter().collect();
+        if self.budget_exceeds_disk() {
+            warnings.push("`audit.max_size` is larger than the file system: lower it".to_owned());
+        }
+        // Only the leader uploads and delivers, so a former leader's failures are out of date.
+        if self.unsealed.is_leader() {
+            warnings.extend(self.unsealed.audit_logs.failure_warnings());
+        }
+        self.publish_status((!warnings.is_empty()).then(|| warnings.join("; ")));
         self.node.rate_limits.set_audit_pressure(pressure);
     }
 
@@ -191,6 +199,14 @@ impl Retention {
             format!("the audit logs use over {WARN_PERCENT}% of their budget, and at 100% calls are refused")
         };
         Some(format!("{problem}; {remedy}, or raise `audit.max_size`"))
+    }
+
+    fn budget_exceeds_disk(&self) -> bool {
+        let config = &self.node.config;
+        config.audit.max_bytes.is_some_and(|budget| {
+            rustix::fs::statvfs(config.data_dir.as_path())
+                .is_ok_and(|stat| budget > stat.f_blocks.saturating_mul(stat.f_frsize))
+        })
     }
 
     fn publish_status(&self, warning: Option<String>) {

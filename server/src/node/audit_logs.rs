@@ -4,7 +4,7 @@
 //! A copy grows only up to the head that the log's node has committed to Raft, and each fetched chunk is verified
 //! against that head. A copy is therefore always a prefix of the committed log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -36,6 +36,29 @@ pub(crate) struct AuditLogs {
     behind: Mutex<BTreeSet<LogName>>,
     /// The current storage warning, set by the retention controller.
     pub warning: Mutex<Option<String>>,
+    /// Why the archive or a sink is failing, by destination.
+    failures: Mutex<BTreeMap<String, String>>,
+}
+
+impl AuditLogs {
+    /// Records why writing to `destination` failed, or `None` after a success. A reason that differs from the previous
+    /// one only in its figures is ignored, because each new warning is logged.
+    pub(crate) fn set_failure(&self, destination: &str, reason: Option<&str>) {
+        let mut failures = self.failures.lock();
+        let Some(reason) = reason else {
+            failures.remove(destination);
+            return;
+        };
+        let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        if failures.get(destination).is_none_or(|previous| words(previous) != words(reason)) {
+            failures.insert(destination.to_owned(), reason.to_owned());
+        }
+    }
+
+    /// Returns a warning for each destination whose latest attempt failed.
+    pub(crate) fn failure_warnings(&self) -> Vec<String> {
+        self.failures.lock().iter().map(|(destination, reason)| format!("{destination} is failing: {reason}")).collect()
+    }
 }
 
 /// The disk use of this node's audit logs.
@@ -266,4 +289,21 @@ async fn fetch(unsealed: &UnsealedNode, peer: NodeId, head: &Head, range: Range<
 async fn store(unsealed: &UnsealedNode, log: LogName, chunk: Chunk) -> bool {
     let stored = unsealed.audit.insert(log, chunk).await;
     stored.inspect_err(|error| tracing::warn!(%error, "cannot store a copy of audit records")).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_is_reported_until_the_next_success() {
+        let logs = AuditLogs::default();
+        logs.set_failure("the archive", Some("denied"));
+        logs.set_failure("the archive", Some("no response in 12ms"));
+        logs.set_failure("the archive", Some("no response in 7ms"));
+        logs.set_failure("sink `a`", None);
+        assert_eq!(logs.failure_warnings(), ["the archive is failing: no response in 12ms"]);
+        logs.set_failure("the archive", None);
+        assert!(logs.failure_warnings().is_empty());
+    }
 }

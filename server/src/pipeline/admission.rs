@@ -36,6 +36,10 @@ pub(super) fn admit(
     {
         return Ok(());
     }
+    // A namespace that is over its limits must not lock out the auditor who investigates why.
+    let is_audit_read =
+        matches!(principal, Principal::Operator(_)) && matches!(action, Action::SearchRecords | Action::TailRecords);
+    let target_namespace = target_namespace.filter(|_| !is_audit_read);
     // A role at cluster scope also authorizes calls in namespaces that do not exist, which must not each get a budget.
     let namespace = match Tenant::of_call(principal, target_namespace.filter(|name| state.namespace(name).is_some())) {
         None => return Ok(()),

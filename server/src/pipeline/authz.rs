@@ -41,8 +41,8 @@ pub(crate) fn authorize(
     if *target == Target::Cluster {
         if let Some(namespace) = readable_audit_namespace(&bindings, action) {
             let text = format!(
-                "your role covers only the audit records of a namespace: pass `--namespace {namespace}`, or set \
-                 `namespace` in the request"
+                "your role covers only the audit records of a namespace: pass `--namespace {namespace}` \
+                 (CHANCERY_NAMESPACE is not enough), or set `namespace` in the request"
             );
             return Err(Refusal::new(Reason::PermissionDenied, text));
         }

@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use audit::{GapCause, LogName};
 use chancery_client::proto::audit::v1::{Gap, Record};
 use serde::Serialize;
-use types::NodeId;
+use types::{Millis, NodeId};
 
 use crate::output::fields::rfc3339;
 use crate::output::{Show, note, printable};
 
 /// Number of hex digits of a hashed detail in the table format.
 const HASH_DIGITS: usize = 12;
+/// The side of an update that has no value.
+const ABSENT: &str = "(none)";
 
 /// An audit record.
 #[derive(Serialize)]
@@ -74,15 +76,29 @@ impl Show for RecordView {
 impl RecordView {
     /// Formats a detail. `old_NAME` and `new_NAME` are combined into `NAME=OLD->NEW`.
     fn format_detail(&self, name: &str, value: &str) -> Option<String> {
-        if let Some(field) = name.strip_prefix("new_")
-            && let Some(old) = self.detail.get(&format!("old_{field}"))
-        {
-            return Some(format!("{field}={}->{}", quote(shorten_hash(old)), quote(shorten_hash(value))));
+        let plain = || Some(format!("{name}={}", quote(shorten_hash(value))));
+        let Some(field) = name.strip_prefix("old_").or_else(|| name.strip_prefix("new_")) else { return plain() };
+        let (old, new) = (self.detail.get(&format!("old_{field}")), self.detail.get(&format!("new_{field}")));
+        if (old.is_none() || new.is_none()) && !self.action.contains(".Update") {
+            return plain();
         }
-        let is_combined =
-            name.strip_prefix("old_").is_some_and(|field| self.detail.contains_key(&format!("new_{field}")));
-        (!is_combined).then(|| format!("{name}={}", quote(shorten_hash(value))))
+        if name.starts_with("old_") && new.is_some() {
+            return None;
+        }
+        let duration_field = field.strip_suffix("_ms");
+        let side = |value: Option<&String>| match value.map(|text| (text, text.parse::<u64>())) {
+            None => ABSENT.to_owned(),
+            Some((_, Ok(millis))) if duration_field.is_some() => exact_duration(Millis(millis)),
+            Some((text, _)) => quote(shorten_hash(text)),
+        };
+        Some(format!("{}={}->{}", duration_field.unwrap_or(field), side(old), side(new)))
     }
+}
+
+/// Formats a duration without rounding, which could hide a change.
+fn exact_duration(duration: Millis) -> String {
+    let text = duration.to_string().replace(' ', "");
+    if text.parse::<Millis>().ok() == Some(duration) { text } else { format!("{}ms", duration.0) }
 }
 
 /// Prints a note about records that are not available.
@@ -104,7 +120,11 @@ pub(super) fn note_unreachable(nodes: &[u64]) {
 
 /// Quotes a value that could be mistaken for several. Record text never contains a quotation mark.
 fn quote(value: &str) -> String {
-    if value.is_empty() || value.contains([' ', '>']) { format!("\"{value}\"") } else { value.to_owned() }
+    if value.is_empty() || value == ABSENT || value.contains([' ', '>', '=']) {
+        format!("\"{value}\"")
+    } else {
+        value.to_owned()
+    }
 }
 
 fn shorten_hash(value: &str) -> &str {
@@ -144,8 +164,12 @@ mod tests {
         assert_eq!(
             text(changed),
             "- allow operators/root KeyService.UpdateKey namespaces/a/keys/b #431 source=10.0.0.7:4000 via=grpc \
-             credential=c1 context=hmac:abababababab period=\"\"->30d old_note=\"a b\""
+             credential=c1 context=hmac:abababababab period=\"\"->30d note=\"a b\"->(none)"
         );
+        let detail = [("new_labels", "env=prod"), ("old_wait_ms", "7776000000"), ("new_wait_ms", "90000")];
+        let detail = detail.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        let line = text(Record { detail, ..record.clone() });
+        assert!(line.ends_with(" labels=(none)->\"env=prod\" wait=90d->90000ms"), "{line}");
         let denied = Record {
             log: "node-1".to_owned(),
             outcome: "deny".to_owned(),

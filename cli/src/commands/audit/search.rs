@@ -112,11 +112,9 @@ pub(super) async fn run(args: SearchArgs, client: &Client, context: &Context) ->
     if view.truncated {
         note(&format!("showing only the newest {} records; raise --limit or narrow the search", args.limit));
     } else if remaining == args.limit {
-        note(if lacks_kind {
-            "no records found; a resource name must include its kind: --resource keys/NAME"
-        } else {
-            "no records found"
-        });
+        let name = if request.resource.is_empty() { String::new() } else { format!(" for {}", request.resource) };
+        let hint = if lacks_kind { "; a resource name must include its kind: --resource keys/NAME" } else { "" };
+        note(&format!("no records found{name}{hint}"));
     }
     note_unreachable(&unreachable);
     view.unreachable_nodes = unreachable.into_iter().map(|node| NodeId(node).to_string()).collect();
@@ -138,6 +136,11 @@ impl FilterArgs {
             None => Ok(None),
         };
         let invalid = |reason| Failure::new(Exit::Invalid, reason);
+        if let Some((kind, _)) = self.resource.as_deref().and_then(|resource| resource.split_once('/'))
+            && ["key", "alias", "entry", "namespace", "operator", "agent"].contains(&kind)
+        {
+            return Err(invalid(format!("`{kind}` is not a kind of resource: use the plural, as in keys/NAME")));
+        }
         let outcome = self.outcome.map_or("", |outcome| match outcome {
             OutcomeArg::Allow => "allow",
             OutcomeArg::Deny => "deny",
@@ -182,6 +185,12 @@ mod tests {
         for (input, full) in table {
             assert_eq!(qualify_resource(input.to_owned(), "namespaces/acme"), full);
         }
+    }
+
+    #[test]
+    fn singular_kind_is_rejected() {
+        let filter = FilterArgs { resource: Some("key/invoices".to_owned()), ..FilterArgs::default() };
+        assert_eq!(filter.into_request(None, "namespaces/a").expect_err("singular kind").exit(), Exit::Invalid);
     }
 
     #[test]

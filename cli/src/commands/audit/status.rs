@@ -1,8 +1,9 @@
-//! `chancery audit status`: the size of each log, what was pruned and archived, and one node's disk use.
+//! `chancery audit status`: the size of each log, what was pruned and archived, and each node's disk use.
 
 use audit::{Gap, GapCause, LogName};
 use chancery_client::Client;
 use chancery_client::proto::audit::v1 as wire;
+use futures::future::join_all;
 use serde::Serialize;
 use types::NodeId;
 
@@ -10,7 +11,8 @@ use super::report::serialize_gaps;
 use super::signed::{Heads, skip_gaps};
 use super::warn_unreachable;
 use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::all_nodes::{Nodes, ReachedNode};
+use crate::failure::{Failure, node_error_message};
 use crate::input::values::format_size;
 use crate::output::{Show, Table, printable};
 
@@ -24,6 +26,36 @@ struct StatusView {
     warning: Option<String>,
     #[serde(serialize_with = "serialize_gaps")]
     gaps: Vec<Gap>,
+    /// Every node that could be read, including `node`.
+    nodes: Vec<NodeView>,
+    /// The other nodes, each with the reason.
+    unreachable: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct NodeView {
+    node: String,
+    used_bytes: u64,
+    budget_bytes: u64,
+    warning: Option<String>,
+}
+
+impl NodeView {
+    fn of(response: &wire::GetHeadsResponse) -> Self {
+        Self {
+            node: NodeId(response.node).to_string(),
+            used_bytes: response.used_bytes,
+            budget_bytes: response.budget_bytes,
+            warning: Some(response.warning.clone()).filter(|warning| !warning.is_empty()),
+        }
+    }
+
+    async fn fetch(node: &ReachedNode) -> Result<Self, String> {
+        match node.client.audit().get_heads(wire::GetHeadsRequest::default()).await {
+            Ok(response) => Ok(Self::of(&response)),
+            Err(error) => Err(format!("{} ({}): {}", node.id, node.address, node_error_message(&error))),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -45,9 +77,16 @@ impl Show for StatusView {
                 log.archived.to_string(),
             ]);
         }
-        let (used, budget) = (format_size(self.used_bytes), format_size(self.budget_bytes));
-        let mut lines = vec![table.text(), format!("{} uses {used} of its {budget} budget", self.node)];
-        lines.extend(self.warning.iter().map(|warning| format!("warning: {}", printable(warning))));
+        let mut lines = vec![table.text()];
+        for NodeView { node, used_bytes, budget_bytes, warning } in &self.nodes {
+            lines.push(format!(
+                "{node} uses {} of its {} budget",
+                format_size(*used_bytes),
+                format_size(*budget_bytes)
+            ));
+            lines.extend(warning.iter().map(|warning| format!("warning: {node}: {}", printable(warning))));
+        }
+        lines.extend(self.unreachable.iter().map(|node| format!("unreachable: {}", printable(node))));
         lines.extend(self.gaps.iter().map(|gap| format!("gap: {gap}")));
         lines.join("\n")
     }
@@ -65,7 +104,21 @@ pub(super) async fn run(client: &Client, context: &Context) -> Result<(), Failur
         archived: response.archived_sizes.get(&head.log.to_string()).copied().unwrap_or(0),
     });
     let logs: Vec<LogView> = logs.collect();
+    // Only the leader knows whether the archive or a sink is failing, so ask every node.
+    let Nodes { reached, missing } = Nodes::connect(client, context).await;
+    let mut unreachable: Vec<String> = missing.iter().map(ToString::to_string).collect();
+    let mut nodes = vec![NodeView::of(&response)];
+    let others = reached.iter().filter(|node| node.id.0 != response.node);
+    for result in join_all(others.map(NodeView::fetch)).await {
+        match result {
+            Ok(node) => nodes.push(node),
+            Err(reason) => unreachable.push(reason),
+        }
+    }
+    nodes.sort_by_key(|view| (view.node.len(), view.node.clone()));
     context.print(&StatusView {
+        nodes,
+        unreachable,
         node: NodeId(response.node).to_string(),
         logs,
         used_bytes: response.used_bytes,

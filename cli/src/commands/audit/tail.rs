@@ -1,6 +1,6 @@
 //! `chancery audit tail`: prints the records of all logs, and resumes on another node if the stream breaks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chancery_client::proto::audit::v1::{TailRequest, TailResponse};
@@ -9,6 +9,7 @@ use clap::Args;
 
 use super::record_view::{RecordView, note_gap, note_unreachable};
 use super::search::FilterArgs;
+use super::signed::file_failure;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -67,7 +68,8 @@ pub(super) async fn run(args: TailArgs, client: &Client, context: &Context) -> R
         match result {
             Ok(()) if args.follow => note("note: the node ended the stream; reconnecting"),
             Err(failure) if args.follow && has_connected && failure.exit() == Exit::Unavailable => {
-                note(&format!("note: {}; reconnecting", failure.message()));
+                tracing::debug!(reason = failure.message(), "the stream failed");
+                note("note: lost the connection; reconnecting");
             }
             result => return result,
         }
@@ -116,6 +118,10 @@ impl Position {
         let mut cursor = String::new();
         if let Some(path) = &file {
             private_file::check_replaceable(path)?;
+            // Fail before printing records whose position could not be saved.
+            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)
+                .map_err(|errno| file_failure("write", path, &std::io::Error::from(errno)))?;
             match private_file::read(path) {
                 Ok(bytes) => cursor.push_str(String::from_utf8_lossy(&bytes).trim()),
                 Err(error) if error.is_missing() => {}
@@ -131,5 +137,18 @@ impl Position {
             self.is_saved = true;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursor_file_in_a_missing_directory_fails_at_once() {
+        let dir = tempfile::tempdir().expect("directory");
+        assert!(Position::load(Some(dir.path().join("c"))).is_ok());
+        let failure = Position::load(Some(dir.path().join("nope/c"))).err().expect("no directory");
+        assert!(failure.message().contains("nope/c"), "{}", failure.message());
     }
 }

@@ -77,12 +77,13 @@ async fn verify_cluster(args: &VerifyArgs, key: Option<NoteVerifier>, context: &
     let committed: Vec<Head> = nodes.iter().flat_map(|(_, heads)| heads.manifest.heads.iter().copied()).collect();
     let (mut logs, mut gaps, mut findings) = (Vec::new(), Vec::new(), Vec::new());
     for (node, heads) in nodes {
-        if heads.key != key {
+        let has_key = heads.key == key;
+        if !has_key {
             findings.push(format!("{} signs with the key {}, not with {key}", node.id, heads.key));
         }
         let heads = wait_for_copies(&node.client, heads, &committed, context.timeout()).await;
         let (node_logs, node_gaps) = verify_node(&node, heads, &committed, &saved).await;
-        logs.extend(node_logs);
+        logs.extend(node_logs.into_iter().map(|log| LogReport { verified: log.verified && has_key, ..log }));
         gaps.extend(node_gaps);
     }
     Ok(Report::new(logs, gaps, findings, unreachable))

@@ -75,15 +75,17 @@ pub(crate) struct DestroyArgs {
     force: bool,
 }
 
-/// A limit given on the command line. `None` stands for the argument `none`.
+/// A limit given on the command line. `None` stands for the argument `none` or `default`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OptionalLimit(Option<u32>);
 
 fn parse_limit(text: &str) -> Result<OptionalLimit, String> {
-    if text == "none" {
+    if matches!(text, "none" | "default") {
         return Ok(OptionalLimit(None));
     }
-    text.parse().map(|number| OptionalLimit(Some(number))).map_err(|_| "expected a number or `none`".to_owned())
+    text.parse()
+        .map(|number| OptionalLimit(Some(number)))
+        .map_err(|_| "expected a number, `default` or `none`".to_owned())
 }
 
 /// Parses `NAME=VALUE`. The value is `None` for `default`.
@@ -91,8 +93,19 @@ fn parse_override(text: &str) -> Result<(Limit, Option<u64>), String> {
     let (name, value) =
         text.split_once('=').ok_or("expected NAME=VALUE, for example namespace_calls_per_second=500")?;
     let limit = Limit::parse(name).map_err(|refusal| refusal.message)?;
-    let value = (value != "default").then(|| Limit::parse_value(value)).transpose();
-    Ok((limit, value.map_err(|refusal| refusal.message)?))
+    match value {
+        "default" => return Ok((limit, None)),
+        "none" => return Err("`none` is ambiguous: use `unlimited`, or `default` to remove the override".to_owned()),
+        _ => {}
+    }
+    let number = Limit::parse_value(value).map_err(|refusal| refusal.message)?;
+    if number == 0 && value != "unlimited" {
+        return Err("a limit cannot be 0: use `unlimited`, or `identity quarantine` to block a workload".to_owned());
+    }
+    if value.ends_with("iB") && !limit.as_str().contains("_bytes") {
+        return Err(format!("`{limit}` is not a size: use a whole number"));
+    }
+    Ok((limit, Some(number)))
 }
 
 /// Returns a parser that accepts the names of the issuance profiles.
@@ -412,6 +425,15 @@ mod tests {
             ..NamespaceChangeArgs::default()
         });
         assert_eq!((paths, namespace), (vec!["max_entries".into()], expected));
+    }
+
+    #[test]
+    fn misleading_limit_values_are_rejected() {
+        for value in ["0", "none", "1MiB"] {
+            assert!(parse_override(&format!("namespace_calls_per_second={value}")).is_err(), "{value}");
+        }
+        assert!(parse_override("namespace_audit_bytes_per_second=1MiB").is_ok());
+        assert!(matches!(parse_limit("default"), Ok(OptionalLimit(None))));
     }
 
     #[test]

@@ -141,6 +141,9 @@ impl SinkSettings {
         match self.kind {
             SinkKind::File => {
                 let path = self.path.clone().ok_or("`path` is required")?;
+                if !path.is_absolute() {
+                    return Err("`path` must be an absolute path".to_owned());
+                }
                 let (max_size, keep) = (self.max_size.unwrap_or(FILE_SIZE_DEFAULT), self.keep.unwrap_or(KEEP_DEFAULT));
                 if max_size < FILE_SIZE_MIN {
                     return Err(format!("`max_size` must be at least {FILE_SIZE_MIN}"));
@@ -224,12 +227,13 @@ mod tests {
     #[test]
     fn invalid_sinks_are_refused() {
         for (sinks, expected) in [
-            ("{name='a b', type='file', path='a'}", "`name` must be"),
+            ("{name='a b', type='file', path='/a'}", "`name` must be"),
+            ("{name='a', type='file', path='a'}", "must be an absolute path"),
             ("{name='a', type='file'}", "`path` is required"),
-            ("{name='a', type='file', path='a', keep=0}", "`keep` must be"),
-            ("{name='a', type='file', path='a', ca_file='b'}", "`ca_file` does not apply"),
-            ("{name='a', type='file', path='a'}, {name='a', type='file', path='b'}", "same `name`"),
-            ("{name='a', type='file', path='a'}, {name='b', type='file', path='a'}", "same `path`"),
+            ("{name='a', type='file', path='/a', keep=0}", "`keep` must be"),
+            ("{name='a', type='file', path='/a', ca_file='b'}", "`ca_file` does not apply"),
+            ("{name='a', type='file', path='/a'}, {name='a', type='file', path='/b'}", "same `name`"),
+            ("{name='a', type='file', path='/a'}, {name='b', type='file', path='/a'}", "same `path`"),
             ("{name='a', type='syslog', address='host'}", "`host:port`"),
             ("{name='a', type='syslog', address='host:1', key='k'}", "set both"),
             ("{name='a', type='otlp', endpoint='host:4318'}", "must be a URL"),

@@ -24,6 +24,8 @@ use crate::common::config::ArchiveConfig;
 use crate::node::unsealed::UnsealedNode;
 use crate::node::{Node, audit_logs, audit_signer};
 
+/// Names the archive in the status warning.
+const DESTINATION: &str = "the archive";
 /// Interval between checks for records to upload.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Uncompressed size at which an object is uploaded.
@@ -73,6 +75,8 @@ struct LogProgress {
     archived: Option<Head>,
     retry_delay: Duration,
     retry_at: Option<Instant>,
+    /// Why the latest attempt failed, if it did.
+    failure: Option<String>,
 }
 
 /// A summary of the first pending records, which is read once per object.
@@ -94,7 +98,12 @@ impl Archiver {
         let (node, unsealed) = (Arc::clone(&self.node), Arc::clone(&self.unsealed));
         let mut has_more = false;
         while next_leader_tick(&unsealed, if has_more { Duration::ZERO } else { CHECK_INTERVAL }).await {
-            let mut round = pin!(self.round());
+            let mut round = pin!(async {
+                let has_more = self.round().await;
+                let failure = self.logs.values().find_map(|progress| progress.failure.as_deref());
+                unsealed.audit_logs.set_failure(DESTINATION, failure);
+                has_more
+            });
             // A write to a hung share cannot be canceled, so starting another round would leak a blocking thread.
             has_more = loop {
                 if let Ok(has_more) = tokio::time::timeout(ROUND_TIMEOUT, &mut round).await {
@@ -102,6 +111,7 @@ impl Archiver {
                 }
                 node.metrics.audit_archive_failures.inc();
                 tracing::warn!("the audit archive is not responding; still waiting");
+                unsealed.audit_logs.set_failure(DESTINATION, Some("it is not responding"));
             };
         }
     }
@@ -117,7 +127,8 @@ impl Archiver {
                 continue;
             }
             match self.upload_if_due(&state, head).await {
-                Ok(upload) => uploads.extend(upload),
+                Ok(Some(upload)) => uploads.push(upload),
+                Ok(None) => self.logs.entry(head.log).or_default().failure = None,
                 Err(error) => self.record_failure(head.log, &error),
             }
         }
@@ -258,6 +269,7 @@ impl Archiver {
         // Opening the archive again picks up a corrected `ca_file` or symbolic link.
         self.storage = None;
         let progress = self.logs.entry(log).or_default();
+        progress.failure = Some(error.to_owned());
         progress.retry_delay = (progress.retry_delay * 2).clamp(CHECK_INTERVAL, RETRY_DELAY_MAX);
         progress.retry_at = Some(Instant::now() + progress.retry_delay);
     }

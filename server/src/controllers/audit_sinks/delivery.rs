@@ -71,12 +71,14 @@ impl<'a> Delivery<'a> {
     /// Delivers until the future is dropped.
     pub(super) async fn run(mut self, sink: &mut Sink) {
         let mut retry_delay = RETRY_DELAY_MIN;
+        let destination = format!("sink `{}`", self.name);
         loop {
             // Commit before sending. That fixes a new sink's starting point, so records that are pruned before the sink
             // is reachable are reported as skipped.
             self.commit_if_due().await;
             match self.deliver_round(sink).await {
                 Ok(has_more) => {
+                    self.unsealed.audit_logs.set_failure(&destination, None);
                     retry_delay = RETRY_DELAY_MIN;
                     if !has_more {
                         tokio::time::sleep(IDLE_DELAY).await;
@@ -85,6 +87,7 @@ impl<'a> Delivery<'a> {
                 Err(SinkError { reason, retry_after }) => {
                     sink.disconnect();
                     self.metrics.failures.inc();
+                    self.unsealed.audit_logs.set_failure(&destination, Some(reason.as_str()));
                     let delay = retry_delay.max(retry_after);
                     tracing::warn!(sink = self.name, reason, ?delay, "cannot deliver audit records; will retry");
                     retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);

@@ -83,6 +83,10 @@ impl Filter {
             }
             _ => None,
         };
+        if request.resource.contains('*') {
+            let text = "`resource` does not support `*`: name one resource, or a parent such as `namespaces/NAME/keys`";
+            return Err(Refusal::new(Reason::InvalidArgument, text));
+        }
         let resource_prefix = match (non_empty(request.resource), &namespace) {
             (Some(resource), Some(namespace)) if !is_within(&resource, namespace) => {
                 let text = format!("`{resource}` is not in `{namespace}`: name a resource of that namespace");
@@ -100,6 +104,11 @@ impl Filter {
             context: search_context_pseudonym(context, action, request.context)?,
             ..audit_store::Query::default()
         };
+        if query.from.zip(query.until).is_some_and(|(from, until)| from.0 > until.0) {
+            let text =
+                "the time range starts after it ends: swap `--since` and `--until` (`start_time` and `end_time`)";
+            return Err(Refusal::new(Reason::InvalidArgument, text));
+        }
         Ok(Self { query, namespace })
     }
 
@@ -150,12 +159,13 @@ fn parse_outcome(text: &str) -> Result<OutcomeKind, Refusal> {
     })
 }
 
-/// Parses `Service.Method`, or a method name that only one service has.
+/// Parses `Service.Method`, or a method name that only one service has. Case is ignored.
 fn parse_action(text: &str) -> Result<Action, Refusal> {
-    let has_method = |action: &Action| action.as_str().split_once('.').is_some_and(|(_, method)| method == text);
+    let has_method =
+        |action: &Action| action.as_str().split_once('.').is_some_and(|(_, method)| method.eq_ignore_ascii_case(text));
     let mut candidates = Action::ALL.iter().copied().filter(has_method);
     let unique = candidates.next().filter(|_| candidates.next().is_none());
-    Action::parse(text).or(unique).ok_or_else(|| {
+    Action::ALL.iter().copied().find(|action| action.as_str().eq_ignore_ascii_case(text)).or(unique).ok_or_else(|| {
         let text = format!("`{text}` does not name one action: use `Service.Method`, such as `CryptoService.Decrypt`");
         Refusal::new(Reason::InvalidArgument, text)
     })
@@ -210,5 +220,12 @@ mod tests {
         event.detail = Detail::new().text("audience", "namespaces/web vault");
         let record = filter.to_wire(&event.into_record(LogName::Cluster, 0));
         assert_eq!(record.detail.get("audience").map(String::as_str), Some("namespaces/web vault"));
+    }
+
+    #[test]
+    fn action_names_ignore_case() {
+        for text in ["decrypt", "cryptoservice.DECRYPT"] {
+            assert_eq!(parse_action(text).ok(), Some(Action::Decrypt), "{text}");
+        }
     }
 }

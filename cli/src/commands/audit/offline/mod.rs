@@ -17,6 +17,7 @@ use super::report::Report;
 use super::signed::{SavedHead, file_failure, open_checkpoint, open_manifest, read_file, read_note, skip_gaps};
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::output::printable;
 
 /// Verifies an export, a cluster's directory in an archive, or the archive directory above it.
 pub(super) fn verify_dir(dir: &Path, key: &NoteVerifier, saved: &[SavedHead]) -> Result<Report, Failure> {
@@ -67,8 +68,15 @@ fn find_cluster_dir(dir: &Path, key: &NoteVerifier) -> Result<PathBuf, Failure> 
     let mut names = list(dir)?;
     let cluster = key.cluster().map(|cluster| cluster.to_string());
     let has_logs = names.iter().any(|name| name.as_str() == MANIFEST_NAME || LogName::parse(name).is_some());
+    let held: Vec<String> = names.iter().filter(|name| dir.join(name).join(MANIFEST_NAME).is_file()).cloned().collect();
     names.retain(|name| cluster.as_ref().is_some_and(|cluster| name.starts_with(cluster.as_str())));
     match names.as_slice() {
+        [] if !has_logs && !held.is_empty() => {
+            let (held, cluster) = (printable(&held.join(", ")), cluster.as_deref().unwrap_or("(unknown)"));
+            let message = format!("`{}` holds the logs of {held}, but the key is for cluster {cluster}", dir.display());
+            Err(Failure::new(Exit::Unverified, message)
+                .hint("pass the `audit public-key` of the cluster that wrote the logs"))
+        }
         [] => Ok(dir.to_owned()),
         // Verifying only one of the two would let an intact copy vouch for a changed one.
         [name, ..] if has_logs => {

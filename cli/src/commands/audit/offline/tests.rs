@@ -275,3 +275,12 @@ fn accepted_loss_is_not_a_rollback() {
         assert_eq!(report.ok, is_ok, "{report:?}");
     }
 }
+
+#[test]
+fn archive_of_another_cluster_names_both_clusters() {
+    let (dir, other) = (TempDir::new().expect("directory"), ClusterId([2; 16]).to_string());
+    fs::create_dir(dir.path().join(&other)).expect("create");
+    fs::write(dir.path().join(&other).join(MANIFEST_NAME), "").expect("write");
+    let failure = find_cluster_dir(dir.path(), &signer(1).verifier()).expect_err("wrong cluster");
+    assert!(failure.message().ends_with(&format!("{other}, but the key is for cluster {CLUSTER}")));
+}

@@ -89,20 +89,25 @@ impl AuditStore {
         .await
     }
 
-    /// Stops serving the records of `log` before index `start`, and deletes the segments that hold only such records.
-    pub(crate) async fn prune(&self, log: LogName, start: u64) -> Result<(), ReadError> {
-        let Ok(log) = self.shared.log(log) else { return Ok(()) };
+    /// Stops serving the records of `log` before index `start`. Returns whether a closed segment holds only such
+    /// records.
+    pub(crate) fn mark_pruned(&self, log: LogName, start: u64) -> bool {
+        let Ok(log) = self.shared.log(log) else { return false };
         log.files.set_pruned(start);
-        let is_pruned = move |segment: &Segment| segment.range().end <= start;
-        if !log.files.with_segments(|segments| segments.len() > 1 && segments.first().is_some_and(is_pruned)) {
-            return Ok(());
-        }
+        log.files.with_segments(|segments| matches!(segments, [oldest, _, ..] if oldest.range().end <= start))
+    }
+
+    /// Deletes the closed segments of `log` that end at or before index `end` and hold only pruned records.
+    pub(crate) async fn delete_pruned(&self, log: LogName, end: u64) -> Result<(), ReadError> {
+        let log = self.shared.log(log)?;
+        let end = end.min(log.files.pruned());
+        let is_pruned = move |segment: &Segment| segment.range().end <= end;
         self.run_blocking(move |shared| {
             let _guard = shared.lock_for_maintenance()?;
             for segment in log.files.closed_segments().into_iter().take_while(is_pruned) {
                 log.files.remove(&segment).map_err(ReadError::io(segment.path()))?;
             }
-            shared.index.remove_through(log.files.log, start);
+            shared.index.remove_through(log.files.log, end);
             Ok(())
         })
         .await

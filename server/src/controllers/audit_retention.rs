@@ -36,7 +36,10 @@ const TARGET_PERCENT: u64 = 70;
 /// Percentage of the budget at which pruning by size starts.
 const PRUNE_PERCENT: u64 = 80;
 /// Percentage of the budget at which the largest tenants are throttled.
+/// Tenants over their share are throttled from `THROTTLE_PERCENT`, and refused from `REFUSE_PERCENT`, which leaves the
+/// rest of the budget to the others.
 const THROTTLE_PERCENT: u64 = 90;
+const REFUSE_PERCENT: u64 = 95;
 
 /// The retention controller of one node.
 pub(super) struct Retention {
@@ -103,10 +106,21 @@ impl Retention {
         compressed.map_err(|error| format!("cannot compress the audit logs: {error}"))
     }
 
+    /// Stops serving the records that the cluster has pruned, and deletes their files if this node's own settings allow
+    /// that. One node with wrong or malicious settings therefore cannot erase the files of the others.
     async fn delete_pruned(&self) -> Result<(), Refusal> {
-        for log in self.unsealed.audit.logs() {
+        let store = &self.unsealed.audit;
+        let needs_space = store.used_bytes() >= self.budget_percent(WARN_PERCENT);
+        for log in store.logs() {
             let start = self.unsealed.state().audit_log(log).pruned.size();
-            self.unsealed.audit.prune(log, start).await?;
+            if !store.mark_pruned(log, start) {
+                continue;
+            }
+            for cause in [PruneCause::Age].into_iter().chain(needs_space.then_some(PruneCause::Size)) {
+                if let Some(segment) = self.candidates(log, cause, start).await?.pop() {
+                    store.delete_pruned(log, segment.end.size()).await?;
+                }
+            }
         }
         Ok(())
     }
@@ -116,7 +130,7 @@ impl Retention {
         let store = &self.unsealed.audit;
         if by_age {
             for log in store.logs() {
-                if let Some(segment) = self.candidates(log, PruneCause::Age).await?.pop() {
+                if let Some(segment) = self.candidates(log, PruneCause::Age, u64::MAX).await?.pop() {
                     self.propose(log, segment.end, PruneCause::Age).await?;
                 }
             }
@@ -129,7 +143,7 @@ impl Retention {
         for log in store.logs() {
             // The cluster log is kept while it is small, so that a flood of calls cannot push out the changes.
             if log != LogName::Cluster || store.log_bytes(log) > store.budget_bytes() / 4 {
-                candidates.insert(log, self.candidates(log, PruneCause::Size).await?);
+                candidates.insert(log, self.candidates(log, PruneCause::Size, u64::MAX).await?);
             }
         }
         for (log, start) in choose_oldest(candidates, used - self.budget_percent(TARGET_PERCENT)) {
@@ -138,11 +152,11 @@ impl Retention {
         Ok(())
     }
 
-    /// Returns the oldest segments of `log` that the policy allows to prune for `cause`.
-    async fn candidates(&self, log: LogName, cause: PruneCause) -> Result<Vec<SegmentInfo>, Refusal> {
+    /// Returns the oldest segments of `log` that end at or before `until`, and that may be pruned for `cause`.
+    async fn candidates(&self, log: LogName, cause: PruneCause, until: u64) -> Result<Vec<SegmentInfo>, Refusal> {
         let (state, now) = (self.unsealed.state(), self.now());
         let row = state.audit_log(log);
-        let (archived, prunable) = (row.archive_end, state.audit_prunable(log));
+        let (archived, prunable) = (row.archive_end, state.audit_prunable(log).max(row.pruned.size()).min(until));
         let policy = PrunePolicy::new(&self.node.config.audit, cause, now);
         let is_allowed = move |segment: &SegmentInfo| {
             let end = segment.end.size();
@@ -155,7 +169,8 @@ impl Retention {
         let end = start.size();
         self.unsealed.propose_own(Command::Audit(AuditCommand::Prune { log, start, cause })).await?;
         tracing::info!(%log, end, cause = cause.as_str(), "pruned the oldest audit records");
-        Ok(self.unsealed.audit.prune(log, end).await?)
+        self.unsealed.audit.mark_pruned(log, end);
+        Ok(self.unsealed.audit.delete_pruned(log, end).await?)
     }
 
     /// Decides which tenants to throttle.
@@ -172,7 +187,11 @@ impl Retention {
         let (share, tenants) = over_fair_share(usage, self.budget_percent(TARGET_PERCENT));
         let is_full = used >= store.budget_bytes();
         // At this rate, a tenant takes `min_age` to write its share. After that, its oldest records may be pruned.
-        let rate = if is_full { 0 } else { (share.saturating_mul(1_000) / config.min_age.0.max(1)).max(1) };
+        let rate = if used >= self.budget_percent(REFUSE_PERCENT) {
+            0
+        } else {
+            (share.saturating_mul(1_000) / config.min_age.0.max(1)).max(1)
+        };
         AuditPressure {
             throttled: tenants.into_iter().map(|tenant| (tenant, rate)).collect(),
             refuse_all: is_full && config.when_full == WhenFull::Refuse,

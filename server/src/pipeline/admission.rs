@@ -8,7 +8,7 @@ use types::{Action, LimitValues, Principal, Refusal, Role};
 use super::authn::Caller;
 use super::target::Target;
 use crate::node::Node;
-use crate::node::rate_limits::{Call, Cost};
+use crate::node::rate_limits::{Call, Cost, removes_access};
 use crate::node::unsealed::StateView;
 
 /// Typical size of the field names, numbers, action and source address of an audit record.
@@ -36,10 +36,10 @@ pub(super) fn admit(
     {
         return Ok(());
     }
-    // A namespace that is over its limits must not lock out the auditor who investigates why.
-    let is_audit_read =
-        matches!(principal, Principal::Operator(_)) && matches!(action, Action::SearchRecords | Action::TailRecords);
-    let target_namespace = target_namespace.filter(|_| !is_audit_read);
+    // A namespace that is over its limits must not lock out the operators who investigate and stop the cause.
+    let is_incident_response = matches!(principal, Principal::Operator(_))
+        && (matches!(action, Action::SearchRecords | Action::TailRecords) || removes_access(action));
+    let target_namespace = target_namespace.filter(|_| !is_incident_response);
     // A role at cluster scope also authorizes calls in namespaces that do not exist, which must not each get a budget.
     let namespace = match Tenant::of_call(principal, target_namespace.filter(|name| state.namespace(name).is_some())) {
         None => return Ok(()),

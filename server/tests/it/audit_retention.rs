@@ -122,3 +122,18 @@ async fn full_logs_refuse_calls_if_configured_but_an_admin_can_still_act() {
     assert_eq!(heads(&client).await.gaps, []);
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `make test-slow`"]
+async fn node_keeps_the_files_of_young_records_that_another_node_pruned() {
+    let (mut cluster, client) = form(1, |_| {}).await;
+    encrypt(&cluster, QUIET, 1).await.expect("encrypts");
+    cluster.add_node_with_audit(|audit| (audit.max_age, audit.min_age) = (Millis(1), Millis(1))).await;
+    // Node 1 closes a segment once all its records are pruned, so it must write no more while the test waits.
+    let files = || std::fs::read_dir(cluster.dir(0).join("audit/node-1")).expect("lists").flatten();
+    let count = || files().filter(|file| file.path().extension().is_some_and(|extension| extension == "zst")).count();
+    wait_until("a pruned segment", TIMEOUT, || async { count() > 0 }).await;
+    assert!(heads(&client).await.gaps.iter().any(|gap| gap.log == "node-1" && gap.cause == "pruned"));
+    wait_until("a second pruned segment beside the first", TIMEOUT, || async { count() > 1 }).await;
+    cluster.stop_all().await;
+}

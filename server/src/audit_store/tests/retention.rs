@@ -77,7 +77,8 @@ async fn proofs_and_search_work_after_pruning() {
     let store = compressed_store(dir.path()).await;
     // The first start is inside a segment, the second at the end of one.
     for (start, files_left) in [(333, 3), (600, 2), (1_100, 1)] {
-        store.prune(COPY, start).await.expect("prunes");
+        assert!(store.mark_pruned(COPY, start));
+        store.delete_pruned(COPY, u64::MAX).await.expect("deletes");
         assert_eq!((segment_files(dir.path(), COPY).len(), store.missing(COPY)), (files_left, Vec::new()));
         let error = store.prove(COPY, start - 1, 1_150).await.expect_err("the record is pruned");
         assert!(matches!(error, ReadError::Pruned { start: first, .. } if first == start), "{error}");

@@ -240,9 +240,13 @@ impl Restrictions {
             let rejection = Rejection { limit: "disk_reserve", refusal: Refusal::new(reason, text) };
             return if is_agent_sync { Ok(true) } else { Err(rejection) };
         }
-        // A tenant's operators must be able to find and stop a flood.
-        let is_management =
-            !call.is_denied && kind != ActionKind::Use && !matches!(call.principal, Principal::Workload(_));
+        // A tenant's operators must be able to find and stop a flood, and agents must stay enrolled.
+        let is_management = !call.is_denied
+            && match call.principal {
+                Principal::Workload(_) => false,
+                Principal::Operator(_) => kind == ActionKind::Read || removes_access(call.action),
+                _ => kind != ActionKind::Use,
+            };
         if self.refuse_all {
             let text = format!("the audit log's disk budget is used up: {AUDIT_FULL_ADVICE}");
             let rejection = Rejection { limit: "audit_full", refusal: Refusal::new(Reason::AuditUnavailable, text) };
@@ -265,6 +269,12 @@ impl Restrictions {
         }
         Ok(false)
     }
+}
+
+/// Returns whether `action` is one with which an operator stops a misbehaving caller.
+pub(crate) const fn removes_access(action: Action) -> bool {
+    use Action as A;
+    matches!(action, A::QuarantineIdentity | A::RevokeSvids | A::DeleteEntry | A::RevokeRole | A::DisableKey)
 }
 
 /// Takes a call's cost from one account. Returns a permit if the call opens a stream.

@@ -108,6 +108,8 @@ async fn audit_pressure_throttles_one_tenant_or_refuses_all() {
     assert_eq!(encrypt("pay").err(), None);
     throttle_pay(&limits, 0);
     assert_eq!(encrypt("pay").err(), Some("audit_share"));
+    let change = |action| admit(&limits, ("operators/ann", "pay"), action).err();
+    assert_eq!((change(Action::BatchWriteEntries), change(Action::QuarantineIdentity)), (Some("audit_share"), None));
     limits.set_audit_pressure(AuditPressure { refuse_all: true, ..AuditPressure::default() });
     assert_eq!(encrypt("web").err(), Some("audit_full"));
     assert_eq!(admit(&limits, ("operators/ann", "pay"), Action::DisableKey).err(), None);
@@ -128,7 +130,7 @@ async fn throttled_operator_pays_for_large_records() {
     let limits = RateLimits::new(LimitValues::new());
     throttle_pay(&limits, 0);
     let admitted = |operator, bytes| {
-        let admissions = (0..100).filter_map(|_| admit(&limits, (operator, "pay"), Action::BatchWriteEntries).ok());
+        let admissions = (0..100).filter_map(|_| admit(&limits, (operator, "pay"), Action::DisableKey).ok());
         admissions.inspect(|admission| admission.charge_audit_bytes(bytes)).count()
     };
     assert_eq!((admitted("operators/ann", 500), admitted("operators/bob", 49 * 1_024)), (100, 5));

@@ -189,6 +189,14 @@ impl Cluster {
         index
     }
 
+    /// Like [`Self::add_node`], but with changed audit settings.
+    pub(crate) async fn add_node_with_audit(&mut self, configure_audit: fn(&mut AuditConfig)) {
+        let mut node = Node::new(self.temp_dir.path().join(format!("node-{}", self.nodes.len() + 1)), SealKind::File);
+        node.configure_audit = configure_audit;
+        node.start(Some(create_join_token(&self.client().await).await));
+        self.nodes.push(node);
+    }
+
     /// Like [`Self::add_node`], but the node's peer port listens on `ip`.
     pub(crate) async fn add_node_at(&mut self, ip: [u8; 4], seal: SealKind) -> usize {
         let client = self.client().await;

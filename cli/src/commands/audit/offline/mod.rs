@@ -80,12 +80,14 @@ fn find_cluster_dir(dir: &Path, key: &NoteVerifier) -> Result<PathBuf, Failure> 
         [] => Ok(dir.to_owned()),
         // Verifying only one of the two would let an intact copy vouch for a changed one.
         [name, ..] if has_logs => {
-            let message = format!("`{}` has both audit logs and the archive directory `{name}`", dir.display());
+            let message =
+                format!("`{}` has both audit logs and the archive directory `{}`", dir.display(), printable(name));
             Err(Failure::new(Exit::Unverified, message).hint("move one of them elsewhere, and verify each separately"))
         }
         [name] => Ok(dir.join(name)),
         _ => {
-            let message = format!("`{}` has several generations of the cluster: {}", dir.display(), names.join(", "));
+            let message =
+                format!("`{}` has several generations of the cluster: {}", dir.display(), printable(&names.join(", ")));
             Err(Failure::new(Exit::Invalid, message).hint("pass one of these directories as `--dir`"))
         }
     }
@@ -126,6 +128,10 @@ fn verify_archived_log(
             Ok(_) => check.fail(format!("`{name}` does not contain the records that its name says")),
             Err(reason) => check.fail(format!("cannot verify `{name}`: {reason}")),
         }
+    }
+    // Readers find objects with the pattern `*.zst`, so they would take such a file for a verified one.
+    for name in names.iter().filter(|name| name.ends_with(".zst") && parse_object_name(name).is_none()) {
+        check.fail(format!("`{name}` is not an archive object"));
     }
     let ignored = names.len() - ranges.len();
     Ok((ignored > 0).then(|| format!("ignored {ignored} files in `{}` that are not archive objects", dir.display())))

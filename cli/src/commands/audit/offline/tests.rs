@@ -192,7 +192,8 @@ fn intact_archive_verifies_from_prefix_or_cluster_directory() {
 #[test]
 fn tampered_archive_fails() {
     let changed = "its records were changed";
-    let attacks: [Attack; 9] = [
+    let attacks: [Attack; 10] = [
+        ("add a file", |dir| write(dir.join(format!("{CLUSTER}/node-1/5-6_.jsonl.zst")), "x"), "not an archive object"),
         ("edit", |dir| change_object(dir, |leaves| leaves[3] = leaf(13, Action::Encrypt)), changed),
         ("delete a record", |dir| change_object(dir, |leaves| drop(leaves.remove(3))), changed),
         ("reorder", |dir| change_object(dir, |leaves| leaves.swap(3, 4)), changed),

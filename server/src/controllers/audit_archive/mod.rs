@@ -32,8 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const OBJECT_BYTES: usize = 8 << 20;
 /// Bytes read to estimate the average size of the pending records.
 const SAMPLE_BYTES: usize = 64 << 10;
-/// Share of the disk budget from which smaller objects are uploaded, so that their records can be pruned.
-const PRESSURE_PERCENT: u64 = 60;
+/// Share of the disk budget from which smaller objects are uploaded, so that their records can be pruned. Pruning
+/// normally keeps the logs below it, so a cluster that has run for a long time still uploads large objects.
+const PRESSURE_PERCENT: u64 = 80;
 /// Minimum number of records in such an object.
 const PRESSURE_RECORDS: u64 = 256;
 /// Longest delay before a failed upload is retried.

@@ -110,7 +110,7 @@ impl LeaseManager {
         if !table.is_applied(request.node, table.fenced_index()) {
             return SimResponse::Unknown;
         }
-        let name = table.grants(request.node, received, LEASE_DURATION);
+        let name = table.grant(request.node, received, LEASE_DURATION);
         SimResponse::Granted(LEASE_DURATION, (name.term, name.number))
     }
 

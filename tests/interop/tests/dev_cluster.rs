@@ -26,6 +26,8 @@ async fn third_party_clients_work_with_real_cluster() {
     key_lifecycle::check_key_lifecycle(&dev);
     examples::run_all(&dev, files.path(), &id).await;
     if openssl::is_installed() {
+        // The SVID that was fetched earlier is short-lived, and may have expired on a slow machine.
+        dev.fetch_files(files.path());
         openssl::verify(files.path());
         openssl::mutual_tls(files.path());
         openssl::check_key_operations(&dev, files.path());

@@ -148,10 +148,9 @@ fn cgroup(input: &[u8]) {
     let line = text.lines().find(|line| line.starts_with("0::")).expect("only cgroup v2 is trusted");
     let selector = manager.to_string();
     let name = selector.strip_prefix("systemd:unit:").or_else(|| selector.strip_prefix("container:id:"));
-    assert!(
-        line.contains(name.expect("manager is a systemd service or a container")),
-        "manager is not in the cgroup path"
-    );
+    let name = name.expect("manager is a systemd service or a container");
+    // A container ID is converted to lowercase.
+    assert!(line.contains(name) || line.to_ascii_lowercase().contains(name), "manager is not in the cgroup path");
     for child in ["forged.service".to_owned(), format!("docker-{}.scope", "1e".repeat(32))] {
         let forged = ::agent::fuzzing::parse_cgroup(&format!("{line}/{child}\n"));
         assert_eq!(forged.as_ref(), Some(&manager), "a child cgroup changed the process's manager");

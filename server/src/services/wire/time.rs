@@ -37,8 +37,14 @@ pub(crate) fn parse_duration(field: &str, length: &prost_types::Duration) -> Res
 /// Parses a timestamp. `field` names the request field in the error message.
 ///
 /// # Errors
-/// Returns `InvalidArgument` if the time is before the Unix epoch or overflows.
+/// Returns `InvalidArgument` if the time is before the Unix epoch or after the year 9999.
 pub(crate) fn time(field: &str, time: &prost_types::Timestamp) -> Result<Time, Refusal> {
+    if time.seconds > TIMESTAMP_SECONDS_MAX || time.nanos >= 1_000_000_000 {
+        return Err(Refusal::new(
+            Reason::InvalidArgument,
+            format!("`{field}` must be a valid time before the year 10000"),
+        ));
+    }
     let length = prost_types::Duration { seconds: time.seconds, nanos: time.nanos };
     parse_duration(field, &length).map(|since_epoch| Time(since_epoch.0))
 }

@@ -78,7 +78,7 @@ fn find_cluster_dir(dir: &Path, key: &NoteVerifier) -> Result<PathBuf, Failure> 
                 .hint("pass the `audit public-key` of the cluster that wrote the logs"))
         }
         [] => Ok(dir.to_owned()),
-        // Verifying only one of the two would let an intact copy vouch for a changed one.
+        // Verifying only one of the two would let an intact copy hide a changed one.
         [name, ..] if has_logs => {
             let message =
                 format!("`{}` has both audit logs and the archive directory `{}`", dir.display(), printable(name));

@@ -253,7 +253,7 @@ fn checkpoint_in_pruned_range_is_reported_as_unchecked() {
 }
 
 #[test]
-fn intact_copy_does_not_vouch_for_files_next_to_it() {
+fn intact_copy_does_not_hide_changed_files_next_to_it() {
     for name in ["node-1/tile/entries/000", "manifest"] {
         let dir = archive();
         write(dir.path().join(name), "forged");

@@ -16,7 +16,7 @@ use crate::{Detail, DetailValue, Gap, Hash, LeafError, LogName, Outcome, Record,
 const SCHEMA_VERSION: &str = "1.8.0";
 /// The class API Activity.
 const CLASS_UID: u32 = 6003;
-/// The name of the product, and of the source of an event that has no network address.
+/// The product name. It also names the source of an event that has no network address.
 const PRODUCT: &str = "Chancery";
 
 /// An encoded event, with the fields that a transport repeats in its own header.

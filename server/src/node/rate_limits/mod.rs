@@ -162,7 +162,7 @@ impl RateLimits {
         self.restrictions.write().disk = pressure;
     }
 
-    /// Forgets the principals and namespaces that made no call since the previous call of this function.
+    /// Removes the accounts of principals and namespaces that have been idle since the last cleanup.
     pub(crate) fn remove_idle(&self) {
         self.accounts.remove_idle();
     }

@@ -38,7 +38,8 @@ impl Query for wire::SearchRequest {
         let filter = Filter::parse(context, Self::ACTION, self)?;
         let mut response = wire::SearchResponse::default();
         if token.is_none() {
-            // Gaps are computed from the state before the catch-up, so that records committed during it are not gaps.
+            // Use the state from before the catch-up. Records committed since may not be copied yet, and would look
+            // missing.
             let mut gaps = audit_logs::gaps(context.unsealed, &context.state);
             let is_recent = filter.query.until.is_none_or(|until| until.0.saturating_add(RECENT_MS) > clock::now().0);
             if is_recent || gaps.iter().any(|gap| gap.cause == GapCause::Missing) {

@@ -7,8 +7,8 @@
 //! documents (Cedar) are planned behind the same function.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod access_request;
 mod authorize;
+mod request;
 pub mod roles;
 
 pub use access_request::{AccessRequest, PrincipalAttributes, Resource};

@@ -31,6 +31,15 @@ pub mod cluster {
     }
 }
 
+/// Policies, groups, single sign-on and enforcement between services: `chancery.access.v1`.
+pub mod access {
+    /// Version 1 of the API.
+    pub mod v1 {
+        #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated")]
+        include!("gen/chancery.access.v1.rs");
+    }
+}
+
 /// The audit logs: `chancery.audit.v1`.
 pub mod audit {
     /// Version 1 of the API.

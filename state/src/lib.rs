@@ -20,12 +20,13 @@ mod subjects;
 
 pub use engine::divergence::{Comparison, HashMonitor};
 pub use model::{
-    AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand, AuditLeaf,
-    AuthorityCommand, AuthorityStep, ClusterCommand, Command, Effect, Entry, EntryBatch, EntryBody, EntryCommand,
-    FederationCommand, IdempotencyKey, JoinKind, JoinTokenCommand, KeyCommand, KeyTransfer, NamespaceCommand,
-    NamespaceSettings, NewCluster, NewGeneration, NodeChange, NodeCommand, NodeInfo, NodeReport, OperatorCommand,
-    Outcome, PeerUnsealCommand, Proposal, PruneCause, ROOT_EPOCH_FIRST, Reply, RequestOrigin, RevocationAction,
-    RevocationCommand, RoleCommand, RootKeyCommand, SealKind, SealProof, StateHash, UsageCommand, VERSION_FIRST,
+    AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
+    AuditLeaf, AuthorityCommand, AuthorityStep, ClusterCommand, Command, Effect, Entry, EntryBatch, EntryBody,
+    EntryCommand, FederationCommand, GroupCommand, IdempotencyKey, IssuerCommand, JoinKind, JoinTokenCommand,
+    KeyCommand, KeyTransfer, NamespaceCommand, NamespaceSettings, NewCluster, NewGeneration, NodeChange, NodeCommand,
+    NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand, PolicyCommand, PostureCommand, Proposal,
+    PruneCause, ROOT_EPOCH_FIRST, Reply, RequestOrigin, RevocationAction, RevocationCommand, RoleCommand,
+    RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, UsageCommand, VERSION_FIRST,
     VERSION_NEWEST,
 };
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
@@ -43,11 +44,12 @@ pub use subjects::page::Page;
 /// The rows of the state's tables. They have their own module because many share a name with an API message.
 pub mod rows {
     pub use crate::model::{
-        ActivityCoverage, ActivityCursor, Admission, Agent, Alias, ApiRoot, ApiTls, ApprovalRules, Attestor, AuditLog,
-        AuditSink, ClockJump, CloseCause, ClosedLog, Cluster, Destruction, ErasureReport, Federation,
-        GenerationHistory, IdempotencyRecord, JournalRow, LastUse, Namespace, NamespaceLifecycle, NamespaceSettings,
-        Node, Operator, PeerUnseal, PendingChange, PendingClockJump, Progress, Quarantine, QuarantineReason, Recovery,
-        RemovedNode, Report, RevokedItem, RoleGrant, RootKeys, Settings, Signature, StagedRoot, SvidRevocation, Token,
+        AccessToken, ActivityCoverage, ActivityCursor, Admission, Agent, Alias, ApiRoot, ApiTls, ApprovalRules,
+        Attestor, AuditLog, AuditSink, ClockJump, CloseCause, ClosedLog, Cluster, Destruction, ErasureReport,
+        Federation, GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace,
+        NamespaceLifecycle, NamespaceSettings, Node, Operator, PeerUnseal, PendingChange, PendingClockJump,
+        PolicyDocument, PolicySet, Progress, Quarantine, QuarantineReason, Recovery, RemovedNode, Report, RevokedItem,
+        RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, Signature, StagedRoot, SvidRevocation, Token,
         UnsealGrant, Version,
     };
 }

@@ -30,6 +30,12 @@ macro_rules! actions {
                 match self { $(Self::$variant => concat!($service, ".", $method),)* }
             }
 
+            /// Returns the name that policies use, such as `Decrypt` in `Action::"Decrypt"`.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => stringify!($variant),)* }
+            }
+
             /// Returns whether the action reads state, uses key material or changes state.
             #[must_use]
             pub const fn kind(self) -> ActionKind {
@@ -376,6 +382,72 @@ actions! {
     GetConsistencyProof = "AuditService"."GetConsistencyProof", Read;
     /// Read the raw leaves of an audit log, for export or verification.
     ReadLeaves = "AuditService"."ReadLeaves", Read;
+    /// Create, replace and delete policies of the cluster or of one namespace.
+    ApplyPolicies = "PolicyService"."ApplyPolicies", Mutate;
+    /// List policies with their text.
+    ListPolicies = "PolicyService"."ListPolicies", Read;
+    /// Decide hypothetical requests under the current policies and under proposed ones.
+    EvaluatePolicies = "EvaluationService"."EvaluatePolicies", Read;
+    /// Create a group.
+    CreateGroup = "GroupService"."CreateGroup", Mutate;
+    /// Add and remove members of a group.
+    UpdateGroup = "GroupService"."UpdateGroup", Mutate;
+    /// Delete a group and its role bindings.
+    DeleteGroup = "GroupService"."DeleteGroup", Mutate;
+    /// Describe one group.
+    GetGroup = "GroupService"."GetGroup", Read;
+    /// List groups.
+    ListGroups = "GroupService"."ListGroups", Read;
+    /// Create or replace a trusted issuer.
+    SetIssuer = "IssuerService"."SetIssuer", Mutate;
+    /// Delete a trusted issuer and end its users' logins.
+    DeleteIssuer = "IssuerService"."DeleteIssuer", Mutate;
+    /// List trusted issuers.
+    ListIssuers = "IssuerService"."ListIssuers", Read;
+    /// Create the access token with which an issuer sends SCIM requests.
+    CreateScimToken = "IssuerService"."CreateScimToken", Mutate;
+    /// Store the keys that the leader fetched from an issuer.
+    UpdateIssuerKeys = "IssuerService"."UpdateIssuerKeys", Mutate;
+    /// Exchange an ID token for a login.
+    Login = "TokenService"."Login", Mutate;
+    /// End the caller's own login, or revoke the access token that it presents.
+    Logout = "TokenService"."Logout", Mutate;
+    /// Create a short-lived access token for the caller.
+    CreateAccessToken = "TokenService"."CreateAccessToken", Mutate;
+    /// List logins and access tokens.
+    ListAccessTokens = "TokenService"."ListAccessTokens", Read;
+    /// Revoke a login or access token, or all those of a principal.
+    RevokeAccessTokens = "TokenService"."RevokeAccessTokens", Mutate;
+    /// Create or replace a provisioned user.
+    PutUser = "ScimService"."PutUser", Mutate;
+    /// Delete a provisioned user.
+    DeleteUser = "ScimService"."DeleteUser", Mutate;
+    /// List an issuer's provisioned users.
+    ListUsers = "ScimService"."ListUsers", Read;
+    /// Create or change a provisioned group.
+    PutScimGroup = "ScimService"."PutScimGroup", Mutate;
+    /// Delete a provisioned group.
+    DeleteScimGroup = "ScimService"."DeleteScimGroup", Mutate;
+    /// List an issuer's provisioned groups.
+    ListScimGroups = "ScimService"."ListScimGroups", Read;
+    /// Apply a CAEP event that an issuer signed.
+    ReceiveSecurityEvent = "SignalService"."ReceiveSecurityEvent", Mutate;
+    /// Set a principal's risk level.
+    SetRisk = "SignalService"."SetRisk", Mutate;
+    /// List risk levels, device compliance and session revocations.
+    ListSignals = "SignalService"."ListSignals", Read;
+    /// Store the posture of the calling agent's host.
+    ReportPosture = "MeshService"."ReportPosture", Mutate;
+    /// Stream to an agent everything that it needs to authorize traffic between services.
+    WatchMesh = "MeshService"."WatchMesh", Read;
+    /// Record an agent's mesh decisions in the audit log, and the revision that it enforces.
+    ReportTraffic = "MeshService"."ReportTraffic", Read;
+    /// Show the policy revision that a node and its connected agents enforce.
+    GetPolicyStatus = "MeshService"."GetPolicyStatus", Read;
+    /// Open a TCP connection to a service. An agent decides this; it is not an RPC.
+    TcpConnect = "MeshService"."TcpConnect", Use;
+    /// Send an HTTP request to a service. An agent decides this; it is not an RPC.
+    HttpRequest = "MeshService"."HttpRequest", Use;
 }
 
 #[cfg(test)]

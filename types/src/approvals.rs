@@ -32,11 +32,13 @@ pub enum ApprovalKind {
     Seal,
     /// A node is removed from the cluster.
     RemoveNode,
+    /// The cluster's policies, its trusted issuers or its groups change.
+    Policy,
 }
 
 impl ApprovalKind {
     /// Every kind, in stored order.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Destroy,
         Self::Export,
         Self::Loosen,
@@ -47,6 +49,7 @@ impl ApprovalKind {
         Self::Import,
         Self::Seal,
         Self::RemoveNode,
+        Self::Policy,
     ];
 
     /// Returns the name used in approval rules.
@@ -63,6 +66,7 @@ impl ApprovalKind {
             Self::Import => "import",
             Self::Seal => "seal",
             Self::RemoveNode => "remove-node",
+            Self::Policy => "policy",
         }
     }
 
@@ -97,6 +101,10 @@ impl ApprovalKind {
                 Some(Self::Seal)
             }
             Action::RemoveNode => Some(Self::RemoveNode),
+            Action::ApplyPolicies | Action::SetIssuer | Action::DeleteIssuer | Action::CreateScimToken => {
+                Some(Self::Policy)
+            }
+            Action::CreateGroup | Action::UpdateGroup | Action::DeleteGroup => Some(Self::Policy),
             _ => None,
         }
     }

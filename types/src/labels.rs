@@ -1,5 +1,4 @@
-//! Labels of keys and registration entries, for display and filtering. They are not secret and do not affect any
-//! decision.
+//! Labels of keys and registration entries. Filters, role grants and policies select by them. They are not secret.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// Key-value pairs, sorted by key. [`Labels::new`] validates them. Deserialization does not, so call [`Labels::check`]
 /// on stored or proposed values.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct Labels(BTreeMap<String, String>);
 
 impl Labels {
@@ -55,6 +54,12 @@ impl Labels {
     /// Iterates over the pairs, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(key, value)| (key.as_str(), value.as_str()))
+    }
+
+    /// Returns whether these labels include every pair of `selector`.
+    #[must_use]
+    pub fn matches(&self, selector: &Self) -> bool {
+        selector.0.iter().all(|(key, value)| self.0.get(key) == Some(value))
     }
 
     /// Returns the number of labels.

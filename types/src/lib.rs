@@ -6,11 +6,13 @@
 
 pub mod action;
 pub mod approvals;
+pub mod authentication;
 pub mod front_end;
 pub mod id;
 pub mod labels;
 pub mod limits;
 pub mod name;
+pub mod posture;
 pub mod principal;
 pub mod profile;
 pub mod rate_limit;
@@ -19,12 +21,18 @@ pub mod revision;
 pub mod role;
 pub mod spiffe_id;
 pub mod time;
+pub mod user;
 
 pub use action::Action;
+pub use authentication::{Authentication, CredentialKind};
 pub use front_end::FrontEnd;
 pub use id::{ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, TokenId};
 pub use labels::Labels;
-pub use name::{AgentName, AliasName, AttestorName, EntryName, KeyName, NameError, NamespaceName, OperatorName};
+pub use name::{
+    AgentName, AliasName, AttestorName, EntryName, GroupName, IssuerName, KeyName, NameError, NamespaceName,
+    OperatorName, PolicyName,
+};
+pub use posture::{Posture, PostureReport, RiskLevel};
 pub use principal::Principal;
 pub use profile::Profile;
 pub use rate_limit::{Limit, LimitValues};
@@ -33,3 +41,4 @@ pub use revision::{Generation, Preconditions, Revision, Sequence};
 pub use role::{Binding, Role, Scope};
 pub use spiffe_id::{SpiffeId, SpiffeIdError, TrustDomain};
 pub use time::{Millis, ParseDurationError, Time};
+pub use user::UserId;

@@ -524,3 +524,28 @@ pub const PUSH_TIMEOUT: Millis = Millis::from_secs(30);
 /// Maximum number of identities per process. If more registration entries match, the agent uses the oldest, so that the
 /// process keeps the identities it had.
 pub const IDENTITIES_PER_PROCESS_MAX: usize = 128;
+
+// Policies.
+
+/// Maximum size of one policy file.
+pub const POLICY_BYTES_MAX: usize = 64 * 1_024;
+/// Maximum total size of the policy files of the cluster, and of those of each namespace.
+pub const POLICY_SET_BYTES_MAX: usize = 512 * 1_024;
+
+// Policy statements.
+
+// Groups.
+
+// Issuers and access tokens.
+
+/// Maximum length of a user's name.
+pub const USER_NAME_BYTES_MAX: usize = 256;
+
+// SCIM and security events.
+
+// Posture.
+
+/// Age after which a posture report is stale. Policies then see no posture.
+pub const POSTURE_AGE_MAX: Millis = Millis::from_hours(1);
+
+// Traffic between services.

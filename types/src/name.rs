@@ -152,6 +152,18 @@ name! {
     /// different key.
     AliasName, "alias"
 }
+name! {
+    /// The name in `groups/{name}`.
+    GroupName, "group"
+}
+name! {
+    /// The name in `issuers/{name}`. An issuer is an OpenID Connect provider whose tokens the cluster trusts.
+    IssuerName, "issuer"
+}
+name! {
+    /// The name in `policies/{name}` or `namespaces/{ns}/policies/{name}`. A policy is one Cedar file.
+    PolicyName, "policy"
+}
 
 impl NamespaceName {
     /// Returns the namespace that is created at initialization and used when a command names none.

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AgentName, NodeId, OperatorName, SpiffeId};
+use crate::{AgentName, GroupName, IssuerName, NodeId, OperatorName, SpiffeId, UserId};
 
 /// An authenticated caller.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -26,6 +26,12 @@ pub enum Principal {
     /// A local caller that has proven access to the node's seal: enough Shamir shares, the passphrase, or the machine
     /// with the HSM. It may enroll an operator when no admin is left.
     Seal,
+    /// A person or job that a trusted issuer authenticated, `users/{issuer}/{name}`.
+    User(UserId),
+    /// A group, `groups/{name}`. It can hold roles, but is never a caller.
+    Group(GroupName),
+    /// A trusted issuer that sends SCIM requests or security events about its own users, `issuers/{name}`.
+    Issuer(IssuerName),
 }
 
 impl Principal {
@@ -38,6 +44,9 @@ impl Principal {
             Some(("operators", name)) => Self::Operator(OperatorName::parse(name).ok()?),
             Some(("agents", name)) => Self::Agent(AgentName::parse(name).ok()?),
             Some(("nodes", number)) => Self::Node(NodeId(number.parse().ok()?)),
+            Some(("users", user)) => Self::User(UserId::parse(user)?),
+            Some(("groups", name)) => Self::Group(GroupName::parse(name).ok()?),
+            Some(("issuers", name)) => Self::Issuer(IssuerName::parse(name).ok()?),
             Some(_) => Self::Workload(SpiffeId::parse(text).ok()?),
             None if text == "local-admin" => Self::LocalAdmin,
             None if text == "join-token" => Self::JoinToken,
@@ -61,6 +70,9 @@ impl std::fmt::Display for Principal {
             Self::JoinToken => f.write_str("join-token"),
             Self::Unauthenticated => f.write_str("unauthenticated"),
             Self::Seal => f.write_str("seal"),
+            Self::User(user) => write!(f, "users/{user}"),
+            Self::Group(name) => write!(f, "groups/{name}"),
+            Self::Issuer(name) => write!(f, "issuers/{name}"),
         }
     }
 }
@@ -71,7 +83,8 @@ mod tests {
 
     #[test]
     fn only_canonical_principals_parse() {
-        let known = ["operators/root", "agents/dev", "nodes/3", "spiffe://td/ns/a/b"];
+        let known =
+            ["operators/root", "agents/dev", "nodes/3", "spiffe://td/ns/a/b", "users/ci/repo:a/b", "groups/sre"];
         for text in known.into_iter().chain(["local-admin", "join-token", "unauthenticated", "seal"]) {
             assert_eq!(Principal::parse(text).map(|p| p.to_string()).as_deref(), Some(text));
         }

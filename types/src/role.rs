@@ -1,8 +1,8 @@
-//! Roles and role bindings, which are stored in the state and evaluated by `policy::authorize`.
+//! Roles and role bindings. The state stores the bindings, and a built-in policy says what each role allows.
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NamespaceName, Principal};
+use crate::{KeyName, Labels, NamespaceName, Principal};
 
 /// A named set of permissions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -26,6 +26,10 @@ pub enum Role {
     KeyVerifier,
     /// Deliver the namespace's SVIDs to workloads. Only agents can have this role.
     Deliverer,
+    /// Only decrypt.
+    KeyDecrypter,
+    /// Manage policies and role bindings.
+    PolicyAdmin,
 }
 
 /// The scope in which a role applies.
@@ -35,12 +39,16 @@ pub enum Scope {
     Cluster,
     /// One namespace and all its resources.
     Namespace(NamespaceName),
+    /// One key.
+    Key(NamespaceName, KeyName),
+    /// The keys and registration entries of a namespace that have all of these labels. There is at least one.
+    Labels(NamespaceName, Labels),
 }
 
-/// Grants a role to a principal in a scope. There are no deny rules: anything not granted is denied.
+/// Grants a role to a principal in a scope.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Binding {
-    /// The grantee, which is always an operator, workload or agent.
+    /// The grantee, which is an operator, user, workload, agent or group.
     pub principal: Principal,
     /// The granted role.
     pub role: Role,
@@ -50,7 +58,7 @@ pub struct Binding {
 
 impl Role {
     /// Every role, in display order.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 11] = [
         Self::Admin,
         Self::KeyAdmin,
         Self::KeyUser,
@@ -60,6 +68,8 @@ impl Role {
         Self::KeySigner,
         Self::KeyVerifier,
         Self::Deliverer,
+        Self::KeyDecrypter,
+        Self::PolicyAdmin,
     ];
 
     /// Returns the role's user-facing name.
@@ -75,6 +85,8 @@ impl Role {
             Self::KeySigner => "key-signer",
             Self::KeyVerifier => "key-verifier",
             Self::Deliverer => "deliverer",
+            Self::KeyDecrypter => "key-decrypter",
+            Self::PolicyAdmin => "policy-admin",
         }
     }
 
@@ -82,6 +94,35 @@ impl Role {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.as_str() == text)
+    }
+}
+
+impl Scope {
+    /// Parses the `Display` form: `cluster`, `namespaces/{ns}`, `namespaces/{ns}/keys/{key}` or
+    /// `namespaces/{ns}/labels/{key}={value},…`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let namespace = |name| NamespaceName::parse(name).ok();
+        Some(match *text.split('/').collect::<Vec<_>>() {
+            ["cluster"] => Self::Cluster,
+            ["namespaces", ns] => Self::Namespace(namespace(ns)?),
+            ["namespaces", ns, "keys", key] => Self::Key(namespace(ns)?, KeyName::parse(key).ok()?),
+            ["namespaces", ns, "labels", selector] => {
+                let pairs: Vec<_> = selector.split(',').map(|pair| pair.split_once('=')).collect::<Option<_>>()?;
+                let labels = Labels::new(pairs.iter().copied()).ok().filter(|labels| labels.len() == pairs.len())?;
+                Self::Labels(namespace(ns)?, labels)
+            }
+            _ => return None,
+        })
+    }
+
+    /// Returns the namespace that contains the scope, or `None` for the cluster.
+    #[must_use]
+    pub const fn namespace(&self) -> Option<&NamespaceName> {
+        match self {
+            Self::Cluster => None,
+            Self::Namespace(ns) | Self::Key(ns, _) | Self::Labels(ns, _) => Some(ns),
+        }
     }
 }
 
@@ -96,6 +137,11 @@ impl std::fmt::Display for Scope {
         match self {
             Self::Cluster => f.write_str("cluster"),
             Self::Namespace(ns) => write!(f, "namespaces/{ns}"),
+            Self::Key(ns, key) => write!(f, "namespaces/{ns}/keys/{key}"),
+            Self::Labels(ns, labels) => {
+                let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+                write!(f, "namespaces/{ns}/labels/{}", pairs.join(","))
+            }
         }
     }
 }

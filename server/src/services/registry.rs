@@ -1,5 +1,6 @@
 //! The list of every API operation. One line here gives an RPC its gRPC method, its HTTP route and its forwarding.
 
+use proto::access::v1 as access;
 use proto::audit::v1 as audit;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
@@ -115,6 +116,18 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<cluster::DeleteApprovalRequest>().http("DELETE /v1/{name=approvals/*}"),
     query::<cluster::GetApprovalRulesRequest>().http("GET /v1/approvalRules"),
     mutation::<cluster::SetApprovalRulesRequest>().http("PUT /v1/approvalRules body=rules"),
+    // Policies
+
+    // Policy evaluation
+
+    // Groups
+
+    // Issuers, logins and access tokens
+
+    // SCIM and security events
+
+    // Traffic between services
+
     // The cluster and its nodes
     custom::<cluster::InitRequest>(),
     query::<cluster::GetStatusRequest>().http("GET /v1/cluster"),

@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
 
 use super::{
-    AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand, AuthorityCommand,
-    ClusterCommand, EntryCommand, FederationCommand, IdempotencyKey, JoinTokenCommand, KeyCommand, NamespaceCommand,
-    NodeCommand, OperatorCommand, PeerUnsealCommand, RevocationCommand, RoleCommand, RootKeyCommand, UsageCommand,
+    AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
+    AuthorityCommand, ClusterCommand, EntryCommand, FederationCommand, GroupCommand, IdempotencyKey, IssuerCommand,
+    JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand,
+    PostureCommand, RevocationCommand, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -115,6 +116,20 @@ commands! {
     PeerUnseal(PeerUnsealCommand),
     /// Pruning, archiving and delivery of the audit logs.
     Audit(AuditCommand),
+    /// The Cedar policies of the cluster and of each namespace.
+    Policy(PolicyCommand),
+    /// Groups and their members.
+    Group(GroupCommand),
+    /// Trusted issuers of JWTs.
+    Issuer(IssuerCommand),
+    /// Logins and access tokens.
+    AccessToken(AccessTokenCommand),
+    /// Users and groups that issuers provision.
+    Scim(ScimCommand),
+    /// Risk levels, device compliance and revoked sessions.
+    Signal(SignalCommand),
+    /// The posture that agents report.
+    Posture(PostureCommand),
 }
 
 /// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to

@@ -24,6 +24,13 @@ impl Command {
             Self::Approval(ApprovalCommand::SetRules { required }) => {
                 required.iter().flatten().map(|(kind, _)| approval_kind_version(*kind)).max().unwrap_or(1)
             }
+            Self::Policy(_) => 1,
+            Self::Group(_) => 1,
+            Self::Issuer(_) => 1,
+            Self::AccessToken(_) => 1,
+            Self::Scim(_) => 1,
+            Self::Signal(_) => 1,
+            Self::Posture(_) => 1,
             // A new command, or a command with a new field set, gets its own arm here with the next version.
             Self::Key(
                 KeyCommand::Update { .. }
@@ -169,7 +176,9 @@ const fn role_version(role: Role) -> u32 {
         | Role::Auditor
         | Role::KeySigner
         | Role::KeyVerifier
-        | Role::Deliverer => 1,
+        | Role::Deliverer
+        | Role::KeyDecrypter
+        | Role::PolicyAdmin => 1,
     }
 }
 
@@ -184,7 +193,8 @@ const fn approval_kind_version(kind: ApprovalKind) -> u32 {
         | ApprovalKind::Govern
         | ApprovalKind::Import
         | ApprovalKind::Seal
-        | ApprovalKind::RemoveNode => 1,
+        | ApprovalKind::RemoveNode
+        | ApprovalKind::Policy => 1,
     }
 }
 

@@ -4,6 +4,7 @@
 //! stored too, so read `docs/spec/compatibility.md` before changing one. The rows for keys, key versions,
 //! registration entries and authorities are defined in `kms` and `ca`.
 
+mod access_tokens;
 mod agents;
 mod aliases;
 mod api_tls;
@@ -15,7 +16,9 @@ mod cluster;
 mod command;
 mod entries;
 mod federation;
+mod groups;
 mod idempotency;
+mod issuers;
 mod join_tokens;
 mod journal;
 mod keys;
@@ -25,12 +28,17 @@ mod nodes;
 mod operators;
 mod outcome;
 mod peer_unseal;
+mod policies;
+mod postures;
 mod revocations;
 mod roles;
 mod root_keys;
+mod scim;
 mod seal_kind;
+mod signals;
 mod usage;
 
+pub use access_tokens::*;
 pub use agents::*;
 pub use aliases::*;
 pub use api_tls::*;
@@ -42,7 +50,9 @@ pub use cluster::*;
 pub use command::*;
 pub use entries::*;
 pub use federation::*;
+pub use groups::*;
 pub use idempotency::*;
+pub use issuers::*;
 pub use join_tokens::*;
 pub use journal::*;
 pub use keys::*;
@@ -51,8 +61,12 @@ pub use nodes::*;
 pub use operators::*;
 pub use outcome::*;
 pub use peer_unseal::*;
+pub use policies::*;
+pub use postures::*;
 pub use revocations::*;
 pub use roles::*;
 pub use root_keys::*;
+pub use scim::*;
 pub use seal_kind::*;
+pub use signals::*;
 pub use usage::*;

@@ -54,6 +54,14 @@ impl State {
             (TableId::ApiTls, self.api_tls.recompute_sum()),
             (TableId::AuditLogs, self.audit_logs.recompute_sum()),
             (TableId::AuditSinks, self.audit_sinks.recompute_sum()),
+            (TableId::PolicySets, self.policy_sets.recompute_sum()),
+            (TableId::Groups, self.groups.recompute_sum()),
+            (TableId::Issuers, self.issuers.recompute_sum()),
+            (TableId::AccessTokens, self.access_tokens.recompute_sum()),
+            (TableId::ScimUsers, self.scim_users.recompute_sum()),
+            (TableId::ScimGroups, self.scim_groups.recompute_sum()),
+            (TableId::Signals, self.signals.recompute_sum()),
+            (TableId::Postures, self.postures.recompute_sum()),
         ];
         for (stored, actual) in self.sums().into_iter().zip(recomputed) {
             if stored != actual {

@@ -47,7 +47,7 @@ impl State {
     }
 
     /// Returns the incrementally maintained sum of each table.
-    pub(super) fn sums(&self) -> [(TableId, RowSum); 40] {
+    pub(super) fn sums(&self) -> [(TableId, RowSum); 48] {
         [
             (self.cluster.id(), *self.cluster.sum()),
             (self.namespaces.id(), *self.namespaces.sum()),
@@ -89,12 +89,20 @@ impl State {
             (self.api_tls.id(), *self.api_tls.sum()),
             (self.audit_logs.id(), *self.audit_logs.sum()),
             (self.audit_sinks.id(), *self.audit_sinks.sum()),
+            (self.policy_sets.id(), *self.policy_sets.sum()),
+            (self.groups.id(), *self.groups.sum()),
+            (self.issuers.id(), *self.issuers.sum()),
+            (self.access_tokens.id(), *self.access_tokens.sum()),
+            (self.scim_users.id(), *self.scim_users.sum()),
+            (self.scim_groups.id(), *self.scim_groups.sum()),
+            (self.signals.id(), *self.signals.sum()),
+            (self.postures.id(), *self.postures.sum()),
         ]
     }
 
     /// Adds up the table sums and the progress row. That row changes with every entry, so it is hashed on demand
     /// instead of on every write.
-    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 40]) -> RowSum {
+    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 48]) -> RowSum {
         let mut total = RowSum::default();
         for (_, sum) in sums {
             total.merge(&sum);

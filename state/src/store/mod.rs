@@ -16,17 +16,18 @@ mod write;
 use audit::LogName;
 use ca::RevocationTarget;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, EntryName, KeyName, NamespaceName, NodeId, OperatorName, Principal,
-    RequestId, Revision, SpkiHash, TokenId, TrustDomain,
+    AgentName, AliasName, AttestorName, Binding, EntryName, GroupName, IssuerName, KeyName, NamespaceName, NodeId,
+    OperatorName, PostureReport, Principal, RequestId, Revision, Scope, SpkiHash, TokenId, TrustDomain,
 };
 
 use self::indexes::Indexes;
 use self::table::{Table, TableId};
 use crate::model::{
-    ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink, Cluster,
-    Destruction, ErasureReport, Federation, GenerationHistory, IdempotencyRecord, JournalRow, LastUse, Namespace, Node,
-    Operator, PeerUnseal, PendingChange, Progress, Quarantine, Recovery, RemovedNode, Report, RoleGrant, RootKeys,
-    Settings, SvidRevocation, Token, Version, VersionKey,
+    AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
+    Cluster, Destruction, ErasureReport, Federation, GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow,
+    LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery,
+    RemovedNode, Report, RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, SvidRevocation, Token, Version,
+    VersionKey,
 };
 
 /// The complete replicated state of the cluster.
@@ -94,6 +95,18 @@ pub struct State {
     audit_logs: Table<LogName, AuditLog>,
     /// Keyed by the name of the sink.
     audit_sinks: Table<String, AuditSink>,
+    /// Keyed by the cluster or a namespace. A row is kept when its last policy is deleted, so its revision only grows.
+    policy_sets: Table<Scope, PolicySet>,
+    groups: Table<GroupName, Group>,
+    issuers: Table<IssuerName, Issuer>,
+    /// Logins, and the tokens that principals and issuers use as bearer credentials.
+    access_tokens: Table<TokenId, AccessToken>,
+    /// Keyed by issuer and SCIM ID.
+    scim_users: Table<(IssuerName, String), ScimUser>,
+    /// Keyed by issuer and SCIM ID.
+    scim_groups: Table<(IssuerName, String), ScimGroup>,
+    signals: Table<Principal, Signals>,
+    postures: Table<AgentName, PostureReport>,
     indexes: Indexes,
 }
 
@@ -143,6 +156,14 @@ impl State {
             api_tls: Table::new(TableId::ApiTls),
             audit_logs: Table::new(TableId::AuditLogs),
             audit_sinks: Table::new(TableId::AuditSinks),
+            policy_sets: Table::new(TableId::PolicySets),
+            groups: Table::new(TableId::Groups),
+            issuers: Table::new(TableId::Issuers),
+            access_tokens: Table::new(TableId::AccessTokens),
+            scim_users: Table::new(TableId::ScimUsers),
+            scim_groups: Table::new(TableId::ScimGroups),
+            signals: Table::new(TableId::Signals),
+            postures: Table::new(TableId::Postures),
             indexes: Indexes::default(),
         }
     }
@@ -222,4 +243,12 @@ tables! {
     api_tls_row = api_tls: () => ApiTls;
     audit_log_table = audit_logs: LogName => AuditLog;
     audit_sink_table = audit_sinks: String => AuditSink;
+    policy_set_table = policy_sets: Scope => PolicySet;
+    group_table = groups: GroupName => Group;
+    issuer_table = issuers: IssuerName => Issuer;
+    access_token_table = access_tokens: TokenId => AccessToken;
+    scim_user_table = scim_users: (IssuerName, String) => ScimUser;
+    scim_group_table = scim_groups: (IssuerName, String) => ScimGroup;
+    signals_table = signals: Principal => Signals;
+    posture_table = postures: AgentName => PostureReport;
 }

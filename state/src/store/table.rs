@@ -67,6 +67,14 @@ pub(crate) enum TableId {
     ApiTls = 39,
     AuditLogs = 40,
     AuditSinks = 41,
+    PolicySets = 42,
+    Groups = 43,
+    Issuers = 44,
+    AccessTokens = 45,
+    ScimUsers = 46,
+    ScimGroups = 47,
+    Signals = 48,
+    Postures = 49,
 }
 
 impl TableId {
@@ -115,6 +123,14 @@ impl TableId {
             T::ApiTls,
             T::AuditLogs,
             T::AuditSinks,
+            T::PolicySets,
+            T::Groups,
+            T::Issuers,
+            T::AccessTokens,
+            T::ScimUsers,
+            T::ScimGroups,
+            T::Signals,
+            T::Postures,
         ]
         .into_iter()
         .find(|id| *id as u8 == byte)
@@ -232,10 +248,10 @@ mod tests {
 
     #[test]
     fn table_numbers_round_trip() {
-        for byte in 1..=41 {
+        for byte in 1..=49 {
             assert_eq!(TableId::from_byte(byte).map(|id| id as u8), Some(byte));
         }
         assert_eq!(TableId::from_byte(0), None);
-        assert_eq!(TableId::from_byte(42), None);
+        assert_eq!(TableId::from_byte(50), None);
     }
 }

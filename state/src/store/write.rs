@@ -7,8 +7,8 @@ use kms::key::ChangeStamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, EntryName, KeyName, NamespaceName, NodeId, OperatorName, Principal,
-    RequestId, Revision, SpkiHash, TokenId, TrustDomain,
+    AgentName, AliasName, AttestorName, Binding, EntryName, GroupName, IssuerName, KeyName, NamespaceName, NodeId,
+    OperatorName, PostureReport, Principal, RequestId, Revision, Scope, SpkiHash, TokenId, TrustDomain,
 };
 
 use super::State;
@@ -16,10 +16,11 @@ use super::indexes::{decrement, increment};
 use super::row_sum::encode_row;
 use super::table::{Table, TableId};
 use crate::model::{
-    ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink, Cluster,
-    Destruction, ErasureReport, Federation, GenerationHistory, IdempotencyRecord, JournalRow, LastUse, Namespace, Node,
-    Operator, PeerUnseal, PendingChange, Progress, Quarantine, Recovery, RemovedNode, Report, RoleGrant, RootKeys,
-    Settings, SvidRevocation, Token, Version, VersionKey,
+    AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
+    Cluster, Destruction, ErasureReport, Federation, GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow,
+    LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery,
+    RemovedNode, Report, RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, SvidRevocation, Token, Version,
+    VersionKey,
 };
 
 impl State {
@@ -358,6 +359,70 @@ impl State {
         self.federations.remove(trust_domain).is_some()
     }
 
+    pub(crate) fn put_policy_set(&mut self, key: Scope, row: PolicySet) {
+        self.policy_sets.put(key, row);
+    }
+
+    pub(crate) fn remove_policy_set(&mut self, key: &Scope) {
+        self.policy_sets.remove(key);
+    }
+
+    pub(crate) fn put_group(&mut self, key: GroupName, row: Group) {
+        self.groups.put(key, row);
+    }
+
+    pub(crate) fn remove_group(&mut self, key: &GroupName) {
+        self.groups.remove(key);
+    }
+
+    pub(crate) fn put_issuer(&mut self, key: IssuerName, row: Issuer) {
+        self.issuers.put(key, row);
+    }
+
+    pub(crate) fn remove_issuer(&mut self, key: &IssuerName) {
+        self.issuers.remove(key);
+    }
+
+    pub(crate) fn put_access_token(&mut self, key: TokenId, row: AccessToken) {
+        self.access_tokens.put(key, row);
+    }
+
+    pub(crate) fn remove_access_token(&mut self, key: &TokenId) {
+        self.access_tokens.remove(key);
+    }
+
+    pub(crate) fn put_scim_user(&mut self, key: (IssuerName, String), row: ScimUser) {
+        self.scim_users.put(key, row);
+    }
+
+    pub(crate) fn remove_scim_user(&mut self, key: &(IssuerName, String)) {
+        self.scim_users.remove(key);
+    }
+
+    pub(crate) fn put_scim_group(&mut self, key: (IssuerName, String), row: ScimGroup) {
+        self.scim_groups.put(key, row);
+    }
+
+    pub(crate) fn remove_scim_group(&mut self, key: &(IssuerName, String)) {
+        self.scim_groups.remove(key);
+    }
+
+    pub(crate) fn put_signals(&mut self, key: Principal, row: Signals) {
+        self.signals.put(key, row);
+    }
+
+    pub(crate) fn remove_signals(&mut self, key: &Principal) {
+        self.signals.remove(key);
+    }
+
+    pub(crate) fn put_posture(&mut self, key: AgentName, row: PostureReport) {
+        self.postures.put(key, row);
+    }
+
+    pub(crate) fn remove_posture(&mut self, key: &AgentName) {
+        self.postures.remove(key);
+    }
+
     pub(crate) fn put_generation_history(&mut self, row: GenerationHistory) {
         self.generation_history.put((), row);
     }
@@ -436,6 +501,14 @@ impl State {
             TableId::ApiTls => row(table, bytes).map(|((), row)| self.put_api_tls(row)),
             TableId::AuditLogs => row(table, bytes).map(|(log, row)| self.put_audit_log(log, row)),
             TableId::AuditSinks => row(table, bytes).map(|(name, row)| self.put_audit_sink(name, row)),
+            TableId::PolicySets => row(table, bytes).map(|(key, row)| self.put_policy_set(key, row)),
+            TableId::Groups => row(table, bytes).map(|(key, row)| self.put_group(key, row)),
+            TableId::Issuers => row(table, bytes).map(|(key, row)| self.put_issuer(key, row)),
+            TableId::AccessTokens => row(table, bytes).map(|(key, row)| self.put_access_token(key, row)),
+            TableId::ScimUsers => row(table, bytes).map(|(key, row)| self.put_scim_user(key, row)),
+            TableId::ScimGroups => row(table, bytes).map(|(key, row)| self.put_scim_group(key, row)),
+            TableId::Signals => row(table, bytes).map(|(key, row)| self.put_signals(key, row)),
+            TableId::Postures => row(table, bytes).map(|(key, row)| self.put_posture(key, row)),
         }
     }
 }
@@ -495,6 +568,14 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         api_tls,
         audit_logs,
         audit_sinks,
+        policy_sets,
+        groups,
+        issuers,
+        access_tokens,
+        scim_users,
+        scim_groups,
+        signals,
+        postures,
         indexes: _,
     } = state;
     macro_rules! tables {
@@ -506,7 +587,8 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         namespaces operators bindings agents nodes reports tokens revoked_spkis keys versions entries authorities idempotency_records
         horizons version settings quarantines destructions erasures removed_nodes root_keys journal_rows generation_history recoveries
         peer_unseal aliases usages activities activity_cursors activity_coverage approvals approval_rules attestors revocations
-        federations last_uses api_tls audit_logs audit_sinks
+        federations last_uses api_tls audit_logs audit_sinks policy_sets groups issuers access_tokens
+        scim_users scim_groups signals postures
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The classification of a command: its audit fields, preconditions, actor, approval and impact.
 
 use types::approvals::ApprovalKind;
-use types::{Action, AgentName, NamespaceName, NodeId, OperatorName, Principal, Revision, Time, TokenId};
+use types::{Action, AgentName, IssuerName, NamespaceName, NodeId, OperatorName, Principal, Revision, Time, TokenId};
 
 use crate::model::Proposal;
 use crate::store::State;
@@ -87,7 +87,7 @@ impl<'a> Target<'a> {
 /// crate.
 #[derive(Clone, Copy)]
 pub(crate) enum Actor<'a> {
-    /// An operator or workload, with the preconditions of an authorization decision.
+    /// An operator, user or workload, with the preconditions of an authorization decision.
     Caller,
     /// A [`Caller`](Self::Caller), or the node with the given ID.
     CallerOrNode(NodeId),
@@ -99,6 +99,8 @@ pub(crate) enum Actor<'a> {
     Node(NodeId),
     /// Only this agent.
     Agent(&'a AgentName),
+    /// Only this issuer.
+    Issuer(&'a IssuerName),
     /// A node or agent that is not enrolled yet.
     Joiner,
     /// A user of a node's local socket.
@@ -111,7 +113,8 @@ pub(crate) enum Actor<'a> {
 impl Actor<'_> {
     pub(crate) fn permits(self, proposal: &Proposal) -> bool {
         let Proposal { actor, preconditions, request, .. } = proposal;
-        let is_caller = matches!(actor, Principal::Operator(_) | Principal::Workload(_)) && preconditions.is_some();
+        let is_caller = matches!(actor, Principal::Operator(_) | Principal::Workload(_) | Principal::User(_))
+            && preconditions.is_some();
         let is_node = matches!(actor, Principal::Node(_));
         match self {
             Self::Caller => is_caller,
@@ -120,6 +123,7 @@ impl Actor<'_> {
             Self::AnyNode => is_node,
             Self::Node(node) => *actor == Principal::Node(node),
             Self::Agent(name) => matches!(actor, Principal::Agent(agent) if agent == name),
+            Self::Issuer(name) => matches!(actor, Principal::Issuer(issuer) if issuer == name),
             Self::Joiner => *actor == Principal::JoinToken,
             Self::LocalAdmin => *actor == Principal::LocalAdmin,
             Self::SealHolder => *actor == Principal::Seal && request.is_some(),

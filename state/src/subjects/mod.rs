@@ -21,7 +21,7 @@ pub(crate) mod page;
 pub(crate) mod seal;
 mod values;
 
-use self::access::{approvals, operators, roles};
+use self::access::{access_tokens, approvals, groups, issuers, operators, policies, postures, roles, scim, signals};
 use self::cluster::{audit_logs, join_tokens, nodes};
 use self::context::{ApplyContext, HandlerResult};
 use self::description::Description;
@@ -72,6 +72,13 @@ pub(crate) fn describe(command: &Command) -> Description<'_> {
         Command::RootKey(command) => root_keys::describe(command),
         Command::PeerUnseal(command) => peer_unseal::describe(command),
         Command::Audit(command) => audit_logs::describe(command),
+        Command::Policy(command) => policies::describe(command),
+        Command::Group(command) => groups::describe(command),
+        Command::Issuer(command) => issuers::describe(command),
+        Command::AccessToken(command) => access_tokens::describe(command),
+        Command::Scim(command) => scim::describe(command),
+        Command::Signal(command) => signals::describe(command),
+        Command::Posture(command) => postures::describe(command),
     }
 }
 
@@ -98,6 +105,13 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRes
         Command::RootKey(command) => root_keys::apply(ctx, command),
         Command::PeerUnseal(command) => peer_unseal::apply(ctx, command),
         Command::Audit(command) => audit_logs::apply(ctx, command),
+        Command::Policy(command) => policies::apply(ctx, command),
+        Command::Group(command) => groups::apply(ctx, command),
+        Command::Issuer(command) => issuers::apply(ctx, command),
+        Command::AccessToken(command) => access_tokens::apply(ctx, command),
+        Command::Scim(command) => scim::apply(ctx, command),
+        Command::Signal(command) => signals::apply(ctx, command),
+        Command::Posture(command) => postures::apply(ctx, command),
     }
 }
 

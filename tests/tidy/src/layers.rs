@@ -24,7 +24,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         "server",
         &["state", "raft", "daemon", "chancery-client", "proto", "policy", "audit", "kms", "ca", "crypto", "types"],
     ),
-    ("agent", &["daemon", "chancery-client", "proto", "ca", "crypto", "types"]),
+    ("agent", &["daemon", "chancery-client", "proto", "policy", "ca", "crypto", "types"]),
     ("cli", &["server", "agent", "chancery-client", "policy", "audit", "crypto", "types"]),
 ];
 

@@ -1,7 +1,14 @@
-//! Access control: operators, credentials, roles and approvals.
+//! Access control: operators, users, credentials, roles, groups, policies and approvals.
 
+pub(crate) mod access_tokens;
 pub(crate) mod approvals;
 pub(crate) mod break_glass;
 pub(crate) mod credentials;
+pub(crate) mod groups;
+pub(crate) mod issuers;
 pub(crate) mod operators;
+pub(crate) mod policies;
+pub(crate) mod postures;
 pub(crate) mod roles;
+pub(crate) mod scim;
+pub(crate) mod signals;

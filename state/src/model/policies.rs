@@ -1,0 +1,31 @@
+//! The Cedar policies of the cluster and of each namespace. The state stores their text; the leader validates it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use types::{PolicyName, Principal, Revision, Time};
+
+/// The policies of the cluster or of one namespace.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct PolicySet {
+    /// The policies by name.
+    pub documents: BTreeMap<PolicyName, PolicyDocument>,
+    /// The entry that last changed any of them.
+    pub revision: Revision,
+}
+
+/// One Cedar file.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PolicyDocument {
+    /// The Cedar text.
+    pub text: String,
+    /// Whether a restore found that the policy changed after the backup. Until it is applied again, only its `forbid`
+    /// statements are in effect.
+    pub is_outdated: bool,
+    /// When the policy was last applied.
+    pub updated: Time,
+    /// Who last applied it.
+    pub updated_by: Principal,
+    /// The entry that last applied it.
+    pub revision: Revision,
+}

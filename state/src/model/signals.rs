@@ -1,0 +1,1 @@
+//! Risk levels, device compliance and revoked sessions.

@@ -1,0 +1,1 @@
+//! The Cedar policies of the cluster and of each namespace.

@@ -1,0 +1,1 @@
+//! The posture that agents report.

@@ -1,0 +1,61 @@
+//! The health of a host and the risk level of a principal, which policies can require.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Time;
+
+/// The state of a host, as its agent reports it. Nothing verifies the report.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Posture {
+    /// `ID` in os-release(5), such as `debian`. Empty if unknown.
+    pub os: String,
+    /// `VERSION_ID` in os-release(5), such as `24.04`. Empty if unknown.
+    pub os_version: String,
+    /// The kernel release, as `uname -r` prints it. Empty if unknown.
+    pub kernel_version: String,
+    /// Whether the root file system is on an encrypted device. False if unknown.
+    pub disk_encrypted: bool,
+    /// Whether UEFI Secure Boot is enabled. False if unknown.
+    pub secure_boot: bool,
+}
+
+/// A host's posture with the time at which the cluster received it.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
+pub struct PostureReport {
+    /// The reported state.
+    pub posture: Posture,
+    /// When the cluster received the report.
+    pub reported_at: Time,
+}
+
+/// The risk that a principal is compromised (OpenID CAEP 1.0 §3.8).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RiskLevel {
+    /// No risk was reported.
+    #[default]
+    Low,
+    /// Some risk.
+    Medium,
+    /// The principal is probably compromised.
+    High,
+}
+
+impl RiskLevel {
+    /// Returns the name that policies see in `context.risk`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Low => "low",
+            Self::Medium => "medium",
+            Self::High => "high",
+        }
+    }
+
+    /// Parses a level's name, ignoring case.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        [Self::Low, Self::Medium, Self::High].into_iter().find(|level| level.as_str().eq_ignore_ascii_case(text))
+    }
+}

@@ -1,15 +1,31 @@
 //! Authorization: decides whether a principal may perform an action on a resource. The default is to deny (invariant
 //! 10).
 //!
-//! [`authorize()`] is a pure function with no access to state, the network or a clock. `authn` must already have
-//! authenticated the principal and checked that its credential is valid. The [`Decision`] names the namespace it
-//! depends on, so that `apply` can detect a decision that is out of date. Authorization is role-based today; policy
-//! documents (Cedar) are planned behind the same function.
+//! Policies are written in Cedar (docs/reference/policy.md). [`validate`] checks them before they are stored,
+//! [`PolicySet::compile`] parses them, and an [`Authorizer`] decides a [`Request`] by them and by the built-in roles.
+//! The crate has no access to state, the network or a clock: the caller authenticates the principal, and looks up its
+//! groups and, with [`roles_on`], its roles. No Cedar type appears in the public API.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod authorize;
+mod attributes;
+mod authorizer;
+mod cache;
+mod decision;
+mod document;
+mod entities;
+mod policy_set;
 mod request;
 pub mod roles;
+mod rule;
+mod schema;
+mod source;
+mod validation;
 
-pub use access_request::{AccessRequest, PrincipalAttributes, Resource};
-pub use authorize::{Decision, DecisionReason, Verdict, authorize, visible};
+pub use authorizer::Authorizer;
+pub use decision::Decision;
+pub use document::{Diagnostic, Document, Statement, statements};
+pub use policy_set::PolicySet;
+pub use request::{Context, EndUser, HttpRequest, Request, Resource, Settings};
+pub use roles::{role_policy, roles_on};
+pub use schema::{canonical_action, schema};
+pub use validation::validate;

@@ -11,6 +11,7 @@ pub mod front_end;
 pub mod id;
 pub mod labels;
 pub mod limits;
+pub mod member;
 pub mod name;
 pub mod posture;
 pub mod principal;
@@ -28,6 +29,7 @@ pub use authentication::{Authentication, CredentialKind};
 pub use front_end::FrontEnd;
 pub use id::{ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, TokenId};
 pub use labels::Labels;
+pub use member::Member;
 pub use name::{
     AgentName, AliasName, AttestorName, EntryName, GroupName, IssuerName, KeyName, NameError, NamespaceName,
     OperatorName, PolicyName,

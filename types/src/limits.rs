@@ -536,6 +536,9 @@ pub const POLICY_SET_BYTES_MAX: usize = 512 * 1_024;
 
 // Groups.
 
+/// Maximum length of the name that an issuer gives a group, in a group's list of members.
+pub const EXTERNAL_GROUP_BYTES_MAX: usize = 256;
+
 // Issuers and access tokens.
 
 /// Maximum length of a user's name.

@@ -1,0 +1,80 @@
+//! The members of a group.
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::EXTERNAL_GROUP_BYTES_MAX;
+use crate::{AttestorName, IssuerName, Principal};
+
+/// One item in a group's list of members. It stands for one principal or for a changing set of them.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub enum Member {
+    /// One operator, user, workload or agent. Groups cannot be nested.
+    Principal(Principal),
+    /// The users in one of an issuer's groups, `issuers/{issuer}/groups/{group}`.
+    External {
+        /// The issuer.
+        issuer: IssuerName,
+        /// A value of the issuer's groups claim, or the display name of a group that it provisioned with SCIM.
+        group: String,
+    },
+    /// Every agent that an attestor admitted, `attestors/{name}`.
+    Attestor(AttestorName),
+}
+
+impl Member {
+    /// Parses the `Display` form. Returns `None` for a principal that cannot be a member, such as a group or a node.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.split_once('/')? {
+            ("attestors", name) => AttestorName::parse(name).ok().map(Self::Attestor),
+            ("issuers", rest) => {
+                let (issuer, group) = rest.split_once("/groups/")?;
+                let issuer = IssuerName::parse(issuer).ok()?;
+                let is_valid =
+                    (1..=EXTERNAL_GROUP_BYTES_MAX).contains(&group.len()) && !group.chars().any(char::is_control);
+                is_valid.then(|| Self::External { issuer, group: group.to_owned() })
+            }
+            _ => match Principal::parse(text)? {
+                principal @ (Principal::Operator(_)
+                | Principal::User(_)
+                | Principal::Workload(_)
+                | Principal::Agent(_)) => Some(Self::Principal(principal)),
+                _ => None,
+            },
+        }
+    }
+}
+
+impl std::fmt::Display for Member {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Principal(principal) => write!(f, "{principal}"),
+            Self::External { issuer, group } => write!(f, "issuers/{issuer}/groups/{group}"),
+            Self::Attestor(name) => write!(f, "attestors/{name}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_valid_members_parse() {
+        for text in [
+            "operators/root",
+            "users/corp/alice",
+            "agents/edge",
+            "spiffe://td/ns/a/b",
+            "issuers/corp/groups/Site Reliability",
+            "issuers/corp/groups//parent/groups/child",
+            "attestors/k8s",
+        ] {
+            assert_eq!(Member::parse(text).map(|member| member.to_string()).as_deref(), Some(text));
+        }
+        for text in ["", "seal", "groups/sre", "nodes/1", "issuers/corp", "issuers/corp/groups/", "issuers/a/groups/\n"]
+        {
+            assert_eq!(Member::parse(text), None, "{text}");
+        }
+    }
+}

@@ -72,8 +72,23 @@ impl Detail {
         self
     }
 
-    fn insert(mut self, name: &str, value: DetailValue) -> Self {
-        let name = Text::sanitize(name.get(..NAME_BYTES_MAX).unwrap_or(name));
+    /// Adds the fields of `other`, replacing those with the same name.
+    #[must_use]
+    pub fn merge(self, other: &Self) -> Self {
+        other.iter().fold(self, |detail, (name, value)| detail.insert_text(name.clone(), value.clone()))
+    }
+
+    /// Returns whether there are no fields.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn insert(self, name: &str, value: DetailValue) -> Self {
+        self.insert_text(Text::sanitize(name.get(..NAME_BYTES_MAX).unwrap_or(name)), value)
+    }
+
+    fn insert_text(mut self, name: Text, value: DetailValue) -> Self {
         let field_count = self.0.keys().filter(|name| name.as_str() != OMITTED_FIELD).count();
         if self.0.contains_key(&name) || field_count < AUDIT_DETAIL_FIELDS_MAX {
             self.0.insert(name, value);

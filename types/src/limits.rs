@@ -423,7 +423,7 @@ pub const AUDIT_LEAF_BYTES_MAX: usize = 65_535;
 pub const AUDIT_TEXT_BYTES_MAX: usize = SPIFFE_ID_BYTES_MAX;
 /// Maximum number of detail fields in an audit record, chosen so that a record fits in [`AUDIT_LEAF_BYTES_MAX`] even if
 /// every text field has its maximum length.
-pub const AUDIT_DETAIL_FIELDS_MAX: usize = 24;
+pub const AUDIT_DETAIL_FIELDS_MAX: usize = 26;
 /// Largest size at which an audit log segment is closed and a new one is started. Small disks use smaller segments.
 pub const AUDIT_SEGMENT_BYTES_MAX: u64 = 16 * 1_024 * 1_024;
 /// Maximum number of audit records waiting to be synced. When the queue is full, callers wait.

@@ -22,8 +22,6 @@ use crate::keystore::seal;
 use crate::keystore::seal::{SealContext, SealCredential, SealError, SealRecord, UnsealedRoots, seal_refusal};
 use crate::node::Node;
 use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
-use crate::pipeline::authz::authorize;
-use crate::pipeline::target::Target;
 use crate::services::wire::cluster;
 
 /// Delay after a failed attempt, to slow down guessing.
@@ -84,7 +82,6 @@ async fn execute(
     let state = unsealed.fresh_state().await?;
     let root_epoch = state.root_epoch();
     let verified_seal = verify_seal_secret(node, unsealed, root_epoch, secret).await?;
-    authorize(&state, &Principal::Seal, Action::RecoverOperator, &Target::Operator(name.clone()))?;
     let (spki, expires) = parse_enrollment(&state, request)?;
     let command = Command::Operator(OperatorCommand::Recover {
         name: name.clone(),

@@ -30,6 +30,7 @@ use crate::node::key_activity::ActivityTracker;
 use crate::node::lease::Lease;
 use crate::node::peer_auth::RootKeyAuthenticator;
 use crate::node::peer_discovery::DiscoveredPeers;
+use crate::node::policies::PolicyCache;
 use crate::node::quota::QuotaCache;
 use crate::node::state_machine::{MachineChannels, StateMachine};
 use crate::node::trust_document::TrustDocumentCache;
@@ -138,6 +139,7 @@ impl StartedRaft {
             lease: Lease::default(),
             fences: LeaseTracker::default(),
             ca_keys,
+            policies: PolicyCache::default(),
             clock_monitor: ClockMonitor::default(),
             storage_cipher,
             seals: SealStore::new(Arc::clone(&node.data_dir), node.config.hsm.clone(), record),

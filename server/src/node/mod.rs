@@ -9,7 +9,7 @@
 //! - Other nodes: `peers`, `peer_auth`, `peer_discovery`, `status`, `key_transfers` and `manual_seal`.
 //! - Keys: `key_generation`, `key_activity`, `quota` and `backup`.
 //! - Certificates: `authority`, `issuing`, `serving` and `trust_document`.
-//! - Clients: `connection_limits`, `rate_limits`, `connected_agents` and `authn_failures`.
+//! - Clients: `policies`, `connection_limits`, `rate_limits`, `connected_agents` and `authn_failures`.
 
 pub(crate) mod audit_handover;
 pub(crate) mod audit_logs;
@@ -33,6 +33,7 @@ pub(crate) mod peer_auth;
 pub(crate) mod peer_discovery;
 pub(crate) mod peers;
 mod phase_control;
+pub(crate) mod policies;
 pub(crate) mod quota;
 pub(crate) mod rate_limits;
 pub(crate) mod serving;

@@ -34,6 +34,7 @@ use crate::node::key_activity::ActivityTracker;
 use crate::node::lease::{ClockReading, Lease};
 use crate::node::peer_auth::PeerAuthInterceptor;
 use crate::node::peer_discovery::DiscoveredPeers;
+use crate::node::policies::PolicyCache;
 use crate::node::quota::QuotaCache;
 use crate::node::state_machine::{AppliedState, StateMachine, decode_reply};
 use crate::node::trust_document::TrustDocumentCache;
@@ -78,6 +79,8 @@ pub(crate) struct UnsealedNode {
     /// Peers learned from other nodes, used until our log catches up.
     pub(crate) discovered_peers: Arc<DiscoveredPeers>,
     pub(crate) journal: RevocationJournal,
+    /// The compiled policies.
+    pub(crate) policies: PolicyCache,
     /// This node's quota for keys with usage limits.
     pub(crate) quotas: QuotaCache,
     /// Key uses on this node that have not been reported yet.

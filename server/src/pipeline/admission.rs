@@ -32,13 +32,21 @@ pub(super) fn admit(
     let target_namespace = authorized.and_then(Target::containing_namespace);
     // An admin is exempt except for data-plane calls, so that no tenant can lock an admin out.
     let is_data_plane = action.kind() == ActionKind::Use && target_namespace.is_some();
-    if authorized.is_some() && !is_data_plane && state.bindings_of(principal).any(|binding| binding.role == Role::Admin)
+    let bindings = || {
+        let groups = state.groups_of(principal, &caller.authentication.external_groups);
+        state.active_bindings(principal, &groups, state.time())
+    };
+    let is_person = matches!(principal, Principal::Operator(_) | Principal::User(_));
+    if authorized.is_some()
+        && !is_data_plane
+        && is_person
+        && bindings().iter().any(|binding| binding.role == Role::Admin)
     {
         return Ok(());
     }
     // A namespace that is over its limits must not lock out the operators who investigate and stop the cause.
-    let is_incident_response = matches!(principal, Principal::Operator(_))
-        && (matches!(action, Action::SearchRecords | Action::TailRecords) || removes_access(action));
+    let is_incident_response =
+        is_person && (matches!(action, Action::SearchRecords | Action::TailRecords) || removes_access(action));
     let target_namespace = target_namespace.filter(|_| !is_incident_response);
     // A role at cluster scope also authorizes calls in namespaces that do not exist, which must not each get a budget.
     let namespace = match Tenant::of_call(principal, target_namespace.filter(|name| state.namespace(name).is_some())) {
@@ -51,8 +59,7 @@ pub(super) fn admit(
         Some(target) if uses_rsa_private_key(state, action, target) => cost.rsa_operations = cost.batch_items.max(1),
         Some(_) => {}
     }
-    let is_denied =
-        authorized.is_none() || (ANY_AUTHENTICATED.contains(&action) && state.bindings_of(principal).next().is_none());
+    let is_denied = authorized.is_none() || (ANY_AUTHENTICATED.contains(&action) && bindings().is_empty());
     let no_overrides = LimitValues::new();
     let row = namespace.as_ref().and_then(|name| state.namespace(name));
     let overrides = row.map_or(&no_overrides, |row| &row.settings.limits);
@@ -68,6 +75,7 @@ pub(super) fn admit(
 pub(super) fn record_bytes(event: &Event) -> u64 {
     let principal = match &event.principal {
         Principal::Workload(id) => id.trust_domain().as_str().len() + id.path().len(),
+        Principal::User(user) => user.issuer().as_str().len() + user.name().len(),
         _ => 0,
     };
     let credential = event.credential.as_ref().map_or(0, |text| r#","credential":"""#.len() + text.as_str().len());

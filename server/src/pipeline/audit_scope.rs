@@ -58,7 +58,7 @@ impl AuditScope<'_> {
         event.resource = Text::sanitize(&target.map(ToString::to_string).unwrap_or_default());
         event.request_id = request_id;
         event.outcome = outcome;
-        let detail = self.denied_versions.add_to_detail(target, detail);
+        let detail = self.denied_versions.add_to_detail(target, detail).merge(&caller.authorization.detail);
         event.detail = match target.and_then(Target::alias) {
             Some(alias) => detail.text("alias", alias.as_str()),
             None => detail,

@@ -17,6 +17,7 @@ use crate::common::clock;
 use crate::node::Node;
 use crate::node::rate_limits::Admission;
 use crate::node::unsealed::{StateView, effective_time};
+use crate::pipeline::authz::Authorization;
 use crate::pipeline::peer_certificates::{PeerCertificates, VerifiedSvid};
 
 /// An authenticated caller.
@@ -34,6 +35,8 @@ pub(crate) struct Caller {
     pub credential: Option<Text>,
     /// Who pays for the call's audit records. A stream counts toward the limits while its task holds the caller.
     pub(super) admission: Admission,
+    /// What the request was authorized for.
+    pub(super) authorization: Authorization,
     /// The presented certificates, kept so that the caller can be authenticated again.
     certificates: Arc<PeerCertificates>,
 }
@@ -46,6 +49,7 @@ impl Caller {
             source: credentials.source,
             front_end: credentials.front_end,
             admission: Admission::default(),
+            authorization: Authorization::default(),
             credential: Some(credentials.certificates.key_credential(spki)),
             certificates: Arc::clone(&credentials.certificates),
         }

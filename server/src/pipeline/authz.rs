@@ -1,73 +1,227 @@
-//! Authorization: builds a policy request from the applied state, and turns a denial into a refusal.
+//! Authorization: builds policy requests from the applied state, and decides them.
 
-use policy::roles::{ANY_AUTHENTICATED, SUSPENDED_APPROVER};
-use policy::{AccessRequest, PrincipalAttributes, Resource};
-use types::{Action, Binding, NamespaceName, Principal, Reason, Refusal, Scope};
+use std::sync::{Arc, LazyLock};
 
+use audit::Detail;
+use policy::roles::{
+    AGENT, ANY_AUTHENTICATED, BREAK_GLASS, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, SUSPENDED_APPROVER,
+};
+use policy::{Authorizer, Context, Decision, RecordedContext, Request};
+use state::State;
+use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, Role};
+
+use super::access::Access;
 use super::authn::Caller;
+use super::denial;
 use super::target::Target;
-use crate::node::unsealed::{StateView, effective_time};
+use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
 
-/// Checks that `principal` may perform `action` on `target`.
+/// The policy name in audit records for a call that a fixed table allows.
+static BUILT_IN: LazyLock<Arc<str>> = LazyLock::new(|| "built-in".into());
+
+/// What a caller's request was checked for, and how that was decided.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Authorization {
+    /// Kept so that the request can be authorized again against a newer state. `None` if it was denied.
+    accesses: Option<Arc<Vec<Access>>>,
+    /// The deciding policy and the context that it saw, for the audit record.
+    pub(super) detail: Detail,
+}
+
+/// Checks that the caller is allowed every one of `accesses`, and stores the result in `caller`.
 ///
 /// # Errors
 /// Returns `PERMISSION_DENIED`, or `NOT_FOUND` if the caller may not learn whether the target exists.
-pub(crate) fn authorize(
+pub(super) fn authorize_request(
+    unsealed: &UnsealedNode,
     state: &StateView,
-    principal: &Principal,
+    caller: &mut Caller,
+    accesses: Vec<Access>,
+) -> Result<(), Refusal> {
+    let (result, detail) = check_all(unsealed, state, caller, &accesses);
+    caller.authorization = Authorization { accesses: result.is_ok().then(|| Arc::new(accesses)), detail };
+    result
+}
+
+/// Checks a permission that a handler needs in addition to those of its request.
+///
+/// # Errors
+/// Fails like [`authorize_request`].
+pub(crate) fn authorize(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &Caller,
     action: Action,
     target: &Target,
 ) -> Result<(), Refusal> {
-    check_not_suspended(state, principal, action)?;
-    let bindings: Vec<&Binding> = state.bindings_of(principal).collect();
-    let resource = match target {
-        Target::Cluster => Resource::cluster(),
-        Target::Namespace(ns) | Target::Key(ns, _) | Target::Alias(ns, _) | Target::Aliased(ns, ..) => {
-            Resource::in_namespace(ns)
-        }
-        Target::Entry(ns, name) => match (principal, state.entry(ns, name)) {
-            (Principal::Agent(agent), Some(entry)) if state.is_parent(agent, ns, entry) => Resource::entry(ns, agent),
-            _ => Resource::in_namespace(ns),
-        },
-        Target::Agent(name) => Resource::agent(name),
-        Target::Operator(_) => Resource::cluster(),
-    };
-    let policy_request =
-        AccessRequest { principal, action, resource, attributes: PrincipalAttributes { bindings: &bindings } };
-    let decision = policy::authorize(&policy_request);
-    if decision.is_allowed() {
-        return Ok(());
-    }
-    if *target == Target::Cluster {
-        if let Some(namespace) = readable_audit_namespace(&bindings, action) {
-            let text = format!(
-                "your role covers only the audit records of a namespace: pass `--namespace {namespace}` \
-                 (CHANCERY_NAMESPACE is not enough), or set `namespace` in the request"
-            );
-            return Err(Refusal::new(Reason::PermissionDenied, text));
-        }
-        // Every authenticated caller knows that the cluster exists, so "not found" would hide nothing.
-        let text = "permission denied: ask an admin for a role that allows this operation";
-        return Err(Refusal::new(Reason::PermissionDenied, text));
-    }
-    if let Some(scope) = scope_to_report(action, target) {
-        let text = format!(
-            "you have no role that allows {} in {scope}: `chancery whoami` lists your roles, and an admin grants one with \
-             `chancery role grant`",
-            action.as_str()
-        );
-        return Err(Refusal::new(Reason::PermissionDenied, text));
-    }
-    let (kind, name) = describe_target(target);
-    decision.check(kind, &name)
+    check_all(unsealed, state, caller, &[Access::new(action, target)]).0
 }
 
-/// Authenticates and authorizes the caller of a stream again. Called before each update is sent.
+/// Authenticates the caller and authorizes its request again. A stream calls this before each message, and other
+/// handlers after they have waited.
 ///
 /// # Errors
-/// Returns [`Reason::CredentialRejected`] if the credential is no longer valid. Otherwise fails like [`authorize`].
-pub(crate) fn reauthorize(state: &StateView, caller: &Caller, action: Action, target: &Target) -> Result<(), Refusal> {
-    authorize(state, &caller.reauthenticate(state)?.principal, action, target)
+/// Returns [`Reason::CredentialRejected`] if the credential is no longer valid. Otherwise fails like
+/// [`authorize_request`].
+pub(crate) fn reauthorize(unsealed: &UnsealedNode, state: &StateView, caller: &Caller) -> Result<(), Refusal> {
+    let accesses = caller.authorization.accesses.as_deref().map_or(&[][..], Vec::as_slice);
+    check_all(unsealed, state, &caller.reauthenticate(state)?, accesses).0
+}
+
+/// Builds the policy request for a hypothetical call. `context` supplies the time, address, encryption context and
+/// settings; everything else comes from `authentication` and the state.
+pub(crate) fn request(
+    state: &State,
+    principal: &Principal,
+    authentication: &Authentication,
+    action: Action,
+    target: &Target,
+    context: Context,
+) -> Request {
+    let resource = Access::new(action, target).with_settings(context.settings.clone()).resource(state);
+    build_request(state, principal, authentication, (action, resource), context)
+}
+
+/// Decides a request. Cedar governs operators, users, workloads and the delivery of SVIDs. Fixed tables govern the
+/// calls that the cluster's own parts make, so that no policy can break them.
+pub(crate) fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Decision {
+    let built_in = |actions: &[Action]| match actions.contains(&request.action) {
+        true => Decision::Permit(Arc::clone(&BUILT_IN)),
+        false => Decision::NoPermit,
+    };
+    match &request.principal {
+        Principal::LocalAdmin => built_in(LOCAL_ADMIN),
+        Principal::JoinToken => built_in(JOIN_TOKEN),
+        Principal::Seal => built_in(SEAL),
+        Principal::Unauthenticated | Principal::Group(_) => Decision::NoPermit,
+        _ if ANY_AUTHENTICATED.contains(&request.action) => built_in(ANY_AUTHENTICATED),
+        Principal::Node(_) => built_in(NODE),
+        Principal::Issuer(_) => built_in(ISSUER),
+        Principal::Agent(_) if AGENT.contains(&request.action) => built_in(AGENT),
+        Principal::Agent(_) | Principal::Operator(_) | Principal::User(_) | Principal::Workload(_) => {
+            match authorizer.decide(request) {
+                denial if !denial.is_allowed() && is_break_glass(state, request) => {
+                    Decision::Permit("break-glass".into())
+                }
+                decision => decision,
+            }
+        }
+    }
+}
+
+/// Returns whether an admin with an enrolled key is administering policy, which no policy can deny.
+fn is_break_glass(state: &State, request: &Request) -> bool {
+    BREAK_GLASS.contains(&request.action)
+        && matches!(request.principal, Principal::Operator(_))
+        && request.context.credential == CredentialKind::Key
+        && !request.context.is_token
+        && state.bindings_of(&request.principal).any(|binding| binding.role == Role::Admin)
+}
+
+/// Decides `accesses` in order. Returns the audit details of the denied one, or else of the first.
+fn check_all(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &Caller,
+    accesses: &[Access],
+) -> (Result<(), Refusal>, Detail) {
+    let Some(first) = accesses.first() else {
+        return (Err(Refusal::new(Reason::Internal, "the request was not authorized")), Detail::new());
+    };
+    if let Err(refusal) = check_not_suspended(state, &caller.principal, first.action) {
+        return (Err(refusal), Detail::new());
+    }
+    let (now, source_ip) = (effective_time(state), caller.source.map(|source| source.ip().to_canonical()));
+    let (mut first_detail, mut allowed) = (None, Vec::<&Access>::new());
+    for access in accesses {
+        // A batch has an access for each encryption context, but few policies read that.
+        if allowed.iter().any(|other| {
+            (other.action, &other.target, &other.settings) == (access.action, &access.target, &access.settings)
+        }) {
+            continue;
+        }
+        let authorizer = unsealed.policies.authorizer(state, access.target.containing_namespace());
+        let reads_context = authorizer.reads("encryption_context");
+        let encryption_context = if reads_context { access.encryption_context.clone() } else { Default::default() };
+        let context =
+            Context { now, source_ip, encryption_context, settings: access.settings.clone(), ..Context::default() };
+        let resource = access.resource(state);
+        let request =
+            build_request(state, &caller.principal, &caller.authentication, (access.action, resource), context);
+        let may_reach_target = is_within_reach(state, &caller.principal, access);
+        let decision = if may_reach_target { decide(&authorizer, state, &request) } else { Decision::NoPermit };
+        if !decision.is_allowed() {
+            let mut detail = audit_detail(&request, &decision);
+            if access.action != first.action || access.target != first.target {
+                detail = detail
+                    .text("denied_action", access.action.name())
+                    .text("denied_resource", &access.target.to_string());
+            }
+            let has_own_target = may_reach_target && matches!(caller.principal, Principal::Agent(_));
+            return (Err(denial::refusal(state, &request, &access.target, &decision, has_own_target)), detail);
+        }
+        first_detail.get_or_insert_with(|| audit_detail(&request, &decision));
+        if accesses.len() > 1 && !reads_context {
+            allowed.push(access);
+        }
+    }
+    (Ok(()), first_detail.unwrap_or_default())
+}
+
+fn build_request(
+    state: &State,
+    principal: &Principal,
+    authentication: &Authentication,
+    (action, resource): (Action, policy::Resource),
+    context: Context,
+) -> Request {
+    let groups = state.groups_of(principal, &authentication.external_groups);
+    let bindings = state.active_bindings(principal, &groups, context.now);
+    let roles = policy::roles_on(principal, bindings, &resource, &context.settings);
+    let signals = state.signals_of(principal, authentication);
+    let host_agent = match principal {
+        Principal::Agent(name) => Some(name),
+        _ => authentication.agent.as_ref(),
+    };
+    let context = Context {
+        credential: authentication.kind,
+        is_token: authentication.is_token,
+        mfa: authentication.mfa,
+        authenticated_at: authentication.authenticated_at,
+        risk: signals.risk,
+        device_compliant: signals.device_compliant,
+        posture: host_agent.and_then(|agent| state.posture(agent)).cloned(),
+        ..context
+    };
+    Request { principal: principal.clone(), groups, roles, action, resource, context }
+}
+
+/// Confines an agent to itself and the entries that it delivers (invariant 13), and an issuer to itself.
+fn is_within_reach(state: &State, principal: &Principal, access: &Access) -> bool {
+    match (principal, &access.target) {
+        (Principal::Agent(agent), Target::Agent(name)) => agent == name,
+        (Principal::Agent(agent), Target::Entry(ns, name)) => {
+            state.entry(ns, name).is_some_and(|entry| state.is_parent(agent, ns, entry))
+        }
+        (Principal::Issuer(issuer), Target::Issuer(name)) => issuer == name,
+        (Principal::Agent(_) | Principal::Issuer(_), _) => ANY_AUTHENTICATED.contains(&access.action),
+        _ => true,
+    }
+}
+
+fn audit_detail(request: &Request, decision: &Decision) -> Detail {
+    let mut detail = Detail::new();
+    if let Some(policy) = decision.policy() {
+        detail = detail.text("policy", policy);
+    }
+    // The error's message is left out, because it can quote the encryption context.
+    if matches!(decision, Decision::Error { .. }) {
+        detail = detail.count("policy_error", 1);
+    }
+    match RecordedContext::encode(request) {
+        Some(context) => detail.text("policy_context", &context),
+        None => detail,
+    }
 }
 
 fn check_not_suspended(state: &StateView, principal: &Principal, action: Action) -> Result<(), Refusal> {
@@ -80,55 +234,4 @@ fn check_not_suspended(state: &StateView, principal: &Principal, action: Action)
     }
     let text = format!("`{principal}` is suspended until {until}: another admin can run `chancery operator resume`");
     Err(Refusal::new(Reason::PermissionDenied, text))
-}
-
-/// Returns a namespace in which `bindings` allow `action`, if that is an audit search or tail.
-fn readable_audit_namespace<'a>(bindings: &[&'a Binding], action: Action) -> Option<&'a NamespaceName> {
-    if !matches!(action, Action::SearchRecords | Action::TailRecords) {
-        return None;
-    }
-    bindings.iter().copied().find_map(|binding| match &binding.scope {
-        Scope::Namespace(name) if policy::roles::actions(binding.role).contains(&action) => Some(name),
-        _ => None,
-    })
-}
-
-/// Returns the scope to name in the error when a create or list call is denied. For these calls, "not found" would be
-/// misleading.
-///
-/// Such a denial depends only on the caller's roles, so it does not reveal whether the object or namespace exists.
-fn scope_to_report(action: Action, target: &Target) -> Option<String> {
-    use Action as A;
-    match action {
-        A::CreateNamespace | A::EnrollOperator => Some("the cluster".to_owned()),
-        A::CreateKey
-        | A::ImportKey
-        | A::CreateAlias
-        | A::CreateEntry
-        | A::BatchWriteEntries
-        | A::IssueCertificate
-        | A::ListKeys
-        | A::ListAliases
-        | A::ListEntries
-        | A::WatchEntries
-        | A::SearchRecords
-        | A::TailRecords
-        | A::ListRevocations => target.namespace().ok().map(|namespace| format!("namespace `{namespace}`")),
-        _ => None,
-    }
-}
-
-/// Returns the kind and name by which a refusal refers to `target`.
-fn describe_target(target: &Target) -> (&'static str, String) {
-    match target {
-        Target::Cluster => ("the", "cluster".to_owned()),
-        Target::Namespace(ns) => ("namespace", ns.to_string()),
-        Target::Key(_, key) => ("key", key.to_string()),
-        Target::Entry(_, entry) => ("entry", entry.to_string()),
-        Target::Agent(agent) => ("agent", agent.to_string()),
-        Target::Operator(operator) => ("operator", operator.to_string()),
-        Target::Alias(_, alias) => ("alias", alias.to_string()),
-        // Use the same wording as for a key, so that the refusal does not reveal the alias's target.
-        Target::Aliased(_, alias, _) => ("key", alias.to_string()),
-    }
 }

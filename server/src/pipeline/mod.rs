@@ -8,12 +8,14 @@
 //! A front end decodes its protocol into a [`RequestContext`](context::RequestContext) and a protobuf message, and calls
 //! an [`Operation`](operation::Operation).
 
+pub(crate) mod access;
 mod admission;
 pub(crate) mod approval;
 pub(crate) mod audit_scope;
 pub(crate) mod authn;
 pub(crate) mod authz;
 pub(crate) mod context;
+mod denial;
 pub(crate) mod denied_versions;
 pub(crate) mod freshness;
 pub(crate) mod mutation;

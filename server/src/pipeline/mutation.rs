@@ -16,10 +16,11 @@ use tonic::Request;
 use types::approvals::change_bytes;
 use types::{Action, Reason, Refusal, RequestId, limits};
 
+use super::access::Access;
 use super::admission::{RECORD_OVERHEAD_BYTES, admit};
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
-use super::authz::authorize;
+use super::authz::authorize_request;
 use super::context::{RequestContext, Response};
 use super::denied_versions::DeniedVersions;
 use super::target::Target;
@@ -115,6 +116,17 @@ pub(crate) trait Mutation: prost::Message + Default + Clone + 'static {
     /// Returns the resource that the request acts on.
     fn target(&self, caller: &Caller) -> Result<Target, Refusal>;
 
+    /// Returns the settings that the request would leave on its target, for policies to check. Malformed fields are left
+    /// out, because [`Mutation::command`] rejects them.
+    fn settings(&self, _state: &State) -> policy::Settings {
+        policy::Settings::default()
+    }
+
+    /// Returns everything that the request needs permission for. There must be at least one.
+    fn accesses(&self, state: &State, _caller: &Caller, target: &Target) -> Vec<Access> {
+        vec![Access::new(Self::ACTION, target).with_settings(self.settings(state))]
+    }
+
     /// Returns the work that the rate limits charge for if the request is authorized.
     fn cost(&self, _state: &State) -> Cost {
         Cost::default()
@@ -163,6 +175,8 @@ struct Authenticated<M> {
 struct Authorized<'a, M> {
     request: &'a Authenticated<M>,
     state: StateView,
+    /// The audit details of the decision.
+    decision: audit::Detail,
 }
 
 /// A complete proposal, ready for `apply`.
@@ -331,14 +345,27 @@ async fn record_unknown_outcome<M: Mutation>(
     {
         // The leader may not have applied the rate limits, and this record must not bypass them.
         let state = unsealed.state();
-        let authorized =
-            target.as_ref().ok().filter(|target| authorize(&state, &caller.principal, M::ACTION, target).is_ok());
+        let authorized = target
+            .as_ref()
+            .ok()
+            .filter(|target| authorize_mutation(unsealed, &state, &mut caller, &message, target).is_ok());
         if admit(scope.node, &state, &mut caller, (M::ACTION, authorized), Cost::default()).is_err() {
             return Err(refusal);
         }
     }
     let request_id = take_idempotency_key::<M>(&mut message).ok().map(|request| request.id);
     scope.finish(unsealed, &caller, target.as_ref().ok(), request_id, Err(refusal)).await
+}
+
+fn authorize_mutation<M: Mutation>(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &mut Caller,
+    message: &M,
+    target: &Target,
+) -> Result<(), Refusal> {
+    let accesses = message.accesses(state, caller, target);
+    authorize_request(unsealed, state, caller, accesses)
 }
 
 /// The reason why a mutation was not executed on this node.
@@ -363,8 +390,11 @@ pub(crate) async fn execute<M: Mutation>(
     let target = message.target(&caller);
     {
         let state = unsealed.state();
-        let authorized =
-            target.as_ref().ok().filter(|target| authorize(&state, &caller.principal, M::ACTION, target).is_ok());
+        unsealed.policies.compile(&state, target.as_ref().ok().and_then(Target::containing_namespace)).await;
+        let authorized = target
+            .as_ref()
+            .ok()
+            .filter(|target| authorize_mutation(unsealed, &state, &mut caller, &message, target).is_ok());
         admit(node, &state, &mut caller, (M::ACTION, authorized), message.cost(&state))
             .map_err(ExecuteError::Refused)?;
         if let Some(response) = authorized.and_then(|_| message.redundant_response(&state, &caller)) {
@@ -563,8 +593,9 @@ impl<M: Mutation> Authenticated<M> {
         if matches!(self.caller.principal, types::Principal::Workload(_)) {
             self.caller.reauthenticate(&state)?;
         }
-        authorize(&state, &self.caller.principal, M::ACTION, target)?;
-        Ok(Authorized { request: self, state })
+        let mut caller = self.caller.clone();
+        authorize_mutation(unsealed, &state, &mut caller, &self.message, target)?;
+        Ok(Authorized { request: self, state, decision: caller.authorization.detail })
     }
 
     fn context<'a>(&'a self, unsealed: &'a UnsealedNode, state: &'a State) -> MutationContext<'a> {
@@ -583,7 +614,8 @@ impl<M: Mutation> Authorized<'_, M> {
     /// Keeps [`Mutation::prepare`] from having side effects for a request that lacks approvals.
     fn check_before_prepare(self, unsealed: &UnsealedNode) -> Result<Self, Refusal> {
         if let Some(placeholder) = self.request.message.placeholder_prepared() {
-            Self { request: self.request, state: self.state.clone() }.build_proposal(unsealed, placeholder)?;
+            Self { request: self.request, state: self.state.clone(), decision: self.decision.clone() }
+                .build_proposal(unsealed, placeholder)?;
         }
         Ok(self)
     }
@@ -605,6 +637,7 @@ impl<M: Mutation> Authorized<'_, M> {
                 source: self.request.caller.source,
                 front_end: Some(self.request.caller.front_end),
                 credential: self.request.caller.credential.clone(),
+                decision: self.decision,
             },
         };
         // Check before proposing, so that the same request ID can be used again once the request is approved.

@@ -165,8 +165,7 @@ where
 {
     let handler: StreamHandler = |node, context, requests| {
         Box::pin(async move {
-            let request =
-                StreamRequest::<Q>::read_first(decode_all(requests), context.credentials.clone()).await.first?;
+            let request = StreamRequest::<Q>::read_first(decode_all(requests)).await.first?;
             Ok(query::serve(node, context, request).await?.map(encode_all))
         })
     };
@@ -182,7 +181,7 @@ where
 {
     let handler: StreamHandler = |node, context, requests| {
         Box::pin(async move {
-            let request = StreamRequest::<M>::read_first(decode_all(requests), context.credentials.clone()).await;
+            let request = StreamRequest::<M>::read_first(decode_all(requests)).await;
             Ok(query::serve(node, context, request).await?.map(encode_all))
         })
     };

@@ -7,10 +7,11 @@ use audit::Detail;
 use types::action::ActionKind;
 use types::{Action, Refusal};
 
+use super::access::Access;
 use super::admission::admit;
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
-use super::authz::authorize;
+use super::authz::authorize_request;
 use super::context::{RequestContext, Response};
 use super::denied_versions::DeniedVersions;
 use super::freshness::{self, ReadOptions};
@@ -74,6 +75,11 @@ pub(crate) trait Query: Send + Sized + 'static {
     /// Returns the resource that the query acts on. `state` resolves names that appear only inside a ciphertext.
     fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal>;
 
+    /// Returns everything that the query needs permission for, starting with its action on `target`.
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        vec![Access::new(Self::ACTION, target)]
+    }
+
     /// Executes the query. Returns the response and additional details for the audit record.
     fn execute(
         self,
@@ -129,26 +135,27 @@ async fn execute_with_options<Q: Query>(
         scope.record_metrics(&Err::<(), _>(refusal.clone()));
     })?;
     let mut target = query.target(&state, &caller);
-    let authorized =
-        target.as_ref().ok().filter(|target| authorize(&state, &caller.principal, Q::ACTION, target).is_ok());
-    let mut is_authorized = authorized.is_some();
+    if let Ok(target) = &target {
+        unsealed.policies.compile(&state, target.containing_namespace()).await;
+    }
+    let mut authorization = authorize_query(unsealed, &state, &mut caller, &query, &target);
+    let authorized = target.as_ref().ok().filter(|_| authorization.is_ok());
     admit(node, &state, &mut caller, (Q::ACTION, authorized), query.cost())
         .inspect_err(|refusal| scope.record_metrics(&Err::<(), _>(refusal.clone())))?;
     // Wait only for authorized callers. Otherwise the delay would reveal what exists, and let any caller put load on
     // the leader.
-    if is_authorized
+    if authorization.is_ok()
         && query.needs_newer_state(&state)
         && let Ok(newer) = unsealed.fresh_state().await
     {
         state = newer;
-        // The decision was for the older state.
-        is_authorized = false;
         target = query.target(&state, &caller);
+        authorization = authorize_query(unsealed, &state, &mut caller, &query, &target);
     }
     let read_state = state.clone();
-    let result = match &target {
-        Ok(_) if read_result.is_err() => Err(read_result.err().unwrap_or_else(crate::node::unsealed::no_leader)),
-        Ok(target) => {
+    let result = match (&target, authorization) {
+        (Ok(_), _) if read_result.is_err() => Err(read_result.err().unwrap_or_else(crate::node::unsealed::no_leader)),
+        (Ok(target), Ok(())) => {
             let requires_lease = Q::REQUIRES_LEASE || stale;
             let context = QueryContext {
                 node,
@@ -160,9 +167,10 @@ async fn execute_with_options<Q: Query>(
             };
             // Boxed so that the handler's memory is freed before waiting for the audit record, and is still in the CPU
             // cache for the next request.
-            Box::pin(authorize_and_execute(context, query, is_authorized, requires_lease)).await
+            Box::pin(execute_under_lease(context, query, requires_lease)).await
         }
-        Err(refusal) => Err(refusal.clone()),
+        (Err(refusal), _) => Err(refusal.clone()),
+        (Ok(_), Err(refusal)) => Err(refusal),
     };
     let result = scope.finish(unsealed, &caller, target.as_ref().ok(), None, result).await?;
     let mut response = Response::new(result);
@@ -205,17 +213,22 @@ async fn read_and_authenticate<Q: Query>(
     Ok((authenticate(&state, credentials)?, state, read_result.map(drop)))
 }
 
-/// Executes a query, checking the lease if required. Authorizes it first, unless `is_authorized` says that it was
-/// authorized for the same state and target.
-async fn authorize_and_execute<Q: Query>(
+fn authorize_query<Q: Query>(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &mut Caller,
+    query: &Q,
+    target: &Result<Target, Refusal>,
+) -> Result<(), Refusal> {
+    authorize_request(unsealed, state, caller, query.accesses(state, target.as_ref().map_err(Clone::clone)?))
+}
+
+/// Executes a query, checking the lease if required.
+async fn execute_under_lease<Q: Query>(
     context: QueryContext<'_>,
     query: Q,
-    is_authorized: bool,
     requires_lease: bool,
 ) -> Result<(Q::Output, Detail), Refusal> {
-    if !is_authorized {
-        authorize(&context.state, &context.caller.principal, Q::ACTION, context.target)?;
-    }
     if !requires_lease {
         return query.execute(&context).await;
     }

@@ -4,8 +4,6 @@ use futures::TryStreamExt as _;
 use futures::stream::BoxStream;
 use types::{Reason, Refusal};
 
-use super::authn::Credentials;
-
 /// A stream of messages. A refusal ends it.
 pub(crate) type MessageStream<T> = BoxStream<'static, Result<T, Refusal>>;
 
@@ -14,15 +12,13 @@ pub(crate) struct StreamRequest<M> {
     /// For a bidirectional stream, an error here is reported after authentication, so that it is audited.
     pub(crate) first: Result<M, Refusal>,
     pub(crate) rest: MessageStream<M>,
-    /// Kept so that the caller can be authenticated again while the stream is open.
-    pub(crate) credentials: Credentials,
 }
 
 impl<M> StreamRequest<M> {
     /// Waits for the first message, subject to the call's timeout.
-    pub(super) async fn read_first(mut messages: MessageStream<M>, credentials: Credentials) -> Self {
+    pub(super) async fn read_first(mut messages: MessageStream<M>) -> Self {
         let ended = || Refusal::new(Reason::InvalidArgument, "the stream ended before its first message");
         let first = messages.try_next().await.and_then(|first| first.ok_or_else(ended));
-        Self { first, rest: messages, credentials }
+        Self { first, rest: messages }
     }
 }

@@ -1,7 +1,7 @@
 //! The resource that a request acts on. It is used for authorization, the audit record and revision checks.
 
 use state::State;
-use types::{AgentName, AliasName, EntryName, KeyName, NamespaceName, OperatorName, Reason, Refusal};
+use types::{AgentName, AliasName, EntryName, IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal};
 
 use crate::common::resource_name;
 use crate::common::resource_name::KeyOrAlias;
@@ -28,6 +28,12 @@ pub(crate) enum Target {
     /// Authorization applies to the key. Refusals mention only the alias, and must not reveal which key it points to or
     /// whether there is one (invariant 10).
     Aliased(NamespaceName, AliasName, Option<KeyName>),
+    /// The key that a ciphertext names, or `None` if the namespace has no such key. Refusals must not reveal which.
+    Ciphertext(NamespaceName, Option<KeyName>),
+    /// `issuers/{name}`, with its provisioned users and groups.
+    Issuer(IssuerName),
+    /// Another resource outside any namespace, such as `groups/sre`. It is authorized as the cluster.
+    Named(String),
 }
 
 impl Target {
@@ -53,7 +59,9 @@ impl Target {
     /// key.
     pub(crate) fn key(&self) -> Result<(NamespaceName, KeyName), Refusal> {
         match self {
-            Self::Key(ns, key) | Self::Aliased(ns, _, Some(key)) => Ok((ns.clone(), key.clone())),
+            Self::Key(ns, key) | Self::Aliased(ns, _, Some(key)) | Self::Ciphertext(ns, Some(key)) => {
+                Ok((ns.clone(), key.clone()))
+            }
             Self::Aliased(_, alias, None) => Err(Refusal::not_found("key", alias)),
             _ => Err(Refusal::new(Reason::Internal, "the request's target is not a key")),
         }
@@ -75,8 +83,9 @@ impl Target {
             | Self::Key(ns, _)
             | Self::Entry(ns, _)
             | Self::Alias(ns, _)
-            | Self::Aliased(ns, ..) => Some(ns),
-            Self::Cluster | Self::Agent(_) | Self::Operator(_) => None,
+            | Self::Aliased(ns, ..)
+            | Self::Ciphertext(ns, _) => Some(ns),
+            Self::Cluster | Self::Agent(_) | Self::Operator(_) | Self::Issuer(_) | Self::Named(_) => None,
         }
     }
 
@@ -93,11 +102,15 @@ impl std::fmt::Display for Target {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Cluster => f.write_str("cluster"),
-            Self::Namespace(ns) => write!(f, "namespaces/{ns}"),
-            Self::Key(ns, key) | Self::Aliased(ns, _, Some(key)) => write!(f, "namespaces/{ns}/keys/{key}"),
+            Self::Namespace(ns) | Self::Ciphertext(ns, None) => write!(f, "namespaces/{ns}"),
+            Self::Key(ns, key) | Self::Aliased(ns, _, Some(key)) | Self::Ciphertext(ns, Some(key)) => {
+                write!(f, "namespaces/{ns}/keys/{key}")
+            }
             Self::Entry(ns, entry) => write!(f, "namespaces/{ns}/entries/{entry}"),
             Self::Agent(agent) => write!(f, "agents/{agent}"),
             Self::Operator(operator) => write!(f, "operators/{operator}"),
+            Self::Issuer(issuer) => write!(f, "issuers/{issuer}"),
+            Self::Named(name) => f.write_str(name),
             Self::Alias(ns, alias) | Self::Aliased(ns, alias, None) => write!(f, "namespaces/{ns}/aliases/{alias}"),
         }
     }

@@ -126,7 +126,7 @@ impl State {
         event.source = proposal.origin.source;
         event.front_end = proposal.origin.front_end;
         event.credential.clone_from(&proposal.origin.credential);
-        event.detail = result.detail.clone();
+        event.detail = result.detail.clone().merge(&proposal.origin.decision);
         let frontier = &mut self.progress_mut().audit;
         let record = event.into_record(LogName::Cluster, frontier.size());
         let bytes = record.to_leaf();

@@ -51,6 +51,9 @@ pub struct RequestOrigin {
     pub front_end: Option<types::FrontEnd>,
     /// The credential that authenticated the request.
     pub credential: Option<audit::Text>,
+    /// The audit details of the authorization: the deciding policy and the context that it saw.
+    #[serde(default, skip_serializing_if = "audit::Detail::is_empty")]
+    pub decision: audit::Detail,
 }
 
 impl RequestOrigin {

@@ -83,7 +83,11 @@ impl Accounts {
         let open_streams = match shard.get(&key) {
             Some(account) if account.overrides == *overrides => return Some(Arc::clone(account)),
             Some(outdated) => Arc::clone(&outdated.open_streams),
-            None if matches!(key.1, Some(Principal::Workload(_))) && shard.len() >= SHARD_ACCOUNTS_MAX => return None,
+            None if matches!(key.1, Some(Principal::Workload(_) | Principal::User(_)))
+                && shard.len() >= SHARD_ACCOUNTS_MAX =>
+            {
+                return None;
+            }
             None => Arc::default(),
         };
         let account = Arc::new(self.new_account(key.1.is_some(), overrides, open_streams));

@@ -244,7 +244,7 @@ impl Restrictions {
         let is_management = !call.is_denied
             && match call.principal {
                 Principal::Workload(_) => false,
-                Principal::Operator(_) => kind == ActionKind::Read || removes_access(call.action),
+                Principal::Operator(_) | Principal::User(_) => kind == ActionKind::Read || removes_access(call.action),
                 _ => kind != ActionKind::Use,
             };
         if self.refuse_all {
@@ -274,7 +274,10 @@ impl Restrictions {
 /// Returns whether `action` is one with which an operator stops a misbehaving caller.
 pub(crate) const fn removes_access(action: Action) -> bool {
     use Action as A;
-    matches!(action, A::QuarantineIdentity | A::RevokeSvids | A::DeleteEntry | A::RevokeRole | A::DisableKey)
+    matches!(
+        action,
+        A::QuarantineIdentity | A::RevokeSvids | A::DeleteEntry | A::RevokeRole | A::DisableKey | A::ApplyPolicies
+    )
 }
 
 /// Takes a call's cost from one account. Returns a permit if the call opens a stream.

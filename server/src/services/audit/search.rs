@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ::audit::{Detail, GapCause, Record};
 use proto::audit::v1 as wire;
-use types::{Action, NamespaceName, Principal, Reason, Refusal, Scope};
+use types::{Action, NamespaceName, Principal, Reason, Refusal};
 
 use crate::audit_store::{self, OutcomeKind};
 use crate::common::{clock, resource_name};
@@ -186,16 +186,17 @@ fn search_context_pseudonym(
     if pairs.is_empty() {
         return Ok(None);
     }
-    let principal = &context.caller.principal;
-    let may = |action: Action, target: &Target| authorize(&context.state, principal, action, target).is_ok();
+    let QueryContext { unsealed, state, caller, .. } = context;
+    let may = |action: Action, target: &Target| authorize(unsealed, state, caller, action, target).is_ok();
+    // Ask about a key that does not exist, so that a role or policy for only some keys is not enough.
+    let may_encrypt_in = |name: &NamespaceName| may(Action::Encrypt, &Target::Ciphertext(name.clone(), None));
     let (may_encrypt, place) = if may(action, &Target::Cluster) {
-        let may_encrypt = context.state.bindings_of(principal).any(|binding| match &binding.scope {
-            Scope::Cluster => may(Action::Encrypt, &Target::Cluster),
-            Scope::Namespace(name) => may(Action::Encrypt, &Target::Namespace(name.clone())),
-        });
-        (may_encrypt, "any")
+        let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
+        let bindings = state.active_bindings(&caller.principal, &groups, clock::now());
+        let default = NamespaceName::default_namespace();
+        (bindings.iter().any(|binding| may_encrypt_in(binding.scope.namespace().unwrap_or(&default))), "any")
     } else {
-        (may(Action::Encrypt, context.target), "this")
+        (context.target.containing_namespace().is_some_and(may_encrypt_in), "this")
     };
     if !may_encrypt {
         let text = format!(

@@ -71,7 +71,6 @@ impl Query for wire::TailRequest {
         let mut tail = Tail {
             unsealed: context.node.unsealed()?,
             caller: context.caller.clone(),
-            target: context.target.clone(),
             filter,
             cursor,
             has_unsent_progress: false,
@@ -141,7 +140,6 @@ impl Cursor {
 struct Tail {
     unsealed: Arc<UnsealedNode>,
     caller: Caller,
-    target: Target,
     filter: Filter,
     cursor: Cursor,
     /// Whether the cursor has moved since the last message.
@@ -291,7 +289,7 @@ impl Tail {
     }
 
     fn reauthorize(&self) -> Result<(), Refusal> {
-        reauthorize(&self.unsealed.state(), &self.caller, Action::TailRecords, &self.target)
+        reauthorize(&self.unsealed, &self.unsealed.state(), &self.caller)
     }
 
     async fn send_record(&mut self, record: &Record) -> Result<(), Refusal> {

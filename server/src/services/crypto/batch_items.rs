@@ -154,6 +154,7 @@ pub(crate) fn verify_checksums<T: Checksummed>(items: Vec<T>) -> ItemResults<T> 
 macro_rules! batch {
     (
         $action:ident($request:ident) -> $response:ident,
+        $(needs |$needs_batch:ident, $needs_state:ident, $target:ident| $accesses:expr,)?
         lacks |$this:ident, $state:ident| $lacks:expr,
         does |$batch:ident, $context:ident, $items:ident| $work:expr
     ) => {
@@ -177,6 +178,11 @@ macro_rules! batch {
             fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
                 Target::resolve_key(state, &self.name)
             }
+
+            $(fn accesses(&self, $needs_state: &StateView, $target: &Target) -> Vec<Access> {
+                let $needs_batch = self;
+                $accesses
+            })?
 
             async fn execute(mut self, $context: &QueryContext<'_>) -> Result<(wire::$response, Detail), Refusal> {
                 let usable = check_batch($context, Self::ACTION, self.items.len(), prost::Message::encoded_len(&self))?;

@@ -16,8 +16,8 @@ use super::key_material::{MaterialCache, invalid_ciphertext, is_key_missing, may
 use super::key_usage::{KeyUse, consume_per_item, reauthorize};
 use crate::common::resource_name;
 use crate::node::unsealed::StateView;
+use crate::pipeline::access::Access;
 use crate::pipeline::authn::Caller;
-use crate::pipeline::authz::authorize;
 use crate::pipeline::query::{Query, QueryContext};
 use crate::pipeline::target::Target;
 use crate::services::wire::kms;
@@ -254,7 +254,6 @@ async fn decrypt(
 
 async fn re_encrypt(
     context: &QueryContext<'_>,
-    action: Action,
     (ns, source): (&NamespaceName, &KeyName),
     destination: &str,
     items: ItemResults<wire::ReEncryptItem>,
@@ -266,8 +265,6 @@ async fn re_encrypt(
     if let Ok((to_ns, to_key)) = destination.key() {
         context.denied_versions.set_destination((&to_ns, &to_key));
     }
-    // The request pipeline authorized only the source key, so authorize the destination here.
-    authorize(&context.state, &context.caller.principal, Action::Encrypt, &destination)?;
     let (to_ns, to_key) = destination.key()?;
     let (mut materials, mut pseudonyms) = (MaterialCache::new(context, (ns, source)), ContextPseudonyms::new(context));
     let decrypt_source = |item: wire::ReEncryptItem| {
@@ -286,7 +283,7 @@ async fn re_encrypt(
     let key_use = KeyUse { action: Action::Encrypt, target: &destination, key: (&to_ns, &to_key), version: None };
     let (current, mut encrypted) = encrypt_items(context, key_use, items).await?;
     if current.state.index() != context.state.index() {
-        reauthorize(&current, action, context.target, (ns, source))?;
+        reauthorize(&current, context.target, (ns, source))?;
         let recheck_source = |item: EncryptedItem| {
             if let Some(version) = item.record.source_version {
                 require_version(&current, ns, source, version)?;
@@ -361,23 +358,16 @@ fn check_plaintext(plaintext: &[u8]) -> Result<(), Refusal> {
 }
 
 /// Returns the authorization target of a request that identifies its key by a ciphertext.
-///
-/// The target is the key if the caller may perform `action` in the namespace. Otherwise it is the namespace, so that
-/// the denial reveals neither key IDs nor key names. It is also the namespace if the ciphertext matches no key in it;
-/// the handler then rejects the request.
+/// If the ciphertext matches no key in the namespace, the handler rejects the request.
 pub(crate) fn ciphertext_target(
     state: &StateView,
-    caller: &Caller,
-    action: Action,
     parent: &str,
-    (ciphertext, kind): (&[u8], CiphertextKind),
+    ciphertext: &[u8],
+    kind: CiphertextKind,
 ) -> Result<Target, Refusal> {
     let ns = resource_name::namespace(parent)?;
-    let namespace = Target::Namespace(ns.clone());
-    if authorize(state, &caller.principal, action, &namespace).is_err() {
-        return Ok(namespace);
-    }
-    Ok(ciphertext_key_name(state, &ns, ciphertext, kind).map_or(namespace, |key| Target::Key(ns, key)))
+    let key = ciphertext_key_name(state, &ns, ciphertext, kind).ok();
+    Ok(Target::Ciphertext(ns, key))
 }
 
 impl Query for wire::EncryptRequest {
@@ -390,6 +380,10 @@ impl Query for wire::EncryptRequest {
 
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         Target::resolve_key(state, &self.name)
+    }
+
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        vec![Access::new(Self::ACTION, target).with_context(&self.context)]
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::EncryptResponse, Detail), Refusal> {
@@ -406,6 +400,7 @@ impl Query for wire::EncryptRequest {
 
 batch! {
     BatchEncrypt(BatchEncryptRequest) -> BatchEncryptResponse,
+    needs |batch, _state, target| Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context)),
     lacks |batch, state| is_key_missing(state, &batch.name),
     does |_batch, context, items| encrypt(context, Self::ACTION, items)
 }
@@ -418,8 +413,12 @@ impl Query for wire::DecryptRequest {
         is_version_missing(state, &self.ciphertext)
     }
 
-    fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
-        ciphertext_target(state, caller, Self::ACTION, &self.parent, (&self.ciphertext, CiphertextKind::Unary))
+    fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        ciphertext_target(state, &self.parent, &self.ciphertext, CiphertextKind::Unary)
+    }
+
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        vec![Access::new(Self::ACTION, target).with_context(&self.context)]
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::DecryptResponse, Detail), Refusal> {
@@ -438,6 +437,7 @@ impl Query for wire::DecryptRequest {
 
 batch! {
     BatchDecrypt(BatchDecryptRequest) -> BatchDecryptResponse,
+    needs |batch, _state, target| Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context)),
     lacks |batch, state| {
         is_key_missing(state, &batch.name) || batch.items.iter().any(|item| is_version_missing(state, &item.ciphertext))
     },
@@ -459,6 +459,10 @@ impl Query for wire::GenerateDataKeyRequest {
         Target::resolve_key(state, &self.name)
     }
 
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        vec![Access::new(Self::ACTION, target).with_context(&self.context)]
+    }
+
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GenerateDataKeyResponse, Detail), Refusal> {
         self.verify_checksums()?;
         let (encryption_context, additional_authenticated_data) = (self.context, self.additional_authenticated_data);
@@ -471,6 +475,7 @@ impl Query for wire::GenerateDataKeyRequest {
 
 batch! {
     BatchGenerateDataKeys(BatchGenerateDataKeysRequest) -> BatchGenerateDataKeysResponse,
+    needs |batch, _state, target| Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context)),
     lacks |batch, state| is_key_missing(state, &batch.name),
     does |batch, context, items| {
         generate_data_keys(context, Self::ACTION, (batch.length_bytes, batch.without_plaintext), items)
@@ -484,6 +489,26 @@ fn is_destination_missing(state: &StateView, ns: &str, destination: &str) -> boo
     in_namespace && is_key_missing(state, destination)
 }
 
+/// Returns the permissions for re-encrypting items with the given source and destination encryption contexts.
+///
+/// Moving data to another key or context also needs Decrypt on the source. The caller could otherwise move it to where
+/// it may decrypt.
+fn re_encrypt_accesses(
+    state: &StateView,
+    source: &Target,
+    destination: &str,
+    contexts: &[(&BTreeMap<String, String>, &BTreeMap<String, String>)],
+) -> Vec<Access> {
+    // The handler rejects a malformed destination.
+    let destination = Target::resolve_key(state, destination).unwrap_or_else(|_| source.clone());
+    let is_same_key = destination.key().ok() == source.key().ok();
+    let mut accesses = Access::for_contexts(Action::ReEncrypt, source, contexts.iter().map(|(from, _)| *from));
+    accesses.extend(Access::for_contexts(Action::Encrypt, &destination, contexts.iter().map(|(_, to)| *to)));
+    let moved = contexts.iter().filter(|(from, to)| !is_same_key || from != to);
+    accesses.extend(moved.map(|(from, _)| Access::new(Action::Decrypt, source).with_context(from)));
+    accesses
+}
+
 impl Query for wire::ReEncryptRequest {
     const ACTION: Action = Action::ReEncrypt;
     type Output = wire::ReEncryptResponse;
@@ -493,8 +518,12 @@ impl Query for wire::ReEncryptRequest {
             || is_destination_missing(state, &self.parent, &self.destination_name)
     }
 
-    fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
-        ciphertext_target(state, caller, Self::ACTION, &self.parent, (&self.ciphertext, CiphertextKind::Unary))
+    fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        ciphertext_target(state, &self.parent, &self.ciphertext, CiphertextKind::Unary)
+    }
+
+    fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access> {
+        re_encrypt_accesses(state, target, &self.destination_name, &[(&self.source_context, &self.destination_context)])
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ReEncryptResponse, Detail), Refusal> {
@@ -509,12 +538,16 @@ impl Query for wire::ReEncryptRequest {
             destination_additional_authenticated_data: self.destination_additional_authenticated_data,
             ..Default::default()
         };
-        re_encrypt(context, Self::ACTION, (&ns, &source), &self.destination_name, vec![Ok(item)]).await?.into_single()
+        re_encrypt(context, (&ns, &source), &self.destination_name, vec![Ok(item)]).await?.into_single()
     }
 }
 
 batch! {
     BatchReEncrypt(BatchReEncryptRequest) -> BatchReEncryptResponse,
+    needs |batch, state, target| {
+        let contexts = batch.items.iter().map(|item| (&item.source_context, &item.destination_context));
+        re_encrypt_accesses(state, target, &batch.destination_name, &contexts.collect::<Vec<_>>())
+    },
     lacks |batch, state| {
         let ns = batch.name.split('/').take(2).collect::<Vec<_>>().join("/");
         is_key_missing(state, &batch.name)
@@ -523,6 +556,6 @@ batch! {
     },
     does |batch, context, items| async {
         let (ns, key) = context.target.key()?;
-        re_encrypt(context, Self::ACTION, (&ns, &key), &batch.destination_name, items).await
+        re_encrypt(context, (&ns, &key), &batch.destination_name, items).await
     }
 }

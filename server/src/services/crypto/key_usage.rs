@@ -7,7 +7,7 @@ use types::{Action, KeyName, NamespaceName, Reason, Refusal};
 use super::batch_items::ItemResults;
 use super::key_material::usable_version;
 use crate::node::quota::{Consumed, LimitedVersion, QuotaError};
-use crate::pipeline::authz::authorize;
+use crate::pipeline::authz;
 use crate::pipeline::query::QueryContext;
 use crate::pipeline::target::Target;
 use crate::services::keys::find_key;
@@ -145,7 +145,7 @@ async fn consume_with_fresh_state<'a>(
 ) -> Result<(QueryContext<'a>, u32), Refusal> {
     let state = context.unsealed.fresh_state().await.map_err(|_| refusal)?;
     let current = QueryContext { state, ..*context };
-    reauthorize(&current, key_use.action, key_use.target, key_use.key)?;
+    reauthorize(&current, key_use.target, key_use.key)?;
     match try_consume(&current, key_use, amount).await {
         Ok(consumed) => recheck_after_wait(&current, key_use, consumed),
         Err(QuotaError::MaybeStale(refusal)) => {
@@ -187,8 +187,8 @@ fn recheck_after_wait<'a>(
         return Ok((QueryContext { state: context.state.clone(), ..*context }, number));
     }
     let current = QueryContext { state: context.unsealed.state(), ..*context };
-    let KeyUse { action, target, key: (ns, key), .. } = key_use;
-    reauthorize(&current, action, target, (ns, key))?;
+    let KeyUse { target, key: (ns, key), .. } = key_use;
+    reauthorize(&current, target, (ns, key))?;
     usable_version(&current, ns, key, number)?;
     Ok((current, number))
 }
@@ -196,11 +196,10 @@ fn recheck_after_wait<'a>(
 /// Repeats authorization against a newer state, and checks that the alias, if any, still points to the same key.
 pub(crate) fn reauthorize(
     current: &QueryContext<'_>,
-    action: Action,
     target: &Target,
     (ns, key): (&NamespaceName, &KeyName),
 ) -> Result<(), Refusal> {
-    authorize(&current.state, &current.caller.principal, action, target)?;
+    authz::reauthorize(current.unsealed, &current.state, current.caller)?;
     match target.alias() {
         Some(alias) if current.state.alias(ns, alias).map(|row| &row.key) != Some(key) => {
             Err(Refusal::new(Reason::Conflict, "the alias was changed to another key during the request: try again"))

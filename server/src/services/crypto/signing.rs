@@ -143,7 +143,7 @@ pub(crate) async fn run_key_operation<I: Send + 'static, T: Send + 'static>(
         () = context.unsealed.stop.cancelled() => return Err(Refusal::new(Reason::Sealed, "the node was sealed during the request")),
     };
     let current = QueryContext { state: context.unsealed.state(), ..*context };
-    reauthorize(&current, action, context.target, (ns, key))?;
+    reauthorize(&current, context.target, (ns, key))?;
     let recheck_version =
         |(version, results): (u32, T)| require_version(&current, ns, key, version).map(|_| (version, results));
     let results: ItemResults<_> = results.into_iter().map(|item| item.and_then(recheck_version)).collect();

@@ -30,8 +30,9 @@ use crate::common::resource_name;
 use crate::node::Node;
 use crate::node::lease::ClockReading;
 use crate::node::unsealed::{StateView, UnsealedNode};
+use crate::pipeline::access::Access;
 use crate::pipeline::audit_scope::{AuditScope, outcome};
-use crate::pipeline::authn::{Caller, Credentials, authenticate};
+use crate::pipeline::authn::Caller;
 use crate::pipeline::denied_versions::DeniedVersions;
 use crate::pipeline::query::{Query, QueryContext};
 use crate::pipeline::stream::{MessageStream, StreamRequest};
@@ -90,13 +91,10 @@ struct StreamSession {
     node: Arc<Node>,
     unsealed: Arc<UnsealedNode>,
     caller: Caller,
-    credentials: Credentials,
     action: Action,
     target: Target,
     key: (NamespaceName, KeyName),
     version: u32,
-    /// The log index of the state in which access was last checked.
-    checked_index: u64,
     /// Number of input bytes processed.
     bytes: u64,
     /// The denied key version that aborted the stream, if any.
@@ -134,22 +132,15 @@ impl From<Refusal> for StreamAbort {
 }
 
 impl StreamSession {
-    fn new(
-        context: &QueryContext<'_>,
-        permit: Permit,
-        credentials: Credentials,
-        (action, version): (Action, u32),
-    ) -> Result<Self, Refusal> {
+    fn new(context: &QueryContext<'_>, permit: Permit, (action, version): (Action, u32)) -> Result<Self, Refusal> {
         Ok(Self {
             node: Arc::clone(context.node),
             unsealed: context.node.unsealed()?,
             caller: context.caller.clone(),
-            credentials,
             action,
             target: context.target.clone(),
             key: context.target.key()?,
             version,
-            checked_index: context.state.index(),
             bytes: 0,
             denied_versions: DeniedVersions::default(),
             _permit: permit,
@@ -165,19 +156,11 @@ impl StreamSession {
     /// Checks that the lease is valid and the caller may still use the key version.
     ///
     /// This runs before each message is sent, so no output leaves the node after a disable has been acknowledged.
-    /// Access depends only on the state, so it is checked again only if the state has changed.
-    fn recheck_access(&mut self) -> Result<(), Refusal> {
+    fn recheck_access(&self) -> Result<(), Refusal> {
         self.unsealed.lease.check(ClockReading::now())?;
-        let state = self.unsealed.state();
-        let index = state.index();
-        if index != self.checked_index {
-            authenticate(&state, &self.credentials)?;
-            let (context, (ns, key)) = (self.query_context(state), &self.key);
-            reauthorize(&context, self.action, &self.target, (ns, key))?;
-            require_version(&context, ns, key, self.version)?;
-            self.checked_index = index;
-        }
-        Ok(())
+        let (context, (ns, key)) = (self.query_context(self.unsealed.state()), &self.key);
+        reauthorize(&context, &self.target, (ns, key))?;
+        require_version(&context, ns, key, self.version).map(drop)
     }
 
     /// Consumes byte quota for data to encrypt. The stream counts as one use, which was consumed when it started.
@@ -357,6 +340,11 @@ impl Query for StreamRequest<wire::EncryptStreamRequest> {
         Target::resolve_key(state, &start.name)
     }
 
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        let start = self.first.iter().filter_map(|first| first.start.as_ref());
+        Access::for_contexts(Self::ACTION, target, start.map(|start| &start.context))
+    }
+
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let first = self.first?;
         first.verify_checksums()?;
@@ -373,7 +361,7 @@ impl Query for StreamRequest<wire::EncryptStreamRequest> {
         let ((responses, response_rx), (finished, finished_rx)) = (mpsc::channel(1), oneshot::channel());
         let to_response =
             Box::new(move |ciphertext| wire::EncryptStreamResponse { ciphertext, version, ciphertext_crc32c: None });
-        let session = StreamSession::new(&current, permit, self.credentials, (Self::ACTION, version))?;
+        let session = StreamSession::new(&current, permit, (Self::ACTION, version))?;
         let run = session.run(
             encryptor,
             (SecretBytes::from_vec(first.plaintext), header),
@@ -394,10 +382,15 @@ impl Query for StreamRequest<wire::DecryptStreamRequest> {
         self.first.as_ref().is_ok_and(|first| is_version_missing(state, &first.ciphertext))
     }
 
-    fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
+    fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         let first = self.first.as_ref().map_err(Clone::clone)?;
         let start = first.start.as_ref().ok_or_else(missing_start)?;
-        ciphertext_target(state, caller, Self::ACTION, &start.parent, (&first.ciphertext, CiphertextKind::Stream))
+        ciphertext_target(state, &start.parent, &first.ciphertext, CiphertextKind::Stream)
+    }
+
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        let start = self.first.iter().filter_map(|first| first.start.as_ref());
+        Access::for_contexts(Self::ACTION, target, start.map(|start| &start.context))
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
@@ -427,7 +420,7 @@ impl Query for StreamRequest<wire::DecryptStreamRequest> {
             plaintext_crc32c: None,
         });
         let permit = context.node.streams.try_acquire(&context.caller.principal)?;
-        let session = StreamSession::new(context, permit, self.credentials, (Self::ACTION, version))?;
+        let session = StreamSession::new(context, permit, (Self::ACTION, version))?;
         let run = session.run(
             decryptor,
             (SecretBytes::from_vec(body.to_vec()), Vec::new()),

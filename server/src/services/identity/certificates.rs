@@ -14,6 +14,7 @@ use super::svid::{dns_suffixes, recheck_before_signing};
 use crate::common::resource_name;
 use crate::node::authority::{signing_nodes, with_issuer};
 use crate::node::unsealed::{StateView, UnsealedNode};
+use crate::pipeline::access::Access;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::query;
 use crate::pipeline::query::{Query, trim};
@@ -49,6 +50,15 @@ impl Query for wire::IssueCertificateRequest {
         Ok(if self.ip_addresses.is_empty() { Target::Namespace(ns) } else { Target::Cluster })
     }
 
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        let ttl = self.ttl.as_ref().map_or(Ok(SVID_TTL_DEFAULT), |ttl| parse_duration("ttl", ttl)).ok();
+        let access =
+            |target| Access::new(Self::ACTION, target).with_settings(policy::Settings { ttl, ..Default::default() });
+        // The namespace's policies apply even if the target is the cluster.
+        let namespace = resource_name::namespace(&self.parent).ok().map(Target::Namespace);
+        [target].into_iter().chain(namespace.as_ref().filter(|namespace| *namespace != target)).map(access).collect()
+    }
+
     async fn execute(
         self,
         context: &query::QueryContext<'_>,
@@ -70,10 +80,10 @@ impl Query for wire::IssueCertificateRequest {
         let ttl = self.ttl.as_ref().map(|ttl| parse_duration("ttl", ttl)).transpose()?.unwrap_or(SVID_TTL_DEFAULT);
         let names = dns_names.iter().map(DnsName::as_str).chain(self.ip_addresses.iter().map(String::as_str));
         let names = names.collect::<Vec<_>>().join(" ");
-        let (unsealed, caller, target) = (context.node.unsealed()?, context.caller.clone(), context.target.clone());
+        let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
         let queue_namespace = ns.clone();
         let sign = move || {
-            let state = recheck_before_signing(&unsealed, &caller, Self::ACTION, &target)?;
+            let state = recheck_before_signing(&unsealed, &caller)?;
             state.check_usable(&ns)?;
             state.check_profile(&ns, profile)?;
             state.check_not_reserved(dns_names.iter().map(DnsName::as_str))?;

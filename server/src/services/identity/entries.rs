@@ -1,8 +1,9 @@
 //! `EntryService`: manages workload registration entries.
 
 use audit::Detail;
+use policy::Settings;
 use proto::ca::v1 as wire;
-use state::{Command, EntryCommand, Reply, State};
+use state::{Command, EntryBody, EntryCommand, Reply, State};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::{Action, EntryName, NamespaceName, Reason, Refusal};
@@ -40,6 +41,10 @@ fn require_entry(entry: Option<&wire::Entry>) -> Result<&wire::Entry, Refusal> {
     entry.ok_or_else(|| Refusal::new(Reason::InvalidArgument, "`entry` is missing"))
 }
 
+fn entry_settings(body: EntryBody) -> Settings {
+    Settings { labels: Some(body.labels), ttl: Some(body.svid_ttl), ..Settings::default() }
+}
+
 impl Mutation for wire::CreateEntryRequest {
     const ACTION: Action = Action::CreateEntry;
     type Output = wire::Entry;
@@ -48,6 +53,10 @@ impl Mutation for wire::CreateEntryRequest {
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
         Ok(Target::Entry(ns, EntryName::parse(&self.entry_id).map_err(resource_name::invalid_name)?))
+    }
+
+    fn settings(&self, _state: &State) -> Settings {
+        require_entry(self.entry.as_ref()).and_then(ca::parse_entry_body).map(entry_settings).unwrap_or_default()
     }
 
     fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
@@ -70,6 +79,11 @@ impl Mutation for wire::UpdateEntryRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::entry(&require_entry(self.entry.as_ref())?.name).map(|(ns, entry)| Target::Entry(ns, entry))
+    }
+
+    fn settings(&self, state: &State) -> Settings {
+        let current = require_entry(self.entry.as_ref()).and_then(|entry| entry_response(state, &entry.name));
+        current.and_then(|current| ca::apply_entry_update(self, current)).map(entry_settings).unwrap_or_default()
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
@@ -158,9 +172,10 @@ impl Query for wire::WatchEntriesRequest {
         let (ns, caller) = (resource_name::namespace(&self.parent)?, context.caller.clone());
         context.state.namespace(&ns).ok_or_else(|| Refusal::not_found("namespace", &ns))?;
         let (sender, receiver) = mpsc::channel(1);
+        let unsealed = context.node.unsealed()?;
         let mut last_sent: Option<StateView> = None;
         let next_messages = move |state: &StateView| {
-            reauthorize(state, &caller, Self::ACTION, &Target::Namespace(ns.clone()))?;
+            reauthorize(&unsealed, state, &caller)?;
             let messages = watch_messages(state, &ns, last_sent.as_deref());
             last_sent = Some(state.clone());
             Ok(messages)

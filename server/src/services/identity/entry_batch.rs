@@ -3,10 +3,11 @@
 
 use prost::Message as _;
 use proto::ca::v1 as wire;
-use state::{Command, EntryBatch, EntryCommand, Reply};
+use state::{Command, EntryBatch, EntryCommand, Reply, State};
 use types::{Action, Reason, Refusal, limits};
 
 use crate::common::resource_name;
+use crate::pipeline::access::Access;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::mutation::{Mutation, MutationContext};
 use crate::pipeline::target::Target;
@@ -29,6 +30,16 @@ impl Mutation for wire::BatchWriteEntriesRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
+    }
+
+    fn accesses(&self, state: &State, caller: &Caller, target: &Target) -> Vec<Access> {
+        let mut accesses = item_accesses(&self.deletes, state, caller, target);
+        accesses.extend(item_accesses(&self.updates, state, caller, target));
+        accesses.extend(item_accesses(&self.creates, state, caller, target));
+        if accesses.is_empty() {
+            accesses.push(Access::new(Action::CreateEntry, target));
+        }
+        accesses
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -66,6 +77,16 @@ impl Mutation for wire::BatchWriteEntriesRequest {
         let entries = updated.chain(created).filter_map(Result::ok).take_while(fits).collect();
         Ok(wire::BatchWriteEntriesResponse { entries })
     }
+}
+
+/// Returns the permissions that `changes` would need as separate requests. It skips those that are malformed or outside
+/// the batch's namespace, which [`BatchBuilder::add`] rejects.
+fn item_accesses<M: Mutation>(changes: &[M], state: &State, caller: &Caller, batch: &Target) -> Vec<Access> {
+    let accesses = |change: &M| {
+        let target = change.target(caller).ok()?;
+        (target.containing_namespace() == batch.containing_namespace()).then(|| change.accesses(state, caller, &target))
+    };
+    changes.iter().filter_map(accesses).flatten().collect()
 }
 
 /// Truncates `changes` to one more than the limit, so that an oversized batch is still rejected.

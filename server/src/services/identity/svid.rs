@@ -80,9 +80,9 @@ impl Query for wire::IssueX509SvidRequest {
     ) -> Result<(wire::IssueX509SvidResponse, Detail), Refusal> {
         // Validate sizes before the request enters the signing queue.
         let values = TemplateValues::new(self.variables)?;
-        let (unsealed, caller, target) = (context.node.unsealed()?, context.caller.clone(), context.target.clone());
+        let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
         let sign = move || {
-            let state = recheck_before_signing(&unsealed, &caller, Self::ACTION, &target)?;
+            let state = recheck_before_signing(&unsealed, &caller)?;
             let issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::X509Svid)?;
             let IssuableIdentity { identity, serial, .. } = &issuable;
             // Check for reserved names again at issuance. A template may expand to a node's host name, and a node may
@@ -132,10 +132,10 @@ impl Query for wire::IssueJwtSvidRequest {
         ::ca::jwt::check_audience(&self.audience)?;
         let values = TemplateValues::new(self.variables)?;
         let audience = self.audience.join(" ");
-        let (unsealed, caller, target) = (context.node.unsealed()?, context.caller.clone(), context.target.clone());
+        let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
         let issuer = context.node.config.web.issuer.clone();
         let sign = move || {
-            let state = recheck_before_signing(&unsealed, &caller, Self::ACTION, &target)?;
+            let state = recheck_before_signing(&unsealed, &caller)?;
             let issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::JwtSvid)?;
             let IssuableIdentity { identity, serial, .. } = &issuable;
             let (grant, issuer, audience) = (issuable.grant(), issuer.as_deref(), self.audience.as_slice());
@@ -189,15 +189,10 @@ fn check_node_selectors(
 /// Checks the lease and the caller's permission again just before signing, and returns the current state.
 ///
 /// The request may have waited in the queue, and a ban issued in the meantime would not cover an SVID signed now.
-pub(crate) fn recheck_before_signing(
-    unsealed: &UnsealedNode,
-    caller: &Caller,
-    action: Action,
-    target: &Target,
-) -> Result<StateView, Refusal> {
+pub(crate) fn recheck_before_signing(unsealed: &UnsealedNode, caller: &Caller) -> Result<StateView, Refusal> {
     unsealed.lease.check(ClockReading::now())?;
     let state = unsealed.state();
-    reauthorize(&state, caller, action, target)?;
+    reauthorize(unsealed, &state, caller)?;
     Ok(state)
 }
 

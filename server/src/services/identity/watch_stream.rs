@@ -15,6 +15,9 @@ use crate::pipeline::query;
 /// Changes that arrive within this interval are sent together.
 const DEBOUNCE_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How often a stream is checked without a state change, so that it ends when a credential or role expires.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The error that ends a stream.
 pub(crate) struct StreamEnd<M> {
     /// Messages to send before the error.
@@ -44,7 +47,7 @@ impl<M: Send + 'static> WatchTask<M> {
         Ok(Self { unsealed: context.node.unsealed()?, draining: context.node.drain_token(), sender })
     }
 
-    /// Calls `next_messages` after each state change and sends the result. Returns when it fails, the client
+    /// Calls `next_messages` after each state change and every second, and sends the result. Returns when it fails, the client
     /// disconnects, or the node drains or stops.
     pub(crate) async fn run(self, mut next_messages: impl FnMut(&StateView) -> Result<Vec<M>, StreamEnd<M>> + Send) {
         let mut states = self.unsealed.raft.watch_state();
@@ -72,6 +75,7 @@ impl<M: Send + 'static> WatchTask<M> {
                 () = self.unsealed.stop.cancelled() => return,
                 () = self.draining.cancelled() => return,
                 () = self.sender.closed() => return,
+                () = tokio::time::sleep(RECHECK_INTERVAL) => {}
                 changed = changed => if changed.is_err() { return },
             }
         }

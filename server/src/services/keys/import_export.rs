@@ -18,6 +18,7 @@ use crate::node::key_generation::next_version_command;
 use crate::node::lease::ClockReading;
 use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::pipeline::access::Access;
 use crate::pipeline::approval;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::context::{RequestContext, Response};
@@ -44,6 +45,11 @@ impl Mutation for wire::ImportKeyRequest {
 
     fn target(&self, caller: &Caller) -> Result<Target, Refusal> {
         create_request(self)?.target(caller)
+    }
+
+    fn accesses(&self, state: &State, caller: &Caller, target: &Target) -> Vec<Access> {
+        let create = self.key.iter().flat_map(|key| key.accesses(state, caller, target));
+        create.map(|access| Access { action: Self::ACTION, ..access }).collect()
     }
 
     fn cost(&self, _state: &State) -> Cost {
@@ -243,7 +249,7 @@ impl Query for wire::ExportKeyVersionRequest {
         let approval = consume_approval(context, &self).await?;
         // Consuming the approval may have waited for the leader, so check that access was not revoked in the meantime.
         let current = query::QueryContext { state: context.unsealed.state(), ..*context };
-        reauthorize(&current, Action::ExportKeyVersion, context.target, (&ns, &key))?;
+        reauthorize(&current, context.target, (&ns, &key))?;
         let (row, version) = check_exportable_version(&current, (&ns, &key), self.version)?;
         let (id, algorithm) = (row.id, row.algorithm);
         let detail = Detail::new().count("version", u64::from(version));

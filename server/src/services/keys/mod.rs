@@ -10,6 +10,7 @@ use ::kms::key::ChangeStamp;
 use ::kms::wrapping::MaterialWrapContext;
 use ::kms::{Algorithm, WrappedMaterial};
 use audit::Detail;
+use policy::Settings;
 use proto::kms::v1 as wire;
 use state::{Command, KeyCommand, Reply, State};
 use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
@@ -24,6 +25,7 @@ use crate::node::key_generation::{
 use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::node::{Node, key_activity};
+use crate::pipeline::access::Access;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::mutation::{ExecuteError, Mutation, Prepared};
 use crate::pipeline::query::Query;
@@ -85,6 +87,14 @@ impl Mutation for wire::CreateKeyRequest {
         Ok(Target::Key(ns, KeyName::parse(&self.key_id).map_err(resource_name::invalid_name)?))
     }
 
+    fn accesses(&self, _state: &State, _caller: &Caller, target: &Target) -> Vec<Access> {
+        let ::kms::KeySettings { labels, rotation_period, exportable, .. } =
+            kms::parse_key_settings(self).unwrap_or_default();
+        let settings = Settings { labels: Some(labels), rotation_period, exportable, ..Settings::default() };
+        let new_algorithm = kms::parse_algorithm(self.algorithm).ok();
+        vec![Access { settings, new_algorithm, ..Access::new(Self::ACTION, target) }]
+    }
+
     fn cost(&self, _state: &State) -> Cost {
         generation_cost(kms::parse_algorithm(self.algorithm).ok().filter(|_| !self.validate_only))
     }
@@ -136,6 +146,17 @@ impl Mutation for wire::UpdateKeyRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
+    }
+
+    fn settings(&self, state: &State) -> Settings {
+        let key = resource_name::key(&self.name).ok().and_then(|(ns, name)| state.key(&ns, &name));
+        let change = kms::change(self).unwrap_or_default();
+        Settings {
+            labels: change.labels.or_else(|| key.map(|key| key.labels.clone())),
+            rotation_period: change.rotation_period.unwrap_or_else(|| Some(key?.rotation.as_ref()?.period)),
+            exportable: key.is_some_and(|key| key.exportable),
+            ..Settings::default()
+        }
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {

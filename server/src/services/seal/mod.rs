@@ -46,7 +46,7 @@ impl CustomRequest for wire::UnsealRequest {
             (crypto::SecretBytes::from_vec(self.passphrase), crypto::SecretBytes::from_vec(self.share.into_bytes()));
         let secret = if share.is_empty() { UnsealInput::Passphrase(passphrase) } else { UnsealInput::Share(share) };
         let (source, front_end) = (context.credentials.source, Some(context.credentials.front_end));
-        let origin = state::RequestOrigin { source, front_end, credential: None };
+        let origin = state::RequestOrigin { source, front_end, ..Default::default() };
         let node = Arc::clone(node);
         // Finish even if the caller disconnects. An interrupted unseal would keep the Raft log open without serving
         // requests.

@@ -29,6 +29,7 @@ pub use model::{
     RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, UsageCommand, VERSION_FIRST,
     VERSION_NEWEST,
 };
+pub use model::{ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
 pub use store::{State, codec};
 pub use subjects::access::credentials::CredentialError;

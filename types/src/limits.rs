@@ -546,6 +546,26 @@ pub const USER_NAME_BYTES_MAX: usize = 256;
 
 // SCIM and security events.
 
+/// Maximum number of users that one issuer provisions, including deactivated ones.
+pub const SCIM_USERS_MAX: u64 = 50_000;
+/// Maximum number of groups that one issuer provisions.
+pub const SCIM_GROUPS_MAX: u64 = 10_000;
+/// Maximum number of provisioned groups that one user is a member of.
+pub const SCIM_GROUPS_PER_USER_MAX: usize = 256;
+/// Maximum length of a SCIM filter or attribute path.
+pub const SCIM_FILTER_BYTES_MAX: usize = 1_024;
+/// Number of signal rows of one issuer, or of all principals that are not users, at which no more are added. The
+/// deactivation of a provisioned user may exceed it.
+pub const SIGNAL_ROWS_MAX: u64 = 100_000;
+/// How long a signal row that no longer restricts anything but old sessions is kept. Older events are ignored.
+pub const SIGNAL_RETENTION: Millis = Millis::from_days(90);
+/// Maximum size of a security event token.
+pub const SECURITY_EVENT_BYTES_MAX: usize = 16 * 1_024;
+/// Maximum number of identifiers in the subject of a security event.
+pub const SECURITY_EVENT_SUBJECTS_MAX: usize = 16;
+/// How far an event's timestamp may be in the future. A later one is replaced by the time of receipt.
+pub const SECURITY_EVENT_SKEW_MAX: Millis = Millis::from_secs(30);
+
 // Posture.
 
 /// Age after which a posture report is stale. Policies then see no posture.

@@ -7,7 +7,8 @@ use types::approvals::ApprovalKind;
 use super::{
     AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand, AuthorityCommand,
     ClusterCommand, Command, EntryCommand, FederationCommand, JoinTokenCommand, KeyCommand, NamespaceCommand,
-    NodeCommand, OperatorCommand, PeerUnsealCommand, RevocationAction, RoleCommand, RootKeyCommand, UsageCommand,
+    NodeCommand, OperatorCommand, PeerUnsealCommand, RevocationAction, RoleCommand, RootKeyCommand, ScimCommand,
+    SignalCommand, UsageCommand,
 };
 
 impl Command {
@@ -28,8 +29,15 @@ impl Command {
             Self::Group(_) => 1,
             Self::Issuer(_) => 1,
             Self::AccessToken(_) => 1,
-            Self::Scim(_) => 1,
-            Self::Signal(_) => 1,
+            Self::Scim(
+                ScimCommand::CreateUser { .. }
+                | ScimCommand::UpdateUser { .. }
+                | ScimCommand::DeleteUser { .. }
+                | ScimCommand::CreateGroup { .. }
+                | ScimCommand::UpdateGroup { .. }
+                | ScimCommand::DeleteGroup { .. },
+            ) => 1,
+            Self::Signal(SignalCommand::Receive { .. } | SignalCommand::SetRisk { .. } | SignalCommand::Prune) => 1,
             Self::Posture(_) => 1,
             // A new command, or a command with a new field set, gets its own arm here with the next version.
             Self::Key(

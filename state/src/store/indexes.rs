@@ -10,6 +10,7 @@ use types::{
 };
 
 use super::request_shares::RequestShares;
+use super::scim_index::ScimIndex;
 use crate::model::NamespaceLifecycle;
 
 /// All secondary indexes.
@@ -49,6 +50,8 @@ pub(crate) struct Indexes {
     pub(crate) entry_counts: OrdMap<NamespaceName, u64>,
     /// Number of aliases in each namespace.
     pub(crate) alias_counts: OrdMap<NamespaceName, u64>,
+    /// Provisioned users and groups by attribute, and the row counts of each issuer.
+    pub(crate) scim: ScimIndex,
     /// Join tokens, ordered by expiry.
     pub(crate) token_expiries: OrdSet<(Time, TokenId)>,
     /// Registration entries ordered by parent: first those whose parent is a named agent, then those that every agent

@@ -9,6 +9,7 @@ mod hash;
 mod indexes;
 mod request_shares;
 mod row_sum;
+pub(crate) mod scim_index;
 pub(crate) mod snapshot;
 pub(crate) mod table;
 mod write;

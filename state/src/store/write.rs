@@ -392,27 +392,40 @@ impl State {
     }
 
     pub(crate) fn put_scim_user(&mut self, key: (IssuerName, String), row: ScimUser) {
+        self.remove_scim_user(&key);
+        self.indexes.scim.set_user(&key, &row, true);
         self.scim_users.put(key, row);
     }
 
     pub(crate) fn remove_scim_user(&mut self, key: &(IssuerName, String)) {
-        self.scim_users.remove(key);
+        if let Some(old) = self.scim_users.remove(key) {
+            self.indexes.scim.set_user(key, &old, false);
+        }
     }
 
     pub(crate) fn put_scim_group(&mut self, key: (IssuerName, String), row: ScimGroup) {
+        self.remove_scim_group(&key);
+        self.indexes.scim.set_group(&key, &row, true);
         self.scim_groups.put(key, row);
     }
 
     pub(crate) fn remove_scim_group(&mut self, key: &(IssuerName, String)) {
-        self.scim_groups.remove(key);
+        if let Some(old) = self.scim_groups.remove(key) {
+            self.indexes.scim.set_group(key, &old, false);
+        }
     }
 
     pub(crate) fn put_signals(&mut self, key: Principal, row: Signals) {
+        if !self.signals.contains(&key) {
+            self.indexes.scim.set_signals(&key, true);
+        }
         self.signals.put(key, row);
     }
 
     pub(crate) fn remove_signals(&mut self, key: &Principal) {
-        self.signals.remove(key);
+        if self.signals.remove(key).is_some() {
+            self.indexes.scim.set_signals(key, false);
+        }
     }
 
     pub(crate) fn put_posture(&mut self, key: AgentName, row: PostureReport) {

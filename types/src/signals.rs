@@ -1,0 +1,159 @@
+//! What issuers and admins have reported about a principal: risk, device compliance, revoked sessions and deactivation.
+//!
+//! An issuer refers to a user by name, `sub`, email address or session, and the cluster learns which of these belong
+//! together only from a credential. Signals are therefore stored under the identifier that the issuer used, and
+//! [`Signals::lookup`] combines those that match a credential.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Authentication, CredentialKind, IssuerName, Principal, Revision, RiskLevel, Time, UserId};
+
+/// The signals stored under one identifier, or the combined signals of a credential.
+///
+/// The row of a [`Principal::Issuer`] holds only `sessions_revoked_at`, which applies to all of the issuer's users.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Signals {
+    /// The risk level.
+    pub risk: RiskLevel,
+    /// Whether the user's device is compliant, if the issuer has reported it.
+    pub device_compliant: Option<bool>,
+    /// Credentials from an authentication before this time are rejected.
+    pub sessions_revoked_at: Option<Time>,
+    /// Whether the issuer has deactivated, deleted or renamed the user through SCIM.
+    pub is_deactivated: bool,
+    /// The entry that last set `risk`.
+    pub risk_revision: Revision,
+    /// The entry in which an admin last set `risk`. Earlier levels under the user's other identifiers no longer count.
+    pub risk_override: Revision,
+    /// When `risk` last changed. Older events are ignored.
+    pub risk_changed_at: Time,
+    /// When `device_compliant` last changed. Older events are ignored.
+    pub device_changed_at: Time,
+    /// Hashes of the IDs of the latest events, which detect a replay that its timestamp does not.
+    pub recent_events: Vec<u64>,
+    /// When the row was last written.
+    pub updated: Time,
+}
+
+impl Signals {
+    /// Returns the worst of the signals that apply to a credential. `get` returns the row stored under a key. Only the
+    /// first four fields of the result are set.
+    #[must_use]
+    pub fn lookup<'a>(
+        principal: &Principal,
+        authentication: &Authentication,
+        get: impl Fn(&Principal) -> Option<&'a Self>,
+    ) -> Self {
+        let Principal::User(user) = principal else {
+            return Self { risk: get(principal).map_or(RiskLevel::Low, |row| row.risk), ..Self::default() };
+        };
+        let own = Self::key(user.issuer(), user.name()).and_then(|key| get(&key));
+        let risk_override = own.map_or(Revision::NONE, |row| row.risk_override);
+        let sessions_revoked_at =
+            get(&Principal::Issuer(user.issuer().clone())).and_then(|row| row.sessions_revoked_at);
+        let mut worst = Self { sessions_revoked_at, ..Self::default() };
+        for row in Self::keys(user, authentication).iter().chain([principal]).filter_map(&get) {
+            if row.risk_revision >= risk_override {
+                worst.risk = worst.risk.max(row.risk);
+            }
+            worst.device_compliant = worst.device_compliant.into_iter().chain(row.device_compliant).min();
+            worst.sessions_revoked_at = worst.sessions_revoked_at.max(row.sessions_revoked_at);
+            worst.is_deactivated |= row.is_deactivated;
+        }
+        worst
+    }
+
+    /// Returns why a credential with these signals is rejected: `deactivated` or `session_revoked`.
+    ///
+    /// Issuers report times in seconds, so an authentication in the second of a revocation may be before or after it.
+    /// Such a JWT is rejected. Such a login is accepted, because the revocation deleted the logins that existed then.
+    #[must_use]
+    pub fn rejects(&self, authentication: &Authentication) -> Option<&'static str> {
+        if self.is_deactivated {
+            return Some("deactivated");
+        }
+        let revoked = self.sessions_revoked_at?.as_unix_seconds();
+        let is_later = authentication.authenticated_at.map(Time::as_unix_seconds).is_some_and(|authenticated| {
+            authenticated > revoked || (authenticated == revoked && authentication.kind == CredentialKind::Login)
+        });
+        (!is_later).then_some("session_revoked")
+    }
+
+    /// Returns the key for a user's name, `sub` or email address, which ignores ASCII case. Returns `None` if the
+    /// identifier is empty, too long or has control characters.
+    #[must_use]
+    pub fn key(issuer: &IssuerName, identifier: &str) -> Option<Principal> {
+        UserId::new(issuer.clone(), &identifier.to_ascii_lowercase()).map(Principal::User)
+    }
+
+    /// Returns the key for one session at the issuer.
+    #[must_use]
+    pub fn session_key(issuer: &IssuerName, session_id: &str) -> Option<Principal> {
+        Self::key(issuer, &format!("session:{session_id}"))
+    }
+
+    /// Returns the key for a user's credentials that name no session. Any of them may belong to a revoked session.
+    #[must_use]
+    pub fn unknown_session_key(issuer: &IssuerName, identifier: &str) -> Option<Principal> {
+        Self::key(issuer, &format!("session-of:{identifier}"))
+    }
+
+    /// Returns the keys whose signals apply to a user's credential.
+    #[must_use]
+    pub fn keys(user: &UserId, authentication: &Authentication) -> Vec<Principal> {
+        let issuer = user.issuer();
+        let identifiers = || authentication.subject_ids.iter().map(String::as_str).chain([user.name()]);
+        let mut keys: Vec<_> = identifiers().filter_map(|identifier| Self::key(issuer, identifier)).collect();
+        match &authentication.session_id {
+            Some(session_id) => keys.extend(Self::session_key(issuer, session_id)),
+            None => keys.extend(identifiers().filter_map(|identifier| Self::unknown_session_key(issuer, identifier))),
+        }
+        keys
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    fn principal(text: &str) -> Principal {
+        Principal::parse(text).expect("valid principal")
+    }
+
+    #[test]
+    fn lookup_returns_the_worst_signals_of_one_issuer() {
+        let none = Signals::default;
+        let rows = BTreeMap::from([
+            (
+                principal("users/corp/alice"),
+                Signals { risk: RiskLevel::Medium, device_compliant: Some(true), ..none() },
+            ),
+            (principal("users/corp/a@corp.example"), Signals { device_compliant: Some(false), ..none() }),
+            (principal("users/other/alice"), Signals { is_deactivated: true, ..none() }),
+            (principal("issuers/corp"), Signals { sessions_revoked_at: Some(Time(5)), ..none() }),
+        ]);
+        let authentication = Authentication { subject_ids: vec!["A@corp.example".into()], ..Authentication::default() };
+        let lookup = |text: &str| Signals::lookup(&principal(text), &authentication, |key| rows.get(key));
+        let (risk, sessions_revoked_at) = (RiskLevel::Medium, Some(Time(5)));
+        let expected = Signals { risk, device_compliant: Some(false), sessions_revoked_at, ..none() };
+        assert_eq!(lookup("users/corp/Alice"), expected);
+        assert_eq!(lookup("issuers/corp"), none(), "the issuer's own SCIM token is not revoked");
+    }
+
+    #[test]
+    fn only_a_login_is_accepted_in_the_second_of_a_revocation() {
+        let signals = Signals { sessions_revoked_at: Some(Time(10_400)), ..Signals::default() };
+        for (kind, authenticated_at, is_rejected) in [
+            (CredentialKind::Login, Some(Time(9_000)), true),
+            (CredentialKind::Login, Some(Time(10_000)), false),
+            (CredentialKind::Login, None, true),
+            (CredentialKind::Jwt, Some(Time(10_000)), true),
+            (CredentialKind::Jwt, Some(Time(11_000)), false),
+        ] {
+            let authentication = Authentication { kind, authenticated_at, ..Authentication::default() };
+            assert_eq!(signals.rejects(&authentication).is_some(), is_rejected, "{authentication:?}");
+        }
+    }
+}

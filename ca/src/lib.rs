@@ -14,6 +14,7 @@ pub mod entry;
 pub mod error;
 pub mod federation;
 pub mod issue;
+pub mod issuer;
 pub mod jwt;
 pub mod keys;
 pub mod lint;

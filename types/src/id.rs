@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The start of every cluster's JWT audience.
+pub const AUDIENCE_PREFIX: &str = "urn:chancery:";
+
 /// A node's number, as in `nodes/{n}`. The leader assigns it, and it is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
@@ -118,7 +121,7 @@ byte_id! {
     KeyId, 16
 }
 byte_id! {
-    /// The public part of a one-time join token, used to look up its record.
+    /// The public part of a join token or access token, used to look up its record.
     TokenId, 16
 }
 byte_id! {
@@ -128,6 +131,14 @@ byte_id! {
 byte_id! {
     /// SHA-256 of a DER SubjectPublicKeyInfo, which identifies nodes, operators and agents.
     SpkiHash, 32
+}
+
+impl ClusterId {
+    /// Returns the audience that a JWT needs to be a bearer credential for this cluster.
+    #[must_use]
+    pub fn audience(self) -> String {
+        format!("{AUDIENCE_PREFIX}{self}")
+    }
 }
 
 #[cfg(test)]

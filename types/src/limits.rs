@@ -543,6 +543,53 @@ pub const EXTERNAL_GROUP_BYTES_MAX: usize = 256;
 
 /// Maximum length of a user's name.
 pub const USER_NAME_BYTES_MAX: usize = 256;
+/// Maximum total length of the group names in a user's token.
+pub const USER_GROUPS_BYTES_MAX: usize = 16 * 1_024;
+/// Maximum number of trusted issuers.
+pub const ISSUERS_MAX: usize = 32;
+/// Maximum length of an issuer's URL, client ID and other text settings.
+pub const ISSUER_SETTING_BYTES_MAX: usize = 512;
+/// Maximum number of an issuer's required claims, scopes, `acr` values and mesh audiences, each.
+pub const ISSUER_LIST_ITEMS_MAX: usize = 16;
+/// Maximum total size of an issuer's CA certificates.
+pub const ISSUER_CA_BYTES_MAX: usize = 16 * 1_024;
+/// Minimum interval between the fetches of an issuer's keys that tokens with an unknown key cause.
+pub const ISSUER_KEYS_REFETCH_INTERVAL: Millis = Millis::from_secs(3);
+/// How long a request with an unknown key waits for that fetch.
+pub const ISSUER_KEYS_WAIT: Millis = Millis::from_secs(4);
+/// Maximum size of a bearer credential.
+pub const BEARER_BYTES_MAX: usize = 28 * 1_024;
+/// Maximum total size of the headers of an HTTP/2 request.
+pub const HEADER_LIST_BYTES_MAX: u32 = 32 * 1_024;
+/// Maximum age of the ID token of a login. Entra ID backdates its tokens by 5 minutes.
+pub const ID_TOKEN_AGE_MAX: Millis = Millis::from_secs(600);
+/// Minimum time for which a login or access token stays in the state after it was created or revoked. It must exceed
+/// [`ID_TOKEN_AGE_MAX`] plus [`JWT_LEEWAY`] and [`DECISION_TTL`], so that no ID token can be used twice.
+pub const ACCESS_TOKEN_RETENTION: Millis = Millis::from_secs(900);
+/// Minimum lifetime of a login.
+pub const LOGIN_TTL_MIN: Millis = Millis::from_secs(60);
+/// Default lifetime of a login.
+pub const LOGIN_TTL_DEFAULT: Millis = Millis::from_hours(1);
+/// Maximum lifetime of a login.
+pub const LOGIN_TTL_MAX: Millis = Millis::from_hours(12);
+/// Default lifetime of a created access token.
+pub const ACCESS_TOKEN_TTL_DEFAULT: Millis = Millis::from_secs(900);
+/// Maximum lifetime of a created access token.
+pub const ACCESS_TOKEN_TTL_MAX: Millis = Millis::from_hours(12);
+/// Default lifetime of a SCIM token.
+pub const SCIM_TOKEN_TTL_DEFAULT: Millis = Millis::from_days(365);
+/// Maximum lifetime of a SCIM token.
+pub const SCIM_TOKEN_TTL_MAX: Millis = Millis::from_days(730);
+/// Maximum number of logins of one user.
+pub const LOGINS_PER_USER_MAX: usize = 64;
+/// Maximum number of created access tokens of one principal.
+pub const ACCESS_TOKENS_PER_PRINCIPAL_MAX: usize = 256;
+/// Maximum number of SCIM tokens of one issuer.
+pub const SCIM_TOKENS_PER_ISSUER_MAX: usize = 8;
+/// Maximum number of logins, and of created access tokens, of one issuer's users or one namespace's workloads.
+pub const ACCESS_TOKENS_PER_TENANT_MAX: usize = 5_000;
+/// Maximum number of logins, and of created access tokens.
+pub const ACCESS_TOKENS_MAX: usize = 20_000;
 
 // SCIM and security events.
 

@@ -12,6 +12,7 @@ use types::limits::{ATTESTOR_CONDITIONS_MAX, ATTESTOR_TRUST_BYTES_MAX, SPIFFE_ID
 use types::{AgentName, ClusterId, NamespaceName, Reason, Refusal, SpkiHash, Time};
 
 pub use token::TokenIssuer;
+pub(crate) use token::claim_values;
 pub use x509::{MachineRoots, proof_bytes};
 
 use crate::{Template, TemplateValues};

@@ -75,9 +75,7 @@ impl EvidenceVerifier for TokenIssuer {
         if claims.get("iss").and_then(Value::as_str) != Some(&self.issuer) {
             return Err("the token is from another issuer".to_owned());
         }
-        let mut attributes = Attributes::new();
-        flatten_claims(&mut attributes, "", &claims, DEPTH_MAX);
-        Ok(attributes)
+        Ok(claim_values(&claims))
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -99,6 +97,13 @@ impl EvidenceVerifier for TokenIssuer {
                 .to_owned(),
         )
     }
+}
+
+/// Returns the values of each claim as text, including nested claims.
+pub(crate) fn claim_values(claims: &Map<String, Value>) -> Attributes {
+    let mut attributes = Attributes::new();
+    flatten_claims(&mut attributes, "", claims, DEPTH_MAX);
+    attributes
 }
 
 /// Flattens claims into `attributes`. Nested claims get names like `kubernetes.io/node/name`. Within a claim name, `/`

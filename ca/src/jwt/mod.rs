@@ -179,31 +179,38 @@ pub fn verify(token: &str, audience: &str, bundles: &[&Bundle], now: Time) -> Re
     Ok(JwtSvid { spiffe_id, expires, claims })
 }
 
-/// Which header rules apply to a token. Signature, audience and time are checked in the same way under both.
+/// Which header rules apply to a token. Signature, audience and time are checked in the same way under all of them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HeaderRules {
     /// JWT-SVID §2 and §3: `typ` is `JWT` or `JOSE`, `kid` is present, and EdDSA is not allowed.
     JwtSvid,
     /// Tokens of OpenID Connect issuers: `kid` is optional, EdDSA is allowed, and `typ` is almost unrestricted.
     Oidc,
+    /// Like [`Self::Oidc`], but not for access tokens (RFC 9068 §2.1).
+    IdToken,
+    /// Like [`Self::Oidc`], but `typ` is `secevent+jwt` (RFC 8417 §2.3).
+    SecurityEvent,
 }
 
 impl HeaderRules {
     fn algorithm(self, name: &str) -> Option<Algorithm> {
         match (self, name) {
-            (Self::Oidc, "EdDSA" | "Ed25519") => Some(Algorithm::EdDsa),
+            (Self::Oidc | Self::IdToken | Self::SecurityEvent, "EdDSA" | "Ed25519") => Some(Algorithm::EdDsa),
             _ => Algorithm::parse(name),
         }
     }
 
-    fn allows_type(self, typ: &str) -> bool {
+    fn allows_type(self, typ: Option<&str>) -> bool {
+        let lowercase = typ.unwrap_or_default().to_ascii_lowercase();
+        let media_type = lowercase.trim_start_matches("application/");
+        // Logout tokens and security event tokens report an event about the subject and are not credentials (RFC 8417
+        // §4).
+        let is_event = matches!(media_type, "logout+jwt" | "secevent+jwt");
         match self {
-            Self::JwtSvid => typ == "JWT" || typ == "JOSE",
-            // Reject logout tokens and security event tokens: they report an event about the subject and are not
-            // credentials (RFC 8417 §4).
-            Self::Oidc => {
-                !matches!(typ.to_ascii_lowercase().trim_start_matches("application/"), "logout+jwt" | "secevent+jwt")
-            }
+            Self::JwtSvid => matches!(typ, None | Some("JWT" | "JOSE")),
+            Self::Oidc => !is_event,
+            Self::IdToken => !is_event && media_type != "at+jwt",
+            Self::SecurityEvent => media_type == "secevent+jwt",
         }
     }
 }
@@ -212,7 +219,7 @@ impl HeaderRules {
 pub(crate) struct UnverifiedToken<'a> {
     signing_input: &'a str,
     algorithm: Algorithm,
-    key_id: Option<String>,
+    pub(crate) key_id: Option<String>,
     signature: Vec<u8>,
     /// The claims, which must not be trusted before verification.
     pub(crate) claims: Map<String, Value>,
@@ -230,7 +237,7 @@ impl<'a> UnverifiedToken<'a> {
             signing_input.split_once('.').ok_or(R::Malformed("the token does not have three parts"))?;
         let header: Header = decode(header).ok_or(R::Malformed("the header cannot be parsed"))?;
         let algorithm = rules.algorithm(&header.alg).ok_or(R::Malformed("the signature algorithm is not allowed"))?;
-        if header.crit.is_some() || header.typ.is_some_and(|typ| !rules.allows_type(&typ)) {
+        if header.crit.is_some() || !rules.allows_type(header.typ.as_deref()) {
             return Err(R::Malformed("the `typ` or `crit` header is not supported"));
         }
         let key_id = header.kid;
@@ -251,18 +258,31 @@ impl<'a> UnverifiedToken<'a> {
         audience: &str,
         now: Time,
     ) -> Result<(Map<String, Value>, Time), JwtRefusal> {
-        use JwtRefusal as R;
+        self.signing_key(keys).ok_or(JwtRefusal::Signature)?;
+        if !self.is_for(audience) {
+            return Err(JwtRefusal::Audience);
+        }
+        let expires = self.check_time(now)?;
+        Ok((self.claims, expires))
+    }
+
+    /// Returns the one of `keys` that signed the token.
+    pub(crate) fn signing_key<'k>(&self, keys: &'k [JwtKey]) -> Option<&'k JwtKey> {
         // Key IDs are optional and need not be unique (RFC 7517 §4.5). Keys of SPIFFE bundles always have one.
         let is_candidate =
             |key: &&JwtKey| key.key_id.is_empty() || self.key_id.as_ref().is_none_or(|id| *id == key.key_id);
         let has_signed =
-            |key: &JwtKey| key.key.verify(self.algorithm, self.signing_input.as_bytes(), &self.signature).is_ok();
-        if !keys.iter().filter(is_candidate).take(ISSUER_KEYS_TRIED_MAX).any(has_signed) {
-            return Err(R::Signature);
-        }
-        if !has_audience(audience, self.claims.get("aud")) {
-            return Err(R::Audience);
-        }
+            |key: &&JwtKey| key.key.verify(self.algorithm, self.signing_input.as_bytes(), &self.signature).is_ok();
+        keys.iter().filter(is_candidate).take(ISSUER_KEYS_TRIED_MAX).find(has_signed)
+    }
+
+    pub(crate) fn is_for(&self, audience: &str) -> bool {
+        has_audience(audience, self.claims.get("aud"))
+    }
+
+    /// Checks that the token is valid at `now`, and returns its expiry time.
+    pub(crate) fn check_time(&self, now: Time) -> Result<Time, JwtRefusal> {
+        use JwtRefusal as R;
         let expires =
             parse_numeric_date(self.claims.get("exp")).ok_or(R::Malformed("the `exp` claim is missing or invalid"))?;
         let not_before = self.claims.get("nbf").map_or(Some(Time::EPOCH), |nbf| parse_numeric_date(Some(nbf)));
@@ -270,7 +290,12 @@ impl<'a> UnverifiedToken<'a> {
         if now >= expires.after(JWT_LEEWAY) || now.after(JWT_LEEWAY) < not_before {
             return Err(R::Time);
         }
-        Ok((self.claims, expires))
+        Ok(expires)
+    }
+
+    /// Returns the SHA-256 of the signed part of the token.
+    pub(crate) fn content_hash(&self) -> [u8; 32] {
+        crypto::hash::sha256(self.signing_input.as_bytes())
     }
 }
 
@@ -314,7 +339,7 @@ fn has_audience(audience: &str, claim: Option<&Value>) -> bool {
     clippy::cast_sign_loss,
     reason = "the cast saturates, so a negative time becomes the epoch"
 )]
-fn parse_numeric_date(claim: Option<&Value>) -> Option<Time> {
+pub(crate) fn parse_numeric_date(claim: Option<&Value>) -> Option<Time> {
     let seconds = claim?.as_f64()?;
     Some(Time((seconds * 1_000.0) as u64))
 }

@@ -144,6 +144,9 @@ pub struct ForwardRequest {
     /// Protocol that the client used, for the audit record: `grpc` or `http`.
     #[prost(string, tag = "5")]
     pub front_end: ::prost::alloc::string::String,
+    /// The client's bearer credential, if it presented one.
+    #[prost(string, tag = "6")]
+    pub bearer_token: ::prost::alloc::string::String,
 }
 /// Response for `MemberService.Forward`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -310,6 +313,16 @@ pub struct FindAgentResponse {
     #[prost(bool, tag = "1")]
     pub connected: bool,
 }
+/// Request for `MemberService.RefreshIssuerKeys`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefreshIssuerKeysRequest {
+    /// Name of the issuer, without `issuers/`.
+    #[prost(string, tag = "1")]
+    pub issuer: ::prost::alloc::string::String,
+}
+/// Response for `MemberService.RefreshIssuerKeys`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RefreshIssuerKeysResponse {}
 /// Request for `MemberService.FetchAuditLeaves`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchAuditLeavesRequest {
@@ -750,6 +763,36 @@ pub mod member_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Asks the leader to fetch a trusted issuer's keys soon, because a token named an unknown key.
+        pub async fn refresh_issuer_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RefreshIssuerKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RefreshIssuerKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.member.v1.MemberService/RefreshIssuerKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.member.v1.MemberService",
+                        "RefreshIssuerKeys",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns leaves of an audit log to a node that is missing them.
         pub async fn fetch_audit_leaves(
             &mut self,
@@ -998,6 +1041,14 @@ pub mod member_service_server {
             request: tonic::Request<super::FindAgentRequest>,
         ) -> std::result::Result<
             tonic::Response<super::FindAgentResponse>,
+            tonic::Status,
+        >;
+        /// Asks the leader to fetch a trusted issuer's keys soon, because a token named an unknown key.
+        async fn refresh_issuer_keys(
+            &self,
+            request: tonic::Request<super::RefreshIssuerKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RefreshIssuerKeysResponse>,
             tonic::Status,
         >;
         /// Returns leaves of an audit log to a node that is missing them.
@@ -1534,6 +1585,52 @@ pub mod member_service_server {
                     };
                     Box::pin(fut)
                 }
+                "/chancery.member.v1.MemberService/RefreshIssuerKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct RefreshIssuerKeysSvc<T: MemberService>(pub Arc<T>);
+                    impl<
+                        T: MemberService,
+                    > tonic::server::UnaryService<super::RefreshIssuerKeysRequest>
+                    for RefreshIssuerKeysSvc<T> {
+                        type Response = super::RefreshIssuerKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RefreshIssuerKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MemberService>::refresh_issuer_keys(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RefreshIssuerKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/chancery.member.v1.MemberService/FetchAuditLeaves" => {
                     #[allow(non_camel_case_types)]
                     struct FetchAuditLeavesSvc<T: MemberService>(pub Arc<T>);
@@ -1855,6 +1952,7 @@ impl ::core::fmt::Debug for ForwardRequest {
             .field("caller_certificates", &self.caller_certificates)
             .field("source", &self.source)
             .field("front_end", &self.front_end)
+            .field("bearer_token", &::core::format_args!("<{} bytes>", self.bearer_token.len()))
             .finish()
     }
 }

@@ -1,0 +1,418 @@
+//! Trusted issuers: verifies the JWTs of OpenID Connect providers, CI systems and Kubernetes, and maps their claims to
+//! a user (`docs/spec/authentication.md`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use types::id::AUDIENCE_PREFIX;
+use types::limits::{
+    ID_TOKEN_AGE_MAX, ISSUER_CA_BYTES_MAX, ISSUER_LIST_ITEMS_MAX, ISSUER_SETTING_BYTES_MAX, JWT_LEEWAY,
+    LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, USER_GROUPS_BYTES_MAX, USER_NAME_BYTES_MAX,
+};
+use types::{Authentication, CredentialKind, IssuerName, Millis, Reason, Refusal, Time, UserId};
+
+use crate::JwtKey;
+use crate::attest::{TokenIssuer, claim_values};
+use crate::bundle::jwks;
+use crate::federation::{Endpoint, EndpointProfile};
+use crate::jwt::{HeaderRules, UnverifiedToken, parse_numeric_date};
+
+/// Values of the `amr` claim (RFC 8176) by factor: knowledge, possession and inherence.
+const FACTORS: [&[&str]; 3] =
+    [&["pwd", "pin", "kba"], &["otp", "hwk", "swk", "sms", "tel", "sc"], &["fpt", "face", "iris", "retina", "vbm"]];
+
+/// The claims of a token by name. A single value is a set of one.
+pub type Claims = BTreeMap<String, BTreeSet<String>>;
+
+/// An issuer whose tokens identify users. Nested claims are named by their path, as in `realm_access/roles`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TrustedIssuer {
+    /// The exact value of the `iss` claim.
+    pub url: String,
+    /// The issuer's keys as a JWK set in JSON. Empty until discovery has fetched them.
+    pub keys: String,
+    /// Whether the cluster fetches the keys through OpenID Connect Discovery.
+    pub uses_discovery: bool,
+    /// The CAs of the issuer's HTTPS server, in DER. If empty, the system's CAs are used.
+    pub ca_certificates: Vec<Vec<u8>>,
+    /// The claim that holds the user's name.
+    pub username_claim: String,
+    /// The claim that holds the user's groups.
+    pub groups_claim: String,
+    /// `NAME=VALUE` conditions that a user's token must all meet. A trailing `*` matches any suffix.
+    pub required_claims: Vec<String>,
+    /// The values of the `acr` claim that mean multi-factor authentication.
+    pub mfa_acr_values: Vec<String>,
+    /// How people log in. `None` if they cannot.
+    pub login: Option<LoginSettings>,
+    /// Whether the issuer's JWTs with the cluster's audience are bearer credentials.
+    pub accepts_bearer_jwts: bool,
+    /// The audiences for which agents accept the issuer's JWTs as the end user of a request between services.
+    pub mesh_audiences: Vec<String>,
+    /// The audience of the issuer's security events. `None` if none are accepted.
+    pub signals_audience: Option<String>,
+}
+
+/// How people log in at an issuer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LoginSettings {
+    /// The ID of the public OAuth 2.0 client, which is the audience of ID tokens.
+    pub client_id: String,
+    /// The scopes to request in addition to `openid`.
+    pub scopes: Vec<String>,
+    /// The lifetime of a login.
+    pub ttl: Millis,
+}
+
+/// The user that a verified token identifies.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct VerifiedUser {
+    /// The user.
+    pub user: UserId,
+    /// How the user was authenticated.
+    pub authentication: Authentication,
+    /// All claims. `scope` is split at spaces.
+    pub claims: Claims,
+    /// When the token expires.
+    pub expires: Time,
+    /// The ID of the key that signed the token. Empty if that key has none.
+    pub key_id: String,
+    /// SHA-256 of the token's header and claims. It excludes the signature, which can have several valid forms.
+    pub token_hash: [u8; 32],
+}
+
+/// What a token says about itself. Use it only to choose the keys that verify the token.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UnverifiedJwt {
+    /// The `iss` claim.
+    pub issuer: Option<String>,
+    /// The `sub` claim.
+    pub subject: Option<String>,
+    /// The `exp` claim.
+    pub expires: Option<Time>,
+    /// The `kid` header.
+    pub key_id: Option<String>,
+}
+
+/// Returns the `iss` claim of a user's token or a security event, without verifying anything.
+#[must_use]
+pub fn unverified_issuer(token: &str) -> Option<String> {
+    UnverifiedJwt::parse(token)?.issuer
+}
+
+impl UnverifiedJwt {
+    /// Parses a user's token, a JWT-SVID or a security event. Returns `None` if it is malformed.
+    #[must_use]
+    pub fn parse(token: &str) -> Option<Self> {
+        let parsed = UnverifiedToken::parse(token, HeaderRules::Oidc)
+            .or_else(|_| UnverifiedToken::parse(token, HeaderRules::SecurityEvent))
+            .ok()?;
+        let text = |name: &str| parsed.claims.get(name).and_then(Value::as_str).map(str::to_owned);
+        Some(Self {
+            issuer: text("iss"),
+            subject: text("sub"),
+            expires: parse_numeric_date(parsed.claims.get("exp")),
+            key_id: parsed.key_id.clone(),
+        })
+    }
+}
+
+impl LoginSettings {
+    /// Returns the default settings for a client.
+    #[must_use]
+    pub fn new(client_id: &str) -> Self {
+        Self { client_id: client_id.to_owned(), scopes: Vec::new(), ttl: LOGIN_TTL_DEFAULT }
+    }
+}
+
+impl TrustedIssuer {
+    /// Returns an issuer with the given JWK set and the default claim names. Its tokens are not accepted for any
+    /// purpose yet.
+    #[must_use]
+    pub fn new(url: &str, keys: &str) -> Self {
+        Self {
+            url: url.to_owned(),
+            keys: keys.to_owned(),
+            uses_discovery: false,
+            ca_certificates: Vec::new(),
+            username_claim: "sub".to_owned(),
+            groups_claim: "groups".to_owned(),
+            required_claims: Vec::new(),
+            mfa_acr_values: Vec::new(),
+            login: None,
+            accepts_bearer_jwts: false,
+            mesh_audiences: Vec::new(),
+            signals_audience: None,
+        }
+    }
+
+    /// Validates the configuration.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` or `LimitExceeded` with a description of the problem.
+    pub fn check(&self) -> Result<(), Refusal> {
+        check_setting("url", &self.url)?;
+        check_setting("username_claim", &self.username_claim)?;
+        check_setting("groups_claim", &self.groups_claim)?;
+        check_list("required_claims", &self.required_claims)?;
+        check_list("mfa_acr_values", &self.mfa_acr_values)?;
+        check_list("mesh_audiences", &self.mesh_audiences)?;
+        check_list("signals_audience", self.signals_audience.as_slice())?;
+        self.check_keys()?;
+        self.check_required_claims()?;
+        let mut other_audiences = self.mesh_audiences.iter().chain(self.login.iter().map(|login| &login.client_id));
+        if other_audiences.any(|audience| audience.starts_with(AUDIENCE_PREFIX)) {
+            return invalid("a cluster's audience is reserved for bearer JWTs: use another client ID or mesh audience");
+        }
+        let Some(login) = &self.login else { return Ok(()) };
+        check_setting("client_id", &login.client_id)?;
+        check_list("scopes", &login.scopes)?;
+        if login.scopes.iter().any(|scope| scope.contains(' ')) {
+            return invalid("a scope cannot contain a space: give each scope separately");
+        }
+        if !(LOGIN_TTL_MIN..=LOGIN_TTL_MAX).contains(&login.ttl) {
+            return invalid(format!("`login_ttl` must be between {LOGIN_TTL_MIN} and {LOGIN_TTL_MAX}"));
+        }
+        Ok(())
+    }
+
+    /// Verifies a user's token: its signature, issuer, audience, validity period and required claims. The credential
+    /// kind of the result is [`CredentialKind::Jwt`].
+    ///
+    /// # Errors
+    /// Returns the reason for the rejection. It is meant for the log and must not be sent to the client.
+    pub fn verify_user(
+        &self,
+        name: &IssuerName,
+        token: &str,
+        audiences: &[&str],
+        now: Time,
+    ) -> Result<VerifiedUser, String> {
+        let (token, key_id) = self.verify(token, HeaderRules::Oidc, audiences)?;
+        self.identify(name, &token, key_id, now)
+    }
+
+    /// Verifies the ID token of a login (OpenID Connect Core §3.1.3.7), which must have been issued recently and to the
+    /// login client. The caller must ensure that it is used only once.
+    ///
+    /// # Errors
+    /// Fails like [`Self::verify_user`].
+    pub fn verify_id_token(&self, name: &IssuerName, token: &str, now: Time) -> Result<VerifiedUser, String> {
+        let client_id = self.login.as_ref().ok_or("the issuer allows no logins")?.client_id.as_str();
+        let (token, key_id) = self.verify(token, HeaderRules::IdToken, &[client_id])?;
+        if token.claims.get("azp").is_some_and(|party| party.as_str() != Some(client_id)) {
+            return Err("the token was issued to another client".to_owned());
+        }
+        // Keycloak marks its access tokens with a claim instead of the header.
+        if token.claims.get("typ").and_then(Value::as_str) == Some("Bearer") {
+            return Err("the token is an access token, not an ID token".to_owned());
+        }
+        let issued = parse_numeric_date(token.claims.get("iat")).ok_or("the `iat` claim is missing or invalid")?;
+        if now >= issued.after(ID_TOKEN_AGE_MAX) || now.after(JWT_LEEWAY) < issued {
+            return Err(format!("the token was not issued within the last {ID_TOKEN_AGE_MAX}"));
+        }
+        let mut verified = self.identify(name, &token, key_id, now)?;
+        verified.authentication.kind = CredentialKind::Login;
+        Ok(verified)
+    }
+
+    /// Verifies the type, signature, issuer and audience of a Security Event Token (RFC 8417), and returns its claims.
+    /// Such a token does not expire.
+    ///
+    /// # Errors
+    /// Fails like [`Self::verify_user`].
+    pub fn verify_event(&self, token: &str, audience: &str) -> Result<Map<String, Value>, String> {
+        self.verify(token, HeaderRules::SecurityEvent, &[audience]).map(|(token, _)| token.claims)
+    }
+
+    /// Returns whether fetching the keys again could make a token with this `kid` header valid. A token without one
+    /// could be signed by any new key.
+    #[must_use]
+    pub fn may_discover_key(&self, key_id: Option<&str>) -> bool {
+        self.uses_discovery && !parse_keys(&self.keys).iter().any(|key| Some(key.key_id.as_str()) == key_id)
+    }
+
+    /// Returns whether both configurations map every token to the same user, groups and MFA status.
+    #[must_use]
+    pub fn identifies_users_like(&self, other: &Self) -> bool {
+        self.url == other.url
+            && self.username_claim == other.username_claim
+            && self.groups_claim == other.groups_claim
+            && self.required_claims == other.required_claims
+            && self.mfa_acr_values == other.mfa_acr_values
+    }
+
+    /// Checks everything that does not depend on the time. Returns the token and the ID of the key that signed it.
+    fn verify<'a>(
+        &self,
+        token: &'a str,
+        rules: HeaderRules,
+        audiences: &[&str],
+    ) -> Result<(UnverifiedToken<'a>, String), String> {
+        let token = UnverifiedToken::parse(token, rules).map_err(|_| "the token is malformed or of another type")?;
+        if token.claims.get("iss").and_then(Value::as_str) != Some(self.url.as_str()) {
+            return Err("the token is from another issuer".to_owned());
+        }
+        if !audiences.iter().any(|audience| token.is_for(audience)) {
+            return Err("the token is for another audience".to_owned());
+        }
+        let keys = parse_keys(&self.keys);
+        let key_id = token.signing_key(&keys).ok_or("the token is not signed by a key of its issuer")?.key_id.clone();
+        Ok((token, key_id))
+    }
+
+    /// Checks the validity period and the claims of a token with a valid signature, and maps them to a user.
+    fn identify(
+        &self,
+        name: &IssuerName,
+        token: &UnverifiedToken<'_>,
+        key_id: String,
+        now: Time,
+    ) -> Result<VerifiedUser, String> {
+        let expires = token.check_time(now).map_err(|_| "the token has expired, is not valid yet or has no `exp`")?;
+        // Not every issuer sets the `typ` header of logout tokens and security events.
+        if token.claims.contains_key("events") {
+            return Err("the token reports an event and is not a credential".to_owned());
+        }
+        let mut claims = claim_values(&token.claims);
+        if let Some(scopes) = claims.get_mut("scope") {
+            *scopes = scopes.iter().flat_map(|scope| scope.split_whitespace()).map(str::to_owned).collect();
+        }
+        if let Some(condition) = self.required_claims.iter().find(|condition| !is_met(condition, &claims)) {
+            return Err(format!("the required claim `{condition}` is not met"));
+        }
+        let is_email_unverified = has_value(&claims, "email_verified", "false");
+        if self.username_claim == "email" && is_email_unverified {
+            return Err("the user's email address is not verified".to_owned());
+        }
+        let user = single(&claims, &self.username_claim).and_then(|username| UserId::new(name.clone(), username));
+        let user = user.ok_or_else(|| format!("the `{}` claim is missing or not a valid name", self.username_claim))?;
+        let subject_ids = [single(&claims, "sub"), single(&claims, "email").filter(|_| !is_email_unverified)];
+        let authentication = Authentication {
+            kind: CredentialKind::Jwt,
+            mfa: self.has_mfa(&claims),
+            authenticated_at: parse_numeric_date(token.claims.get("auth_time").or_else(|| token.claims.get("iat"))),
+            external_groups: self.groups(&claims)?,
+            subject_ids: subject_ids.into_iter().flatten().map(str::to_owned).collect(),
+            session_id: single(&claims, "sid").map(str::to_owned),
+            ..Authentication::default()
+        };
+        Ok(VerifiedUser { user, authentication, claims, expires, key_id, token_hash: token.content_hash() })
+    }
+
+    /// Returns the user's groups. An incomplete list is an error, because a policy may forbid something to a group.
+    fn groups(&self, claims: &Claims) -> Result<BTreeSet<String>, String> {
+        // Entra ID replaces a long list by a reference (OpenID Connect Core §5.6.2).
+        if claims.contains_key(&format!("_claim_names/{}", self.groups_claim)) {
+            return Err("the issuer left out the user's groups because there are too many".to_owned());
+        }
+        let groups = claims.get(&self.groups_claim).cloned().unwrap_or_default();
+        if groups.iter().map(String::len).sum::<usize>() > USER_GROUPS_BYTES_MAX {
+            return Err(format!("the names of the user's groups exceed {USER_GROUPS_BYTES_MAX} bytes"));
+        }
+        Ok(groups)
+    }
+
+    fn has_mfa(&self, claims: &Claims) -> bool {
+        let factors = FACTORS.iter().filter(|methods| methods.iter().any(|method| has_value(claims, "amr", method)));
+        has_value(claims, "amr", "mfa")
+            || factors.count() > 1
+            || self.mfa_acr_values.iter().any(|value| has_value(claims, "acr", value))
+    }
+
+    fn check_keys(&self) -> Result<(), Refusal> {
+        if self.ca_certificates.iter().map(Vec::len).sum::<usize>() > ISSUER_CA_BYTES_MAX {
+            let message = format!("an issuer's CA certificates can be at most {ISSUER_CA_BYTES_MAX} bytes");
+            return Err(Refusal::new(Reason::LimitExceeded, message));
+        }
+        let is_root = |der: &Vec<u8>| webpki::anchor_from_trusted_cert(&CertificateDer::from(der.as_slice())).is_ok();
+        if !self.ca_certificates.iter().all(is_root) {
+            return invalid("`ca_certificates` must be DER-encoded CA certificates");
+        }
+        if !self.uses_discovery {
+            if self.keys.is_empty() || TokenIssuer::count_usable_keys(&self.keys)? == 0 {
+                return invalid(
+                    "use discovery, or provide a JWK set with a signing key: RSA with at least 2048 bits, P-256, P-384, \
+                     P-521 or Ed25519",
+                );
+            }
+            return Ok(());
+        }
+        let endpoint = Endpoint { url: self.url.clone(), profile: EndpointProfile::Web };
+        if endpoint.check().is_err() || self.url.contains('?') {
+            return invalid("key discovery requires an https:// issuer URL without a query: provide the keys instead");
+        }
+        Ok(())
+    }
+
+    fn check_required_claims(&self) -> Result<(), Refusal> {
+        let mut restricts_users = false;
+        for condition in &self.required_claims {
+            let parts = condition.split_once('=').map(|(name, value)| (name, value.strip_suffix('*').unwrap_or(value)));
+            let valid = parts.filter(|(name, value)| !name.is_empty() && !value.is_empty() && !value.contains('*'));
+            let Some((name, _)) = valid else {
+                return invalid(format!(
+                    "invalid required claim `{condition}`: use NAME=VALUE or NAME=PREFIX*, as in repository_owner=acme"
+                ));
+            };
+            restricts_users |= !matches!(name, "iss" | "aud");
+        }
+        if self.accepts_bearer_jwts && !restricts_users {
+            return invalid(
+                "bearer JWTs need a required claim other than `iss` and `aud`, such as repository_owner=acme, or \
+                 anyone known to the issuer could authenticate",
+            );
+        }
+        Ok(())
+    }
+}
+
+/// Returns the IDs of the signing keys that are in the JWK set `keys` but not in `other`.
+#[must_use]
+pub fn keys_missing_from(keys: &str, other: &str) -> BTreeSet<String> {
+    let other = parse_keys(other);
+    parse_keys(keys).into_iter().filter(|key| !other.contains(key)).map(|key| key.key_id).collect()
+}
+
+fn parse_keys(keys: &str) -> Vec<JwtKey> {
+    jwks::read_oidc(keys).unwrap_or_default()
+}
+
+fn is_met(condition: &str, claims: &Claims) -> bool {
+    let Some((name, pattern)) = condition.split_once('=') else { return false };
+    match pattern.strip_suffix('*') {
+        Some(prefix) => claims.get(name).is_some_and(|values| values.iter().any(|value| value.starts_with(prefix))),
+        None => has_value(claims, name, pattern),
+    }
+}
+
+fn has_value(claims: &Claims, name: &str, value: &str) -> bool {
+    claims.get(name).is_some_and(|values| values.contains(value))
+}
+
+/// Returns the value of a claim, if it has exactly one that is short enough to store.
+fn single<'a>(claims: &'a Claims, name: &str) -> Option<&'a str> {
+    let value = claims.get(name).filter(|values| values.len() == 1)?.first()?;
+    (value.len() <= USER_NAME_BYTES_MAX).then_some(value.as_str())
+}
+
+fn check_setting(field: &str, value: &str) -> Result<(), Refusal> {
+    if (1..=ISSUER_SETTING_BYTES_MAX).contains(&value.len()) && !value.chars().any(char::is_control) {
+        return Ok(());
+    }
+    invalid(format!("a value of `{field}` must have 1 to {ISSUER_SETTING_BYTES_MAX} bytes and no control characters"))
+}
+
+fn check_list(field: &str, values: &[String]) -> Result<(), Refusal> {
+    if values.len() > ISSUER_LIST_ITEMS_MAX {
+        let message = format!("`{field}` can have at most {ISSUER_LIST_ITEMS_MAX} items");
+        return Err(Refusal::new(Reason::LimitExceeded, message));
+    }
+    values.iter().try_for_each(|value| check_setting(field, value))
+}
+
+fn invalid(message: impl Into<String>) -> Result<(), Refusal> {
+    Err(Refusal::new(Reason::InvalidArgument, message))
+}

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use chancery_client::Address;
 use chancery_client::join_token::JoinToken;
-use serde::Deserialize;
-use types::{AttestorName, ClusterId, SpiffeId, SpkiHash};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use types::{AttestorName, ClusterId, Millis, SpiffeId, SpkiHash};
 
 use crate::common::cache_file::Cache;
 use crate::common::rate_limits::Limits;
@@ -36,6 +37,10 @@ pub struct Config {
     pub kubelet: Option<KubeletConfig>,
     /// The rate limits for workloads.
     pub limits: Limits,
+    /// Authorization of traffic between services.
+    pub mesh: MeshConfig,
+    /// Reporting of the host's posture.
+    pub posture: PostureConfig,
 }
 
 /// The configuration of the services that an agent provides to local workloads.
@@ -51,13 +56,25 @@ pub struct ServeConfig {
     pub cache: Option<Arc<Cache>>,
     /// The rate limits for workloads.
     pub limits: Limits,
+    /// Authorization of traffic between services.
+    pub mesh: MeshConfig,
+    /// Reporting of the host's posture.
+    pub posture: PostureConfig,
 }
 
 impl ServeConfig {
     /// Creates a configuration that serves `socket_path`, without file delivery, kubelet or cache.
     #[must_use]
     pub fn new(socket_path: PathBuf) -> Self {
-        Self { socket_path, deliveries: Vec::new(), kubelet: None, cache: None, limits: Limits::default() }
+        Self {
+            socket_path,
+            deliveries: Vec::new(),
+            kubelet: None,
+            cache: None,
+            limits: Limits::default(),
+            mesh: MeshConfig::default(),
+            posture: PostureConfig::default(),
+        }
     }
 }
 
@@ -120,4 +137,77 @@ pub struct KubeletConfig {
     pub ca_file: PathBuf,
     /// The file with the bearer token. It is read for every request.
     pub token_file: PathBuf,
+}
+
+/// The `[mesh]` table of the agent's configuration.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct MeshConfig {
+    /// Whether the agent receives policies and answers proxies' questions about traffic.
+    pub enabled: bool,
+    /// The absolute path of the forward-auth socket, for proxies that do not speak Envoy's `ext_authz`.
+    pub forward_auth_socket: Option<PathBuf>,
+    /// How long the agent keeps deciding after it last heard from a node that holds its lease.
+    #[serde(deserialize_with = "deserialize_duration")]
+    pub max_outage: Millis,
+}
+
+/// The `[posture]` table of the agent's configuration.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct PostureConfig {
+    /// The directory in which the host's root file system is visible, with its `proc` and `sys`.
+    pub root: PathBuf,
+    /// How often an unchanged posture is reported.
+    #[serde(deserialize_with = "deserialize_duration")]
+    pub interval: Millis,
+}
+
+impl Default for MeshConfig {
+    fn default() -> Self {
+        Self { enabled: false, forward_auth_socket: None, max_outage: Millis::from_hours(1) }
+    }
+}
+
+impl MeshConfig {
+    /// Checks that the settings are consistent.
+    ///
+    /// # Errors
+    /// Returns a message that names the setting.
+    pub fn check(&self) -> Result<(), &'static str> {
+        if self.forward_auth_socket.is_some() && !self.enabled {
+            return Err("`mesh.forward_auth_socket` needs `mesh.enabled = true`");
+        }
+        // A shorter limit would expire between two heartbeats.
+        if self.max_outage < Millis::from_secs(3) {
+            return Err("`mesh.max_outage` must be at least 3s");
+        }
+        Ok(())
+    }
+}
+
+impl Default for PostureConfig {
+    fn default() -> Self {
+        Self { root: "/".into(), interval: Millis::from_secs(5 * 60) }
+    }
+}
+
+impl PostureConfig {
+    /// Checks that the settings are usable on this host.
+    ///
+    /// # Errors
+    /// Returns a message that names the setting.
+    pub fn check(&self) -> Result<(), &'static str> {
+        if !self.root.is_dir() {
+            return Err("`posture.root` must be the directory in which the host's root file system is mounted");
+        }
+        if !(Millis::from_secs(1)..=Millis::from_secs(30 * 60)).contains(&self.interval) {
+            return Err("`posture.interval` must be from 1s to 30m, because a report is stale after an hour");
+        }
+        Ok(())
+    }
+}
+
+fn deserialize_duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Millis, D::Error> {
+    String::deserialize(deserializer)?.parse::<Millis>().map_err(D::Error::custom)
 }

@@ -4,15 +4,16 @@
 //! The agent enrolls once, with a join token or by node attestation, and then authenticates with its own key. It
 //! watches the cluster for registration entries and trust bundles, identifies each caller through the kernel, and
 //! returns the SVIDs of the matching entries. Workload private keys are generated here and sent only to the workload.
-//! The agent makes no policy decisions: entries assign identities, and the cluster signs. See
-//! `docs/spec/workload-api.md` for the guarantees and `docs/operate/agent.md` for operation.
+//! Entries assign identities, and the cluster signs. The agent also reports its host's posture, and can authorize
+//! traffic between services by the cluster's policies. See `docs/spec/workload-api.md` and `docs/spec/mesh.md` for the
+//! guarantees and `docs/operate/agent.md` for operation.
 //!
 //! Start reading at `run.rs`. Each layer imports only the layers listed before it:
 //!
 //! 1. `common`, `error` and `config`.
 //! 2. `attest`: identifies a calling process and derives its selectors.
 //! 3. `upstream`: enrollment, and the connection to the cluster.
-//! 4. `manager`: obtains, renews and caches SVIDs.
+//! 4. `manager`: obtains, renews and caches SVIDs; keeps the mesh policies current; reports posture and traffic.
 //! 5. `endpoints`: the Workload API, SDS, file delivery and health checks.
 //! 6. `run`: starts and stops everything.
 
@@ -32,7 +33,10 @@ mod testkit;
 
 pub use common::cache_file::Cache;
 pub use common::rate_limits::Limits;
-pub use config::{Attestation, Config, Evidence, FileDelivery, KubeletConfig, SOCKET_PATH_DEFAULT, ServeConfig};
+pub use config::{
+    Attestation, Config, Evidence, FileDelivery, KubeletConfig, MeshConfig, PostureConfig, SOCKET_PATH_DEFAULT,
+    ServeConfig,
+};
 pub use endpoints::health::{HealthStatus, check_health};
 pub use error::AgentError;
 pub use run::{run, serve};

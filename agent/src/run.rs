@@ -26,6 +26,8 @@ use crate::error::AgentError;
 use crate::manager::cached_state;
 use crate::manager::cluster_sync::{acknowledge_bundles, watch_cluster};
 use crate::manager::jwt_cache::JwtSvidCache;
+use crate::manager::mesh::{MeshHandle, report_traffic, watch_mesh};
+use crate::manager::posture::report_posture;
 use crate::manager::subscribers::Subscribers;
 use crate::manager::svid_manager::SvidManager;
 use crate::manager::view::View;
@@ -58,7 +60,7 @@ pub async fn serve<U: Upstream>(
     config: ServeConfig,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
-    let ServeConfig { socket_path, deliveries, kubelet, cache, limits } = config;
+    let ServeConfig { socket_path, deliveries, kubelet, cache, limits, mesh: mesh_config, posture } = config;
     peer::check_kernel_support().map_err(AgentError::Kernel)?;
     let limiter = connection_limiter()?;
     let socket =
@@ -79,6 +81,14 @@ pub async fn serve<U: Upstream>(
     tasks.spawn(supervisor.supervise("cluster watch", watch_cluster(Arc::clone(&upstream), events_tx, cache.clone())));
     let manager = SvidManager::new(Arc::clone(&upstream), events, svid_requests, view_tx, cached);
     tasks.spawn(supervisor.supervise("SVID renewal", manager.run()));
+    tasks
+        .spawn(supervisor.supervise("posture reporting", report_posture(Arc::clone(&upstream), posture, view.clone())));
+    let mesh = mesh_config.enabled.then(|| MeshHandle::new(mesh_config.max_outage));
+    if let Some(mesh) = &mesh {
+        tasks.spawn(supervisor.supervise("mesh watch", watch_mesh(Arc::clone(&upstream), mesh.clone())));
+        let reporter = report_traffic(Arc::clone(&upstream), mesh.clone());
+        tasks.spawn(supervisor.supervise("traffic reporting", reporter));
+    }
     let jwt_upstream = Arc::clone(&upstream);
     tasks.spawn(
         supervisor
@@ -99,6 +109,7 @@ pub async fn serve<U: Upstream>(
         mismatches: Arc::default(),
         jwt_limiter,
         rate_limits: Arc::new(RateLimits::new(limits)),
+        mesh,
         shutdown: cancel.clone(),
     };
     for delivery in deliveries {
@@ -151,6 +162,8 @@ async fn run_inner(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Resul
         kubelet: config.kubelet,
         cache: Some(Arc::clone(enrollment.cache())),
         limits: config.limits,
+        mesh: config.mesh,
+        posture: config.posture,
     };
     serve(GrpcUpstream::new(enrollment), serve_config, shutdown).await
 }
@@ -158,7 +171,10 @@ async fn run_inner(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::upstream::{BundleProgress, IssuedCertificate, IssuedJwt, SnapshotStream, UpstreamError, Workload};
+    use crate::upstream::{
+        BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, SnapshotStream, TrafficReport, UpstreamError,
+        Workload,
+    };
 
     struct PanickingUpstream;
 
@@ -172,6 +188,18 @@ mod tests {
         }
 
         async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {
+            std::future::pending().await
+        }
+
+        async fn report_posture(&self, _: &types::Posture) -> Result<(), UpstreamError> {
+            std::future::pending().await
+        }
+
+        async fn watch_mesh(&self) -> Result<MeshStream, UpstreamError> {
+            std::future::pending().await
+        }
+
+        async fn report_traffic(&self, _: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
             std::future::pending().await
         }
 

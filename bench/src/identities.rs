@@ -309,6 +309,8 @@ fn config(dir: &Path, token: &str, deliveries: Vec<FileDelivery>) -> Result<agen
         deliveries,
         kubelet: None,
         limits: agent::Limits::default(),
+        mesh: agent::MeshConfig::default(),
+        posture: agent::PostureConfig::default(),
     })
 }
 

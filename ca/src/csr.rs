@@ -231,8 +231,14 @@ mod tests {
         for name in rsa.into_iter().chain(["p256-sha512", "p384", "p521", "ed25519"]) {
             let mut der = fixture(name);
             let key = &RequestedKey::from_csr(&der).expect(name);
-            let request =
-                crate::SvidSigningRequest { identity, grant: test_ca.grant(), key, serial: serial(), now: NOW };
+            let request = crate::SvidSigningRequest {
+                identity,
+                agent: None,
+                grant: test_ca.grant(),
+                key,
+                serial: serial(),
+                now: NOW,
+            };
             let issued = test_ca.issuer(NOW).issue_svid(&request).expect(name);
             assert_eq!(ParsedCertificate::parse(issued.certificate.der()).expect(name).spki, key.spki_der(), "{name}");
             let chain = [rustls::pki_types::CertificateDer::from(issued.certificate.der())];

@@ -10,7 +10,9 @@ use types::limits::{
     DNS_NAMES_MAX, FEDERATES_WITH_MAX, HINT_BYTES_MAX, SELECTORS_BYTES_MAX, SELECTORS_MAX, SVID_TTL_DEFAULT,
     SVID_TTL_MAX, SVID_TTL_MIN,
 };
-use types::{AgentName, Labels, Millis, NamespaceName, Reason, Refusal, Revision, SpiffeId, Time, TrustDomain};
+use types::{
+    AgentName, Labels, MeshMode, Millis, NamespaceName, Reason, Refusal, Revision, SpiffeId, Time, TrustDomain,
+};
 
 use crate::{DnsName, Pattern, Template, TemplateValues};
 
@@ -58,6 +60,8 @@ pub struct EntrySpec {
     pub labels: Labels,
     /// The foreign trust domains whose bundles the workloads receive.
     pub federates_with: BTreeSet<TrustDomain>,
+    /// If set, the workloads are proxies that may ask their agent about traffic to the entry's SPIFFE ID.
+    pub mesh: Option<MeshMode>,
 }
 
 /// The identity of one workload: an entry with its variables filled in.
@@ -87,6 +91,7 @@ impl EntrySpec {
             expires: None,
             labels: Labels::default(),
             federates_with: BTreeSet::new(),
+            mesh: None,
         }
     }
 
@@ -125,6 +130,7 @@ impl EntrySpec {
             expires: None,
             labels: Labels::default(),
             federates_with: BTreeSet::new(),
+            mesh: None,
         })
     }
 

@@ -18,6 +18,7 @@ pub mod issuer;
 pub mod jwt;
 pub mod keys;
 pub mod lint;
+pub mod mesh;
 mod parsed;
 mod profile;
 pub mod revocation;
@@ -42,7 +43,7 @@ pub use error::CaError;
 pub use federation::{Endpoint, EndpointProfile};
 pub use issue::{
     ApiRootIssuer, HostSigningRequest, IssueError, IssuedCertificate, Issuer, NodeSigningRequest, Purpose,
-    SvidSigningRequest, endpoint_id, generate_api_root, generate_authority, server_id,
+    SvidSigningRequest, delivering_agent, endpoint_id, generate_api_root, generate_authority, server_id,
 };
 pub use jwt::{IssuedJwt, JwtRefusal, JwtSigningRequest, JwtSvid};
 pub use keys::{RcgenKey, spki_hash, spki_hash_of_cert};

@@ -20,6 +20,14 @@ pub(crate) mod usage {
     pub(crate) const CRL_SIGN: u16 = 1 << 6;
 }
 
+/// Subject attribute types (RFC 5280 appendix A.1), as the content bytes of their OIDs.
+pub(crate) mod attribute {
+    /// 2.5.4.3.
+    pub(crate) const COMMON_NAME: &[u8] = &[0x55, 4, 3];
+    /// 2.5.4.46.
+    pub(crate) const DN_QUALIFIER: &[u8] = &[0x55, 4, 46];
+}
+
 /// Returns the modulus and exponent of a certificate's RSA key, big-endian and without leading zeros. Returns `None`
 /// for other key types.
 pub(crate) fn rsa_numbers(der: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
@@ -97,8 +105,9 @@ pub(crate) struct ParsedCertificate {
     pub(crate) issuer: Vec<u8>,
     pub(crate) subject: Vec<u8>,
     pub(crate) subject_is_empty: bool,
-    /// The common name, if it is the only attribute of the subject.
-    pub(crate) sole_common_name: Option<String>,
+    /// The attributes of the subject in order, each with the content bytes of its OID. A value that is not text is
+    /// empty.
+    pub(crate) subject_attributes: Vec<(Vec<u8>, String)>,
     /// Whether the subject has an X.520 serialNumber attribute. This is unrelated to the certificate's serial number.
     pub(crate) subject_has_serial_number: bool,
     pub(crate) not_before: Time,
@@ -141,9 +150,9 @@ impl ParsedCertificate {
             issuer: tbs.issuer.as_raw().to_vec(),
             subject: tbs.subject.as_raw().to_vec(),
             subject_is_empty: tbs.subject.iter().next().is_none(),
-            sole_common_name: (tbs.subject.iter_common_name().next())
-                .filter(|_| tbs.subject.iter_attributes().count() == 1)
-                .and_then(|name| name.as_str().ok().map(str::to_owned)),
+            subject_attributes: (tbs.subject.iter_attributes())
+                .map(|item| (item.attr_type().as_bytes().to_vec(), item.as_str().unwrap_or_default().to_owned()))
+                .collect(),
             subject_has_serial_number: tbs.subject.iter_by_oid(&OID_X509_SERIALNUMBER).next().is_some(),
             not_before: time_from_seconds(tbs.validity.not_before.timestamp()),
             not_after: time_from_seconds(tbs.validity.not_after.timestamp()),

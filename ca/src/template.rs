@@ -109,10 +109,17 @@ impl Template {
         if !self.0.contains('{') {
             return self.0 == id;
         }
+        self.values_in(id).is_some()
+    }
+
+    /// Returns the values with which filling in the template produces `id`, if there are any.
+    #[must_use]
+    pub fn values_in(&self, id: &str) -> Option<TemplateValues> {
         let mut values = TemplateValues::default();
         let (parts, id_parts) = (self.0.split('/'), id.split('/'));
-        parts.clone().count() == id_parts.clone().count()
-            && parts.zip(id_parts).all(|(part, text)| Self(part.to_owned()).matches(text, &mut values))
+        let is_match = parts.clone().count() == id_parts.clone().count()
+            && parts.zip(id_parts).all(|(part, text)| Self(part.to_owned()).matches(text, &mut values));
+        is_match.then_some(values)
     }
 
     /// Returns the text with each variable replaced by its value.

@@ -65,7 +65,8 @@ impl TestCa {
     pub(crate) fn issue(&self, workload: &P256Signer) -> IssuedCertificate {
         let identity = &sole_identity(&self.entry(&[], SVID_TTL_DEFAULT));
         let key = &requested_key(workload);
-        let request = SvidSigningRequest { identity, grant: self.grant(), key, serial: serial(), now: NOW };
+        let request =
+            SvidSigningRequest { identity, agent: None, grant: self.grant(), key, serial: serial(), now: NOW };
         self.issuer(NOW).issue_svid(&request).expect("SVID is issued")
     }
 

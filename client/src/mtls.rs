@@ -164,8 +164,14 @@ mod tests {
             let request = ca::certificate_request(&key).expect("create CSR");
             let requested = RequestedKey::from_csr(&request).expect("valid CSR");
             let identity = entry.identity(&TemplateValues::default()).expect("should be present");
-            let request_to_sign =
-                SvidSigningRequest { identity: &identity, grant, key: &requested, serial: serial(), now: clock::now() };
+            let request_to_sign = SvidSigningRequest {
+                identity: &identity,
+                agent: None,
+                grant,
+                key: &requested,
+                serial: serial(),
+                now: clock::now(),
+            };
             let issued = Issuer::new(authority, signer, clock::now())
                 .expect("signs")
                 .issue_svid(&request_to_sign)

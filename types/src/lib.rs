@@ -12,6 +12,7 @@ pub mod id;
 pub mod labels;
 pub mod limits;
 pub mod member;
+pub mod mesh_mode;
 pub mod name;
 pub mod posture;
 pub mod principal;
@@ -31,6 +32,7 @@ pub use front_end::FrontEnd;
 pub use id::{ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, TokenId};
 pub use labels::Labels;
 pub use member::Member;
+pub use mesh_mode::MeshMode;
 pub use name::{
     AgentName, AliasName, AttestorName, EntryName, GroupName, IssuerName, KeyName, NameError, NamespaceName,
     OperatorName, PolicyName,

@@ -617,5 +617,24 @@ pub const SECURITY_EVENT_SKEW_MAX: Millis = Millis::from_secs(30);
 
 /// Age after which a posture report is stale. Policies then see no posture.
 pub const POSTURE_AGE_MAX: Millis = Millis::from_hours(1);
+/// Maximum length of each text in a posture report.
+pub const POSTURE_TEXT_BYTES_MAX: usize = 64;
+/// Minimum time between a stored posture report and a different one from the same agent.
+pub const POSTURE_CHANGE_INTERVAL_MIN: Millis = Millis::from_secs(2);
+/// Minimum time between a stored posture report and an equal one. An earlier one is accepted but not stored.
+pub const POSTURE_REFRESH_INTERVAL_MIN: Millis = Millis::from_secs(30);
 
 // Traffic between services.
+
+/// Time without a heartbeat after which an agent opens its `WatchMesh` stream again.
+pub const MESH_HEARTBEAT_TIMEOUT: Millis = Millis::from_secs(5);
+/// Maximum size of one `WatchMesh` update, which may span many messages.
+pub const MESH_UPDATE_BYTES_MAX: usize = 1_024 * 1_024 * 1_024;
+/// Maximum number of records in one traffic report.
+pub const TRAFFIC_RECORDS_MAX: usize = 128;
+/// Maximum length of the path and of the reason in a traffic record. Longer ones are truncated.
+pub const TRAFFIC_TEXT_BYTES_MAX: usize = 256;
+/// Maximum length of the HTTP method in a traffic record. A longer one is truncated.
+pub const TRAFFIC_METHOD_BYTES_MAX: usize = 32;
+/// How long after its deletion an agent may still report traffic for a mesh entry.
+pub const TRAFFIC_GRACE_PERIOD: Millis = Millis::from_secs(5 * 60);

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Time;
+use crate::limits::POSTURE_TEXT_BYTES_MAX;
+use crate::{Reason, Refusal, Time};
 
 /// The state of a host, as its agent reports it. Nothing verifies the report.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
@@ -40,6 +41,23 @@ pub enum RiskLevel {
     Medium,
     /// The principal is probably compromised.
     High,
+}
+
+impl Posture {
+    /// Checks the texts of a report.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if one is too long or has anything but printable ASCII without spaces.
+    pub fn check(&self) -> Result<(), Refusal> {
+        let is_valid =
+            |text: &String| text.len() <= POSTURE_TEXT_BYTES_MAX && text.bytes().all(|b| b.is_ascii_graphic());
+        if [&self.os, &self.os_version, &self.kernel_version].into_iter().all(is_valid) {
+            return Ok(());
+        }
+        let message =
+            format!("each text in a posture must be at most {POSTURE_TEXT_BYTES_MAX} ASCII characters, without spaces");
+        Err(Refusal::new(Reason::InvalidArgument, message))
+    }
 }
 
 impl RiskLevel {

@@ -1,6 +1,6 @@
-//! The wall clock of the host, which the agent uses to check certificate validity.
+//! The host's clocks: the wall clock for certificate validity, and the uptime for the length of an outage.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use types::Time;
 
@@ -8,4 +8,9 @@ use types::Time;
 pub(crate) fn now() -> Time {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Returns the time since the host booted. Unlike `Instant` it includes suspend, and unlike [`now`] it cannot be set.
+pub(crate) fn uptime() -> Duration {
+    Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Boottime)).unwrap_or_default()
 }

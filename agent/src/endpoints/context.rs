@@ -13,6 +13,7 @@ use crate::common::uid_limiter::UidLimiter;
 use crate::endpoints::matching::{MatchedEntry, match_entries};
 use crate::endpoints::mismatch_log::MismatchLog;
 use crate::endpoints::status::{attest_error_status, rate_limited, retry_later};
+use crate::manager::mesh::MeshHandle;
 use crate::manager::subscribers::Subscribers;
 use crate::manager::svid_manager::WorkloadSet;
 use crate::manager::view::View;
@@ -28,6 +29,8 @@ pub(crate) struct WorkloadContext {
     /// Limits concurrent JWT-SVID calls per uid.
     pub(crate) jwt_limiter: Arc<UidLimiter>,
     pub(crate) rate_limits: Arc<RateLimits>,
+    /// `None` unless the mesh is enabled.
+    pub(crate) mesh: Option<MeshHandle>,
     /// Canceled when the agent stops, which closes all streams so that clients reconnect.
     pub(crate) shutdown: CancellationToken,
 }

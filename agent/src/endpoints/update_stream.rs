@@ -183,6 +183,7 @@ mod tests {
             attestor: ProcessAttestor::new(None),
             mismatches: Arc::default(),
             rate_limits: Arc::default(),
+            mesh: None,
             jwt_limiter: Arc::new(crate::common::uid_limiter::UidLimiter::new(1)),
             shutdown: tokio_util::sync::CancellationToken::new(),
         };

@@ -251,7 +251,9 @@ mod tests {
     use types::TrustDomain;
 
     use super::*;
-    use crate::upstream::{BundleProgress, IssuedCertificate, IssuedJwt, SnapshotStream, Trust};
+    use crate::upstream::{
+        BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, SnapshotStream, TrafficReport, Trust,
+    };
 
     struct UnresponsiveUpstream;
 
@@ -263,6 +265,15 @@ mod tests {
             std::future::pending().await
         }
         async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {
+            std::future::pending().await
+        }
+        async fn report_posture(&self, _: &types::Posture) -> Result<(), UpstreamError> {
+            std::future::pending().await
+        }
+        async fn watch_mesh(&self) -> Result<MeshStream, UpstreamError> {
+            std::future::pending().await
+        }
+        async fn report_traffic(&self, _: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
             std::future::pending().await
         }
         async fn acknowledge(&self, _: BundleProgress) -> Result<(), UpstreamError> {

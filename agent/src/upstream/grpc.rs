@@ -3,14 +3,18 @@
 
 use chancery_client::{Client, Error};
 use futures::StreamExt;
+use proto::access::v1::{ReportPostureRequest, WatchMeshRequest};
 use proto::ca::v1::{AckBundleRequest, IssueJwtSvidRequest, IssueX509SvidRequest, WatchRequest};
 use tokio::sync::RwLock;
-use types::Reason;
+use types::limits::MESH_HEARTBEAT_TIMEOUT;
+use types::{Posture, Reason};
 
 use crate::upstream::enroll::Enrollment;
+use crate::upstream::mesh::MeshUpdateBuilder;
 use crate::upstream::wire;
 use crate::upstream::{
-    BundleProgress, IssuedCertificate, IssuedJwt, SnapshotStream, Upstream, UpstreamError, Workload,
+    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, SnapshotStream, TrafficReport, Upstream, UpstreamError,
+    Workload,
 };
 
 /// An enrolled agent's gRPC connection to the cluster.
@@ -104,6 +108,46 @@ impl Upstream for GrpcUpstream {
         let request = AckBundleRequest { sequence, replacement_pending: !replaced, request_id };
         let response = self.client().await.agents().ack_bundle(request).await;
         response.map(drop).map_err(|error| to_upstream_error(&error))
+    }
+
+    async fn report_posture(&self, posture: &Posture) -> Result<(), UpstreamError> {
+        let Posture { os, os_version, kernel_version, disk_encrypted, secure_boot } = posture.clone();
+        let posture = Some(proto::ca::v1::Posture { os, os_version, kernel_version, disk_encrypted, secure_boot });
+        let request = ReportPostureRequest { posture, request_id: chancery_client::api::request_id() };
+        let response = self.client().await.mesh().report_posture(request).await;
+        response.map(drop).map_err(|error| to_upstream_error(&error))
+    }
+
+    async fn watch_mesh(&self) -> Result<MeshStream, UpstreamError> {
+        // A node without a lease refuses the call, so the client moves on to another node.
+        let stream = self.client().await.mesh().watch(WatchMeshRequest {}).await;
+        let stream = stream.map_err(|error| to_upstream_error(&error))?;
+        let updates = futures::stream::try_unfold(stream, |mut stream| async move {
+            let mut builder = MeshUpdateBuilder::default();
+            loop {
+                let Ok(message) = tokio::time::timeout(MESH_HEARTBEAT_TIMEOUT.to_std(), stream.next()).await else {
+                    return Err(UpstreamError::Unavailable("the node has stopped sending heartbeats".to_owned()));
+                };
+                let Some(message) = message.map_err(|error| to_upstream_error(&error))? else { return Ok(None) };
+                if let Some(update) = builder.apply(message)? {
+                    return Ok(Some((update, stream)));
+                }
+            }
+        });
+        Ok(updates.boxed())
+    }
+
+    async fn report_traffic(&self, report: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
+        let response = self.client().await.mesh().report_traffic(report.to_wire()).await;
+        let response = response.map_err(|error| to_upstream_error(&error))?;
+        if response.rejected_count > 0 {
+            let records = response.rejected_count;
+            tracing::warn!(
+                records,
+                "the cluster discarded traffic records of entries that this agent no longer serves"
+            );
+        }
+        Ok(response.deferred.into_iter().map(|position| position as usize).collect())
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod enroll;
 pub(crate) mod grpc;
+pub(crate) mod mesh;
 mod node_attestation;
 mod snapshot;
 mod trust;
@@ -13,8 +14,9 @@ pub(crate) mod wire;
 use std::future::Future;
 
 use futures::stream::BoxStream;
-use types::{Refusal, Time};
+use types::{Posture, Refusal, Time};
 
+pub use self::mesh::{MeshUpdate, TrafficOutcome, TrafficRecord, TrafficReport};
 pub use self::snapshot::{Registration, Snapshot, Workload};
 pub use self::trust::{Trust, TrustPolicy};
 
@@ -71,6 +73,9 @@ pub enum UpstreamError {
 /// A stream of snapshots. An error ends the stream, and the agent then starts a new watch.
 pub type SnapshotStream = BoxStream<'static, Result<Snapshot, UpstreamError>>;
 
+/// A stream of mesh updates, of which the first replaces all earlier data. An error ends the stream.
+pub type MeshStream = BoxStream<'static, Result<MeshUpdate, UpstreamError>>;
+
 /// The cluster operations that the agent needs.
 pub trait Upstream: Send + Sync + 'static {
     /// Streams the full state, once immediately and again after every change.
@@ -92,4 +97,13 @@ pub trait Upstream: Send + Sync + 'static {
 
     /// Reports the delivery progress of a bundle.
     fn acknowledge(&self, progress: BundleProgress) -> impl Future<Output = Result<(), UpstreamError>> + Send;
+
+    /// Reports the posture of this host.
+    fn report_posture(&self, posture: &Posture) -> impl Future<Output = Result<(), UpstreamError>> + Send;
+
+    /// Streams the data for authorizing traffic, its changes, and heartbeats. The stream fails if the node goes silent.
+    fn watch_mesh(&self) -> impl Future<Output = Result<MeshStream, UpstreamError>> + Send;
+
+    /// Reports decisions about traffic. Returns the positions of the records that must be sent again later.
+    fn report_traffic(&self, report: &TrafficReport) -> impl Future<Output = Result<Vec<usize>, UpstreamError>> + Send;
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ca::{Bundle, EntrySpec, Identity, Pattern, Selector, TemplateValues};
-use types::Time;
+use types::{MeshMode, Time};
 
 use crate::attest::AttestOptions;
 use crate::upstream::trust::{Trust, TrustPolicy};
@@ -47,6 +47,14 @@ pub struct Snapshot {
     /// Selectors from node attestation, which apply to every process on this host.
     node_selectors: BTreeSet<Selector>,
     attest_options: AttestOptions,
+}
+
+impl Registration {
+    /// Returns how traffic to the entry's SPIFFE ID is decided, or `None` if its processes may not ask about traffic.
+    #[must_use]
+    pub const fn mesh(&self) -> Option<MeshMode> {
+        self.spec.mesh
+    }
 }
 
 impl Snapshot {

@@ -15,7 +15,7 @@ use ca::{Bundle, EntrySpec, JwtKey, Parent, Pattern, Revocation, RevocationTarge
 use prost_types::Timestamp;
 use proto::ca::v1::{self as wire, IssueJwtSvidResponse, IssueX509SvidResponse, WatchResponse};
 use types::limits::{AUTHORITY_LIFETIME, BUNDLE_REFRESH_HINT, SVID_TTL_DEFAULT};
-use types::{Labels, Millis, NamespaceName, Refusal, Time, TrustDomain};
+use types::{Labels, MeshMode, Millis, NamespaceName, Refusal, Time, TrustDomain};
 
 use crate::upstream::{IssuedCertificate, IssuedJwt, Registration, Snapshot, Trust, TrustPolicy, UpstreamError};
 
@@ -151,7 +151,7 @@ fn parse_expiry(expire_time: Option<Timestamp>) -> Result<Time, UpstreamError> {
     Ok(expires.min(crate::common::clock::now().after(AUTHORITY_LIFETIME)))
 }
 
-fn invalid_response(reason: &str) -> UpstreamError {
+pub(super) fn invalid_response(reason: &str) -> UpstreamError {
     UpstreamError::InvalidResponse(reason.to_owned())
 }
 
@@ -173,7 +173,14 @@ fn parse_local_trust(message: wire::Bundle) -> Result<Trust, UpstreamError> {
 fn parse_entry(entry: wire::Entry) -> Result<Registration, Refusal> {
     let from_timestamp = |timestamp: Timestamp| to_time(timestamp.seconds, timestamp.nanos);
     let ttl = entry.svid_ttl.and_then(|ttl| to_millis(ttl.seconds, ttl.nanos));
+    let mesh = match wire::MeshMode::try_from(entry.mesh) {
+        Ok(wire::MeshMode::Unspecified) => None,
+        Ok(wire::MeshMode::Monitor) => Some(MeshMode::Monitor),
+        // A mode from a later Chancery version must not weaken enforcement.
+        Ok(wire::MeshMode::Enforce) | Err(_) => Some(MeshMode::Enforce),
+    };
     let spec = EntrySpec {
+        mesh,
         spiffe_id: Template::parse(&entry.spiffe_id)?,
         // The cluster sends only registration entries that this agent may serve, so the entry's parent agent is
         // irrelevant here.
@@ -198,7 +205,7 @@ fn to_time(seconds: i64, nanos: i32) -> Option<Time> {
     to_millis(seconds, nanos).map(|millis| Time(millis.0))
 }
 
-fn to_millis(seconds: i64, nanos: i32) -> Option<Millis> {
+pub(super) fn to_millis(seconds: i64, nanos: i32) -> Option<Millis> {
     let (seconds, nanos) = (u64::try_from(seconds).ok()?, u64::try_from(nanos).ok()?);
     Some(Millis(seconds.saturating_mul(1_000).saturating_add(nanos / 1_000_000)))
 }

@@ -16,11 +16,11 @@ use rcgen::{
     KeyIdMethod, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
 };
 use types::limits::{AUTHORITY_LIFETIME, DNS_NAMES_MAX, SVID_BACKDATE, SVID_TTL_MAX};
-use types::{Millis, NodeId, Reason, Refusal, SpiffeId, SpkiHash, Time, TrustDomain};
+use types::{AgentName, Millis, NodeId, Reason, Refusal, SpiffeId, SpkiHash, Time, TrustDomain};
 
 use crate::keys::RcgenKey;
 use crate::lint::{self, ExpectedHost, ExpectedNode, ExpectedSvid, LintedCertificate};
-use crate::parsed::ParsedCertificate;
+use crate::parsed::{ParsedCertificate, attribute};
 use crate::profile::common_name;
 use crate::{
     Authority, AuthorityState, CaError, DnsName, Identity, RequestedKey, Serial,
@@ -35,6 +35,9 @@ pub use api_root::{ApiRootIssuer, generate_api_root};
 const SIGNATURES_PER_CHECK: u8 = 32;
 /// OID of the X.520 serialNumber attribute.
 const SERIAL_NUMBER_OID: &[u64] = &[2, 5, 4, 5];
+/// OID of the X.520 dnQualifier attribute, which names an SVID's agent. Unlike O and OU, other software does not map it
+/// to groups or privileges.
+const DN_QUALIFIER_OID: &[u64] = &[2, 5, 4, 46];
 
 /// The reason why issuance failed.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +68,8 @@ pub struct IssuedCertificate {
 pub struct SvidSigningRequest<'a> {
     /// The workload's identity.
     pub identity: &'a Identity,
+    /// The authenticated agent that requested the SVID, if an agent did.
+    pub agent: Option<&'a AgentName>,
     /// The names that the registration entry's namespace currently owns. It may own fewer now than when the entry was
     /// created.
     pub grant: NamespaceGrant<'a>,
@@ -198,7 +203,7 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
     /// Returns `OutsideNamespace` if the namespace no longer owns the entry's names, `NotFound` if the entry has
     /// expired, or an internal error if the lint fails.
     pub fn issue_svid(&self, request: &SvidSigningRequest<'_>) -> Result<IssuedCertificate, IssueError> {
-        let SvidSigningRequest { identity, grant, key, serial, now } = *request;
+        let SvidSigningRequest { identity, agent, grant, key, serial, now } = *request;
         grant.check_id(&identity.spiffe_id)?;
         grant.check_dns_names(&identity.dns_names)?;
         let entry_expiry = identity.expires.map_or(Time::NEVER, truncate_to_seconds);
@@ -212,13 +217,25 @@ impl<S: Deref<Target = P256Signer>> Issuer<S> {
         for name in &identity.dns_names {
             params.subject_alt_names.push(SanType::DnsName(ia5(name.as_str())?));
         }
+        if let Some(agent) = agent {
+            let name = rcgen::string::PrintableString::try_from(agent.as_str()).map_err(CaError::from)?;
+            let qualifier = DnType::CustomDnType(DN_QUALIFIER_OID.to_vec());
+            params.distinguished_name.push(qualifier, DnValue::PrintableString(name));
+        }
         if let Some(name) = common_name(&identity.dns_names) {
             params.distinguished_name.push(DnType::CommonName, name);
         }
         let der = key.certify(params, &self.rcgen)?;
         let verify_signature = serial.as_bytes().first().is_some_and(|random| random % SIGNATURES_PER_CHECK == 0);
-        let expected =
-            ExpectedSvid { spki: key.spki_der(), identity, grant, issuer: &self.certificate, now, verify_signature };
+        let expected = ExpectedSvid {
+            spki: key.spki_der(),
+            identity,
+            agent,
+            grant,
+            issuer: &self.certificate,
+            now,
+            verify_signature,
+        };
         let certificate = lint::lint_svid(der, &expected).map_err(CaError::Lint)?;
         Ok(IssuedCertificate { certificate, serial, not_before, not_after })
     }
@@ -354,6 +371,15 @@ pub fn endpoint_id(trust_domain: &TrustDomain) -> Result<SpiffeId, CaError> {
 /// Returns an error if the trust domain's name is too long to add a path.
 pub fn server_id(trust_domain: &TrustDomain) -> Result<SpiffeId, CaError> {
     trust_domain.workload("/chancery/server").map_err(|error| CaError::Encode(error.to_string()))
+}
+
+/// Returns the agent to which an X.509-SVID was issued. This only parses the certificate: the caller must have verified
+/// that an authority of the cluster's own trust domain signed it.
+#[must_use]
+pub fn delivering_agent(leaf_der: &[u8]) -> Option<AgentName> {
+    let attributes = ParsedCertificate::parse(leaf_der).ok()?.subject_attributes;
+    let (_, name) = attributes.iter().find(|(oid, _)| oid.as_slice() == attribute::DN_QUALIFIER)?;
+    AgentName::parse(name).ok()
 }
 
 /// Builds an authority's subject name, which the serialNumber attribute makes unique. Path building looks up issuers by

@@ -43,10 +43,30 @@ fn svid_without_common_name_has_empty_subject() {
     let too_long = format!("{}.pay.example", "a".repeat(53));
     for dns_names in [&[][..], &[too_long.as_str(), "api.pay.example"]] {
         let identity = &sole_identity(&test_ca.entry(dns_names, SVID_TTL_MAX));
-        let request = SvidSigningRequest { identity, grant: test_ca.grant(), key, serial: serial(), now: NOW };
+        let request =
+            SvidSigningRequest { identity, agent: None, grant: test_ca.grant(), key, serial: serial(), now: NOW };
         let issued = test_ca.issuer(NOW).issue_svid(&request).expect("issues");
         let parsed = ParsedCertificate::parse(issued.certificate.der()).expect("reads");
         assert!(parsed.subject_is_empty && parsed.alt_names.is_some_and(|names| names.critical));
+    }
+}
+
+#[test]
+fn svid_names_its_agent_and_ignores_the_csr() {
+    let (test_ca, workload) = (TestCa::new("example.org"), P256Signer::generate());
+    let mut params = CertificateParams::default();
+    let forged = DnValue::PrintableString("trusted-host".try_into().expect("printable"));
+    params.distinguished_name.push(DnType::CustomDnType(DN_QUALIFIER_OID.to_vec()), forged);
+    let csr = params.serialize_request(&RcgenKey::new(&workload)).expect("encodes");
+    let key = &RequestedKey::from_csr(csr.der()).expect("valid CSR");
+    let host = AgentName::parse("host-1").expect("valid name");
+    for (agent, dns_names) in [(Some(&host), &[][..]), (Some(&host), &["api.pay.example"]), (None, &[])] {
+        let identity = &sole_identity(&test_ca.entry(dns_names, SVID_TTL_DEFAULT));
+        let request = SvidSigningRequest { identity, agent, grant: test_ca.grant(), key, serial: serial(), now: NOW };
+        let issued = test_ca.issuer(NOW).issue_svid(&request).expect("issues");
+        assert_eq!(delivering_agent(issued.certificate.der()).as_ref(), agent);
+        let parsed = ParsedCertificate::parse(issued.certificate.der()).expect("reads");
+        assert_eq!(parsed.alt_names.map(|names| names.critical), Some(agent.is_none()));
     }
 }
 
@@ -221,7 +241,7 @@ fn issue_svid(
 ) -> Result<IssuedCertificate, IssueError> {
     let key = &requested_key(workload);
     let identity = &sole_identity(entry);
-    let request = SvidSigningRequest { identity, grant: test_ca.grant(), key, serial: serial(), now };
+    let request = SvidSigningRequest { identity, agent: None, grant: test_ca.grant(), key, serial: serial(), now };
     Issuer::new(&test_ca.authority, &test_ca.signer, now)?.issue_svid(&request)
 }
 

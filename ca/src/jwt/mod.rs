@@ -11,18 +11,23 @@ use serde_json::{Map, Value, json};
 use types::limits::{
     AUDIENCE_BYTES_MAX, AUDIENCES_MAX, ISSUER_KEYS_TRIED_MAX, JWT_BYTES_MAX, JWT_LEEWAY, JWT_SVID_TTL,
 };
-use types::{Reason, Refusal, SpiffeId, Time};
+use types::{AgentName, Reason, Refusal, SpiffeId, Time};
 
 use crate::authority::Authority;
 use crate::issue::IssueError;
 use crate::issue::check_can_sign;
 use crate::{Bundle, CaError, Identity, JwtKey, NamespaceGrant, Serial};
 
+/// The private claim that names the agent to which a JWT-SVID was issued.
+const AGENT_CLAIM: &str = "chancery_agent";
+
 /// A request to issue a JWT-SVID.
 #[derive(Clone, Copy, Debug)]
 pub struct JwtSigningRequest<'a> {
     /// The workload's identity.
     pub identity: &'a Identity,
+    /// The authenticated agent that requested the SVID, if an agent did.
+    pub agent: Option<&'a AgentName>,
     /// The names that the entry's namespace currently owns.
     pub grant: NamespaceGrant<'a>,
     /// The intended audiences. At least one is required.
@@ -63,6 +68,12 @@ impl JwtSvid {
     #[must_use]
     pub fn serial(&self) -> Option<Serial> {
         self.claims.get("jti").and_then(Value::as_str).and_then(Serial::from_hex)
+    }
+
+    /// Returns the agent to which the token was issued. Use it only for a token of the cluster's own trust domain.
+    #[must_use]
+    pub fn agent(&self) -> Option<AgentName> {
+        AgentName::parse(self.claims.get(AGENT_CLAIM)?.as_str()?).ok()
     }
 }
 
@@ -107,7 +118,7 @@ pub fn issue(
     signer: &P256Signer,
     request: &JwtSigningRequest<'_>,
 ) -> Result<IssuedJwt, IssueError> {
-    let JwtSigningRequest { identity, grant, audience, issuer, serial, now } = *request;
+    let JwtSigningRequest { identity, agent, grant, audience, issuer, serial, now } = *request;
     check_can_sign(authority, now)?;
     if signer.public_point() != authority.jwt_key {
         return Err(CaError::KeyMismatch.into());
@@ -130,6 +141,9 @@ pub fn issue(
     });
     if let (Some(issuer), Some(claims)) = (issuer, claims.as_object_mut()) {
         claims.insert("iss".to_owned(), Value::from(issuer));
+    }
+    if let (Some(agent), Some(claims)) = (agent, claims.as_object_mut()) {
+        claims.insert(AGENT_CLAIM.to_owned(), Value::from(agent.as_str()));
     }
     let signing_input = format!("{}.{}", encode(&header), encode(&claims));
     let signature = URL_SAFE_NO_PAD.encode(jws::sign_es256(signer, signing_input.as_bytes()));

@@ -12,7 +12,8 @@ fn issue_token(test_ca: &TestCa, audience: &[&str], now: Time) -> Result<IssuedJ
     let audience: Vec<String> = audience.iter().map(|value| (*value).to_owned()).collect();
     let serial = Serial::for_svid([1; 32], 7, &types::SpkiHash([2; 32]));
     let issuer = Some("https://id.example.org");
-    let request = JwtSigningRequest { identity, grant: test_ca.grant(), audience: &audience, issuer, serial, now };
+    let request =
+        JwtSigningRequest { identity, agent: None, grant: test_ca.grant(), audience: &audience, issuer, serial, now };
     issue(&test_ca.authority, &test_ca.jwt_signer, &request)
 }
 

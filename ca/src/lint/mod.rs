@@ -11,12 +11,12 @@
 use std::net::IpAddr;
 
 use types::limits::{AUTHORITY_LIFETIME, SPIFFE_ID_BYTES_MAX, SVID_BACKDATE, SVID_TTL_MAX};
-use types::{Millis, SpiffeId, SpkiHash, Time, TrustDomain};
+use types::{AgentName, Millis, SpiffeId, SpkiHash, Time, TrustDomain};
 
 use crate::dns::DnsName;
 use crate::entry::{Identity, NamespaceGrant};
 use crate::keys::{key_identifier, spki_hash};
-use crate::parsed::{AltNames, KeyKind, ParsedCertificate, usage};
+use crate::parsed::{AltNames, KeyKind, ParsedCertificate, attribute, usage};
 use crate::profile::{Purpose, common_name};
 
 /// A DER certificate that has passed the lint.
@@ -68,6 +68,7 @@ pub struct AuthorityInfo {
 pub(crate) struct ExpectedSvid<'a> {
     pub(crate) spki: &'a [u8],
     pub(crate) identity: &'a Identity,
+    pub(crate) agent: Option<&'a AgentName>,
     pub(crate) grant: NamespaceGrant<'a>,
     pub(crate) issuer: &'a ParsedCertificate,
     pub(crate) now: Time,
@@ -148,17 +149,20 @@ pub(crate) fn lint_authority(der: Vec<u8>, trust_domain: &TrustDomain) -> Result
 
 /// Lints a newly issued X.509-SVID.
 pub(crate) fn lint_svid(der: Vec<u8>, expected: &ExpectedSvid<'_>) -> Result<LintedCertificate, LintFailure> {
-    let ExpectedSvid { spki, identity, grant, issuer, now, verify_signature } = expected;
+    let ExpectedSvid { spki, identity, agent, grant, issuer, now, verify_signature } = expected;
     let cert = parse(&der)?;
     check_leaf(&cert, issuer, spki)?;
     if *verify_signature {
         check_signature(&cert, issuer)?;
     }
-    let subject_matches = match common_name(&identity.dns_names) {
-        Some(name) => cert.sole_common_name.as_deref() == Some(name),
-        None => cert.subject_is_empty,
-    };
-    ensure(subject_matches, "identities §4", "an SVID's subject must be its first DNS name, or empty")?;
+    let qualifier = agent.map(|agent| (attribute::DN_QUALIFIER, agent.as_str()));
+    let name = common_name(&identity.dns_names).map(|name| (attribute::COMMON_NAME, name));
+    let subject = cert.subject_attributes.iter().map(|(oid, value)| (oid.as_slice(), value.as_str()));
+    ensure(
+        subject.eq(qualifier.into_iter().chain(name)),
+        "identities §4",
+        "an SVID's subject must have only its agent and its first DNS name",
+    )?;
     let names = names(&cert)?;
     ensure(
         !cert.subject_is_empty || names.critical,

@@ -21,7 +21,8 @@ fn lint_modified_svid(modify: impl FnOnce(&mut CertificateParams)) -> Result<(),
 fn check(test_ca: &TestCa, workload: &P256Signer, der: Vec<u8>) -> Result<(), &'static str> {
     let identity = &sole_identity(&test_ca.entry(&[], SVID_TTL_DEFAULT));
     let (spki, issuer) = (&workload.spki_der(), &test_ca.parsed_root());
-    let expected = ExpectedSvid { spki, identity, grant: test_ca.grant(), issuer, now: NOW, verify_signature: true };
+    let expected =
+        ExpectedSvid { spki, identity, agent: None, grant: test_ca.grant(), issuer, now: NOW, verify_signature: true };
     lint_svid(der, &expected).map(|_| ()).map_err(|failure| failure.rule)
 }
 
@@ -114,6 +115,13 @@ fn p16_svid_has_exactly_one_uri() {
 #[test]
 fn p17_workload_id_requires_path() {
     assert_eq!(lint_modified_svid(|p| p.subject_alt_names = vec![uri("spiffe://example.org")]), Err("X509-SVID §5.2"));
+}
+
+#[test]
+fn subject_names_only_the_requesting_agent() {
+    let name = rcgen::DnValue::PrintableString("other".try_into().expect("printable"));
+    let qualifier = rcgen::DnType::CustomDnType(vec![2, 5, 4, 46]);
+    assert_eq!(lint_modified_svid(|p| p.distinguished_name.push(qualifier, name)), Err("identities §4"));
 }
 
 #[test]

@@ -105,7 +105,14 @@ pub(super) fn ca_fixture() -> &'static CaFixture {
         let entry = Entry::new(spec, grant, NOW, Revision(1)).unwrap();
         let requested = RequestedKey::from_csr(&certificate_request(&key).unwrap()).unwrap();
         let identity = entry.identity(&TemplateValues::default()).unwrap();
-        let order = SvidSigningRequest { identity: &identity, grant, key: &requested, serial: serial(2), now: NOW };
+        let order = SvidSigningRequest {
+            identity: &identity,
+            agent: None,
+            grant,
+            key: &requested,
+            serial: serial(2),
+            now: NOW,
+        };
         let svid = Issuer::new(&authority, &key, NOW).unwrap().issue_svid(&order).unwrap().certificate.der().to_vec();
         CaFixture { bundle: Bundle::from_authorities(domain, 7, [&authority]), authority, svid }
     })

@@ -134,6 +134,7 @@ fn commands() -> Vec<Command> {
         expires: None,
         labels: types::Labels::default(),
         federates_with: std::collections::BTreeSet::new(),
+        mesh: None,
     };
     let root = || OperatorName::parse("root").unwrap();
     let report = NodeReport {

@@ -745,6 +745,744 @@ pub mod issuer_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Request for `MeshService.ReportPosture`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportPostureRequest {
+    /// Required. The state of the host.
+    #[prost(message, optional, tag = "1")]
+    pub posture: ::core::option::Option<super::super::ca::v1::Posture>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+}
+/// Response for `MeshService.ReportPosture`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportPostureResponse {}
+/// Request for `MeshService.WatchMesh`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchMeshRequest {}
+/// An update, or a part of one. The first update of a stream replaces all of the agent's data. An update without changes
+/// is a heartbeat.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchMeshResponse {
+    /// The position in the cluster's log that the update is current for. It also increases across restores.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// The time since the node accepted the stream, from which the agent computes how old the update is.
+    #[prost(message, optional, tag = "2")]
+    pub stream_age: ::core::option::Option<::prost_types::Duration>,
+    /// The cluster's trust domain.
+    #[prost(string, tag = "3")]
+    pub trust_domain: ::prost::alloc::string::String,
+    /// A part of the JSON array of changes (docs/spec/mesh.md §3). Empty in a heartbeat.
+    #[prost(bytes = "vec", tag = "4")]
+    pub changes: ::prost::alloc::vec::Vec<u8>,
+    /// Whether the next message continues `changes`.
+    #[prost(bool, tag = "5")]
+    pub has_more: bool,
+}
+/// A number of equal decisions. A field that is unknown, or that the agent dropped to bound the report, is empty.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficRecord {
+    /// Required. The SPIFFE ID of the service that received the traffic.
+    #[prost(string, tag = "1")]
+    pub destination: ::prost::alloc::string::String,
+    /// The peer's SPIFFE ID.
+    #[prost(string, tag = "2")]
+    pub peer: ::prost::alloc::string::String,
+    /// The peer's IP address.
+    #[prost(string, tag = "3")]
+    pub peer_address: ::prost::alloc::string::String,
+    /// SHA-256 of the peer's certificate.
+    #[prost(bytes = "vec", tag = "4")]
+    pub certificate_sha256: ::prost::alloc::vec::Vec<u8>,
+    /// The end user: `{issuer}/{name}`.
+    #[prost(string, tag = "5")]
+    pub user: ::prost::alloc::string::String,
+    /// True for HTTP requests, and false for TCP connections.
+    #[prost(bool, tag = "6")]
+    pub http: bool,
+    /// The HTTP method. The audit log keeps 32 bytes.
+    #[prost(string, tag = "7")]
+    pub method: ::prost::alloc::string::String,
+    /// The normalized path. The audit log keeps 256 bytes.
+    #[prost(string, tag = "8")]
+    pub path: ::prost::alloc::string::String,
+    /// The port on which the service received the traffic.
+    #[prost(uint32, tag = "9")]
+    pub port: u32,
+    /// Required. The result.
+    #[prost(enumeration = "TrafficOutcome", tag = "10")]
+    pub outcome: i32,
+    /// The ID of the deciding statement, or a code such as `no_permit`. The audit log keeps 256 bytes.
+    #[prost(string, tag = "11")]
+    pub reason: ::prost::alloc::string::String,
+    /// Required. The number of decisions.
+    #[prost(uint64, tag = "12")]
+    pub count: u64,
+}
+/// Request for `MeshService.ReportTraffic`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportTrafficRequest {
+    /// The decisions, at most 128.
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<TrafficRecord>,
+    /// The revision of each set of policies that the agent enforces, by `cluster` or `namespaces/{ns}`. If empty, the node
+    /// keeps what the agent reported before.
+    #[prost(btree_map = "string, uint64", tag = "2")]
+    pub revisions: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// The number of decisions for which the agent had no room.
+    #[prost(uint64, tag = "3")]
+    pub dropped_count: u64,
+}
+/// Response for `MeshService.ReportTraffic`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportTrafficResponse {
+    /// The positions in `records` of those that were not written because their namespace is over a limit. The agent sends
+    /// them again later.
+    #[prost(uint32, repeated, tag = "1")]
+    pub deferred: ::prost::alloc::vec::Vec<u32>,
+    /// The number of records that were discarded because they are malformed, or because the agent delivers no mesh entry
+    /// for their destination.
+    #[prost(uint32, tag = "2")]
+    pub rejected_count: u32,
+}
+/// Request for `MeshService.GetPolicyStatus`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetPolicyStatusRequest {
+    /// Maximum number of agents to return.
+    #[prost(int32, tag = "1")]
+    pub page_size: i32,
+    /// The `next_page_token` of the previous response.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+}
+/// Response for `MeshService.GetPolicyStatus`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetPolicyStatusResponse {
+    /// The highest revision among the policies of the cluster and of all namespaces, as this node enforces them.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The enrolled agents that have mesh entries, ordered by name.
+    #[prost(message, repeated, tag = "2")]
+    pub agents: ::prost::alloc::vec::Vec<AgentPolicyStatus>,
+    /// Token for the next page. Empty on the last one.
+    #[prost(string, tag = "3")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// What one node knows about the policies that an agent enforces.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AgentPolicyStatus {
+    /// Resource name: `agents/{id}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether the agent has a `WatchMesh` stream to this node.
+    #[prost(bool, tag = "2")]
+    pub connected: bool,
+    /// The highest revision that the agent reported to this node. Unset if it has reported none.
+    #[prost(uint64, optional, tag = "3")]
+    pub revision: ::core::option::Option<u64>,
+    /// The highest revision among the policies that the agent needs: those of the cluster, and of the namespaces in which
+    /// it has mesh entries.
+    #[prost(uint64, tag = "4")]
+    pub expected_revision: u64,
+    /// Whether the agent reported the current revision of each of those sets of policies.
+    #[prost(bool, tag = "5")]
+    pub up_to_date: bool,
+}
+/// The result of a decision about traffic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TrafficOutcome {
+    /// Not specified.
+    Unspecified = 0,
+    /// The traffic was allowed.
+    Allow = 1,
+    /// The traffic was denied.
+    Deny = 2,
+    /// The traffic was allowed only because the destination is in monitor mode.
+    WouldDeny = 3,
+}
+impl TrafficOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "TRAFFIC_OUTCOME_UNSPECIFIED",
+            Self::Allow => "TRAFFIC_OUTCOME_ALLOW",
+            Self::Deny => "TRAFFIC_OUTCOME_DENY",
+            Self::WouldDeny => "TRAFFIC_OUTCOME_WOULD_DENY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TRAFFIC_OUTCOME_UNSPECIFIED" => Some(Self::Unspecified),
+            "TRAFFIC_OUTCOME_ALLOW" => Some(Self::Allow),
+            "TRAFFIC_OUTCOME_DENY" => Some(Self::Deny),
+            "TRAFFIC_OUTCOME_WOULD_DENY" => Some(Self::WouldDeny),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod mesh_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Distributes policy to the agents that enforce it, and receives their reports.
+    #[derive(Debug, Clone)]
+    pub struct MeshServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl MeshServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> MeshServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> MeshServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            MeshServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Stores the posture of the calling agent's host. Only agents can call it.
+        pub async fn report_posture(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportPostureRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportPostureResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.access.v1.MeshService/ReportPosture",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.access.v1.MeshService", "ReportPosture"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Streams the data that the calling agent needs to authorize traffic, then its changes, and a heartbeat about every
+        /// second. A node sends nothing while it has no lease. Only agents can call it.
+        pub async fn watch_mesh(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchMeshRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WatchMeshResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.access.v1.MeshService/WatchMesh",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.access.v1.MeshService", "WatchMesh"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Writes the calling agent's decisions to the audit log, and notes the policy revisions that it enforces. Only agents
+        /// can call it.
+        pub async fn report_traffic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportTrafficRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportTrafficResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.access.v1.MeshService/ReportTraffic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.access.v1.MeshService", "ReportTraffic"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the policy revision that this node enforces, and what it knows about the agents that have mesh entries.
+        /// Works without a quorum.
+        pub async fn get_policy_status(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetPolicyStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetPolicyStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.access.v1.MeshService/GetPolicyStatus",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.access.v1.MeshService", "GetPolicyStatus"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod mesh_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with MeshServiceServer.
+    #[async_trait]
+    pub trait MeshService: std::marker::Send + std::marker::Sync + 'static {
+        /// Stores the posture of the calling agent's host. Only agents can call it.
+        async fn report_posture(
+            &self,
+            request: tonic::Request<super::ReportPostureRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportPostureResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the WatchMesh method.
+        type WatchMeshStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchMeshResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the data that the calling agent needs to authorize traffic, then its changes, and a heartbeat about every
+        /// second. A node sends nothing while it has no lease. Only agents can call it.
+        async fn watch_mesh(
+            &self,
+            request: tonic::Request<super::WatchMeshRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchMeshStream>, tonic::Status>;
+        /// Writes the calling agent's decisions to the audit log, and notes the policy revisions that it enforces. Only agents
+        /// can call it.
+        async fn report_traffic(
+            &self,
+            request: tonic::Request<super::ReportTrafficRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportTrafficResponse>,
+            tonic::Status,
+        >;
+        /// Returns the policy revision that this node enforces, and what it knows about the agents that have mesh entries.
+        /// Works without a quorum.
+        async fn get_policy_status(
+            &self,
+            request: tonic::Request<super::GetPolicyStatusRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetPolicyStatusResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Distributes policy to the agents that enforce it, and receives their reports.
+    #[derive(Debug)]
+    pub struct MeshServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> MeshServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for MeshServiceServer<T>
+    where
+        T: MeshService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/chancery.access.v1.MeshService/ReportPosture" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportPostureSvc<T: MeshService>(pub Arc<T>);
+                    impl<
+                        T: MeshService,
+                    > tonic::server::UnaryService<super::ReportPostureRequest>
+                    for ReportPostureSvc<T> {
+                        type Response = super::ReportPostureResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportPostureRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MeshService>::report_posture(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportPostureSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.access.v1.MeshService/WatchMesh" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchMeshSvc<T: MeshService>(pub Arc<T>);
+                    impl<
+                        T: MeshService,
+                    > tonic::server::ServerStreamingService<super::WatchMeshRequest>
+                    for WatchMeshSvc<T> {
+                        type Response = super::WatchMeshResponse;
+                        type ResponseStream = T::WatchMeshStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchMeshRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MeshService>::watch_mesh(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchMeshSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.access.v1.MeshService/ReportTraffic" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportTrafficSvc<T: MeshService>(pub Arc<T>);
+                    impl<
+                        T: MeshService,
+                    > tonic::server::UnaryService<super::ReportTrafficRequest>
+                    for ReportTrafficSvc<T> {
+                        type Response = super::ReportTrafficResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportTrafficRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MeshService>::report_traffic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportTrafficSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.access.v1.MeshService/GetPolicyStatus" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetPolicyStatusSvc<T: MeshService>(pub Arc<T>);
+                    impl<
+                        T: MeshService,
+                    > tonic::server::UnaryService<super::GetPolicyStatusRequest>
+                    for GetPolicyStatusSvc<T> {
+                        type Response = super::GetPolicyStatusResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetPolicyStatusRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MeshService>::get_policy_status(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetPolicyStatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for MeshServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "chancery.access.v1.MeshService";
+    impl<T> tonic::server::NamedService for MeshServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// One Cedar file.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Policy {

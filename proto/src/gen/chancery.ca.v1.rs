@@ -52,6 +52,10 @@ pub struct Entry {
     /// each.
     #[prost(string, repeated, tag = "14")]
     pub federates_with: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If set, the workloads are proxies that may ask their agent about traffic to the entry's SPIFFE ID
+    /// (docs/spec/mesh.md).
+    #[prost(enumeration = "MeshMode", tag = "15")]
+    pub mesh: i32,
 }
 /// Request for `EntryService.CreateEntry`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -87,7 +91,7 @@ pub struct UpdateEntryRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
     /// Required. Fields to update (AIP-134): one or more of `path`, `parent_agent`, `selectors`, `svid_ttl`, `dns_names`,
-    /// `hint`, `expire_time`, `labels` and `federates_with`.
+    /// `hint`, `expire_time`, `labels`, `federates_with` and `mesh`.
     #[prost(message, optional, tag = "4")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }
@@ -352,6 +356,31 @@ pub struct Agent {
     /// Whether the agent is banned, so that neither its ID nor its key can enroll again.
     #[prost(bool, tag = "11")]
     pub banned: bool,
+    /// The state of the host, as the agent last reported it. Nothing verifies the report. Unset if there is none.
+    #[prost(message, optional, tag = "12")]
+    pub posture: ::core::option::Option<Posture>,
+    /// Time of the last posture report. Policies ignore a report that is more than an hour old.
+    #[prost(message, optional, tag = "13")]
+    pub posture_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// The state of a host (docs/operate/posture.md). Each text has at most 64 ASCII characters, and is empty if unknown.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Posture {
+    /// `ID` in os-release(5), such as `debian`.
+    #[prost(string, tag = "1")]
+    pub os: ::prost::alloc::string::String,
+    /// `VERSION_ID` in os-release(5), such as `24.04`.
+    #[prost(string, tag = "2")]
+    pub os_version: ::prost::alloc::string::String,
+    /// The kernel release, as `uname -r` prints it.
+    #[prost(string, tag = "3")]
+    pub kernel_version: ::prost::alloc::string::String,
+    /// Whether the root file system is on dm-crypt. False if unknown.
+    #[prost(bool, tag = "4")]
+    pub disk_encrypted: bool,
+    /// Whether UEFI Secure Boot is enabled. False if unknown.
+    #[prost(bool, tag = "5")]
+    pub secure_boot: bool,
 }
 /// A node attestation policy, which lets agents enroll without a join token (docs/spec/attestation.md).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -916,6 +945,39 @@ pub struct ListAuthoritiesResponse {
     /// CAs of all nodes.
     #[prost(message, repeated, tag = "1")]
     pub authorities: ::prost::alloc::vec::Vec<Authority>,
+}
+/// How an agent applies its decisions about traffic to a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MeshMode {
+    /// The agent answers no questions about the service.
+    Unspecified = 0,
+    /// Traffic that policy denies is recorded, but allowed.
+    Monitor = 1,
+    /// Traffic that policy denies is refused.
+    Enforce = 2,
+}
+impl MeshMode {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MESH_MODE_UNSPECIFIED",
+            Self::Monitor => "MESH_MODE_MONITOR",
+            Self::Enforce => "MESH_MODE_ENFORCE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MESH_MODE_UNSPECIFIED" => Some(Self::Unspecified),
+            "MESH_MODE_MONITOR" => Some(Self::Monitor),
+            "MESH_MODE_ENFORCE" => Some(Self::Enforce),
+            _ => None,
+        }
+    }
 }
 /// Whether agents serve a registration entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

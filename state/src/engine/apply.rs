@@ -14,7 +14,8 @@ use types::{Reason, Refusal};
 use super::idempotency::Lookup;
 use super::{approval_check, idempotency, preconditions};
 use crate::model::{
-    AuditLeaf, ClusterCommand, Command, Effect, Entry, NodeCommand, Outcome, Proposal, Reply, UsageCommand,
+    AuditLeaf, ClusterCommand, Command, Effect, Entry, NodeCommand, Outcome, PostureCommand, Proposal, Reply,
+    UsageCommand,
 };
 use crate::store::State;
 use crate::subjects;
@@ -98,7 +99,7 @@ impl State {
 
     /// Appends the result's record to the cluster audit log (`docs/spec/audit.md` §1). No record is written:
     ///
-    /// - for a node's accepted reports about its own audit log;
+    /// - for a node's accepted reports about its own audit log, and an agent's report of an unchanged posture;
     /// - for accepted archive and delivery progress, and for pruning that changed nothing;
     /// - for failed preconditions, because the request is authorized and proposed again;
     /// - before the cluster is initialized.
@@ -110,7 +111,9 @@ impl State {
     ) -> Option<AuditLeaf> {
         let is_periodic_report = matches!(
             proposal.command,
-            Command::Node(NodeCommand::Report(_)) | Command::Usage(UsageCommand::Count { .. })
+            Command::Node(NodeCommand::Report(_))
+                | Command::Usage(UsageCommand::Count { .. })
+                | Command::Posture(PostureCommand::Refresh { .. })
         );
         let is_audit_progress = matches!(proposal.command, Command::Audit(_)) && result.detail == Detail::new();
         if ((is_periodic_report || is_audit_progress) && result.reply.is_ok())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use ca::Parent;
 use serde::{Deserialize, Serialize};
-use types::{EntryName, Labels, Millis, NamespaceName, Time, TrustDomain};
+use types::{EntryName, Labels, MeshMode, Millis, NamespaceName, Time, TrustDomain};
 
 /// A change to registration entries.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -66,6 +66,8 @@ pub struct EntryBody {
     pub labels: Labels,
     /// Federated trust domains whose bundles the workload receives.
     pub federates_with: BTreeSet<TrustDomain>,
+    /// If set, the workloads are proxies that may ask their agent about traffic to the entry's SPIFFE ID.
+    pub mesh: Option<MeshMode>,
 }
 
 /// An atomic batch of changes to registration entries. Each entry may appear only once.

@@ -7,8 +7,8 @@ use types::approvals::ApprovalKind;
 use super::{
     AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand, AuthorityCommand,
     ClusterCommand, Command, EntryCommand, FederationCommand, JoinTokenCommand, KeyCommand, NamespaceCommand,
-    NodeCommand, OperatorCommand, PeerUnsealCommand, RevocationAction, RoleCommand, RootKeyCommand, ScimCommand,
-    SignalCommand, UsageCommand,
+    NodeCommand, OperatorCommand, PeerUnsealCommand, PostureCommand, RevocationAction, RoleCommand, RootKeyCommand,
+    ScimCommand, SignalCommand, UsageCommand,
 };
 
 impl Command {
@@ -38,7 +38,7 @@ impl Command {
                 | ScimCommand::DeleteGroup { .. },
             ) => 1,
             Self::Signal(SignalCommand::Receive { .. } | SignalCommand::SetRisk { .. } | SignalCommand::Prune) => 1,
-            Self::Posture(_) => 1,
+            Self::Posture(PostureCommand::Change { .. } | PostureCommand::Refresh { .. }) => 1,
             // A new command, or a command with a new field set, gets its own arm here with the next version.
             Self::Key(
                 KeyCommand::Update { .. }

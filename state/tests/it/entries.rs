@@ -46,6 +46,7 @@ fn body(path: &str, dns: &[&str]) -> EntryBody {
         expires: None,
         labels: types::Labels::default(),
         federates_with: std::collections::BTreeSet::new(),
+        mesh: None,
     }
 }
 

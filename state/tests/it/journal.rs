@@ -108,6 +108,7 @@ fn entry_body(ttl: Millis) -> EntryBody {
         expires: None,
         labels: types::Labels::default(),
         federates_with: std::collections::BTreeSet::new(),
+        mesh: None,
     }
 }
 

@@ -667,6 +667,7 @@ fn namespace_quotas_limit_keys_and_entries() {
         expires: None,
         labels: types::Labels::default(),
         federates_with: std::collections::BTreeSet::new(),
+        mesh: None,
     };
     let name = EntryName::parse("web").expect("valid name");
     let entry = Command::Entry(EntryCommand::Create { namespace: ns("default"), name, body });

@@ -51,6 +51,7 @@ fn sample_state() -> State {
         expires: None,
         labels: types::Labels::default(),
         federates_with: std::collections::BTreeSet::new(),
+        mesh: None,
     };
     let (namespace, name) = (NamespaceName::default_namespace(), EntryName::parse("api").expect("valid name"));
     cluster.execute(EntryCommand::Create { namespace, name, body }).expect("create entry");

@@ -63,6 +63,7 @@ fn body(namespace: &NamespaceName, number: u8) -> EntryBody {
         expires: None,
         labels: Labels::default(),
         federates_with: BTreeSet::new(),
+        mesh: None,
     }
 }
 

@@ -211,6 +211,7 @@ fn entries_federate_only_with_configured_domains() {
                 expires: None,
                 labels: types::Labels::default(),
                 federates_with,
+                mesh: None,
             },
         })
     };

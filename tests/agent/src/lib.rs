@@ -17,9 +17,10 @@ use std::time::{Duration, SystemTime};
 
 use agent::ServeConfig;
 use agent::upstream::{
-    BundleProgress, IssuedCertificate, IssuedJwt, Registration, Snapshot, SnapshotStream, Trust, TrustPolicy, Upstream,
-    UpstreamError, Workload,
+    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, MeshUpdate, Registration, Snapshot, SnapshotStream,
+    TrafficRecord, TrafficReport, Trust, TrustPolicy, Upstream, UpstreamError, Workload,
 };
+use ca::mesh::MeshChange;
 use ca::{
     Authority, Bundle, DnsName, Entry, EntrySpec, Identity, Issuer, NamespaceGrant, Parent, Pattern, RequestedKey,
     Revocation, Selector, Serial, Step, SvidSigningRequest, Template,
@@ -28,7 +29,7 @@ use crypto::sign::P256Signer;
 use futures::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
-use types::{Millis, NamespaceName, NodeId, Revision, SpiffeId, Time, TrustDomain};
+use types::{MeshMode, Millis, NamespaceName, NodeId, Posture, Revision, SpiffeId, Time, TrustDomain};
 
 pub fn now() -> Time {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("system clock should be after 1970");
@@ -49,6 +50,10 @@ struct ClusterState {
     /// If true, certificates are issued for a different key than the one in the CSR.
     use_wrong_key: bool,
     trust_policy: Arc<TrustPolicy>,
+    /// Every mesh change so far. A new stream starts by replaying them.
+    mesh_changes: Vec<MeshChange>,
+    traffic: Vec<(TrafficRecord, u64)>,
+    postures: Vec<Posture>,
 }
 
 /// The fake cluster. Clones share the same state.
@@ -80,6 +85,9 @@ impl Cluster {
                 forced_error: None,
                 use_wrong_key: false,
                 trust_policy: Arc::default(),
+                mesh_changes: Vec::new(),
+                traffic: Vec::new(),
+                postures: Vec::new(),
             })),
             changed: Arc::new(watch::channel(0).0),
             ttl,
@@ -157,6 +165,27 @@ impl Cluster {
     pub fn register_federated(&self, name: &str, selector: Selector, other: &TrustDomain) {
         let spec = EntrySpec::new(&self.id(name), Parent::AnyAgent, [Pattern::from(selector)]);
         self.put(name, EntrySpec { federates_with: [other.clone()].into(), ..spec }, 1);
+    }
+
+    /// Creates an entry whose processes may ask about traffic.
+    pub fn register_mesh(&self, name: &str, selector: Selector, mode: MeshMode) {
+        let spec = EntrySpec::new(&self.id(name), Parent::AnyAgent, [Pattern::from(selector)]);
+        self.put(name, EntrySpec { mesh: Some(mode), ..spec }, 1);
+    }
+
+    /// Sends changes to the agents that have the mesh enabled.
+    pub fn change_mesh(&self, changes: impl IntoIterator<Item = MeshChange>) {
+        self.change(|cluster| cluster.state.mesh_changes.extend(changes));
+    }
+
+    /// Returns the reported decisions with their counts.
+    pub fn traffic(&self) -> Vec<(TrafficRecord, u64)> {
+        self.state.lock().traffic.clone()
+    }
+
+    /// Returns the reported postures, oldest first.
+    pub fn postures(&self) -> Vec<Posture> {
+        self.state.lock().postures.clone()
     }
 
     fn put(&self, name: &str, spec: EntrySpec, created: u64) {
@@ -280,7 +309,8 @@ impl Cluster {
         let suffixes = suffixes();
         let grant = NamespaceGrant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &suffixes };
         let serial = Serial::from_random(crypto::entropy::array());
-        let signing_request = SvidSigningRequest { identity: &identity, grant, key: &key, serial, now: now() };
+        let signing_request =
+            SvidSigningRequest { identity: &identity, agent: None, grant, key: &key, serial, now: now() };
         let issued = issuer.issue_svid(&signing_request).map_err(|error| to_error(&error))?;
         // Only the reported expiry is shortened, because the CA does not sign lifetimes under a minute.
         let expires = self.ttl.map_or(issued.not_after, |ttl| now().after(ttl));
@@ -301,8 +331,15 @@ impl Cluster {
         let namespace = NamespaceName::parse("default").expect("invalid namespace name");
         let grant = NamespaceGrant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &[] };
         let serial = Serial::from_random(crypto::entropy::array());
-        let signing_request =
-            ca::JwtSigningRequest { identity: &identity, grant, audience, issuer: None, serial, now: now() };
+        let signing_request = ca::JwtSigningRequest {
+            identity: &identity,
+            agent: None,
+            grant,
+            audience,
+            issuer: None,
+            serial,
+            now: now(),
+        };
         let issued = ca::jwt::issue(authority, signer, &signing_request).map_err(|error| to_error(&error))?;
         let expires = self.ttl.map_or(issued.expires, |ttl| now().after(ttl));
         Ok(IssuedJwt { token: issued.token, expires })
@@ -361,6 +398,38 @@ impl Upstream for Cluster {
         }
         Ok(())
     }
+
+    async fn report_posture(&self, posture: &Posture) -> Result<(), UpstreamError> {
+        self.state.lock().postures.push(posture.clone());
+        Ok(())
+    }
+
+    /// Sends an update after each change, and a heartbeat every second. A forced error ends the stream.
+    async fn watch_mesh(&self) -> Result<MeshStream, UpstreamError> {
+        let opened = std::time::Instant::now();
+        let start = (self.clone(), self.changes(), 0_usize);
+        let updates = futures::stream::unfold(start, move |(cluster, mut changed, sent)| async move {
+            tokio::time::timeout(Duration::from_secs(1), changed.changed()).await.ok();
+            let (changes, error) = {
+                let state = cluster.state.lock();
+                (state.mesh_changes[sent..].to_vec(), state.forced_error.clone())
+            };
+            let (sent, stream_age) = (sent + changes.len(), Millis(opened.elapsed().as_millis() as u64));
+            let update =
+                MeshUpdate { sequence: sent as u64, stream_age, trust_domain: cluster.trust_domain(), changes };
+            Some((error.map_or(Ok(update), Err), (cluster, changed, sent)))
+        });
+        Ok(updates.boxed())
+    }
+
+    async fn report_traffic(&self, report: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
+        let mut state = self.state.lock();
+        if let Some(error) = &state.forced_error {
+            return Err(error.clone());
+        }
+        state.traffic.extend(report.records.iter().cloned());
+        Ok(Vec::new())
+    }
 }
 
 /// An upstream that always fails as unavailable.
@@ -376,6 +445,18 @@ impl Upstream for UnreachableUpstream {
     }
 
     async fn issue_jwt(&self, _workload: &Workload, _audience: &[String]) -> Result<IssuedJwt, UpstreamError> {
+        Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
+    }
+
+    async fn report_posture(&self, _posture: &Posture) -> Result<(), UpstreamError> {
+        Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
+    }
+
+    async fn watch_mesh(&self) -> Result<MeshStream, UpstreamError> {
+        Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
+    }
+
+    async fn report_traffic(&self, _report: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
         Err(UpstreamError::Unavailable("cluster is unreachable".to_owned()))
     }
 

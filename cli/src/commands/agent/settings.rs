@@ -63,6 +63,12 @@ pub(super) struct Settings {
     /// Rate limits for workloads.
     #[arg(skip)]
     limits: agent::Limits,
+    /// Authorization of traffic between services.
+    #[arg(skip)]
+    mesh: agent::MeshConfig,
+    /// Reporting of the host's posture.
+    #[arg(skip)]
+    posture: agent::PostureConfig,
     /// Programs that receive their SVIDs as files.
     #[arg(skip)]
     program: Vec<agent::FileDelivery>,
@@ -88,6 +94,8 @@ impl Settings {
             addr: if self.addr.is_empty() { file.addr } else { self.addr },
             log: LogSettings { level: self.log.level.or(file.log.level), format: file.log.format },
             limits: file.limits,
+            mesh: file.mesh,
+            posture: file.posture,
             program: file.program,
         })
     }
@@ -127,6 +135,7 @@ impl Settings {
             }
             _ => return Err(usage("querying the kubelet needs both `--kubelet` and `--kubelet-ca`")),
         };
+        self.mesh.check().and(self.posture.check()).map_err(usage)?;
         Ok(agent::Config {
             data_dir: self.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
             socket_path: self.socket.unwrap_or_else(|| agent::SOCKET_PATH_DEFAULT.into()),
@@ -136,6 +145,8 @@ impl Settings {
             deliveries: self.program,
             kubelet,
             limits: self.limits,
+            mesh: self.mesh,
+            posture: self.posture,
         })
     }
 
@@ -181,6 +192,11 @@ mod tests {
             ("evidence_token='t'".to_owned(), false),
             ("kubelet='https://node:10250' kubelet_ca='c'".to_owned(), true),
             ("kubelet='https://node:10250'".to_owned(), false),
+            ("[mesh] enabled=true forward_auth_socket='/s' max_outage='10m'".to_owned(), true),
+            ("[mesh] forward_auth_socket='/s'".to_owned(), false),
+            ("[mesh] enabled=true max_outage='1s'".to_owned(), false),
+            ("[posture] root='/dev/null'".to_owned(), false),
+            ("[posture] interval='2h'".to_owned(), false),
         ] {
             let settings: Settings = toml::from_str(&keys.replace(' ', "\n")).expect("keys are known");
             assert_eq!(settings.into_config().is_ok(), is_valid, "{keys}");

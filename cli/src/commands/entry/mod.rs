@@ -21,6 +21,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::encryption_context::parse_key_value;
+use crate::input::mesh_setting::MeshSetting;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time};
 use crate::output::{Format, List, Show, note, print_item, print_line};
@@ -94,6 +95,9 @@ pub(crate) struct EntryFieldArgs {
     /// Trust domain (from `chancery federation list`) whose bundle the workloads receive; may be repeated
     #[arg(long = "federates-with", value_name = "TRUST_DOMAIN", value_parser = TrustDomain::parse)]
     federates_with: Vec<TrustDomain>,
+    /// Let the workloads, which are proxies, ask their agent about traffic to this SPIFFE ID
+    #[arg(long, value_name = "MODE")]
+    mesh: Option<MeshSetting>,
 }
 
 /// Arguments of `entry update`.
@@ -106,7 +110,7 @@ pub(crate) struct UpdateArgs {
 }
 
 /// IDs of all arguments in [`EntryChangeArgs`], including the flattened ones.
-const CHANGE_ARG_IDS: [&str; 11] = [
+const CHANGE_ARG_IDS: [&str; 12] = [
     "parent",
     "selectors",
     "ttl",
@@ -115,6 +119,7 @@ const CHANGE_ARG_IDS: [&str; 11] = [
     "expires",
     "labels",
     "federates_with",
+    "mesh",
     "no_expiry",
     "no_federation",
     "removed_labels",
@@ -203,6 +208,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         expire_time: args.fields.expires.map(to_wire_time),
         labels: args.fields.labels.into_iter().collect(),
         federates_with: args.fields.federates_with.iter().map(ToString::to_string).collect(),
+        mesh: args.fields.mesh.unwrap_or_default().to_wire(),
         ..Entry::default()
     };
     let request = CreateEntryRequest {
@@ -315,7 +321,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     let mut entry = entries.get(GetEntryRequest { name }).await?;
     let mut paths = Vec::new();
     let EntryChangeArgs { parent, fields, no_expiry, no_federation, removed_labels } = args.changes;
-    let EntryFieldArgs { selectors, ttl, dns_names, hint, expires, labels, federates_with } = fields;
+    let EntryFieldArgs { selectors, ttl, dns_names, hint, expires, labels, federates_with, mesh } = fields;
     let mut changes = |path: &str, changes: bool| {
         paths.extend(changes.then(|| path.to_owned()));
         changes
@@ -340,6 +346,9 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     }
     if changes("federates_with", !federates_with.is_empty() || no_federation) {
         entry.federates_with = federates_with.iter().map(ToString::to_string).collect();
+    }
+    if changes("mesh", mesh.is_some()) {
+        entry.mesh = mesh.unwrap_or_default().to_wire();
     }
     if changes("svid_ttl", ttl.is_some()) {
         entry.svid_ttl = ttl.map(to_wire_duration);

@@ -6,6 +6,7 @@ use chancery_client::proto::ca::v1 as ca;
 use prost_types::{Duration, Timestamp};
 use serde::Serialize;
 
+use crate::input::mesh_setting::MeshSetting;
 use crate::input::values::short_name;
 use crate::output::fields::{format_fields, json_duration, or_dash, rfc3339, table_duration, table_time};
 use crate::output::{Row, Show, Table};
@@ -23,6 +24,7 @@ pub(crate) struct EntryView {
     pub(crate) state: String,
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) federates_with: Vec<String>,
+    pub(crate) mesh: &'static str,
     pub(crate) create_time: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) expire_time: Option<String>,
@@ -38,6 +40,7 @@ impl From<ca::Entry> for EntryView {
             create_time: rfc3339(wire.create_time.as_ref()),
             expire_time: rfc3339(wire.expire_time.as_ref()),
             state: wire.state().as_str_name().trim_start_matches("ENTRY_STATE_").to_owned(),
+            mesh: MeshSetting::from_wire(wire.mesh()).as_str(),
             wire: (wire.svid_ttl, wire.create_time, wire.expire_time),
             labels: wire.labels,
             federates_with: wire.federates_with,
@@ -84,6 +87,7 @@ impl Show for EntryView {
             ("state", self.state.to_lowercase()),
             ("labels", or_dash(&labels.join(" "))),
             ("federates with", or_dash(&self.federates_with.join(" "))),
+            ("mesh", self.mesh.to_owned()),
             ("created", table_time(created.as_ref())),
             ("expires", table_time(expires.as_ref())),
             ("etag", self.etag.clone()),

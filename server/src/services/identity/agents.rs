@@ -55,7 +55,7 @@ pub(crate) fn authenticate_join_token(state: &StateView, proof: &Credentials, te
 }
 
 /// Returns the caller's agent name, or `PermissionDenied` if the caller is not an agent.
-fn calling_agent(caller: &Caller) -> Result<AgentName, Refusal> {
+pub(crate) fn calling_agent(caller: &Caller) -> Result<AgentName, Refusal> {
     match &caller.principal {
         Principal::Agent(name) => Ok(name.clone()),
         _ => Err(Refusal::new(Reason::PermissionDenied, "only agents may call this method")),

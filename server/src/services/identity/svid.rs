@@ -10,7 +10,9 @@ use audit::Detail;
 use proto::ca::v1 as wire;
 use state::State;
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
-use types::{Action, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, Revision, SpkiHash, TrustDomain};
+use types::{
+    Action, AgentName, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, Revision, SpkiHash, TrustDomain,
+};
 
 use crate::common::resource_name;
 use crate::node::authority::{
@@ -84,13 +86,20 @@ impl Query for wire::IssueX509SvidRequest {
         let sign = move || {
             let state = recheck_before_signing(&unsealed, &caller)?;
             let issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::X509Svid)?;
-            let IssuableIdentity { identity, serial, .. } = &issuable;
+            let IssuableIdentity { identity, agent, serial, .. } = &issuable;
             // Check for reserved names again at issuance. A template may expand to a node's host name, and a node may
             // have joined since the registration entry was written.
             state.check_not_reserved(identity.dns_names.iter().map(DnsName::as_str))?;
             let (grant, key) = (issuable.grant(), &RequestedKey::from_csr(&self.csr)?);
             let issued = with_issuer(&unsealed, &state, |issuer, now| {
-                issuer.issue_svid(&SvidSigningRequest { identity, grant, key, serial: *serial, now })
+                issuer.issue_svid(&SvidSigningRequest {
+                    identity,
+                    agent: agent.as_ref(),
+                    grant,
+                    key,
+                    serial: *serial,
+                    now,
+                })
             })?;
             Ok((identity.spiffe_id.to_string(), issued))
         };
@@ -137,10 +146,11 @@ impl Query for wire::IssueJwtSvidRequest {
         let sign = move || {
             let state = recheck_before_signing(&unsealed, &caller)?;
             let issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::JwtSvid)?;
-            let IssuableIdentity { identity, serial, .. } = &issuable;
+            let IssuableIdentity { identity, agent, serial, .. } = &issuable;
             let (grant, issuer, audience) = (issuable.grant(), issuer.as_deref(), self.audience.as_slice());
             let (authority, now) = (active_authority(&state, unsealed.node)?, unsealed.clock_monitor.signing_time()?);
-            let jwt_request = JwtSigningRequest { identity, grant, audience, issuer, serial: *serial, now };
+            let jwt_request =
+                JwtSigningRequest { identity, agent: agent.as_ref(), grant, audience, issuer, serial: *serial, now };
             let key = jwt_key_hash(authority);
             let signer = unsealed.ca_keys.signer(&key).ok_or_else(|| missing_key(&key))?;
             let issued = ::ca::jwt::issue(authority, &signer, &jwt_request).map_err(issue_error_to_refusal)?;
@@ -161,7 +171,7 @@ impl Query for wire::IssueJwtSvidRequest {
 
 /// Checks that the calling agent's machine matches the node selectors of the entry and its namespace. The server
 /// enforces these selectors instead of trusting the agent to do so.
-fn check_node_selectors(
+pub(crate) fn check_node_selectors(
     state: &State,
     caller: &Caller,
     ns: &NamespaceName,
@@ -201,6 +211,7 @@ pub(crate) fn recheck_before_signing(unsealed: &UnsealedNode, caller: &Caller) -
 struct IssuableIdentity {
     ns: NamespaceName,
     identity: Identity,
+    agent: Option<AgentName>,
     dns_suffixes: Vec<DnsName>,
     trust_domain: TrustDomain,
     serial: Serial,
@@ -244,5 +255,6 @@ fn check_issuable(
     let serial = Serial::for_svid(crypto::entropy::array(), sequence, &agent);
     let trust_domain = state.trust_domain().ok_or_else(|| Refusal::not_found("entry", &entry_name))?.clone();
     let dns_suffixes = dns_suffixes(state, &ns);
-    Ok(IssuableIdentity { ns, identity, dns_suffixes, trust_domain, serial })
+    let agent = super::agents::calling_agent(caller).ok();
+    Ok(IssuableIdentity { ns, identity, agent, dns_suffixes, trust_domain, serial })
 }

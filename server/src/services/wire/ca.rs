@@ -3,7 +3,9 @@
 use ca::authority::{Authority, AuthorityState};
 use proto::ca::v1 as wire;
 use state::{EntryBody, State, rows};
-use types::{AgentName, EntryName, Labels, NamespaceName, Reason, Refusal, Time, TrustDomain, limits};
+use types::{
+    AgentName, EntryName, Labels, MeshMode, NamespaceName, Posture, Reason, Refusal, Time, TrustDomain, limits,
+};
 
 use super::time::{duration, parse_duration, time, timestamp};
 use crate::common::etag::etag;
@@ -30,6 +32,26 @@ pub(crate) fn entry(state: &State, ns: &NamespaceName, name: &EntryName, entry: 
         labels: spec.labels.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
         state: entry_state(state, ns, entry).into(),
         federates_with: spec.federates_with.iter().map(ToString::to_string).collect(),
+        mesh: mesh_mode(spec.mesh).into(),
+    }
+}
+
+const fn mesh_mode(mode: Option<MeshMode>) -> wire::MeshMode {
+    match mode {
+        None => wire::MeshMode::Unspecified,
+        Some(MeshMode::Monitor) => wire::MeshMode::Monitor,
+        Some(MeshMode::Enforce) => wire::MeshMode::Enforce,
+    }
+}
+
+fn parse_mesh_mode(mode: i32) -> Result<Option<MeshMode>, Refusal> {
+    match wire::MeshMode::try_from(mode) {
+        Ok(wire::MeshMode::Unspecified) => Ok(None),
+        Ok(wire::MeshMode::Monitor) => Ok(Some(MeshMode::Monitor)),
+        Ok(wire::MeshMode::Enforce) => Ok(Some(MeshMode::Enforce)),
+        Err(_) => {
+            Err(Refusal::new(Reason::InvalidArgument, "`mesh` must be MESH_MODE_MONITOR, MESH_MODE_ENFORCE or unset"))
+        }
     }
 }
 
@@ -57,6 +79,7 @@ pub(crate) fn parse_entry_body(wire: &wire::Entry) -> Result<EntryBody, Refusal>
         expires: wire.expire_time.as_ref().map(|expires| time("expire_time", expires)).transpose()?,
         labels: Labels::new(&wire.labels)?,
         federates_with: wire.federates_with.iter().map(|other| parse_trust_domain(other)).collect::<Result<_, _>>()?,
+        mesh: parse_mesh_mode(wire.mesh)?,
     })
 }
 
@@ -120,6 +143,7 @@ pub(crate) fn apply_entry_update(
             "expire_time" => updated.expire_time = requested.expire_time,
             "labels" => updated.labels.clone_from(&requested.labels),
             "federates_with" => updated.federates_with.clone_from(&requested.federates_with),
+            "mesh" => updated.mesh = requested.mesh,
             other => {
                 return Err(invalid(format!(
                     "`update_mask` cannot include `{other}`: the supported fields are {UPDATABLE_FIELDS}"
@@ -130,7 +154,7 @@ pub(crate) fn apply_entry_update(
     parse_entry_body(&updated)
 }
 
-const UPDATABLE_FIELDS: &str = "`path`, `parent_agent`, `selectors`, `svid_ttl`, `dns_names`, `hint`, `expire_time`, `labels` and `federates_with`";
+const UPDATABLE_FIELDS: &str = "`path`, `parent_agent`, `selectors`, `svid_ttl`, `dns_names`, `hint`, `expire_time`, `labels`, `federates_with` and `mesh`";
 
 /// Converts an agent to wire form.
 #[must_use]
@@ -151,7 +175,13 @@ pub(crate) fn agent(state: &State, name: &AgentName, row: &rows::Agent) -> wire:
             .unwrap_or_default(),
         variables: row.admission.as_ref().map(|admission| admission.values.clone()).unwrap_or_default(),
         etag: etag(state, row.revision),
+        posture: state.posture(name).map(|report| posture(report.posture.clone())),
+        posture_time: state.posture(name).and_then(|report| timestamp(report.reported_at)),
     }
+}
+
+fn posture(Posture { os, os_version, kernel_version, disk_encrypted, secure_boot }: Posture) -> wire::Posture {
+    wire::Posture { os, os_version, kernel_version, disk_encrypted, secure_boot }
 }
 
 /// Converts a voter's authority to wire form, including what blocks its activation.

@@ -304,6 +304,7 @@ impl State {
         let row = self.agent(name).filter(|row| row.spki == spki && !row.banned).cloned();
         if let Some(row) = row.clone() {
             self.put_agent(name.clone(), Agent { revoked: Some(at.now), banned: true, revision: at.revision, ..row });
+            self.remove_posture(name);
         }
         (newly_revoked || row.is_some()).then(|| RevokedItem::AgentBanned(name.clone(), spki))
     }
@@ -312,6 +313,7 @@ impl State {
     fn replay_agent_eviction(&mut self, name: &AgentName, spki: SpkiHash, at: ChangeStamp) -> Option<RevokedItem> {
         let row = self.agent(name).filter(|row| row.spki == spki && row.revoked.is_none())?.clone();
         self.put_agent(name.clone(), Agent { revoked: Some(at.now), revision: at.revision, ..row });
+        self.remove_posture(name);
         Some(RevokedItem::AgentEvicted(name.clone(), spki))
     }
 
@@ -326,6 +328,7 @@ impl State {
         let row = self.agent(name).filter(|row| row.spki == spki && row.expires > at.now).cloned();
         if let Some(row) = row.clone() {
             self.put_agent(name.clone(), Agent { expires: at.now, revision: at.revision, ..row });
+            self.remove_posture(name);
         }
         (newly_revoked || row.is_some()).then(|| RevokedItem::AgentKeyReplaced(name.clone(), spki))
     }

@@ -139,6 +139,7 @@ pub(crate) fn enroll(
         revision: ctx.revision,
     };
     ctx.state.put_agent(name.clone(), row);
+    ctx.state.remove_posture(name);
     ctx.audit_text("agent", name.as_str());
     ctx.audit_text_change("spki_sha256", &old_spki, &spki.to_hex());
 }
@@ -168,6 +169,7 @@ fn revoke(ctx: &mut ApplyContext<'_>, name: &AgentName, ban: bool) -> HandlerRes
     ctx.audit_flag_change("banned", row.banned, ban);
     let now = ctx.now;
     ctx.state.put_agent(name.clone(), Agent { revoked: Some(now), banned: ban, revision: ctx.revision, ..row });
+    ctx.state.remove_posture(name);
     let bindings: Vec<_> = ctx.state.bindings_of(&principal).cloned().collect();
     roles::audit_removed(ctx, &bindings);
     bindings.iter().for_each(|binding| roles::remove(ctx, binding));
@@ -185,6 +187,7 @@ fn prune(ctx: &mut ApplyContext<'_>, name: &AgentName) -> HandlerResult {
     let bindings: Vec<_> = ctx.state.bindings_of(&principal).cloned().collect();
     bindings.iter().for_each(|binding| roles::remove(ctx, binding));
     ctx.state.remove_agent(name);
+    ctx.state.remove_posture(name);
     ctx.bump_global_revision();
     ctx.audit_text("last_seen", &row.last_seen.to_rfc3339());
     ctx.audit_text_change("spki_sha256", &row.spki.to_hex(), "");

@@ -330,10 +330,10 @@ fn check_expiry(now: Time, expires: Option<Time>) -> Result<(), Refusal> {
 
 /// Parses an entry body into the form that `ca` validates.
 fn parse(scope: &NamespaceScope<'_>, body: &EntryBody) -> Result<EntrySpec, Refusal> {
-    let EntryBody { path, parent, selectors, svid_ttl, dns_names, hint, expires, labels, federates_with } = body;
+    let EntryBody { path, parent, selectors, svid_ttl, dns_names, hint, expires, labels, federates_with, mesh } = body;
     let spec = EntrySpec::parse(scope.trust_domain, path, parent.clone(), selectors, dns_names)?;
     let (hint, labels, federates_with) = (hint.clone(), labels.clone(), federates_with.clone());
-    Ok(EntrySpec { svid_ttl: *svid_ttl, hint, expires: *expires, labels, federates_with, ..spec })
+    Ok(EntrySpec { svid_ttl: *svid_ttl, hint, expires: *expires, labels, federates_with, mesh: *mesh, ..spec })
 }
 
 fn write(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryName, entry: ca::Entry) {
@@ -358,7 +358,8 @@ fn batch_revision(state: &State, batch: &EntryBatch) -> Option<Revision> {
 
 /// Returns an entry's settings for its audit records.
 fn values(spec: &EntrySpec) -> Values {
-    let EntrySpec { spiffe_id, parent, selectors, svid_ttl, dns_names, hint, expires, labels, federates_with } = spec;
+    let EntrySpec { spiffe_id, parent, selectors, svid_ttl, dns_names, hint, expires, labels, federates_with, mesh } =
+        spec;
     Values::new()
         .text("spiffe_id", spiffe_id.as_str())
         .text("parent", &parent.to_string())
@@ -369,4 +370,5 @@ fn values(spec: &EntrySpec) -> Values {
         .list("expires", expires.map(|expires| expires.to_rfc3339()))
         .labels(labels)
         .list("federates_with", federates_with)
+        .list("mesh", mesh)
 }

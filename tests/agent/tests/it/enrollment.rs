@@ -31,6 +31,8 @@ fn config(dir: &Path) -> Config {
         deliveries: Vec::new(),
         kubelet: None,
         limits: agent::Limits::default(),
+        mesh: agent::MeshConfig::default(),
+        posture: agent::PostureConfig::default(),
         endpoints: Vec::new(),
         join_token: None,
         attestation: None,

@@ -12,6 +12,7 @@ use types::limits::{ENTRY_BATCH_AUDIT_BYTES_MAX, ENTRY_BATCH_BYTES_MAX, ENTRY_BA
 use types::{EntryName, Millis, NamespaceName};
 
 use super::{Change, Changes, DeclaredDuration, check_owner, desired_labels, is_owned_by};
+use crate::input::mesh_setting::MeshSetting;
 use crate::input::values::{
     from_wire_duration, from_wire_time, parse_parent_agent, parse_rfc3339, short_name, to_wire_duration, to_wire_time,
 };
@@ -45,6 +46,7 @@ pub(crate) struct DeclaredEntry {
     /// The complete set of labels, which replaces the existing ones.
     labels: Option<BTreeMap<String, String>>,
     federates_with: Option<Vec<String>>,
+    mesh: Option<MeshSetting>,
 }
 
 /// An entry's expiry time, or `None` if it never expires.
@@ -169,6 +171,7 @@ impl DeclaredEntry {
             dns_names: self.dns_names.clone().unwrap_or_default(),
             hint: self.hint.clone().unwrap_or_default(),
             federates_with: self.federates_with.clone().unwrap_or_default(),
+            mesh: self.mesh.unwrap_or_default().to_wire(),
             expire_time: self.expire_time.flatten(),
             labels: desired_labels(self.labels.as_ref(), BTreeMap::new(), manifest.owner.as_deref()),
             ..Entry::default()
@@ -210,6 +213,11 @@ impl DeclaredEntry {
         let trust_domains =
             self.federates_with.as_ref().map(lowercase).filter(|new| sorted(new) != sorted(&current.federates_with));
         changes.diff_list("federates_with", &mut desired.federates_with, trust_domains);
+        let current_mesh = MeshSetting::from_wire(current.mesh());
+        if let Some(mesh) = self.mesh.filter(|mesh| *mesh != current_mesh) {
+            changes.add("mesh", "mesh", current_mesh.as_str().to_owned(), mesh.as_str().to_owned());
+            desired.mesh = mesh.to_wire();
+        }
         let display = |expiry: &Expiry| {
             expiry.as_ref().map_or_else(|| "none".to_owned(), |expiry| from_wire_time(expiry).to_rfc3339())
         };

@@ -1,0 +1,94 @@
+//! The background task that reports decisions, and the revisions that this agent enforces.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use types::Scope;
+use types::limits::TRAFFIC_RECORDS_MAX;
+
+use super::MeshHandle;
+use crate::common::backoff::Backoff;
+use crate::upstream::{TrafficReport, Upstream, UpstreamError};
+
+/// How often denials and changed revisions are reported.
+const DENIAL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often allowed traffic is reported.
+const ALLOWED_INTERVAL: Duration = Duration::from_secs(10);
+/// How often unchanged revisions are reported, in case the node that received them has restarted.
+const REVISION_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// Sends what there is to report, and keeps it while the cluster is unreachable. Never returns.
+pub(crate) async fn report_traffic<U: Upstream>(upstream: Arc<U>, mesh: MeshHandle) {
+    let (mut backoff, mut reported) = (Backoff::new(), BTreeMap::new());
+    let (mut allowed_due, mut revisions_due) = (Instant::now() + ALLOWED_INTERVAL, Instant::now());
+    loop {
+        tokio::time::sleep(DENIAL_INTERVAL).await;
+        let now = Instant::now();
+        if mesh.0.is_new_stream.swap(false, Ordering::Relaxed) || now >= revisions_due {
+            reported.clear();
+            revisions_due = now + REVISION_INTERVAL;
+        }
+        let with_allowed = now >= allowed_due;
+        let result = match send_revisions(&*upstream, &mesh, &mut reported).await {
+            Ok(()) => send_records(&*upstream, &mesh, with_allowed).await,
+            failed => failed,
+        };
+        if let Err(error) = result {
+            tracing::warn!(%error, "cannot report traffic; retrying");
+            backoff.wait().await;
+            continue;
+        }
+        backoff.reset();
+        if with_allowed {
+            allowed_due = now + ALLOWED_INTERVAL;
+        }
+    }
+}
+
+async fn send_revisions<U: Upstream>(
+    upstream: &U,
+    mesh: &MeshHandle,
+    reported: &mut BTreeMap<Scope, u64>,
+) -> Result<(), UpstreamError> {
+    let revisions = mesh.current().map(|policy| policy.revisions()).unwrap_or_default();
+    if !revisions.is_empty() && revisions != *reported {
+        let report = TrafficReport { revisions, ..TrafficReport::default() };
+        upstream.report_traffic(&report).await?;
+        *reported = report.revisions;
+    }
+    Ok(())
+}
+
+/// Sends the due records in batches. Those that the cluster did not take are counted again.
+pub(super) async fn send_records<U: Upstream>(
+    upstream: &U,
+    mesh: &MeshHandle,
+    with_allowed: bool,
+) -> Result<(), UpstreamError> {
+    let (mut records, mut dropped) = {
+        let mut counts = mesh.0.traffic.lock();
+        (counts.take(with_allowed).into_iter(), std::mem::take(&mut counts.dropped))
+    };
+    while records.len() > 0 || dropped > 0 {
+        let batch = records.by_ref().take(TRAFFIC_RECORDS_MAX).collect();
+        let report =
+            TrafficReport { records: batch, dropped: std::mem::take(&mut dropped), revisions: BTreeMap::new() };
+        let result = upstream.report_traffic(&report).await;
+        let mut counts = mesh.0.traffic.lock();
+        match result {
+            Ok(deferred) => {
+                let again = report.records.into_iter().enumerate().filter(|(position, _)| deferred.contains(position));
+                again.for_each(|(_, (record, count))| counts.add(record, count));
+            }
+            Err(error) => {
+                report.records.into_iter().chain(records).for_each(|(record, count)| counts.add(record, count));
+                counts.dropped = counts.dropped.saturating_add(report.dropped);
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,1 @@
+//! Tests of the mesh policy, its watch and the traffic reports.

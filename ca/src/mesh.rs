@@ -1,0 +1,62 @@
+//! The data that an agent needs to authorize traffic between services, as `WatchMesh` sends it (docs/spec/mesh.md).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use types::{
+    AgentName, GroupName, IssuerName, Member, NamespaceName, PolicyName, PostureReport, Principal, Signals, UserId,
+};
+
+use crate::RevocationTarget;
+use crate::issuer::TrustedIssuer;
+
+/// One change to an agent's copy of the data. Each replaces the earlier value for its key. `None` or an empty value
+/// removes it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MeshChange {
+    /// The policies of a namespace in which the agent has mesh entries, or of the cluster if there is no namespace.
+    Policies(Option<NamespaceName>, Option<MeshPolicies>),
+    /// The workloads and users in a group.
+    Group(GroupName, MeshGroup),
+    /// An issuer that has mesh audiences.
+    Issuer(IssuerName, Option<Box<TrustedIssuer>>),
+    /// The signals about a user or workload.
+    Signals(Principal, Option<Signals>),
+    /// The revocations and quarantines of a namespace, each with its [`crate::Revocation::max_sequence`].
+    Revocations(NamespaceName, Vec<(RevocationTarget, Option<u64>)>),
+    /// Whether a namespace is destroyed or scheduled for destruction.
+    Closed(NamespaceName, bool),
+    /// The keys of banned agents, as [`crate::Serial::agent`] abbreviates them, each with the last sequence whose SVIDs
+    /// are rejected.
+    BannedAgents(Vec<([u8; 4], u64)>),
+    /// The posture of an agent's host.
+    Posture(AgentName, Option<PostureReport>),
+}
+
+/// The policies of the cluster or of one namespace.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct MeshPolicies {
+    /// The revision, as `ApplyPolicies` returns it. Zero if there never were any policies.
+    pub revision: u64,
+    /// The policies by name.
+    pub documents: BTreeMap<PolicyName, MeshDocument>,
+}
+
+/// One Cedar file.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MeshDocument {
+    /// The Cedar text.
+    pub text: String,
+    /// Whether only its `forbid` statements are in effect.
+    pub forbid_only: bool,
+}
+
+/// The members of a group that can be the peer or the end user of a request.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct MeshGroup {
+    /// The workloads, users and issuers' groups that the group lists.
+    pub members: BTreeSet<Member>,
+    /// The users that SCIM has put into those issuers' groups, with their names in ASCII lowercase.
+    pub provisioned: BTreeSet<UserId>,
+}

@@ -1,0 +1,44 @@
+//! The `mesh` field of a registration entry, as flags, manifests and output spell it.
+
+use chancery_client::proto::ca::v1::MeshMode;
+use clap::ValueEnum;
+use serde::Deserialize;
+
+/// A value of the `mesh` field.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum MeshSetting {
+    /// Record traffic that policy denies, but allow it
+    Monitor,
+    /// Refuse traffic that policy denies
+    Enforce,
+    /// Answer no questions about this service
+    #[default]
+    Off,
+}
+
+impl MeshSetting {
+    pub(crate) const fn from_wire(mode: MeshMode) -> Self {
+        match mode {
+            MeshMode::Monitor => Self::Monitor,
+            MeshMode::Enforce => Self::Enforce,
+            MeshMode::Unspecified => Self::Off,
+        }
+    }
+
+    pub(crate) fn to_wire(self) -> i32 {
+        i32::from(match self {
+            Self::Monitor => MeshMode::Monitor,
+            Self::Enforce => MeshMode::Enforce,
+            Self::Off => MeshMode::Unspecified,
+        })
+    }
+
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Monitor => "monitor",
+            Self::Enforce => "enforce",
+            Self::Off => "off",
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! How an agent applies its decisions about traffic to a service.
+
+use serde::{Deserialize, Serialize};
+
+/// The `mesh` setting of a registration entry. Processes that match such an entry are proxies, which may ask the agent
+/// about traffic to the entry's SPIFFE ID.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MeshMode {
+    /// Traffic that policy denies is recorded, but allowed.
+    Monitor,
+    /// Traffic that policy denies is refused.
+    Enforce,
+}
+
+impl std::fmt::Display for MeshMode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Monitor => "monitor",
+            Self::Enforce => "enforce",
+        })
+    }
+}

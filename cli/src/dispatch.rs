@@ -6,7 +6,7 @@ use types::Reason;
 use crate::args::{Cli, Command};
 use crate::commands::{
     agent, alias, approval, attestor, audit, backup, ca, cluster, completions, crypto, entry, federation, identity,
-    init, journal, key, man, namespace, operator, role, seal, server, svid, version, whoami,
+    init, issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token, version, whoami,
 };
 use crate::context::Context;
 use crate::dev;
@@ -48,6 +48,10 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Backup(command) => backup::run(command, &context).await,
         Command::Ca(command) => ca::run(command, &context).await,
         Command::Bundle(command) => ca::run_bundle(command, &context).await,
+        Command::Issuer(command) => issuer::run(command, &context).await,
+        Command::Token(command) => token::run(command, &context).await,
+        Command::Login(args) => login::run(args, &context).await,
+        Command::Logout => login::logout(&context).await,
         Command::Whoami => whoami::run(&context).await,
         Command::Completions(args) => completions::run(&args, Cli::command()),
         Command::Man(args) => man::run(&args, Cli::command()),
@@ -57,6 +61,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         context.update_trust_cache().await;
         context.print_notes();
     }
+    let result = result.map_err(|failure| context.explain_rejection(failure));
     // If the namespace itself does not exist, suggest listing namespaces instead of listing that namespace's contents.
     result.map_err(|failure| failure.hint_if_mentions(Reason::NotFound, "namespace `", "chancery namespace list"))
 }

@@ -9,8 +9,9 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status};
 
 use crate::Address;
 use crate::bootstrap::{self, FetchOutcome};
@@ -259,9 +260,9 @@ impl Client {
         F: Fn(Channel, Request<Q>) -> U + Send + Sync,
         U: Future<Output = Result<Response<A>, Status>> + Send,
     {
-        let slot = ResponseSlot::default();
+        let (slot, headers) = (ResponseSlot::default(), self.credential_headers()?);
         let attempt = |node: Arc<NodeConnection>, time_limit: Duration| {
-            let mut request = Request::new(request.clone());
+            let mut request = Request::from_parts(headers.clone(), Extensions::new(), request.clone());
             request.set_timeout(time_limit);
             self.read_options.write_headers(request.metadata_mut());
             let pending = send(node.channel(&self.shared.config.identity), request);
@@ -284,15 +285,28 @@ impl Client {
         F: Fn(Channel, Request<Q>) -> U + Send + Sync,
         U: Future<Output = Result<Response<tonic::Streaming<A>>, Status>> + Send,
     {
-        let slot = ResponseSlot::default();
+        let (slot, headers) = (ResponseSlot::default(), self.credential_headers()?);
         let attempt = |node: Arc<NodeConnection>, time_limit: Duration| {
-            let pending = send(node.channel(&self.shared.config.identity), Request::new(request.clone()));
+            let pending = send(
+                node.channel(&self.shared.config.identity),
+                Request::from_parts(headers.clone(), Extensions::new(), request.clone()),
+            );
             let slot = &slot;
             Box::pin(async move { run_attempt(time_limit, pending, &node).await.map(|response| slot.put(response)) })
                 as Attempt<'_>
         };
         self.run_with_retries(Hedging::Never, &attempt).await?;
         Ok(ResponseStream(slot.take()?.into_inner()))
+    }
+
+    /// Returns the headers that carry the bearer token, if there is one. Send them only on a [`NodeConnection`], which
+    /// pins the node's key.
+    fn credential_headers(&self) -> Result<MetadataMap, Error> {
+        let mut headers = MetadataMap::new();
+        if let Some(token) = self.shared.config.identity.token() {
+            headers.insert("authorization", token.header()?);
+        }
+        Ok(headers)
     }
 
     async fn run_with_retries<'a>(&self, hedging: Hedging, attempt: &AttemptFn<'a>) -> Result<(), Error> {

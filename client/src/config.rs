@@ -13,7 +13,7 @@ use crate::trust::TrustCache;
 pub struct Config {
     /// API addresses, in the order in which they are first tried. Must not be empty.
     pub endpoints: Vec<Address>,
-    /// The TLS identity that the client authenticates with.
+    /// The certificate or bearer token that the client authenticates with.
     pub identity: Identity,
     /// SHA-256 hash of the cluster key's SubjectPublicKeyInfo. This is the client's only trust anchor.
     pub cluster_key_hash: SpkiHash,

@@ -1,4 +1,4 @@
-//! A minimal HTTPS GET client for external documents, such as federated bundles and the kubelet's pod list. It does not
+//! A minimal HTTPS client for external services, such as bundle endpoints, OAuth issuers and the kubelet. It does not
 //! follow redirects, and it limits the response size. The caller's TLS configuration authenticates the server.
 //!
 //! The other side is third-party software, so this module allows TLS 1.2 as well as TLS 1.3.
@@ -116,7 +116,7 @@ pub fn server_config(certificate: Arc<dyn ResolvesServerCert>) -> Result<ServerC
 /// # Errors
 /// Fails if there is no response or the body is too large. An HTTP error status is returned as `Ok`.
 pub async fn get(request: GetRequest<'_>) -> Result<HttpResponse, HttpsError> {
-    send(ClientBuilder::new(), request).await
+    send(ClientBuilder::new(), request, None).await
 }
 
 /// Like [`get`], but never uses a proxy. Use it for services on the same host, such as the kubelet.
@@ -124,12 +124,21 @@ pub async fn get(request: GetRequest<'_>) -> Result<HttpResponse, HttpsError> {
 /// # Errors
 /// Fails in the same cases as [`get`].
 pub async fn get_direct(request: GetRequest<'_>) -> Result<HttpResponse, HttpsError> {
-    send(ClientBuilder::new().no_proxy(), request).await
+    send(ClientBuilder::new().no_proxy(), request, None).await
+}
+
+/// Like [`get`], but posts `form`, which is `application/x-www-form-urlencoded`.
+///
+/// # Errors
+/// Fails in the same cases as [`get`].
+pub async fn post_form(request: GetRequest<'_>, form: Vec<u8>) -> Result<HttpResponse, HttpsError> {
+    send(ClientBuilder::new(), request, Some(form)).await
 }
 
 async fn send(
     client: ClientBuilder,
     GetRequest { url, tls, bearer_token, max_bytes }: GetRequest<'_>,
+    form: Option<Vec<u8>>,
 ) -> Result<HttpResponse, HttpsError> {
     let parsed = Url::parse(url).ok().filter(|url| url.scheme() == "https");
     let url = parsed.ok_or_else(|| HttpsError::Url(url.chars().take(120).collect()))?;
@@ -140,7 +149,11 @@ async fn send(
         .user_agent(USER_AGENT)
         .build()
         .map_err(classify)?;
-    let mut request = client.get(url).header(header::ACCEPT, "application/json");
+    let request = match form {
+        Some(form) => client.post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form),
+        None => client.get(url),
+    };
+    let mut request = request.header(header::ACCEPT, "application/json");
     if let Some(token) = bearer_token {
         request = request.bearer_auth(token);
     }

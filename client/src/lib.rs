@@ -20,6 +20,7 @@ pub mod trust;
 pub mod workload;
 
 mod address;
+mod bearer;
 mod bootstrap;
 mod client;
 mod clock;
@@ -35,6 +36,7 @@ mod svid_auth;
 pub use proto;
 
 pub use address::{API_PORT, Address, AddressError};
+pub use bearer::BearerToken;
 pub use ca::certificate_request;
 pub use client::{Client, ResponseFuture, ResponseStream};
 pub use config::Config;

@@ -14,7 +14,7 @@ use super::Cli;
 /// Long names of global flags.
 type Flags = &'static [&'static str];
 
-const CONNECT: Flags = &["addr", "identity", "passphrase-file", "timeout"];
+const CONNECT: Flags = &["addr", "identity", "passphrase-file", "token-file", "svid", "cluster-key", "timeout"];
 const OUTPUT: Flags = &["output"];
 const NAMESPACE: Flags = &["namespace"];
 /// For a command that changes the cluster's state.
@@ -30,7 +30,7 @@ const READ: Flags = &["stale", "after", "show-index"];
 const RULES: &[(&[&str], &[Flags])] = &[
     (&["server", "dev-workload", "completions", "man", "svid"], &[]),
     (&["dev", "version"], &[OUTPUT]),
-    (&["agent run"], &[&["addr"]]),
+    (&["agent run"], &[&["addr", "cluster-key"]]),
     (&["agent health"], &[OUTPUT, &["timeout"]]),
     (&["svid fetch"], &[OUTPUT, &["timeout"]]),
     (
@@ -41,8 +41,9 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["cluster set-addresses", "cluster recover"], &[OUTPUT]),
     (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
     (&["operator key create"], &[OUTPUT, &["identity", "passphrase-file"]]),
-    (&["operator key join"], &[OUTPUT, &["addr", "identity", "timeout"]]),
-    (&["backup verify", "backup restore", "journal"], &[OUTPUT, &["identity"]]),
+    (&["operator key join", "login"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout"]]),
+    (&["logout"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout", "dry-run"]]),
+    (&["backup verify", "backup restore", "journal"], &[OUTPUT, &["identity", "cluster-key"]]),
     // Commands on the resources of a namespace.
     (&["key", "alias", "entry", "identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (
@@ -121,6 +122,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
         ],
         &[CONNECT, OUTPUT, LOCAL_READ],
     ),
+    (&["issuer", "token"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["issuer list", "issuer describe", "token list"], &[CONNECT, OUTPUT, READ]),
     (&["bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
     (&["seal", "backup"], &[CONNECT, OUTPUT]),
     (&["seal add", "seal delete", "cluster drain", "cluster transfer-leader"], &[CONNECT, OUTPUT, &["dry-run"]]),
@@ -140,7 +143,7 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString> + Cl
         let message = format!("`--{flag}` does not apply to `chancery {command}`: remove it\n");
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
-    cli.globals.namespace_is_explicit = names.contains(&"namespace");
+    cli.globals.explicit = names.into_iter().map(str::to_owned).collect();
     Ok(cli)
 }
 

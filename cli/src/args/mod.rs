@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, rewrap, sign};
 use crate::commands::{
     agent, alias, approval, attestor, audit, backup, ca, cluster, completions, entry, federation, identity, init,
-    journal, key, man, namespace, operator, role, seal, server, svid,
+    issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token,
 };
 use crate::context::GlobalArgs;
 use crate::dev;
@@ -118,6 +118,16 @@ pub(crate) enum Command {
     /// Show the trust bundle that workloads use to verify SVIDs
     #[command(subcommand)]
     Bundle(ca::BundleCommand),
+    /// Manage the identity providers, CI systems and Kubernetes clusters whose JWTs are trusted
+    #[command(subcommand)]
+    Issuer(issuer::IssuerCommand),
+    /// Create, list and revoke short-lived bearer tokens
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+    /// Log in with single sign-on; the first login needs --addr and --cluster-key
+    Login(login::LoginArgs),
+    /// Revoke and delete the saved login
+    Logout,
     /// Show the authenticated principal and its roles
     Whoami,
     /// Print a shell completion script

@@ -213,6 +213,10 @@ impl KeyProtectionArgs {
         if credentials_dir.has_key() {
             return Ok(credentials_dir.read_key(&|| context.key_passphrase())?);
         }
+        if credentials_dir.has_login() {
+            let message = format!("`{}` holds a login, which a key would replace", credentials_dir.path().display());
+            return Err(Failure::new(Exit::Conflict, message).hint("--identity DIR, with a new directory for the key"));
+        }
         if self.dangerous_unencrypted_key {
             return Ok(credentials_dir.create_key(&Protection::DangerousUnencrypted)?);
         }

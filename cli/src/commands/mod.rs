@@ -16,8 +16,10 @@ pub(crate) mod federation;
 pub mod fuzzing;
 pub(crate) mod identity;
 pub(crate) mod init;
+pub(crate) mod issuer;
 pub(crate) mod journal;
 pub(crate) mod key;
+pub(crate) mod login;
 pub(crate) mod man;
 pub(crate) mod namespace;
 pub(crate) mod operator;
@@ -26,6 +28,7 @@ pub(crate) mod role;
 pub(crate) mod seal;
 pub(crate) mod server;
 pub(crate) mod svid;
+pub(crate) mod token;
 pub(crate) mod version;
 pub(crate) mod whoami;
 

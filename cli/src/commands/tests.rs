@@ -40,3 +40,12 @@ fn output_fields_are_filterable() {
     assert_fields_filterable("chancery.cluster.v1.Namespace", &NamespaceView::from(cluster::Namespace::default()));
     assert_fields_filterable("chancery.kms.v1.Key", &KeyView::from(kms::Key::default()));
 }
+
+#[test]
+fn issuer_and_token_fields_are_filterable() {
+    use chancery_client::proto::access::v1::{AccessToken, Issuer};
+
+    assert_fields_filterable("chancery.access.v1.Issuer", &super::issuer::IssuerView::from(Issuer::default()));
+    let token = super::token::AccessTokenView::from(AccessToken::default());
+    assert_fields_filterable("chancery.access.v1.AccessToken", &token);
+}

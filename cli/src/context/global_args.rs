@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use chancery_client::Address;
 use chancery_client::freshness::IndexToken;
 use clap::Args;
-use types::{Millis, NamespaceName};
+use types::{Millis, NamespaceName, SpkiHash};
 
 use crate::input::values;
 use crate::output::Format;
@@ -21,12 +21,22 @@ pub(crate) struct GlobalArgs {
     /// directory]
     #[arg(long, global = true, env = "CHANCERY_IDENTITY", value_name = "DIR")]
     pub(crate) identity: Option<PathBuf>,
+    /// Authenticate with the bearer token in this file: an access token, a JWT-SVID or a trusted issuer's JWT;
+    /// CHANCERY_TOKEN can hold the token instead
+    #[arg(long, global = true, env = "CHANCERY_TOKEN_FILE", value_name = "FILE")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Authenticate with this process's X.509-SVID, from the agent at SPIFFE_ENDPOINT_SOCKET
+    #[arg(long, global = true, env = "CHANCERY_SVID")]
+    pub(crate) svid: bool,
+    /// Hash of the key of the cluster to trust, in hexadecimal [default: the hash saved with the credentials]
+    #[arg(long, global = true, env = "CHANCERY_CLUSTER_KEY", value_name = "HEX", value_parser = values::parse_key_hash)]
+    pub(crate) cluster_key: Option<SpkiHash>,
+    /// Long names of the flags that were given on the command line, rather than taken from the environment.
+    #[arg(skip)]
+    pub(crate) explicit: Vec<String>,
     /// Namespace in which short names are resolved
     #[arg(long, global = true, env = "CHANCERY_NAMESPACE", value_name = "NAME", default_value = "default")]
     pub(crate) namespace: NamespaceName,
-    /// Whether `--namespace` was given on the command line, rather than taken from the environment or the default.
-    #[arg(skip)]
-    pub(crate) namespace_is_explicit: bool,
     /// Output format
     #[arg(short, long, global = true, env = "CHANCERY_OUTPUT", value_name = "FORMAT", default_value = "table")]
     pub(crate) output: Format,

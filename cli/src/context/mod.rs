@@ -1,21 +1,22 @@
 //! Turns the global options into what a command needs: credentials, a client and an output format.
 
 pub(crate) mod all_nodes;
+mod credentials;
 mod global_args;
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use chancery_client::credentials::{CredentialsDir, Profile};
 use chancery_client::proto::cluster::v1::GetNamespaceRequest;
-use chancery_client::tls::Identity;
 use chancery_client::{Address, Client, Config};
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
 use etcetera::BaseStrategy as _;
 use serde::Serialize;
-use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason};
+use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason, SpkiHash};
 
+use self::credentials::Credential;
+pub(crate) use self::credentials::DEFAULT_SOCKET;
 pub(crate) use self::global_args::GlobalArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -34,11 +35,13 @@ pub(crate) struct Context {
     globals: GlobalArgs,
     /// The command's client, once created. It tracks how fresh the responses were.
     client: OnceLock<Client>,
+    /// What to try if the cluster rejects the command's credential.
+    rejection_hint: OnceLock<&'static str>,
 }
 
 impl Context {
     pub(crate) fn new(globals: GlobalArgs) -> Self {
-        Self { globals, client: OnceLock::new() }
+        Self { globals, client: OnceLock::new(), rejection_hint: OnceLock::new() }
     }
 
     /// Returns the value for the `validate_only` field of mutating requests.
@@ -58,7 +61,7 @@ impl Context {
 
     /// Returns the namespace if `--namespace` was given on the command line.
     pub(crate) fn explicit_namespace(&self) -> Option<&NamespaceName> {
-        self.globals.namespace_is_explicit.then_some(&self.globals.namespace)
+        self.is_explicit("namespace").then_some(&self.globals.namespace)
     }
 
     /// Returns the namespace's resource name, `namespaces/{ns}`.
@@ -80,6 +83,16 @@ impl Context {
     /// Returns the addresses from `--addr` or `CHANCERY_ADDR`.
     pub(crate) fn addresses(&self) -> &[Address] {
         &self.globals.addr
+    }
+
+    /// Returns the hash from `--cluster-key` or `CHANCERY_CLUSTER_KEY`.
+    pub(crate) fn cluster_key(&self) -> Option<SpkiHash> {
+        self.globals.cluster_key
+    }
+
+    /// Returns whether the flag with this long name was given on the command line.
+    pub(crate) fn is_explicit(&self, flag: &str) -> bool {
+        self.globals.explicit.iter().any(|name| name == flag)
     }
 
     /// Returns the passphrase file, if one was given.
@@ -140,36 +153,35 @@ impl Context {
         Ok(base.config_dir().join("chancery").join("default"))
     }
 
-    /// Connects to the cluster that the credentials belong to.
+    /// Connects to the cluster with the credential that the options select.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
-        self.client_and_key().await.map(|(client, _)| client)
+        let Credential { config, rejection_hint, .. } = self.credential().await?;
+        if let Some(hint) = rejection_hint {
+            let _ = self.rejection_hint.set(hint);
+        }
+        self.connect(config).await
     }
 
-    /// Like [`Self::client`], but also returns the credentials' private key.
+    /// Like [`Self::client`], but also returns the private key. Fails unless the credential is an enrolled key.
     pub(crate) async fn client_and_key(&self) -> Result<(Client, P256Signer), Failure> {
-        let path = self.credentials_dir()?;
-        let dir = CredentialsDir::open(&path).map_err(|error| {
-            if error.is_missing() {
-                Failure::new(Exit::Usage, format!("no credentials found in `{}`", path.display()))
-                    .hint("set CHANCERY_IDENTITY, or create credentials with `chancery operator key create`")
-            } else {
-                error.into()
-            }
+        let Credential { config, signer, .. } = self.credential().await?;
+        let signer = signer.ok_or_else(|| {
+            Failure::new(Exit::Usage, "this command signs with an enrolled key; a login, token or SVID cannot run it")
+                .hint("--identity DIR, with the directory of your operator key")
         })?;
-        let Some(profile) = dir.profile()? else {
-            let message = format!("the credentials in `{}` are not associated with a cluster yet", path.display());
-            return Err(Failure::new(Exit::Usage, message).hint("chancery operator key join"));
-        };
-        let signer = dir.read_key(&|| self.key_passphrase())?;
-        let identity = Identity::self_signed(&signer, &profile.name, values::now())
-            .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-        let config = Config {
-            endpoints: self.endpoints(&dir, &profile),
-            identity,
-            cluster_key_hash: profile.cluster_key_hash,
-            trust_cache: Some(dir.trust_cache()),
-            timeout: self.timeout(),
-        };
+        Ok((self.connect(config).await?, signer))
+    }
+
+    /// If the cluster rejected the command's credential, sets the hint for that kind of credential.
+    pub(crate) fn explain_rejection(&self, failure: Failure) -> Failure {
+        match self.rejection_hint.get() {
+            Some(hint) => failure.hint_for(Reason::CredentialRejected, *hint),
+            None => failure,
+        }
+    }
+
+    /// Connects with `config`, and applies the options for reads.
+    pub(crate) async fn connect(&self, config: Config) -> Result<Client, Failure> {
         let mut client = Client::connect(config).await?;
         if self.globals.stale {
             client = client.with_stale_reads();
@@ -179,7 +191,7 @@ impl Context {
         }
         // If a command creates several clients, only the first is remembered.
         let _ = self.client.set(client.clone());
-        Ok((client, signer))
+        Ok(client)
     }
 
     /// Refreshes the cached trust document if it is out of date. The next command needs the current node list, because
@@ -269,12 +281,6 @@ impl Context {
         passphrase::read_existing(self.passphrase_file(), "private key passphrase: ")
     }
 
-    /// Returns the `--addr` addresses if there are any. Otherwise returns the nodes in the cached trust document,
-    /// followed by the addresses in the profile.
-    fn endpoints(&self, dir: &CredentialsDir, profile: &Profile) -> Vec<Address> {
-        if self.globals.addr.is_empty() { dir.endpoints(profile) } else { self.globals.addr.clone() }
-    }
-
     fn namespaced_name<N: std::fmt::Display>(
         &self,
         text: &str,
@@ -287,7 +293,7 @@ impl Context {
     /// Rejects a full resource name that contradicts an explicit `--namespace`.
     fn check_namespace(&self, parsed: Result<String, String>) -> Result<String, Failure> {
         let name = parsed.map_err(|reason| Failure::new(Exit::Invalid, reason))?;
-        if self.globals.namespace_is_explicit && values::namespace_of(&name).as_ref() != Some(self.namespace()) {
+        if self.is_explicit("namespace") && values::namespace_of(&name).as_ref() != Some(self.namespace()) {
             let message = format!("`{name}` is not in namespace `{}`", self.namespace());
             return Err(Failure::new(Exit::Usage, message).hint("remove `--namespace`, or use a short name"));
         }

@@ -11,11 +11,13 @@
 //! - `local`: applies to the node that responds, so it is never hedged.
 //! - `stream`: opens a response stream, and is never hedged.
 
+mod access;
 mod ca;
 mod cluster;
 mod kms;
 mod streams;
 
+pub use access::{Issuers, Tokens};
 pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svids};
 pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Seal};
 pub use kms::{Crypto, Keys};

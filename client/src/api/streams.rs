@@ -25,7 +25,7 @@ use crate::checksums::Checksummed;
 use crate::envelope::{DecryptSummary, EncryptSummary, EnvelopeError, read_up_to, write_error};
 
 /// Starts an `EncryptStream` or `DecryptStream` RPC.
-type StreamingRpc<Q, A> = fn(CryptoServiceClient<Channel>, mpsc::Receiver<Q>) -> OpenStreamFuture<A>;
+type StreamingRpc<Q, A> = fn(CryptoServiceClient<Channel>, tonic::Request<mpsc::Receiver<Q>>) -> OpenStreamFuture<A>;
 type OpenStreamFuture<A> = BoxFuture<'static, Result<Response<Streaming<A>>, Status>>;
 
 impl Crypto {
@@ -106,7 +106,9 @@ impl Crypto {
         let accepted_sender = Arc::new(Mutex::new(None));
         let send = |channel, request: tonic::Request<Q>| {
             let (mut requests, sent) = mpsc::channel(1);
-            let queued = requests.try_send(request.into_inner());
+            let (headers, extensions, message) = request.into_parts();
+            let queued = requests.try_send(message);
+            let sent = tonic::Request::from_parts(headers, extensions, sent);
             let (response, accepted_sender) =
                 (call(CryptoServiceClient::new(channel), sent), Arc::clone(&accepted_sender));
             async move {

@@ -8,11 +8,12 @@ use types::{ClusterId, SpkiHash};
 
 use super::CredentialsError;
 use super::key_file::{PassphraseSource, Protection, decode_key, encode_key};
-use crate::Address;
 use crate::private_file::{self, FileError};
 use crate::trust::TrustCache;
+use crate::{Address, BearerToken};
 
 const KEY_FILE: &str = "operator.key";
+const LOGIN_FILE: &str = "login.token";
 const PROFILE_FILE: &str = "identity.json";
 const TRUST_FILE: &str = "trust.json";
 
@@ -104,6 +105,42 @@ impl CredentialsDir {
     pub fn read_key(&self, passphrase: &dyn PassphraseSource) -> Result<P256Signer, CredentialsError> {
         let text = zeroize::Zeroizing::new(private_file::read(&self.0.join(KEY_FILE))?);
         Ok(decode_key(&text, passphrase)?)
+    }
+
+    /// Returns whether a login is saved. It may have expired.
+    #[must_use]
+    pub fn has_login(&self) -> bool {
+        self.0.join(LOGIN_FILE).exists()
+    }
+
+    /// Reads the saved login, if there is one.
+    ///
+    /// # Errors
+    /// Fails if the file is corrupt or accessible to other users.
+    pub fn read_login(&self) -> Result<Option<BearerToken>, FileError> {
+        let path = self.0.join(LOGIN_FILE);
+        let token = match private_file::read(&path) {
+            Ok(token) => zeroize::Zeroizing::new(token),
+            Err(error) if error.is_missing() => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        BearerToken::new(&token).map(Some).map_err(|error| FileError::damaged(&path, error))
+    }
+
+    /// Saves the token of a login, replacing the previous one.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written.
+    pub fn write_login(&self, token: &str) -> Result<(), FileError> {
+        private_file::write(&self.0.join(LOGIN_FILE), token.as_bytes())
+    }
+
+    /// Deletes the saved login, if there is one. This does not revoke it.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be removed.
+    pub fn remove_login(&self) -> Result<(), FileError> {
+        private_file::remove(&self.0.join(LOGIN_FILE))
     }
 
     /// Reads `identity.json`. Returns `None` if the key has not been enrolled yet.

@@ -1,8 +1,9 @@
-//! Credentials directories, which hold an operator's or agent's private key, its cluster, and that cluster's trust
-//! document.
+//! Credentials directories, which hold an operator's or agent's private key or a user's login, its cluster, and that
+//! cluster's trust document.
 //!
 //! ```text
 //! operator.key    the private key, encrypted with a passphrase unless that was explicitly disabled
+//! login.token     instead of a key: the bearer token of `chancery login`
 //! identity.json   name, cluster ID, cluster key hash, endpoints
 //! trust.json      the newest trust document seen
 //! ```

@@ -1,4 +1,4 @@
-//! The local TLS identity: a P-256 key and its certificate.
+//! The local identity: a P-256 key and its certificate for TLS, or a bearer token.
 
 use std::sync::Arc;
 
@@ -11,6 +11,8 @@ use rustls::sign::{CertifiedKey, Signer, SigningKey};
 use rustls::{SignatureAlgorithm, SignatureScheme};
 use tokio::sync::watch;
 use types::{Millis, SpkiHash, Time};
+
+use crate::BearerToken;
 
 /// Validity window of self-signed certificates. Our verifiers ignore these dates, because enrollment expiry is stored
 /// in the cluster state. The window is wide so that third-party tools do not report the certificate of a long-running
@@ -32,9 +34,12 @@ pub enum TlsIdentityError {
     KeyMismatch,
 }
 
-/// A private key and certificate for TLS authentication. Clones are cheap and share the key.
+/// A private key and certificate for TLS authentication, or a bearer token. Clones are cheap and share the key.
 #[derive(Clone)]
-pub struct Identity(watch::Receiver<Credential>);
+pub struct Identity {
+    credential: watch::Receiver<Credential>,
+    token: Option<BearerToken>,
+}
 
 /// The current key and certificate of an identity. Renewing a workload's SVID replaces both.
 #[derive(Clone)]
@@ -73,17 +78,39 @@ impl Identity {
         Ok(Self::renewable(Credential::new(pkcs8, chain)?).0)
     }
 
+    /// Creates an identity that presents no certificate, and sends `token` with every call. The token is sent only to
+    /// nodes that are listed in the verified trust document.
+    #[must_use]
+    pub fn bearer(token: BearerToken) -> Self {
+        Self { token: Some(token), ..Self::anonymous() }
+    }
+
+    /// Creates an identity that presents no credential, for the calls that log in. Its certificate chain is empty, and
+    /// its key is random and never used.
+    #[must_use]
+    pub fn anonymous() -> Self {
+        let signer = P256Signer::generate();
+        let spki = ca::spki_hash(&signer.spki_der());
+        let certified_key = Arc::new(CertifiedKey::new(Vec::new(), Arc::new(HandshakeKey(Arc::new(signer)))));
+        Self::renewable(Credential { certified_key, spki }).0
+    }
+
+    /// Returns the token of an identity from [`Identity::bearer`].
+    pub(crate) fn token(&self) -> Option<&BearerToken> {
+        self.token.as_ref()
+    }
+
     /// Creates an identity that presents the last credential sent on the returned channel. The channel closes when the
     /// last clone is dropped.
     pub(crate) fn renewable(initial: Credential) -> (Self, watch::Sender<Credential>) {
         let (renewals, current) = watch::channel(initial);
-        (Self(current), renewals)
+        (Self { credential: current, token: None }, renewals)
     }
 
     /// Returns the hash of the public key, which identifies nodes, operators and agents.
     #[must_use]
     pub fn spki(&self) -> SpkiHash {
-        self.0.borrow().spki
+        self.credential.borrow().spki
     }
 
     /// Pairs this identity's key with another certificate chain (DER, leaf first).
@@ -91,30 +118,33 @@ impl Identity {
     /// # Errors
     /// Fails if the leaf certificate is for a different key.
     pub fn with_chain(&self, chain: Vec<Vec<u8>>) -> Result<Arc<CertifiedKey>, TlsIdentityError> {
-        let Credential { certified_key, spki } = self.0.borrow().clone();
+        let Credential { certified_key, spki } = self.credential.borrow().clone();
         build_certified_key(Arc::clone(&certified_key.key), spki, chain)
     }
 
     /// Returns the current certificate chain and key.
     #[must_use]
     pub fn certified_key(&self) -> Arc<CertifiedKey> {
-        Arc::clone(&self.0.borrow().certified_key)
+        Arc::clone(&self.credential.borrow().certified_key)
     }
 }
 
 impl ResolvesClientCert for Identity {
     fn resolve(&self, _roots: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.certified_key())
+        self.has_certs().then(|| self.certified_key())
     }
 
     fn has_certs(&self) -> bool {
-        true
+        !self.credential.borrow().certified_key.cert.is_empty()
     }
 }
 
 impl std::fmt::Debug for Identity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Identity({})", self.spki())
+        match &self.token {
+            Some(token) => write!(f, "Identity({token:?})"),
+            None => write!(f, "Identity({})", self.spki()),
+        }
     }
 }
 

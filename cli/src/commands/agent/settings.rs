@@ -34,9 +34,9 @@ pub(super) struct Settings {
     /// With --attestor: the cluster ID, in hexadecimal
     #[arg(long, value_name = "HEX")]
     cluster: Option<String>,
-    /// With --attestor: the hash of the cluster key, in hexadecimal
-    #[arg(long, value_name = "HEX")]
-    cluster_key: Option<String>,
+    /// The hash of the cluster key, from the global `--cluster-key` flag or the file.
+    #[arg(skip)]
+    pub(super) cluster_key: Option<String>,
     /// File with a JWT from the platform's identity provider; reread for each attestation
     #[arg(long, value_name = "FILE")]
     evidence_token: Option<PathBuf>,

@@ -7,7 +7,6 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use ::audit::JournalError;
-use chancery_client::credentials::CredentialsDir;
 use chancery_client::private_file;
 use chancery_client::proto::cluster::v1::{CreateBackupRequest, ListBackupsRequest};
 use clap::{Args, Subcommand};
@@ -91,11 +90,8 @@ pub(crate) struct DecryptionArgs {
 /// Options that select which cluster key must have signed a backup or revocation journal.
 #[derive(Args, Debug)]
 pub(crate) struct SignerArgs {
-    /// Hash of the cluster key that must have signed the file [default: the cluster of `--identity`]
-    #[arg(long, value_name = "SHA256", value_parser = parse_key_hash)]
-    cluster_key: Option<SpkiHash>,
-    /// Accept a file signed by any cluster
-    #[arg(long, conflicts_with = "cluster_key")]
+    /// Accept a file signed by any cluster, not only by that of `--cluster-key` or `--identity`
+    #[arg(long)]
     any_cluster: bool,
 }
 
@@ -142,7 +138,7 @@ async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
     let dir = out.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::NamedTempFile::new_in(dir).map_err(failed)?;
     let client = context.client().await?;
-    let pinned = SignerArgs { cluster_key: None, any_cluster: false }.pinned_key(context)?;
+    let pinned = SignerArgs { any_cluster: false }.pinned_key(context)?;
     let mut stream = client.backups().create(CreateBackupRequest {}).await?;
     let (progress, mut bytes) = (Progress::new(None), 0_u64);
     while let Some(message) = stream.next().await? {
@@ -240,16 +236,16 @@ impl DecryptionArgs {
 impl SignerArgs {
     /// Returns the hash of the cluster key that must have signed the file, or `None` if any signer is accepted.
     pub(crate) fn pinned_key(&self, context: &Context) -> Result<Option<SpkiHash>, Failure> {
-        if self.any_cluster || self.cluster_key.is_some() {
-            return Ok(self.cluster_key);
+        if self.any_cluster && context.is_explicit("cluster-key") {
+            return Err(Failure::new(Exit::Usage, "`--any-cluster` cannot be used with `--cluster-key`"));
         }
-        let path = context.credentials_dir()?;
-        let profile = match CredentialsDir::open(&path) {
-            Ok(credentials) => credentials.profile()?,
-            Err(error) if error.is_missing() => None,
-            Err(error) => return Err(error.into()),
-        };
-        let Some(profile) = profile else {
+        if self.any_cluster {
+            return Ok(None);
+        }
+        if let Some(key) = context.cluster_key() {
+            return Ok(Some(key));
+        }
+        let Some((_, profile)) = context.saved_cluster()? else {
             let text =
                 "cannot verify the signer: no cluster key was given, and there are no local credentials for a cluster";
             return Err(Failure::new(Exit::Usage, text)
@@ -309,10 +305,6 @@ impl From<BackupError> for Failure {
             _ => failure,
         }
     }
-}
-
-fn parse_key_hash(text: &str) -> Result<SpkiHash, String> {
-    SpkiHash::from_hex(&text.to_ascii_lowercase()).ok_or_else(|| format!("`{text}` is not a hexadecimal SHA-256 hash"))
 }
 
 /// Formats the time since `created` for display.

@@ -29,7 +29,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{
-    from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, parse_key_hash, to_wire_duration,
+    from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, to_wire_duration,
 };
 use crate::output::{Format, List, Show, note};
 
@@ -94,9 +94,6 @@ pub(crate) struct JoinArgs {
     /// Cluster ID, in hexadecimal
     #[arg(long, value_name = "HEX", value_parser = parse_cluster_id)]
     cluster: ClusterId,
-    /// Hash of the cluster key, in hexadecimal
-    #[arg(long, value_name = "HEX", value_parser = parse_key_hash)]
-    cluster_key: SpkiHash,
 }
 
 /// Arguments of `operator enroll`.
@@ -174,7 +171,10 @@ async fn key_join(args: JoinArgs, context: &Context) -> Result<(), Failure> {
     }
     let name = operator_name(&args.operator)?;
     let endpoints = context.addresses().to_vec();
-    let (cluster_id, cluster_key_hash) = (args.cluster, args.cluster_key);
+    let cluster_id = args.cluster;
+    let cluster_key_hash = context
+        .cluster_key()
+        .ok_or_else(|| Failure::new(Exit::Usage, "no cluster key was given").hint("--cluster-key HEX"))?;
     credentials_dir.write_profile(&Profile {
         name: name.clone(),
         cluster_id,

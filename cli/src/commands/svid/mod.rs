@@ -17,13 +17,11 @@ use types::limits::JWT_BYTES_MAX;
 use types::{Reason, SpiffeId, Time};
 use zeroize::Zeroizing;
 
-use crate::context::Context;
+use crate::context::{Context, DEFAULT_SOCKET};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::now;
 use crate::output::{self, Show, note};
-
-const DEFAULT_SOCKET: &str = "unix:///run/chancery/agent.sock";
 
 /// How long to wait for a new entry's SVID. An entry reaches its agent within milliseconds, and the certificate
 /// follows.

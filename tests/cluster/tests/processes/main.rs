@@ -12,6 +12,7 @@ mod audit_export;
 mod audit_log;
 mod backup_restore;
 mod baseline;
+mod bearer_cli;
 mod crash_under_load;
 mod disaster_recovery;
 mod error_messages;

@@ -1,0 +1,386 @@
+//! `chancery issuer`: manages the OpenID Connect providers, CI systems and Kubernetes clusters whose JWTs are trusted.
+
+use std::path::PathBuf;
+
+use chancery_client::pki_file::PkiFile;
+use chancery_client::proto::access::v1::{
+    CreateScimTokenRequest, DeleteIssuerRequest, Issuer, ListIssuersRequest, SetIssuerRequest,
+};
+use chancery_client::{Client, Error};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+use types::{IssuerName, Millis, Reason, SpkiHash};
+
+use super::token::print_created;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::jwks_file;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use crate::output::fields::{fetch_status, format_fields, json_duration, or_dash, rfc3339, table_duration};
+use crate::output::{List, Row, Show, Table};
+
+const LIST_HINT: &str = "chancery issuer list";
+
+/// Subcommands of `issuer`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum IssuerCommand {
+    /// Trust an issuer for logins, bearer JWTs, requests between services or security events
+    Create {
+        #[command(flatten)]
+        target: NameArgs,
+        /// The issuer's URL; must match the iss claim exactly
+        #[arg(long, value_name = "URL")]
+        url: String,
+        #[command(flatten)]
+        settings: SettingsArgs,
+    },
+    /// Change an issuer; a repeatable flag replaces the whole list, and an empty value ('') clears a setting
+    ///
+    /// A change to how users are identified ends their logins and access tokens.
+    Update {
+        #[command(flatten)]
+        target: NameArgs,
+        /// The issuer's URL; must match the iss claim exactly
+        #[arg(long, value_name = "URL")]
+        url: Option<String>,
+        #[command(flatten)]
+        settings: SettingsArgs,
+    },
+    /// List the issuers
+    List(FilterArgs),
+    /// Show an issuer, and the values that its administrator and its users need
+    Describe(NameArgs),
+    /// Delete an issuer with its logins, tokens, provisioned users and group mappings
+    Delete(NameArgs),
+    /// Print a new bearer token with which the issuer provisions users and groups
+    CreateScimToken {
+        #[command(flatten)]
+        target: NameArgs,
+        /// Lifetime, at most 730d [default: 365d]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        ttl: Option<Millis>,
+    },
+}
+
+/// The issuer that a command works on.
+#[derive(Args, Debug)]
+pub(crate) struct NameArgs {
+    /// Short name, or issuers/NAME; the issuer's users are users/NAME/…
+    #[arg(value_name = "ISSUER", value_parser = parse_name)]
+    name: String,
+}
+
+/// The settings of `issuer create` and `issuer update`.
+#[derive(Args, Debug, Default, PartialEq)]
+pub(crate) struct SettingsArgs {
+    /// File with the issuer's JWK set [default: the cluster fetches the keys from the issuer]
+    #[arg(long, value_name = "FILE")]
+    jwks: Option<String>,
+    /// File with the CA certificates of the issuer's HTTPS server [default: the system's CAs]
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<String>,
+    /// Claim that holds the user's name; choose one that users cannot change [default: sub]
+    #[arg(long, value_name = "CLAIM")]
+    username_claim: Option<String>,
+    /// Claim that holds the user's groups [default: groups]
+    #[arg(long, value_name = "CLAIM")]
+    groups_claim: Option<String>,
+    /// Claim that every token must have; a trailing * matches any suffix; may be repeated, and all must match
+    #[arg(long = "require-claim", value_name = "NAME=VALUE")]
+    required_claims: Vec<String>,
+    /// Allow `chancery login` with this public OAuth 2.0 client
+    #[arg(long, value_name = "ID")]
+    client_id: Option<String>,
+    /// Scope that a login requests in addition to openid; may be repeated
+    #[arg(long = "scope", value_name = "SCOPE")]
+    scopes: Vec<String>,
+    /// Lifetime of a login, from 1m to 12h [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    login_ttl: Option<Millis>,
+    /// Value of the acr claim that means multi-factor authentication; may be repeated
+    #[arg(long = "mfa-acr", value_name = "VALUE")]
+    mfa_acr_values: Vec<String>,
+    /// Accept the issuer's JWTs for the cluster's audience as bearer credentials; needs --require-claim
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    accept_bearer_jwts: Option<bool>,
+    /// Audience for which agents accept the issuer's JWTs as the end user of a request; may be repeated
+    #[arg(long = "mesh-audience", value_name = "AUDIENCE")]
+    mesh_audiences: Vec<String>,
+    /// Accept the issuer's security events (CAEP) for this audience
+    #[arg(long, value_name = "AUDIENCE")]
+    signals_audience: Option<String>,
+}
+
+/// Output form of an `Issuer`, without its keys and certificates.
+#[derive(Serialize)]
+pub(crate) struct IssuerView {
+    name: String,
+    url: String,
+    status: String,
+    fetch_error: String,
+    use_discovery: bool,
+    /// Number of CA certificates.
+    ca_certificates: usize,
+    username_claim: String,
+    groups_claim: String,
+    required_claims: Vec<String>,
+    client_id: String,
+    scopes: Vec<String>,
+    login_ttl: Option<String>,
+    mfa_acr_values: Vec<String>,
+    accept_bearer_jwts: bool,
+    mesh_audiences: Vec<String>,
+    signals_audience: String,
+    update_time: Option<String>,
+    etag: String,
+    #[serde(skip)]
+    login_lifetime: String,
+}
+
+/// Output of `issuer describe`.
+#[derive(Serialize)]
+struct DescribeView {
+    #[serde(flatten)]
+    issuer: IssuerView,
+    audience: String,
+    cluster_key_hash: String,
+    addresses: Vec<String>,
+    scim_url: String,
+    events_url: String,
+}
+
+impl From<Issuer> for IssuerView {
+    fn from(wire: Issuer) -> Self {
+        let status = wire.status().as_str_name().trim_start_matches("ISSUER_STATUS_").to_lowercase().replace('_', "-");
+        Self {
+            name: wire.name,
+            url: wire.url,
+            status,
+            fetch_error: wire.fetch_error,
+            use_discovery: wire.use_discovery,
+            ca_certificates: wire.ca_certificates.len(),
+            username_claim: wire.username_claim,
+            groups_claim: wire.groups_claim,
+            required_claims: wire.required_claims,
+            client_id: wire.client_id,
+            scopes: wire.scopes,
+            login_ttl: json_duration(wire.login_ttl.as_ref()),
+            mfa_acr_values: wire.mfa_acr_values,
+            accept_bearer_jwts: wire.accept_bearer_jwts,
+            mesh_audiences: wire.mesh_audiences,
+            signals_audience: wire.signals_audience,
+            update_time: rfc3339(wire.update_time.as_ref()),
+            etag: wire.etag,
+            login_lifetime: table_duration(wire.login_ttl.as_ref()),
+        }
+    }
+}
+
+impl IssuerView {
+    fn uses(&self) -> String {
+        let uses = [
+            ("login", !self.client_id.is_empty()),
+            ("bearer", self.accept_bearer_jwts),
+            ("mesh", !self.mesh_audiences.is_empty()),
+            ("signals", !self.signals_audience.is_empty()),
+        ];
+        let enabled: Vec<&str> = uses.into_iter().filter_map(|(name, is_enabled)| is_enabled.then_some(name)).collect();
+        or_dash(&enabled.join(" "))
+    }
+}
+
+impl Row for IssuerView {
+    fn table() -> Table {
+        Table::new(["NAME", "URL", "USED FOR", "STATUS"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let status = fetch_status(&self.status, &self.fetch_error);
+        table.row([short_name(&self.name).to_owned(), self.url.clone(), self.uses(), status]);
+    }
+}
+
+impl Show for DescribeView {
+    fn text(&self) -> String {
+        let issuer = &self.issuer;
+        format_fields(&[
+            ("name", issuer.name.clone()),
+            ("URL", issuer.url.clone()),
+            ("used for", issuer.uses()),
+            ("status", fetch_status(&issuer.status, &issuer.fetch_error)),
+            ("keys", if issuer.use_discovery { "fetched from the issuer" } else { "fixed" }.to_owned()),
+            ("CA certificates", issuer.ca_certificates.to_string()),
+            ("username claim", issuer.username_claim.clone()),
+            ("groups claim", issuer.groups_claim.clone()),
+            ("required claims", or_dash(&issuer.required_claims.join(" "))),
+            ("client ID", or_dash(&issuer.client_id)),
+            ("scopes", or_dash(&issuer.scopes.join(" "))),
+            ("login TTL", issuer.login_lifetime.clone()),
+            ("MFA acr values", or_dash(&issuer.mfa_acr_values.join(" "))),
+            ("mesh audiences", or_dash(&issuer.mesh_audiences.join(" "))),
+            ("signals audience", or_dash(&issuer.signals_audience)),
+            ("cluster audience", self.audience.clone()),
+            ("SCIM URL", self.scim_url.clone()),
+            ("events URL", self.events_url.clone()),
+            ("client flags", format!("--addr {} --cluster-key {}", self.addresses.join(","), self.cluster_key_hash)),
+        ])
+    }
+}
+
+impl SettingsArgs {
+    /// Returns the issuer to send: `issuer` with the settings that were given, and without output-only fields.
+    fn apply(self, mut issuer: Issuer) -> Result<Issuer, Failure> {
+        let as_path = |text: String| (!text.is_empty()).then(|| PathBuf::from(text));
+        if let Some(path) = self.jwks.map(as_path) {
+            issuer.use_discovery = path.is_none();
+            issuer.jwks = path.as_deref().map(jwks_file::read).transpose()?.unwrap_or_default();
+        }
+        if let Some(path) = self.ca_file.map(as_path) {
+            issuer.ca_certificates = match path {
+                Some(path) => PkiFile::open(&path)?.parse(crypto::pki_file::certificates)?,
+                None => Vec::new(),
+            };
+        }
+        let client_id = self.client_id.unwrap_or(issuer.client_id);
+        if client_id.is_empty() {
+            (issuer.scopes, issuer.login_ttl) = (Vec::new(), None);
+        }
+        let list = |given: Vec<String>, current: Vec<String>| {
+            if given.is_empty() { current } else { given.into_iter().filter(|item| !item.is_empty()).collect() }
+        };
+        Ok(Issuer {
+            name: issuer.name,
+            url: issuer.url,
+            jwks: if issuer.use_discovery { String::new() } else { issuer.jwks },
+            use_discovery: issuer.use_discovery,
+            ca_certificates: issuer.ca_certificates,
+            username_claim: self.username_claim.unwrap_or(issuer.username_claim),
+            groups_claim: self.groups_claim.unwrap_or(issuer.groups_claim),
+            required_claims: list(self.required_claims, issuer.required_claims),
+            client_id,
+            scopes: list(self.scopes, issuer.scopes),
+            login_ttl: self.login_ttl.map(to_wire_duration).or(issuer.login_ttl),
+            mfa_acr_values: list(self.mfa_acr_values, issuer.mfa_acr_values),
+            accept_bearer_jwts: self.accept_bearer_jwts.unwrap_or(issuer.accept_bearer_jwts),
+            mesh_audiences: list(self.mesh_audiences, issuer.mesh_audiences),
+            signals_audience: self.signals_audience.unwrap_or(issuer.signals_audience),
+            status: 0,
+            fetch_error: String::new(),
+            update_time: None,
+            etag: issuer.etag,
+        })
+    }
+}
+
+/// Runs an `issuer` subcommand.
+pub(crate) async fn run(command: IssuerCommand, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let (issuers, validate_only) = (client.issuers(), context.dry_run());
+    let with_hint = |error: Error| Failure::from(error).hint_for(Reason::NotFound, LIST_HINT);
+    match command {
+        IssuerCommand::Create { target: NameArgs { name }, url, settings } => {
+            if list(&client, "").await?.iter().any(|issuer| issuer.name == name) {
+                let hint = format!("chancery issuer update {}", short_name(&name));
+                return Err(Failure::new(Exit::Conflict, format!("`{name}` already exists")).hint(hint));
+            }
+            let issuer = settings.apply(Issuer { name, url, use_discovery: true, ..Issuer::default() })?;
+            set(&client, issuer, "created", context).await
+        }
+        IssuerCommand::Update { target, url, settings } => {
+            if url.is_none() && settings == SettingsArgs::default() {
+                let failure = Failure::new(Exit::Usage, "nothing to update: pass at least one option");
+                return Err(failure.hint("chancery issuer update --help"));
+            }
+            // The etag makes the change fail if the issuer has changed since this read.
+            let mut current = get(&client, &target.name).await?;
+            if let Some(url) = url {
+                current.url = url;
+            }
+            set(&client, settings.apply(current)?, "updated", context).await
+        }
+        IssuerCommand::List(args) => {
+            context.print(&List(list(&client, &args.filter).await?.into_iter().map(IssuerView::from).collect()))
+        }
+        IssuerCommand::Describe(target) => context.print(&describe(&client, &target.name).await?),
+        IssuerCommand::Delete(NameArgs { name }) => {
+            let request = DeleteIssuerRequest { name: name.clone(), validate_only, ..DeleteIssuerRequest::default() };
+            issuers.delete(request).await.map_err(with_hint)?;
+            context.print_as(&json!({ "name": name }), &format!("deleted {name}"))
+        }
+        IssuerCommand::CreateScimToken { target, ttl } => {
+            let (issuer, ttl) = (target.name, ttl.map(to_wire_duration));
+            let request = CreateScimTokenRequest { issuer, ttl, validate_only, request_id: String::new() };
+            let created = issuers.create_scim_token(request).await.map_err(with_hint)?;
+            print_created(&created.name, created.token, created.expire_time.as_ref(), context)
+        }
+    }
+}
+
+async fn set(client: &Client, issuer: Issuer, verb: &str, context: &Context) -> Result<(), Failure> {
+    let request =
+        SetIssuerRequest { issuer: Some(issuer), validate_only: context.dry_run(), request_id: String::new() };
+    let view = IssuerView::from(client.issuers().set(request).await?);
+    context.print_as(&view, &format!("{verb} {}", view.name))
+}
+
+async fn list(client: &Client, filter: &str) -> Result<Vec<Issuer>, Error> {
+    let issuers = client.issuers();
+    let fetch = async |page_token| {
+        let request = ListIssuersRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
+        issuers.list(request).await.map(|page| (page.issuers, page.next_page_token))
+    };
+    fetch_all_pages(fetch).await
+}
+
+async fn get(client: &Client, name: &str) -> Result<Issuer, Failure> {
+    let issuer = list(client, "").await?.into_iter().find(|issuer| issuer.name == name);
+    issuer.ok_or_else(|| Failure::new(Exit::NotFound, format!("`{name}` was not found")).hint(LIST_HINT))
+}
+
+async fn describe(client: &Client, name: &str) -> Result<DescribeView, Failure> {
+    let issuer = IssuerView::from(get(client, name).await?);
+    let trust = client.trust_document();
+    // Use the advertised addresses. Those in `--addr` may be reachable only from this machine.
+    let addresses: Vec<String> = trust.statement().nodes.iter().map(|node| node.api_address.to_string()).collect();
+    let (host, id) = (addresses.first().cloned().unwrap_or_default(), short_name(name));
+    Ok(DescribeView {
+        issuer,
+        audience: trust.statement().cluster_id.audience(),
+        cluster_key_hash: SpkiHash(crypto::hash::sha256(&trust.wire().cluster_spki)).to_hex(),
+        addresses,
+        scim_url: format!("https://{host}/scim/v2/{id}"),
+        events_url: format!("https://{host}/ssf/{id}/events"),
+    })
+}
+
+fn parse_name(text: &str) -> Result<String, String> {
+    parse_cluster_scoped_name(text, "issuers", IssuerName::parse)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn update_keeps_what_was_not_given() {
+        let current = Issuer {
+            use_discovery: true,
+            required_claims: vec!["org=acme".to_owned()],
+            client_id: "cli".to_owned(),
+            scopes: vec!["email".to_owned()],
+            accept_bearer_jwts: true,
+            mesh_audiences: vec!["shop".to_owned()],
+            etag: "7".to_owned(),
+            ..Issuer::default()
+        };
+        let listed = Issuer { jwks: "{}".to_owned(), status: 1, ..current.clone() };
+        let settings = SettingsArgs { mesh_audiences: vec![String::new()], ..SettingsArgs::default() };
+        assert_eq!(settings.apply(listed).expect("valid"), Issuer { mesh_audiences: Vec::new(), ..current.clone() });
+        let settings = SettingsArgs { client_id: Some(String::new()), ..SettingsArgs::default() };
+        let without_logins = Issuer { client_id: String::new(), scopes: Vec::new(), ..current.clone() };
+        assert_eq!(settings.apply(current).expect("valid"), without_logins);
+    }
+}

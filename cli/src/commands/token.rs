@@ -1,0 +1,140 @@
+//! `chancery token`: creates access tokens, and lists and revokes logins and tokens.
+
+use chancery_client::proto::access::v1::{
+    AccessToken, CreateAccessTokenRequest, ListAccessTokensRequest, RevokeAccessTokensRequest,
+};
+use clap::Subcommand;
+use prost_types::Timestamp;
+use serde::Serialize;
+use serde_json::json;
+use types::{Millis, Reason};
+use zeroize::Zeroizing;
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{parse_duration, short_name, to_wire_duration};
+use crate::output::fields::{or_dash, rfc3339, table_time};
+use crate::output::{Format, List, Row, Table, counted, note};
+
+/// Subcommands of `token`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum TokenCommand {
+    /// Print a short-lived bearer token that acts as the caller
+    ///
+    /// Send it in the header `Authorization: Bearer TOKEN`, or set CHANCERY_TOKEN. It stops working when the caller's
+    /// credential does, and cannot create tokens. For join tokens, see `cluster token`.
+    Create {
+        /// Lifetime, at most 12h [default: 15m]
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        ttl: Option<Millis>,
+    },
+    /// List the current logins, access tokens and SCIM tokens
+    List(FilterArgs),
+    /// Revoke a login or token, or all those of a principal
+    Revoke {
+        /// ID from `token list`, or accessTokens/ID; not the secret token
+        #[arg(required_unless_present = "principal", conflicts_with = "principal")]
+        id: Option<String>,
+        /// Revoke every login and token of this principal, such as users/corp/alice
+        #[arg(long, value_name = "PRINCIPAL")]
+        principal: Option<String>,
+    },
+}
+
+/// Output form of an `AccessToken`.
+#[derive(Serialize)]
+pub(crate) struct AccessTokenView {
+    name: String,
+    kind: String,
+    principal: String,
+    credential: String,
+    mfa: bool,
+    create_time: Option<String>,
+    expire_time: Option<String>,
+    #[serde(skip)]
+    expires: String,
+}
+
+/// Output form of a new token.
+#[derive(Serialize)]
+struct CreatedView<'a> {
+    name: &'a str,
+    token: &'a str,
+    expire_time: Option<String>,
+}
+
+impl From<AccessToken> for AccessTokenView {
+    fn from(wire: AccessToken) -> Self {
+        Self {
+            name: wire.name,
+            kind: wire.kind,
+            principal: wire.principal,
+            credential: wire.credential,
+            mfa: wire.mfa,
+            create_time: rfc3339(wire.create_time.as_ref()),
+            expire_time: rfc3339(wire.expire_time.as_ref()),
+            expires: table_time(wire.expire_time.as_ref()),
+        }
+    }
+}
+
+impl Row for AccessTokenView {
+    fn table() -> Table {
+        Table::new(["ID", "KIND", "PRINCIPAL", "CREATED WITH", "MFA", "EXPIRES"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            short_name(&self.name).to_owned(),
+            self.kind.clone(),
+            self.principal.clone(),
+            or_dash(&self.credential),
+            if self.mfa { "yes" } else { "no" }.to_owned(),
+            self.expires.clone(),
+        ]);
+    }
+}
+
+/// Runs a `token` subcommand.
+pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), Failure> {
+    let (tokens, validate_only) = (context.client().await?.tokens(), context.dry_run());
+    match command {
+        TokenCommand::Create { ttl } => {
+            let request =
+                CreateAccessTokenRequest { ttl: ttl.map(to_wire_duration), validate_only, request_id: String::new() };
+            let created = tokens.create(request).await?;
+            print_created(&created.name, created.token, created.expire_time.as_ref(), context)
+        }
+        TokenCommand::List(args) => {
+            let fetch = async |page_token| {
+                let request = ListAccessTokensRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
+                tokens.list(request).await.map(|page| (page.access_tokens, page.next_page_token))
+            };
+            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(AccessTokenView::from).collect()))
+        }
+        TokenCommand::Revoke { id, principal } => {
+            let name = id.map(|id| format!("accessTokens/{}", id.trim_start_matches("accessTokens/")));
+            let (name, principal) = (name.unwrap_or_default(), principal.unwrap_or_default());
+            let request = RevokeAccessTokensRequest { name, principal, validate_only, request_id: String::new() };
+            let revoked = tokens.revoke(request).await.map_err(Failure::from);
+            let count = revoked.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery token list"))?;
+            let count = count.revoked_count;
+            context.print_as(&json!({ "revoked_count": count }), &format!("revoked {}", counted(count, "token")))
+        }
+    }
+}
+
+/// Prints a new token. In the table format, stdout gets only the secret, so that a shell can substitute it.
+pub(super) fn print_created(
+    name: &str,
+    token: String,
+    expire_time: Option<&Timestamp>,
+    context: &Context,
+) -> Result<(), Failure> {
+    let token = Zeroizing::new(token);
+    if context.format() == Format::Table {
+        note(&format!("created {name}, which expires {}", table_time(expire_time)));
+    }
+    context.print_as(&CreatedView { name, token: token.as_str(), expire_time: rfc3339(expire_time) }, &token)
+}

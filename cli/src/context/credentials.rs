@@ -1,0 +1,170 @@
+//! Chooses the credential of a command, and the cluster that may receive it.
+
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::Path;
+
+use chancery_client::credentials::{CredentialsDir, Profile};
+use chancery_client::tls::Identity;
+use chancery_client::workload::socket_path;
+use chancery_client::{BearerToken, Config};
+use crypto::SecretBytes;
+use crypto::sign::P256Signer;
+
+use super::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values;
+
+/// The agent's socket, unless `SPIFFE_ENDPOINT_SOCKET` is set.
+pub(crate) const DEFAULT_SOCKET: &str = "unix:///run/chancery/agent.sock";
+const TOKEN_VARIABLE: &str = "CHANCERY_TOKEN";
+
+/// A loaded credential.
+pub(super) struct Credential {
+    pub(super) config: Config,
+    /// The private key, if the credential is an enrolled key.
+    pub(super) signer: Option<P256Signer>,
+    /// What to try if the cluster rejects the credential. `None` keeps the default hint, which is for keys.
+    pub(super) rejection_hint: Option<&'static str>,
+}
+
+/// A credential that is not stored in the credentials directory.
+enum External<'a> {
+    Token(SecretBytes),
+    TokenFile(&'a Path),
+    Svid,
+}
+
+impl External<'_> {
+    fn option(&self) -> &'static str {
+        match self {
+            Self::Token(_) => TOKEN_VARIABLE,
+            Self::TokenFile(_) => "--token-file",
+            Self::Svid => "--svid",
+        }
+    }
+}
+
+impl Context {
+    /// Loads the credential that the options select.
+    pub(super) async fn credential(&self) -> Result<Credential, Failure> {
+        let (identity, hint) = match self.external_credential()? {
+            None => return self.saved_credential(),
+            Some(External::Token(token)) => {
+                let token = BearerToken::new(token.expose());
+                let token = token.map_err(|error| Failure::from(error).with_prefix(TOKEN_VARIABLE))?;
+                (Identity::bearer(token), "set CHANCERY_TOKEN to a current token for this cluster, or unset it")
+            }
+            Some(External::TokenFile(path)) => (
+                Identity::bearer(BearerToken::from_file(path)?),
+                "check that `--token-file` holds a current token for this cluster",
+            ),
+            Some(External::Svid) => {
+                let socket = std::env::var("SPIFFE_ENDPOINT_SOCKET").unwrap_or_else(|_| DEFAULT_SOCKET.to_owned());
+                let identity = Identity::from_workload_api(&socket_path(&socket)?, None).await?;
+                (identity, "check `chancery svid fetch`, and that the agent belongs to this cluster")
+            }
+        };
+        // With both options, do not depend on a home directory.
+        let is_complete = self.cluster_key().is_some() && !self.addresses().is_empty();
+        let saved = if is_complete { None } else { self.saved_cluster()? };
+        let config = self.config(identity, saved.as_ref())?;
+        Ok(Credential { config, signer: None, rejection_hint: Some(hint) })
+    }
+
+    /// Fails if a token or `--svid` takes the place of the credentials directory, on which `command` works.
+    pub(crate) fn require_saved_credential(&self, command: &str) -> Result<(), Failure> {
+        let Some(external) = self.external_credential()? else { return Ok(()) };
+        let message = format!("`chancery {command}` cannot be used with `{}`", external.option());
+        Err(Failure::new(Exit::Usage, message).hint("unset CHANCERY_TOKEN, CHANCERY_TOKEN_FILE and CHANCERY_SVID"))
+    }
+
+    /// Returns the credentials directory and its cluster, or `None` if there is no directory or it names no cluster.
+    pub(crate) fn saved_cluster(&self) -> Result<Option<(CredentialsDir, Profile)>, Failure> {
+        match CredentialsDir::open(self.credentials_dir()?) {
+            Ok(dir) => Ok(dir.profile()?.map(|profile| (dir, profile))),
+            Err(error) if error.is_missing() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the configuration for the `saved` cluster, or else for that of `--addr` and `--cluster-key`.
+    pub(crate) fn config(
+        &self,
+        identity: Identity,
+        saved: Option<&(CredentialsDir, Profile)>,
+    ) -> Result<Config, Failure> {
+        let addresses = self.addresses().to_vec();
+        let (endpoints, cluster_key_hash, trust_cache) = match (saved, self.cluster_key()) {
+            (Some((dir, profile)), Some(key)) if key != profile.cluster_key_hash => {
+                let (path, saved_key) = (dir.path().display(), profile.cluster_key_hash);
+                let message = format!("`--cluster-key` is {key}, but `{path}` is for the cluster with key {saved_key}");
+                return Err(Failure::new(Exit::Untrusted, message).hint("use one `--identity` directory per cluster"));
+            }
+            (Some((dir, profile)), _) => {
+                let endpoints = if addresses.is_empty() { dir.endpoints(profile) } else { addresses };
+                (endpoints, profile.cluster_key_hash, Some(dir.trust_cache()))
+            }
+            (None, Some(key)) => (addresses, key, None),
+            (None, None) => {
+                return Err(Failure::new(Exit::Usage, "cannot verify the cluster: its key is not known").hint(
+                    "pass `--addr` and `--cluster-key`, or set CHANCERY_ADDR and CHANCERY_CLUSTER_KEY; an admin finds \
+                     them with `chancery issuer describe`",
+                ));
+            }
+        };
+        Ok(Config { endpoints, identity, cluster_key_hash, trust_cache, timeout: self.timeout() })
+    }
+
+    /// Returns the token or SVID that the options select, and rejects conflicting options.
+    fn external_credential(&self) -> Result<Option<External<'_>>, Failure> {
+        // An empty variable counts as set. A failed `$(chancery token create)` must not fall back to a stronger key.
+        let token = std::env::var_os(TOKEN_VARIABLE).map(|token| SecretBytes::from_vec(token.into_vec()));
+        let choices = [
+            token.map(External::Token),
+            self.globals.token_file.as_deref().map(External::TokenFile),
+            self.globals.svid.then_some(External::Svid),
+        ];
+        let mut choices = choices.into_iter().flatten();
+        let Some(choice) = choices.next() else { return Ok(None) };
+        let key_flag = ["identity", "passphrase-file"].into_iter().find(|flag| self.is_explicit(flag));
+        let other = choices.next().map(|other| other.option().to_owned());
+        match other.or_else(|| key_flag.map(|flag| format!("--{flag}"))) {
+            None => Ok(Some(choice)),
+            Some(other) => {
+                let message = format!("`{}` and `{other}` select different credentials", choice.option());
+                Err(Failure::new(Exit::Usage, message).hint("remove one of them, or unset its environment variable"))
+            }
+        }
+    }
+
+    /// Loads the enrolled key or the login in the credentials directory.
+    fn saved_credential(&self) -> Result<Credential, Failure> {
+        let path = self.credentials_dir()?;
+        let Some(saved) = self.saved_cluster()? else {
+            let shown = path.display();
+            return Err(if path.exists() {
+                let message = format!("the credentials in `{shown}` are not associated with a cluster yet");
+                Failure::new(Exit::Usage, message).hint("chancery operator key join")
+            } else {
+                Failure::new(Exit::Usage, format!("no credentials found in `{shown}`")).hint(
+                    "`chancery login`, set CHANCERY_IDENTITY, or create credentials with `chancery operator key create`",
+                )
+            });
+        };
+        let (dir, profile) = &saved;
+        if dir.has_key() {
+            let signer = dir.read_key(&|| self.key_passphrase())?;
+            let identity = Identity::self_signed(&signer, &profile.name, values::now())
+                .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+            let config = self.config(identity, Some(&saved))?;
+            return Ok(Credential { config, signer: Some(signer), rejection_hint: None });
+        }
+        let Some(token) = dir.read_login()? else {
+            let message = format!("you are not logged in: `{}` holds no login and no key", path.display());
+            return Err(Failure::new(Exit::Denied, message).hint("chancery login"));
+        };
+        let config = self.config(Identity::bearer(token), Some(&saved))?;
+        Ok(Credential { config, signer: None, rejection_hint: Some("chancery login") })
+    }
+}

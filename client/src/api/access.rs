@@ -1,0 +1,43 @@
+//! Clients for the services that control access: `chancery.access.v1`.
+
+use proto::access::v1::issuer_service_client::IssuerServiceClient;
+use proto::access::v1::token_service_client::TokenServiceClient;
+use proto::access::v1::{
+    CreateAccessTokenRequest, CreateAccessTokenResponse, CreateScimTokenRequest, CreateScimTokenResponse,
+    DeleteIssuerRequest, DeleteIssuerResponse, GetLoginOptionsRequest, GetLoginOptionsResponse, Issuer,
+    ListAccessTokensRequest, ListAccessTokensResponse, ListIssuersRequest, ListIssuersResponse, LoginRequest,
+    LoginResponse, LogoutRequest, LogoutResponse, RevokeAccessTokensRequest, RevokeAccessTokensResponse,
+    SetIssuerRequest,
+};
+
+use super::service;
+
+service! {
+    /// Manages the issuers whose JWTs the cluster trusts.
+    Issuers over IssuerServiceClient, from issuers;
+    /// Creates or replaces an issuer.
+    mutate set(SetIssuerRequest) -> Issuer = set_issuer;
+    /// Deletes an issuer with its logins, tokens, provisioned users and group mappings.
+    mutate delete(DeleteIssuerRequest) -> DeleteIssuerResponse = delete_issuer;
+    /// Lists one page of issuers.
+    read list(ListIssuersRequest) -> ListIssuersResponse = list_issuers;
+    /// Creates a bearer token with which an issuer sends SCIM requests.
+    mutate create_scim_token(CreateScimTokenRequest) -> CreateScimTokenResponse = create_scim_token;
+}
+
+service! {
+    /// Issues and revokes logins and access tokens.
+    Tokens over TokenServiceClient, from tokens;
+    /// Returns the issuers that allow logins, and the cluster's audience. Needs no credential.
+    read login_options(GetLoginOptionsRequest) -> GetLoginOptionsResponse = get_login_options;
+    /// Exchanges an OpenID Connect ID token for a login. Needs no other credential.
+    mutate login(LoginRequest) -> LoginResponse = login;
+    /// Revokes the login or access token of this client.
+    mutate logout(LogoutRequest) -> LogoutResponse = logout;
+    /// Creates a short-lived token that acts as the caller.
+    mutate create(CreateAccessTokenRequest) -> CreateAccessTokenResponse = create_access_token;
+    /// Lists one page of logins, access tokens and SCIM tokens.
+    read list(ListAccessTokensRequest) -> ListAccessTokensResponse = list_access_tokens;
+    /// Revokes one login or token, or all those of a principal.
+    mutate revoke(RevokeAccessTokensRequest) -> RevokeAccessTokensResponse = revoke_access_tokens;
+}

@@ -148,7 +148,7 @@ impl Context {
                 Failure::new(Exit::Usage, message).hint("chancery operator key join")
             } else {
                 Failure::new(Exit::Usage, format!("no credentials found in `{shown}`")).hint(
-                    "`chancery login`, set CHANCERY_IDENTITY, or create credentials with `chancery operator key create`",
+                    "`chancery login`, set CHANCERY_IDENTITY, or create a key with `chancery operator key create`",
                 )
             });
         };

@@ -5,6 +5,7 @@ use proto::ca::v1::{IssueX509SvidResponse, WatchResponse};
 use crate::upstream::wire;
 
 pub use crate::attest::kubelet::parse_pods;
+pub use crate::endpoints::ext_authz::path::normalize_path;
 pub use crate::endpoints::socket::h2_authority_fix::rewrite_connection;
 
 /// Decodes a watch response and returns the number of valid entries.

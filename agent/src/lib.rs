@@ -14,7 +14,7 @@
 //! 2. `attest`: identifies a calling process and derives its selectors.
 //! 3. `upstream`: enrollment, and the connection to the cluster.
 //! 4. `manager`: obtains, renews and caches SVIDs; keeps the mesh policies current; reports posture and traffic.
-//! 5. `endpoints`: the Workload API, SDS, file delivery and health checks.
+//! 5. `endpoints`: the Workload API, SDS, file delivery, health checks, and authorization for proxies.
 //! 6. `run`: starts and stops everything.
 
 pub mod upstream;

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ use crate::common::rate_limits::RateLimits;
 use crate::common::uid_limiter::UidLimiter;
 use crate::config::{Config, ServeConfig};
 use crate::endpoints::context::WorkloadContext;
+use crate::endpoints::ext_authz::Enforcer;
+use crate::endpoints::ext_authz::forward_auth::serve_forward_auth;
 use crate::endpoints::files::{FileWriter, run_delivery};
 use crate::endpoints::health::{Health, report_health, set_health};
 use crate::endpoints::router::router;
@@ -62,9 +65,10 @@ pub async fn serve<U: Upstream>(
 ) -> Result<(), AgentError> {
     let ServeConfig { socket_path, deliveries, kubelet, cache, limits, mesh: mesh_config, posture } = config;
     peer::check_kernel_support().map_err(AgentError::Kernel)?;
-    let limiter = connection_limiter()?;
-    let socket =
-        Socket::bind(&socket_path).map_err(|source| AgentError::Socket { path: socket_path.clone(), source })?;
+    let sockets = 1 + usize::from(mesh_config.forward_auth_socket.is_some());
+    let limiter = connection_limiter("workload socket", sockets)?;
+    let socket = bind(&socket_path)?;
+    let forward_auth_socket = mesh_config.forward_auth_socket.as_deref().map(bind).transpose()?;
     let deliveries = deliveries.into_iter().map(FileWriter::new).collect::<Result<Vec<_>, _>>()?;
     let upstream = Arc::new(upstream);
     let (events_tx, events) = mpsc::channel(1);
@@ -115,11 +119,16 @@ pub async fn serve<U: Upstream>(
     for delivery in deliveries {
         tasks.spawn(supervisor.supervise("file delivery", run_delivery(context.clone(), delivery)));
     }
+    let enforcer = Arc::new(Enforcer::new(context.clone()));
+    if let Some(socket) = forward_auth_socket {
+        let limiter = connection_limiter("forward-auth socket", sockets)?;
+        tasks.spawn(supervisor.supervise("forward auth", serve_forward_auth(socket, limiter, Arc::clone(&enforcer))));
+    }
     let connections = futures::stream::unfold((socket, limiter), |(socket, limiter)| async move {
         let connection = socket.accept(&limiter).await;
         Some((Ok::<_, io::Error>(connection), (socket, limiter)))
     });
-    let router = router(context, JwtSvidCache::new(jwt_upstream))?.add_service(health);
+    let router = router(context, JwtSvidCache::new(jwt_upstream), enforcer)?.add_service(health);
     tracing::info!(socket = %socket_path.display(), "listening for workloads");
     let server = router.serve_with_incoming_shutdown(Box::pin(connections), cancel.cancelled());
     tokio::pin!(server, shutdown);
@@ -140,6 +149,10 @@ pub async fn serve<U: Upstream>(
         cached_state::save_now(cache, final_view).await;
     }
     Ok(())
+}
+
+fn bind(path: &Path) -> Result<Socket, AgentError> {
+    Socket::bind(path).map_err(|source| AgentError::Socket { path: path.to_owned(), source })
 }
 
 /// Takes and returns boxed futures, so that the agent is compiled once in this crate and not in each caller.

@@ -79,6 +79,12 @@ pub mod envoy {
     include!("gen/envoy.service.secret.v3.rs");
 }
 
+/// Envoy's external authorization service: `envoy.service.auth.v3`.
+pub mod envoy_auth {
+    #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated")]
+    include!("gen/envoy.service.auth.v3.rs");
+}
+
 /// All of the above files and their imports as an encoded `google.protobuf.FileDescriptorSet`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("gen/descriptors.bin");
 

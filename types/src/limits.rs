@@ -492,8 +492,8 @@ pub const WORKLOAD_CONNECTIONS_PER_UID_MAX: usize = 1_024;
 pub const AGENT_OPEN_FILES_MIN: usize = 256;
 /// Open files that an agent reserves for its own files and its connections to the cluster.
 pub const AGENT_RESERVED_FILES: usize = 128;
-/// Maximum number of concurrent calls per workload connection.
-pub const WORKLOAD_STREAMS_MAX: u32 = 32;
+/// Maximum number of concurrent calls per workload connection. Envoy makes one for each request that it is checking.
+pub const WORKLOAD_STREAMS_MAX: u32 = 128;
 /// Maximum size of a workload request. Requests contain little more than an audience.
 pub const WORKLOAD_REQUEST_BYTES_MAX: usize = 64 * 1_024;
 /// Larger executables are not hashed, so hash selectors do not match them.
@@ -517,6 +517,22 @@ pub const AGENT_CACHE_BYTES_MAX: u64 = 256 * 1_024 * 1_024;
 pub const PODS_BYTES_MAX: usize = 64 * 1_024 * 1_024;
 /// Maximum size of an Envoy SDS request, which lists the resources that Envoy wants and has.
 pub const SDS_REQUEST_BYTES_MAX: usize = 1_024 * 1_024;
+/// Maximum size of a proxy's check, which may include all of a client's headers.
+pub const MESH_CHECK_BYTES_MAX: usize = 256 * 1_024;
+/// Maximum length of the path of a request between services.
+pub const MESH_PATH_BYTES_MAX: usize = 8 * 1_024;
+/// Maximum number of verified peer certificates that an agent caches, and of verified user tokens.
+pub const MESH_CACHE_ENTRIES_MAX: usize = 4_096;
+/// Maximum size of a user token that an agent caches. A larger one is verified for every request.
+pub const MESH_CACHED_TOKEN_BYTES_MAX: usize = 4 * 1_024;
+/// Sustained rate at which an agent logs denied traffic. The audit log counts every denial.
+pub const MESH_LOGS_PER_SECOND: u64 = 1;
+/// Number of denials that an agent logs before that rate applies.
+pub const MESH_LOG_BURST: u64 = 30;
+/// How long the attestation of a proxy's connection is reused while the entries do not change.
+pub const PROXY_ATTESTATION_TTL: Millis = Millis::from_secs(10);
+/// How long an attestation is reused if it failed, or if the kubelet had not listed the process's container.
+pub const PROXY_ATTESTATION_RETRY: Millis = Millis::from_secs(1);
 /// Maximum number of concurrent certificate requests from an agent.
 pub const ISSUANCES_MAX: usize = 16;
 /// A workload's stream is closed if it leaves a pushed message unread for this long.

@@ -43,6 +43,11 @@ pub(super) const PODS: Target = Target::new("agent-pods", pods, || text_seeds(&[
     .tokens(&[b"://", b":", b"/", b"\"labels\":{", b"\"containerID\":", b"\\u003a", b"null", b"[[[["])
     .spare_bytes(4 << 20);
 
+/// The target of an HTTP request between services, which the client chooses.
+pub(super) const PATH: Target =
+    Target::new("agent-path", path, || text_seeds(&["/a/./b/..//%63af%c3%a9/100%25/?q=/..", "/a/..;/%252e%2Fb"]))
+        .tokens(&[b"/..", b"/.", b"//", b"%2e", b"%2F", b"%25", b"%5c", b"%00", b";", b"?", b"#", b"%c0%ae"]);
+
 /// A process's cgroup file. The process can give any name to cgroups below its own.
 pub(super) const CGROUP: Target = Target::new("agent-cgroup", cgroup, || {
     let id = "0f".repeat(32);
@@ -140,6 +145,16 @@ fn selector_matches(selector: &str, pod: &Value, container: &Value) -> bool {
         _ => return false,
     };
     actual.as_str() == Some(value)
+}
+
+fn path(input: &[u8]) {
+    let Some(path) = super::text(input).and_then(::agent::fuzzing::normalize_path) else { return };
+    assert_eq!(::agent::fuzzing::normalize_path(&path).as_ref(), Some(&path), "normalizing again changed the path");
+    assert!(path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic()), "{path}");
+    for ambiguous in ["//", "/./", "/../", "\\", ";", "?", "#", "%2E", "%2F", "%5C", "%3B", "%00", "%252E"] {
+        let with_slash = format!("{}/", path.strip_suffix('/').unwrap_or(&path)).to_ascii_uppercase();
+        assert!(!with_slash.contains(ambiguous), "{path} contains {ambiguous}");
+    }
 }
 
 fn cgroup(input: &[u8]) {

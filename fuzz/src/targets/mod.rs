@@ -73,6 +73,7 @@ pub const ALL: &[Target] = &[
     agent::CLUSTER,
     agent::PODS,
     agent::CGROUP,
+    agent::PATH,
     cli::KEYS,
     cli::ENTRIES,
     raft::PAYLOAD,

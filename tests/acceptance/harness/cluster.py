@@ -120,14 +120,14 @@ class Cluster:
         self.cli("operator", "enroll", name, "--role", role, "--namespace", namespace, input=public_key)
         self.cli("operator", "key", "join", name, *self._join_flags, identity=name)
 
-    def add_agent(self, name, files=(), namespace=None):
-        """Starts an agent and returns its socket. Each item of `files` is a `[[program]]` table for `--config`."""
+    def add_agent(self, name, files=(), namespace=None, config=""):
+        """Starts an agent and returns its socket. Each item of `files` is a `[[program]]` table to add to `config`."""
         token, socket = self.directory / f"{name}.token", self.directory / f"{name}.sock"
         scope = ["--allowed-namespace", namespace] if namespace else []
         self.cli("cluster", "token", "create", "--for", "agent", "--agent", name, *scope, "--out", token)
         command = ["agent", "run", "--data-dir", self.directory / name, "--socket", socket, "--join", token]
-        if files:
-            lines = []
+        if files or config:
+            lines = [config]
             for table in files:
                 lines += ["[[program]]", *(f"{key} = {json.dumps(value, default=str)}" for key, value in table.items())]
             command += ["--config", self.write(f"{name}.toml", "\n".join(lines))]

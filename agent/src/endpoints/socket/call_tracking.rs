@@ -14,12 +14,14 @@ use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
 use crate::attest::peer::Peer;
+use crate::endpoints::proxy::ProxyAttestation;
 
 /// Connection data attached to each request.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionInfo {
     pub(crate) peer: Arc<Peer>,
     pub(crate) slot: ConnectionSlot,
+    pub(crate) proxy: Arc<ProxyAttestation>,
 }
 
 /// Wraps the agent's services in [`TrackCalls`].
@@ -27,8 +29,8 @@ pub(crate) struct ConnectionInfo {
 pub(crate) struct TrackCallsLayer;
 
 /// A service wrapper that tracks the calls on a connection. The first call protects the connection from eviction by the
-/// connection limiter, and every call suspends its idle timeout. Also passes the [`Peer`] to the handler as a request
-/// extension.
+/// connection limiter, and every call suspends its idle timeout. Also passes the [`Peer`] and the [`ProxyAttestation`] to
+/// the handler as request extensions.
 #[derive(Clone, Debug)]
 pub(crate) struct TrackCalls<S>(S);
 
@@ -54,8 +56,9 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let call = request.extensions_mut().remove::<ConnectionInfo>().map(|ConnectionInfo { peer, slot }| {
+        let call = request.extensions_mut().remove::<ConnectionInfo>().map(|ConnectionInfo { peer, slot, proxy }| {
             request.extensions_mut().insert(peer);
+            request.extensions_mut().insert(proxy);
             slot.protect();
             slot.begin_call()
         });

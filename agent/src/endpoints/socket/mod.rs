@@ -1,4 +1,4 @@
-//! The Unix socket that workloads connect to.
+//! The Unix socket that workloads connect to. The forward-auth socket works the same way.
 //!
 //! The socket is open to every uid and is removed on shutdown. Binding never replaces the socket of a running agent. A
 //! connection is closed if its peer process cannot be identified.
@@ -35,19 +35,21 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// File descriptors per connection: the socket, the pidfd, and one file under `/proc` during attestation.
 const FILES_PER_CONNECTION: usize = 3;
 
-/// Raises the limit on open files and derives the workload socket's connection limit from it.
+/// Raises the limit on open files and derives the connection limit of the socket `name` from it. The agent's `sockets`
+/// sockets get equal shares.
 ///
 /// # Errors
 /// Fails if the limit is too low for the agent to run.
-pub(crate) fn connection_limiter() -> Result<ConnectionLimiter, OpenFilesError> {
-    daemon::raise_open_files_limit(AGENT_OPEN_FILES_MIN).map(limiter_for)
+pub(crate) fn connection_limiter(name: &'static str, sockets: usize) -> Result<ConnectionLimiter, OpenFilesError> {
+    daemon::raise_open_files_limit(AGENT_OPEN_FILES_MIN).map(|open_files| limiter_for(name, sockets, open_files))
 }
 
-fn limiter_for(open_files: usize) -> ConnectionLimiter {
-    let capacity = WORKLOAD_CONNECTIONS_MAX.min(open_files.saturating_sub(AGENT_RESERVED_FILES) / FILES_PER_CONNECTION);
-    tracing::info!(open_files, workloads = capacity, "connection limits");
+fn limiter_for(name: &'static str, sockets: usize, open_files: usize) -> ConnectionLimiter {
+    let files = open_files.saturating_sub(AGENT_RESERVED_FILES) / sockets;
+    let capacity = WORKLOAD_CONNECTIONS_MAX.min(files / FILES_PER_CONNECTION);
+    tracing::info!(open_files, workloads = capacity, socket = name, "connection limits");
     let idle = CONNECTION_IDLE_TIMEOUT.to_std();
-    ConnectionLimiter::new("workload socket", capacity, WORKLOAD_CONNECTIONS_PER_UID_MAX, idle)
+    ConnectionLimiter::new(name, capacity, WORKLOAD_CONNECTIONS_PER_UID_MAX, idle)
 }
 
 /// The bound socket; its file is removed when this is dropped.
@@ -90,8 +92,17 @@ impl Socket {
         Ok(Self { listener, _file: file })
     }
 
-    /// Returns the next connection whose peer can be identified. Other connections are logged and closed.
+    /// Returns the next connection for the gRPC server.
     pub(crate) async fn accept(&self, limiter: &ConnectionLimiter) -> Connection {
+        let (stream, info) = self.accept_stream(limiter).await;
+        Connection { stream: AuthorityRewriter::new(stream), info }
+    }
+
+    /// Returns the next connection whose peer can be identified. Other connections are logged and closed.
+    pub(crate) async fn accept_stream(
+        &self,
+        limiter: &ConnectionLimiter,
+    ) -> (LimitedStream<UnixStream>, ConnectionInfo) {
         loop {
             let stream = match self.listener.accept().await {
                 Ok((stream, _)) => stream,
@@ -109,8 +120,8 @@ impl Socket {
                 }
             };
             let stream = limiter.admit(Source::Uid(peer.uid()), stream).await;
-            let info = ConnectionInfo { peer, slot: stream.slot().clone() };
-            return Connection { stream: AuthorityRewriter::new(stream), info };
+            let info = ConnectionInfo { peer, slot: stream.slot().clone(), proxy: Arc::default() };
+            return (stream, info);
         }
     }
 }
@@ -224,7 +235,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_uid_cannot_starve_others() {
-        let limiter = limiter_for(1_024);
+        let limiter = limiter_for("test", 1, 1_024);
         // Like the gRPC server, each connection reads until it fails, and is then closed.
         let connect = async |uid| {
             let (client, server) = tokio::io::duplex(1);

@@ -8,6 +8,7 @@
 )]
 
 mod enrollment;
+mod ext_authz;
 mod fake_node;
 mod host;
 mod workload_api;

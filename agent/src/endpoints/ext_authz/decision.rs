@@ -102,7 +102,7 @@ impl Denial {
     }
 }
 
-/// Decides whether the traffic in `check` may reach `destination`. `policy` is the current policy, or why there is none.
+/// Decides whether the traffic in `check` may reach `destination`. `policy` is an error if none is current.
 pub(super) fn decide(
     check: &Check<'_>,
     destination: &Destination,

@@ -1,5 +1,5 @@
 //! Benchmarks Chancery's components, each against a baseline measured in the same run: `cargo run --profile dist -p
-//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit] [--etcd PATH]`.
+//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit | --policy] [--etcd PATH]`.
 //!
 //! A ratio is the baseline's cost divided by Chancery's, so higher is better. Cost is the server process's CPU time per
 //! operation, which does not depend on other load on the machine. Wall-clock rates are reported as well. Every result
@@ -12,6 +12,7 @@ mod audit_log;
 mod batches;
 mod child;
 mod cluster;
+mod decisions;
 mod durable;
 mod echo;
 mod etcd;
@@ -67,6 +68,9 @@ struct Arguments {
     /// Measure only the audit store: bytes per record, search and startup; does not update docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = ["scale", "unseal", "durable", "uses", "identities"])]
     audit: bool,
+    /// Measure only policy decisions; does not update docs/BENCHMARKS.md
+    #[arg(long, conflicts_with_all = ["scale", "unseal", "durable", "uses", "identities", "audit"])]
+    policy: bool,
     /// Compare durable writes with this etcd binary
     #[arg(long, value_name = "PATH", conflicts_with_all = ["scale", "unseal"])]
     etcd: Option<PathBuf>,
@@ -124,6 +128,8 @@ pub(crate) struct BenchConfig {
     pub(crate) agents: usize,
     /// Number of records in the audit store benchmarks.
     pub(crate) audit_records: u64,
+    /// Number of statements in the policy benchmark.
+    pub(crate) policies: usize,
 }
 
 impl BenchConfig {
@@ -147,6 +153,7 @@ const FULL: BenchConfig = BenchConfig {
     workloads: 10_000,
     agents: 1_000,
     audit_records: 10_000_000,
+    policies: 1_000,
 };
 /// The configuration for `--short`.
 const SHORT: BenchConfig = if cfg!(debug_assertions) { SMOKE_TEST } else { SHORT_OPTIMIZED };
@@ -162,6 +169,7 @@ const SHORT_OPTIMIZED: BenchConfig = BenchConfig {
     workloads: 200,
     agents: 20,
     audit_records: 100_000,
+    policies: 1_000,
 };
 /// Runs each comparison once. Results of an unoptimized build are meaningless, so this only checks that the benchmarks
 /// work.
@@ -177,6 +185,7 @@ const SMOKE_TEST: BenchConfig = BenchConfig {
     workloads: 50,
     agents: 5,
     audit_records: 3_000,
+    policies: 50,
 };
 /// The configuration for `--scale` and `--unseal`, where each run is slow.
 const AT_SCALE: BenchConfig = BenchConfig { runs: 3, ..FULL };
@@ -201,6 +210,9 @@ fn main() -> Result<(), BoxError> {
                 }
                 (None, None) if arguments.audit => {
                     run_single(audit_log::compare, if arguments.short { SHORT } else { FULL }).await
+                }
+                (None, None) if arguments.policy => {
+                    decisions::compare(if arguments.short { SHORT } else { FULL }).map(|rows| report::print(&rows))
                 }
                 (None, None) => run(&arguments).await,
             },
@@ -275,6 +287,7 @@ async fn run(arguments: &Arguments) -> Result<(), BoxError> {
         add(scale::compare(dir.path(), bench_config.keys, bench_config).await?);
         add(unseal::compare(dir.path(), bench_config.unseal_keys, bench_config).await?);
         add(audit_log::compare(dir.path(), bench_config).await?);
+        add(decisions::compare(bench_config)?);
     }
     for nodes in [1, 3] {
         let cluster = cluster::Cluster::bootstrap(&dir.path().join(format!("cluster-{nodes}")), nodes).await?;

@@ -20,6 +20,7 @@ pub mod roles;
 mod rule;
 mod schema;
 mod source;
+mod stack;
 mod validation;
 
 pub use authorizer::Authorizer;

@@ -1,267 +1,16 @@
-//! The actions that each role and kind of principal may perform. `policy/tests/authz-matrix.txt` shows the resulting
-//! matrix.
+//! The built-in roles, and the fixed tables of actions that policies do not govern. `policy/tests/authz-matrix.txt`
+//! shows the resulting matrix.
 
-use types::{Action, Role};
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
-/// Actions of the admin role: everything that a person or automation can do.
-const ADMIN: &[Action] = &[
-    Action::CreateKey,
-    Action::ListKeys,
-    Action::GetKey,
-    Action::ListKeyVersions,
-    Action::UpdateKey,
-    Action::RotateKey,
-    Action::EnableKey,
-    Action::DisableKey,
-    Action::DestroyKey,
-    Action::ActivateKeyVersion,
-    Action::RestoreKey,
-    // Importing and exporting expose key material to the caller, so key admins may do neither.
-    Action::ImportKey,
-    Action::ImportKeyVersion,
-    Action::ExportKeyVersion,
-    Action::Encrypt,
-    Action::Decrypt,
-    Action::GenerateDataKey,
-    Action::ReEncrypt,
-    Action::GetPublicKey,
-    Action::Sign,
-    Action::Verify,
-    Action::GenerateMac,
-    Action::VerifyMac,
-    Action::AsymmetricDecrypt,
-    Action::BatchEncrypt,
-    Action::BatchDecrypt,
-    Action::BatchGenerateDataKeys,
-    Action::BatchReEncrypt,
-    Action::BatchSign,
-    Action::BatchVerify,
-    Action::BatchGenerateMacs,
-    Action::BatchVerifyMacs,
-    Action::BatchAsymmetricDecrypt,
-    Action::EncryptStream,
-    Action::DecryptStream,
-    Action::GenerateRandom,
-    Action::CreateAlias,
-    Action::UpdateAlias,
-    Action::DeleteAlias,
-    Action::GetAlias,
-    Action::ListAliases,
-    Action::CreateEntry,
-    Action::UpdateEntry,
-    Action::DeleteEntry,
-    Action::BatchWriteEntries,
-    Action::GetEntry,
-    Action::ListEntries,
-    Action::WatchEntries,
-    Action::QuarantineIdentity,
-    Action::ReleaseIdentity,
-    Action::RevokeSvids,
-    Action::ListRevocations,
-    Action::IssueCertificate,
-    Action::SetRelationship,
-    Action::DeleteRelationship,
-    Action::ListRelationships,
-    Action::ListAgents,
-    Action::RevokeAgent,
-    Action::DeleteAgent,
-    Action::SetAttestor,
-    Action::DeleteAttestor,
-    Action::ListAttestors,
-    Action::ListAuthorities,
-    Action::TaintAuthority,
-    Action::RotateAuthorities,
-    Action::PrepareApiRoot,
-    Action::ActivateApiRoot,
-    Action::SetApiNames,
-    Action::GetClusterStatus,
-    Action::CreateJoinToken,
-    Action::ListJoinTokens,
-    Action::RevokeJoinToken,
-    Action::SetLease,
-    Action::ResetTime,
-    Action::ConfirmTime,
-    Action::TransferLeader,
-    Action::DrainNode,
-    Action::RemoveNode,
-    Action::PromoteNode,
-    Action::UpgradeCluster,
-    Action::CreateBackup,
-    Action::ListBackups,
-    Action::CreateNamespace,
-    Action::UpdateNamespace,
-    Action::ReleaseNamespace,
-    Action::DestroyNamespace,
-    Action::RestoreNamespace,
-    Action::GetNamespace,
-    Action::ListNamespaces,
-    Action::EnrollOperator,
-    Action::RevokeOperator,
-    Action::SuspendOperator,
-    Action::ResumeOperator,
-    Action::RenewOperator,
-    Action::ListOperators,
-    Action::GrantRole,
-    Action::RevokeRole,
-    Action::ListBindings,
-    Action::Unseal,
-    Action::Seal,
-    Action::GetSealStatus,
-    Action::RotateRootKey,
-    Action::CancelRootKeyRotation,
-    Action::GetRootKey,
-    Action::SetPeerUnseal,
-    Action::ApproveUnseal,
-    Action::CancelUnsealGrant,
-    Action::AddSeal,
-    Action::DeleteSeal,
-    Action::ListRecords,
-    Action::TailRecords,
-    Action::SearchRecords,
-    Action::GetHead,
-    Action::GetInclusionProof,
-    Action::GetConsistencyProof,
-    Action::ReadLeaves,
-    Action::CreateApproval,
-    Action::Approve,
-    Action::DeleteApproval,
-    Action::GetApproval,
-    Action::ListApprovals,
-    Action::SetApprovalRules,
-    Action::GetApprovalRules,
-];
+use types::{Action, Binding, Principal, Role, Scope};
 
-/// Actions of the auditor role, which is read-only and cannot use keys.
-const AUDITOR: &[Action] = &[
-    Action::ListKeys,
-    Action::GetKey,
-    Action::ListKeyVersions,
-    Action::GetPublicKey,
-    Action::GetAlias,
-    Action::ListAliases,
-    Action::GetEntry,
-    Action::ListEntries,
-    Action::WatchEntries,
-    Action::ListRevocations,
-    Action::ListRelationships,
-    Action::ListAgents,
-    Action::ListAttestors,
-    Action::ListAuthorities,
-    Action::GetClusterStatus,
-    Action::ListJoinTokens,
-    Action::GetNamespace,
-    Action::ListNamespaces,
-    Action::ListOperators,
-    Action::ListBindings,
-    Action::GetSealStatus,
-    Action::GetRootKey,
-    Action::ListRecords,
-    Action::TailRecords,
-    Action::SearchRecords,
-    Action::GetHead,
-    Action::GetInclusionProof,
-    Action::GetConsistencyProof,
-    Action::ReadLeaves,
-    Action::GetApproval,
-    Action::ListApprovals,
-    Action::GetApprovalRules,
-];
+use crate::policy_set::PolicySet;
+use crate::request::{Resource, Settings};
 
-/// Actions of the key user role: all cryptographic operations, and looking up keys.
-const KEY_USER: &[Action] = &[
-    Action::ListKeys,
-    Action::GetKey,
-    Action::Encrypt,
-    Action::Decrypt,
-    Action::GenerateDataKey,
-    Action::ReEncrypt,
-    Action::GetPublicKey,
-    Action::Sign,
-    Action::Verify,
-    Action::GenerateMac,
-    Action::VerifyMac,
-    Action::AsymmetricDecrypt,
-    Action::BatchEncrypt,
-    Action::BatchDecrypt,
-    Action::BatchGenerateDataKeys,
-    Action::BatchReEncrypt,
-    Action::BatchSign,
-    Action::BatchVerify,
-    Action::BatchGenerateMacs,
-    Action::BatchVerifyMacs,
-    Action::BatchAsymmetricDecrypt,
-    Action::EncryptStream,
-    Action::DecryptStream,
-    Action::GenerateRandom,
-    Action::GetAlias,
-    Action::ListAliases,
-    Action::GetNamespace,
-];
-
-/// Returns the actions that a role allows within the scope of its binding.
-#[must_use]
-pub const fn actions(role: Role) -> &'static [Action] {
-    use Action as A;
-    match role {
-        Role::Admin => ADMIN,
-        Role::KeyAdmin => &[
-            A::CreateKey,
-            A::ListKeys,
-            A::GetKey,
-            A::ListKeyVersions,
-            A::UpdateKey,
-            A::RotateKey,
-            A::EnableKey,
-            A::DisableKey,
-            A::ActivateKeyVersion,
-            A::GetPublicKey,
-            A::CreateAlias,
-            A::UpdateAlias,
-            A::DeleteAlias,
-            A::GetAlias,
-            A::ListAliases,
-            A::GetNamespace,
-        ],
-        Role::KeyUser => KEY_USER,
-        Role::KeyEncrypter => &[
-            A::GetKey,
-            A::GetAlias,
-            A::Encrypt,
-            A::GenerateDataKey,
-            A::BatchEncrypt,
-            A::BatchGenerateDataKeys,
-            A::EncryptStream,
-            A::GenerateRandom,
-        ],
-        Role::EntryAdmin => &[
-            A::CreateEntry,
-            A::UpdateEntry,
-            A::DeleteEntry,
-            A::BatchWriteEntries,
-            A::GetEntry,
-            A::ListEntries,
-            A::WatchEntries,
-            A::QuarantineIdentity,
-            A::ReleaseIdentity,
-            A::RevokeSvids,
-            A::ListRevocations,
-            A::IssueCertificate,
-            A::ListAgents,
-            A::GetNamespace,
-        ],
-        Role::Auditor => AUDITOR,
-        Role::KeySigner => {
-            &[A::GetKey, A::GetPublicKey, A::GetAlias, A::Sign, A::GenerateMac, A::BatchSign, A::BatchGenerateMacs]
-        }
-        Role::KeyVerifier => {
-            &[A::GetKey, A::GetPublicKey, A::GetAlias, A::Verify, A::VerifyMac, A::BatchVerify, A::BatchVerifyMacs]
-        }
-        Role::Deliverer => DELIVERER,
-    }
-}
-
-/// Actions allowed to every operator, workload, agent and node with a valid credential.
-pub const ANY_AUTHENTICATED: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::WhoAmI];
+/// Actions allowed to every caller with a valid credential.
+pub const ANY_AUTHENTICATED: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::WhoAmI, Action::Logout];
 
 /// The actions that a suspended admin keeps while approval rules are on, so that one admin cannot lock out the other
 /// approvers by suspending them.
@@ -280,7 +29,7 @@ pub const SUSPENDED_APPROVER: &[Action] = &[
     Action::RevokeOperator,
 ];
 
-/// Actions that a node performs on its own initiative. `authorize` separately checks which node it may act for.
+/// Actions that a node performs on its own initiative.
 pub const NODE: &[Action] = &[
     Action::RotateKey,
     Action::DestroyKey,
@@ -303,13 +52,12 @@ pub const NODE: &[Action] = &[
     Action::PruneAgent,
     Action::LearnBundle,
     Action::LearnKeys,
+    Action::UpdateIssuerKeys,
 ];
 
 /// Actions that an agent may perform for itself without a role.
-pub const AGENT: &[Action] = &[Action::WatchAgent, Action::AckBundle];
-
-/// Actions of the deliverer role, which apply only to registration entries whose parent is the calling agent.
-const DELIVERER: &[Action] = &[Action::IssueSvid, Action::IssueJwtSvid];
+pub const AGENT: &[Action] =
+    &[Action::WatchAgent, Action::AckBundle, Action::ReportPosture, Action::WatchMesh, Action::ReportTraffic];
 
 /// Actions for joining the cluster with a one-time join token or by attestation.
 pub const JOIN_TOKEN: &[Action] = &[Action::RedeemAgentToken, Action::RedeemNodeToken, Action::Attest];
@@ -320,34 +68,106 @@ pub const LOCAL_ADMIN: &[Action] = &[Action::Init];
 /// Actions allowed to a caller that has proven it can unseal the node.
 pub const SEAL: &[Action] = &[Action::RecoverOperator];
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Actions that a trusted issuer may perform on its own users and groups.
+pub const ISSUER: &[Action] = &[
+    Action::PutUser,
+    Action::DeleteUser,
+    Action::ListUsers,
+    Action::PutScimGroup,
+    Action::DeleteScimGroup,
+    Action::ListScimGroups,
+    Action::ReceiveSecurityEvent,
+];
 
-    /// A batch or streaming action must be allowed for exactly the same roles as the corresponding single action.
-    #[test]
-    fn batch_and_stream_permissions_match_single_calls() {
-        use Action as A;
-        let equivalents = [
-            (A::Encrypt, &[A::BatchEncrypt, A::EncryptStream][..]),
-            (A::Decrypt, &[A::BatchDecrypt, A::DecryptStream]),
-            (A::GenerateDataKey, &[A::BatchGenerateDataKeys]),
-            (A::ReEncrypt, &[A::BatchReEncrypt]),
-            (A::Sign, &[A::BatchSign]),
-            (A::Verify, &[A::BatchVerify]),
-            (A::GenerateMac, &[A::BatchGenerateMacs]),
-            (A::VerifyMac, &[A::BatchVerifyMacs]),
-            (A::AsymmetricDecrypt, &[A::BatchAsymmetricDecrypt]),
-            (A::CreateEntry, &[A::BatchWriteEntries]),
-            (A::UpdateEntry, &[A::BatchWriteEntries]),
-            (A::DeleteEntry, &[A::BatchWriteEntries]),
-        ];
-        for role in Role::ALL {
-            for (single, bulk) in equivalents {
-                for action in bulk {
-                    assert_eq!(actions(role).contains(action), actions(role).contains(&single), "{role}: {action:?}");
-                }
-            }
+/// Actions that no policy can deny to an admin with an enrolled key, so that a bad policy can always be replaced.
+pub const BREAK_GLASS: &[Action] = &[
+    Action::ApplyPolicies,
+    Action::ListPolicies,
+    Action::EvaluatePolicies,
+    Action::CreateApproval,
+    Action::Approve,
+    Action::DeleteApproval,
+    Action::GetApproval,
+    Action::ListApprovals,
+    Action::GetApprovalRules,
+];
+
+/// The shipped policy that applies without a role.
+const AUTHENTICATED_POLICY: &str = include_str!("../cedar/roles/authenticated.cedar");
+
+/// The shipped policies, which every authorizer shares.
+pub(crate) static POLICIES: LazyLock<PolicySet> =
+    LazyLock::new(|| PolicySet::shipped(&(Role::ALL.map(role_policy).concat() + AUTHENTICATED_POLICY)));
+
+/// Returns the Cedar text of a role.
+#[must_use]
+pub const fn role_policy(role: Role) -> &'static str {
+    match role {
+        Role::Admin => include_str!("../cedar/roles/admin.cedar"),
+        Role::KeyAdmin => include_str!("../cedar/roles/key-admin.cedar"),
+        Role::KeyUser => include_str!("../cedar/roles/key-user.cedar"),
+        Role::KeyEncrypter => include_str!("../cedar/roles/key-encrypter.cedar"),
+        Role::KeyDecrypter => include_str!("../cedar/roles/key-decrypter.cedar"),
+        Role::KeySigner => include_str!("../cedar/roles/key-signer.cedar"),
+        Role::KeyVerifier => include_str!("../cedar/roles/key-verifier.cedar"),
+        Role::EntryAdmin => include_str!("../cedar/roles/entry-admin.cedar"),
+        Role::PolicyAdmin => include_str!("../cedar/roles/policy-admin.cedar"),
+        Role::Auditor => include_str!("../cedar/roles/auditor.cedar"),
+        Role::Deliverer => include_str!("../cedar/roles/deliverer.cedar"),
+    }
+}
+
+/// Returns the actions that a role allows within the scope of its binding, without their batch and stream forms.
+#[must_use]
+pub fn actions(role: Role) -> BTreeSet<Action> {
+    POLICIES.rule(&format!("roles/{role}")).map(|rule| rule.actions.clone()).unwrap_or_default()
+}
+
+/// Returns the roles that `principal` holds on `resource`. `bindings` are the unexpired bindings of the principal and
+/// of its groups.
+///
+/// A label scope must match the resource's labels both before and after the request, so that a change cannot move a
+/// resource into or out of the scope.
+#[must_use]
+pub fn roles_on<'a>(
+    principal: &Principal,
+    bindings: impl IntoIterator<Item = &'a Binding>,
+    resource: &Resource,
+    settings: &Settings,
+) -> BTreeSet<Role> {
+    let applies = |binding: &&Binding| {
+        (binding.principal == *principal || matches!(binding.principal, Principal::Group(_)))
+            && can_hold(principal, binding)
+            && covers(&binding.scope, resource, settings)
+    };
+    bindings.into_iter().filter(applies).map(|binding| binding.role).collect()
+}
+
+/// Returns whether this kind of principal can hold the binding. A group can have members of several kinds.
+fn can_hold(principal: &Principal, binding: &Binding) -> bool {
+    match binding.role {
+        Role::Admin => {
+            matches!(principal, Principal::Operator(_) | Principal::User(_)) && binding.scope == Scope::Cluster
         }
+        Role::Deliverer => matches!(principal, Principal::Agent(_)),
+        _ => matches!(principal, Principal::Operator(_) | Principal::User(_) | Principal::Workload(_)),
+    }
+}
+
+fn covers(scope: &Scope, resource: &Resource, settings: &Settings) -> bool {
+    match (scope, resource) {
+        (Scope::Cluster, _) => true,
+        (Scope::Namespace(ns), _) => resource.namespace().as_ref() == Some(ns),
+        (Scope::Key(ns, key), Resource::Key { namespace, name, .. }) => ns == namespace && key == name,
+        (
+            Scope::Labels(ns, selector),
+            Resource::Key { namespace, labels, .. } | Resource::Entry { namespace, labels, .. },
+        ) => {
+            ns == namespace
+                && !selector.is_empty()
+                && labels.matches(selector)
+                && settings.labels.as_ref().is_none_or(|labels| labels.matches(selector))
+        }
+        (Scope::Key(..) | Scope::Labels(..), _) => false,
     }
 }

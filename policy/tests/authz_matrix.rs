@@ -3,127 +3,112 @@
 
 #![expect(clippy::expect_used, reason = "test helpers may panic")]
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::sync::Arc;
 
-use policy::{AccessRequest, PrincipalAttributes, Resource, authorize};
-use types::{Action, AgentName, Binding, NamespaceName, NodeId, OperatorName, Principal, Role, Scope, SpiffeId};
+use policy::{Authorizer, Context, PolicySet, Request, Resource, Settings, roles, roles_on};
+use types::{Action, Binding, Labels, NamespaceName, Principal, Role, Scope, SpiffeId};
 
-struct Column {
-    title: String,
-    principal: Principal,
-    bindings: Vec<Binding>,
-    /// Whether the resource's agent or node is the caller.
-    is_owner: bool,
-}
+const PREFACE: &str = "\
+What each caller may do without custom policies. A letter is a resource on which the action is allowed: C the cluster,
+N the namespace `pay`, and in it K the key `cards`, A an alias, E an entry, S a service. The key and entry have the label
+env=prod. After the columns come the fixed tables that list the action. BatchWriteEntries is authorized item by item.
 
-fn ns(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("valid name")
-}
+";
 
-fn agent(name: &str) -> AgentName {
-    AgentName::parse(name).expect("valid name")
-}
+const TABLES: [(&str, &[Action]); 9] = [
+    ("any-authenticated", roles::ANY_AUTHENTICATED),
+    ("node", roles::NODE),
+    ("agent", roles::AGENT),
+    ("issuer", roles::ISSUER),
+    ("join-token", roles::JOIN_TOKEN),
+    ("local-admin", roles::LOCAL_ADMIN),
+    ("seal", roles::SEAL),
+    ("break-glass", roles::BREAK_GLASS),
+    ("suspended-approver", roles::SUSPENDED_APPROVER),
+];
 
-fn columns() -> Vec<Column> {
-    let operator = Principal::Operator(OperatorName::parse("alice").expect("valid name"));
-    let workload = Principal::Workload(SpiffeId::parse("spiffe://td/ns/pay/api").expect("valid SPIFFE ID"));
-    let with_role = |title: String, principal: &Principal, role, scope| Column {
-        title,
-        principal: principal.clone(),
-        bindings: vec![Binding { principal: principal.clone(), role, scope }],
-        is_owner: true,
+/// Returns each caller with its role binding, if it has one.
+fn columns() -> Vec<(Principal, Option<Binding>)> {
+    let mut columns = Vec::new();
+    let mut add = |principal: &str, roles: &[Role], scope: &str| {
+        let principal = Principal::parse(principal).expect("valid principal");
+        let scope = Scope::parse(scope).expect("valid scope");
+        if roles.is_empty() {
+            columns.push((principal.clone(), None));
+        }
+        for &role in roles {
+            columns
+                .push((principal.clone(), Some(Binding { principal: principal.clone(), role, scope: scope.clone() })));
+        }
     };
-    let without_role = |title: &str, principal: &Principal, is_owner| Column {
-        title: title.to_owned(),
-        principal: principal.clone(),
-        bindings: Vec::new(),
-        is_owner,
-    };
-    let mut columns = vec![without_role("operator without a role", &operator, true)];
-    for role in Role::ALL {
-        columns.push(with_role(format!("operator, {role}, cluster"), &operator, role, Scope::Cluster));
+    add("operators/alice", &[], "cluster");
+    add("operators/alice", &Role::ALL, "cluster");
+    add("operators/alice", &Role::ALL, "namespaces/pay");
+    add("operators/alice", &[Role::KeyUser, Role::PolicyAdmin], "namespaces/other");
+    for scope in ["keys/cards", "keys/other", "labels/env=prod", "labels/env=dev"] {
+        add("operators/alice", &[Role::Auditor], &format!("namespaces/pay/{scope}"));
     }
-    for role in Role::ALL {
-        columns.push(with_role(
-            format!("operator, {role}, this namespace"),
-            &operator,
-            role,
-            Scope::Namespace(ns("pay")),
-        ));
+    for principal in ["users/corp/alice", "spiffe://td/ns/pay/api", "agents/edge"] {
+        add(principal, &[], "cluster");
+        add(principal, &[Role::Admin], "cluster");
+        add(principal, &[Role::KeyUser, Role::Deliverer], "namespaces/pay");
     }
-    for role in Role::ALL {
-        columns.push(with_role(
-            format!("operator, {role}, another namespace"),
-            &operator,
-            role,
-            Scope::Namespace(ns("other")),
-        ));
+    add("agents/edge", &[Role::Deliverer], "namespaces/other");
+    for principal in ["nodes/1", "issuers/corp", "groups/sre", "local-admin", "join-token", "unauthenticated", "seal"] {
+        add(principal, &[Role::Auditor], "cluster");
     }
-    columns.push(without_role("workload without a role", &workload, true));
-    for role in [Role::Admin, Role::KeyUser, Role::KeyEncrypter] {
-        let scope = if role == Role::Admin { Scope::Cluster } else { Scope::Namespace(ns("pay")) };
-        columns.push(with_role(format!("workload, {role}, {scope}"), &workload, role, scope));
-    }
-    for (ownership, is_owner) in [("its own", true), ("another's", false)] {
-        columns.push(without_role(&format!("agent, {ownership}"), &Principal::Agent(agent("edge")), is_owner));
-        columns.push(without_role(&format!("node, {ownership}"), &Principal::Node(NodeId(1)), is_owner));
-    }
-    let edge = Principal::Agent(agent("edge"));
-    for (is_owner, ownership, namespace) in
-        [(true, "its own", "pay"), (true, "its own", "other"), (false, "another's", "pay")]
-    {
-        let title = format!("agent, deliverer, namespaces/{namespace}, {ownership}");
-        let scope = Scope::Namespace(ns(namespace));
-        columns.push(Column { is_owner, ..with_role(title, &edge, Role::Deliverer, scope) });
-    }
-    columns.push(without_role("local admin", &Principal::LocalAdmin, true));
-    columns.push(without_role("join token", &Principal::JoinToken, true));
-    columns.push(without_role("nobody", &Principal::Unauthenticated, true));
-    columns.push(without_role("seal", &Principal::Seal, true));
     columns
 }
 
-/// Returns whether the action is tested in the namespace `pay`. Other actions are tested at cluster level.
-fn is_namespaced(action: Action) -> bool {
-    let service = action.as_str().split('.').next().unwrap_or_default();
-    matches!(service, "KeyService" | "CryptoService" | "EntryService" | "SvidService")
-        || matches!(action, Action::GetNamespace | Action::UpdateNamespace)
+fn resources() -> [(char, Resource); 6] {
+    let pay = || NamespaceName::parse("pay").expect("valid name");
+    let labels = || Labels::new([("env", "prod")]).expect("valid labels");
+    let name = "cards".parse().expect("valid name");
+    [
+        ('C', Resource::Cluster),
+        ('N', Resource::Namespace(pay())),
+        ('K', Resource::Key { namespace: pay(), name, labels: labels(), algorithm: "aes-256-gcm".to_owned() }),
+        ('A', Resource::Alias(pay(), "current".parse().expect("valid name"))),
+        ('E', Resource::Entry { namespace: pay(), name: "api".parse().expect("valid name"), labels: labels() }),
+        ('S', Resource::Service(SpiffeId::parse("spiffe://td/ns/pay/api").expect("valid SPIFFE ID"))),
+    ]
 }
 
 #[test]
 fn authorization_matrix_matches_reviewed_file() {
-    let columns = columns();
-    let mut table = String::from(
-        "What each caller may do. A allowed · d denied, and told so · . denied in the words of \"not found\"\n\
-         Key, crypto, entry and SVID calls are made in namespace `pay`; \"its own\" and \"another's\" are the entry's parent\n\
-         agent and the node concerned.\n\n",
-    );
-    for (number, column) in columns.iter().enumerate() {
-        writeln!(table, "{:>2} {}", number + 1, column.title).expect("writes");
+    let authorizer = Authorizer::new(Arc::new(PolicySet::compile(None, &[])), None);
+    let (columns, resources) = (columns(), resources());
+    let mut table = PREFACE.to_owned();
+    for (number, (principal, binding)) in columns.iter().enumerate() {
+        let role = binding.as_ref().map(|binding| format!("{} in {}", binding.role, binding.scope));
+        writeln!(table, "{:>2} {principal}, {}", number + 1, role.as_deref().unwrap_or("no role")).expect("writes");
     }
     write!(table, "\n{:40}", "").expect("writes");
     for number in 1..=columns.len() {
         write!(table, "{number:>3}").expect("writes");
     }
     table.push('\n');
-    let (pay, edge, elsewhere) = (ns("pay"), agent("edge"), agent("elsewhere"));
-    for action in Action::ALL {
+    for &action in Action::ALL {
         write!(table, "{:40}", action.as_str()).expect("writes");
-        for Column { principal, bindings, is_owner, .. } in &columns {
-            let resource = Resource {
-                namespace: is_namespaced(*action).then_some(&pay),
-                agent: Some(if *is_owner { &edge } else { &elsewhere }),
-                node: Some(NodeId(if *is_owner { 1 } else { 2 })),
-            };
-            let bindings: Vec<&Binding> = bindings.iter().collect();
-            let attributes = PrincipalAttributes { bindings: &bindings };
-            let decision = authorize(&AccessRequest { principal, action: *action, resource, attributes });
-            let symbol = match (decision.is_allowed(), decision.visible) {
-                (true, _) => 'A',
-                (false, true) => 'd',
-                (false, false) => '.',
-            };
-            write!(table, "{symbol:>3}").expect("writes");
+        for (principal, binding) in &columns {
+            let mut cell = String::new();
+            for (letter, resource) in &resources {
+                let request = Request {
+                    principal: principal.clone(),
+                    groups: BTreeSet::new(),
+                    roles: roles_on(principal, binding.as_ref(), resource, &Settings::default()),
+                    action,
+                    resource: resource.clone(),
+                    context: Context::default(),
+                };
+                cell.extend(authorizer.decide(&request).is_allowed().then_some(*letter));
+            }
+            write!(table, "{:>3}", if cell.is_empty() { "." } else { cell.as_str() }).expect("writes");
+        }
+        for (name, _) in TABLES.iter().filter(|(_, actions)| actions.contains(&action)) {
+            write!(table, " {name}").expect("writes");
         }
         table.push('\n');
     }

@@ -12,6 +12,7 @@ mod cli;
 mod client;
 mod crypto;
 mod kms;
+mod policy;
 mod proto;
 mod raft;
 mod server;
@@ -62,6 +63,7 @@ pub const ALL: &[Target] = &[
     audit::PROOF,
     audit::JOURNAL,
     audit::ARCHIVE,
+    policy::DOCUMENT,
     state::PROPOSAL,
     state::SNAPSHOT,
     client::TOKEN,

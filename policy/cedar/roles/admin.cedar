@@ -1,0 +1,10 @@
+// Every call that a person makes.
+@id("admin")
+permit (
+    principal in Role::"admin",
+    action in [
+        Action::"use-keys", Action::"manage-keys", Action::"manage-entries", Action::"manage-policy",
+        Action::"manage-cluster", Action::"read", Action::"GenerateRandom"
+    ],
+    resource
+);

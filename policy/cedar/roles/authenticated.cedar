@@ -1,0 +1,7 @@
+// Every operator, user and workload may create access tokens for itself, unless a policy forbids it.
+@id("authenticated")
+permit (
+    principal,
+    action in [Action::"CreateAccessToken"],
+    resource
+);

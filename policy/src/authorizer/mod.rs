@@ -1,0 +1,211 @@
+//! Decides requests by the built-in roles, the cluster's policies and one namespace's policies.
+
+use std::collections::BTreeSet;
+use std::hash::Hash;
+use std::sync::Arc;
+
+use types::{Principal, TrustDomain};
+
+use crate::attributes::Attributes;
+use crate::cache::{Cache, Key};
+use crate::decision::Decision;
+use crate::entities::{Input, Outcome, Parties};
+use crate::policy_set::PolicySet;
+use crate::request::Request;
+use crate::rule::Rule;
+use crate::schema::canonical_action;
+use crate::{roles, stack};
+
+/// Decides requests. Its policies never change, so its caches are never out of date: new policies need a new
+/// `Authorizer`.
+pub struct Authorizer {
+    /// Keyed by everything in a request except its context.
+    slices: Cache<Arc<Slice>>,
+    /// Keyed by the same, and by the context attributes that the slice reads.
+    decisions: Cache<Decision>,
+    cluster: Arc<PolicySet>,
+    namespace: Option<Arc<PolicySet>>,
+    trust_domain: Option<TrustDomain>,
+}
+
+/// The statements whose scope matches a principal, action and resource.
+enum Slice {
+    /// None of them has a condition, so the context does not matter.
+    Decided(Decision),
+    Conditional {
+        rules: Vec<Arc<Rule>>,
+        reads: Attributes,
+    },
+}
+
+impl Authorizer {
+    /// Creates an authorizer for these policies and the built-in roles.
+    #[must_use]
+    pub fn new(cluster: Arc<PolicySet>, namespace: Option<Arc<PolicySet>>) -> Self {
+        Self { slices: Cache::new(), decisions: Cache::new(), cluster, namespace, trust_domain: None }
+    }
+
+    /// Sets the cluster's trust domain, so that workloads of other trust domains are in no namespace. Without it, every
+    /// workload counts as the cluster's own.
+    #[must_use]
+    pub fn with_trust_domain(self, trust_domain: TrustDomain) -> Self {
+        Self { trust_domain: Some(trust_domain), ..Self::new(self.cluster, self.namespace) }
+    }
+
+    /// Decides a request. A request that the schema does not declare, such as a node's, is never permitted.
+    #[must_use]
+    pub fn decide(&self, request: &Request) -> Decision {
+        let mut key = scope_key(request);
+        match &*self.slice(&key, request) {
+            Slice::Decided(decision) => decision.clone(),
+            Slice::Conditional { rules, reads } => {
+                reads.write_key(&request.context, &mut key);
+                self.decisions.get_or_insert(&key, || {
+                    (
+                        stack::for_evaluation(|| self.evaluate(request, rules, *reads))
+                            .unwrap_or_else(conversion_error),
+                        0,
+                    )
+                })
+            }
+        }
+    }
+
+    /// Decides a request by having Cedar evaluate every statement with the whole context. The result always equals that
+    /// of [`Self::decide`], for which this is the reference.
+    #[must_use]
+    pub fn decide_uncached(&self, request: &Request) -> Decision {
+        let parties = match self.parties(request) {
+            Ok(parties) => parties,
+            Err(decision) => return decision,
+        };
+        let decision = stack::for_evaluation(|| {
+            let input = Input::new(request, &parties, Attributes::for_action(parties.action), true)?;
+            let mut outcomes: Vec<(&Rule, Outcome)> = Vec::new();
+            for set in self.sets_for(request) {
+                outcomes.extend(set.evaluate_all(&input)?);
+            }
+            Some(combine(outcomes.into_iter().filter(|(rule, _)| governs(rule, &request.principal))))
+        });
+        decision.unwrap_or_else(conversion_error)
+    }
+
+    /// Returns the names of the context attributes that the decision can depend on, given the request's principal,
+    /// groups, roles, action and resource.
+    #[must_use]
+    pub fn context_read(&self, request: &Request) -> BTreeSet<&'static str> {
+        match &*self.slice(&scope_key(request), request) {
+            Slice::Decided(_) => BTreeSet::new(),
+            Slice::Conditional { reads, .. } => reads.iter().map(|(_, name)| name).collect(),
+        }
+    }
+
+    /// Returns whether any policy can read the context attribute with this name.
+    #[must_use]
+    pub fn reads(&self, attribute: &str) -> bool {
+        let reads = self.sets().fold(Attributes::NONE, |reads, set| reads.union(set.reads));
+        reads.iter().any(|(_, name)| name == attribute)
+    }
+
+    /// Iterates over the policy sets in the order of their statement IDs, roles first.
+    fn sets(&self) -> impl Iterator<Item = &PolicySet> {
+        [Some(&*roles::POLICIES), self.namespace.as_deref(), Some(&*self.cluster)].into_iter().flatten()
+    }
+
+    fn sets_for<'a>(&'a self, request: &'a Request) -> impl Iterator<Item = &'a PolicySet> {
+        self.sets().filter(move |set| set.reaches(request))
+    }
+
+    /// Returns the request's principal, action and resource, or the decision if no statement needs to be evaluated.
+    fn parties(&self, request: &Request) -> Result<Parties, Decision> {
+        if let Some(failure) = self.sets_for(request).find_map(|set| set.failure.clone()) {
+            return Err(failure);
+        }
+        Parties::new(request, self.trust_domain.as_ref()).ok_or(Decision::NoPermit)
+    }
+
+    fn slice(&self, key: &Key, request: &Request) -> Arc<Slice> {
+        self.slices.get_or_insert(key, || {
+            let slice = self.compute_slice(request);
+            let rule_count = match &slice {
+                Slice::Decided(_) => 0,
+                Slice::Conditional { rules, .. } => rules.capacity(),
+            };
+            (Arc::new(slice), size_of::<Slice>() + rule_count * size_of::<Arc<Rule>>())
+        })
+    }
+
+    fn compute_slice(&self, request: &Request) -> Slice {
+        let parties = match self.parties(request) {
+            Ok(parties) => parties,
+            Err(decision) => return Slice::Decided(decision),
+        };
+        let in_scope = self.sets_for(request).flat_map(|set| set.slice(&parties));
+        let rules: Vec<Arc<Rule>> = in_scope.filter(|rule| governs(rule, &request.principal)).collect();
+        if !rules.iter().any(|rule| rule.is_conditional) {
+            return Slice::Decided(combine(rules.iter().map(|rule| (&**rule, Ok(true)))));
+        }
+        let reads = rules.iter().fold(Attributes::NONE, |reads, rule| reads.union(rule.reads));
+        Slice::Conditional { rules, reads: reads.intersection(Attributes::for_action(parties.action)) }
+    }
+
+    fn evaluate(&self, request: &Request, rules: &[Arc<Rule>], reads: Attributes) -> Option<Decision> {
+        let parties = Parties::new(request, self.trust_domain.as_ref())?;
+        let input = Input::new(request, &parties, reads, rules.iter().any(|rule| rule.reads_tags))?;
+        Some(combine(rules.iter().map(|rule| {
+            let mut outcome = Ok(!rule.is_conditional);
+            if rule.is_conditional {
+                input.evaluate(&rule.cedar, |_, result| outcome = result);
+            }
+            (&**rule, outcome)
+        })))
+    }
+}
+
+impl std::fmt::Debug for Authorizer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Authorizer")
+            .field("cluster", &self.cluster)
+            .field("namespace", &self.namespace)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Returns a cache key of everything in the request except its context.
+fn scope_key(request: &Request) -> Key {
+    let Request { principal, groups, roles, action, resource, context: _ } = request;
+    let mut key = Key::new();
+    (principal, groups, roles, canonical_action(*action), resource).hash(&mut key);
+    key
+}
+
+/// Returns whether a statement counts for a principal. Only the deliverer role can permit an agent anything.
+fn governs(rule: &Rule, principal: &Principal) -> bool {
+    rule.is_forbid || !matches!(principal, Principal::Agent(_)) || &*rule.id == "roles/deliverer"
+}
+
+/// Combines the outcomes of statements in ID order: the first error, else the first `forbid`, else the first `permit`.
+/// Cedar alone would ignore a statement that fails, even a `forbid`.
+fn combine<'a>(outcomes: impl Iterator<Item = (&'a Rule, Outcome)>) -> Decision {
+    let (mut forbid, mut permit) = (None, None);
+    for (rule, outcome) in outcomes {
+        match outcome {
+            Err(message) => return Decision::Error { policy: Arc::clone(&rule.id), message: message.into() },
+            Ok(true) if rule.is_forbid => forbid = forbid.or(Some(&rule.id)),
+            Ok(true) => permit = permit.or(Some(&rule.id)),
+            Ok(false) => {}
+        }
+    }
+    match (forbid, permit) {
+        (Some(policy), _) => Decision::Forbid { policy: Arc::clone(policy), would_permit: permit.is_some() },
+        (None, Some(policy)) => Decision::Permit(Arc::clone(policy)),
+        (None, None) => Decision::NoPermit,
+    }
+}
+
+fn conversion_error() -> Decision {
+    Decision::Error { policy: "request".into(), message: "it cannot be represented in Cedar".into() }
+}
+
+#[cfg(test)]
+mod tests;

@@ -137,7 +137,7 @@ impl Check<'_> {
         if types.iter().all(|(_, action, resource)| *resource == Kind::Cluster || NAMESPACE_LIFECYCLE.contains(action))
         {
             return Err(format!(
-                "a policy of namespace `{namespace}` cannot affect these actions: move the statement to a cluster policy"
+                "a policy of namespace `{namespace}` cannot affect these actions: use a cluster policy"
             ));
         }
         Ok(())

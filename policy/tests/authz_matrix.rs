@@ -12,7 +12,7 @@ use types::{Action, Binding, Labels, NamespaceName, Principal, Role, Scope, Spif
 
 const PREFACE: &str = "\
 What each caller may do without custom policies. A letter is a resource on which the action is allowed: C the cluster,
-N the namespace `pay`, and in it K the key `cards`, A an alias, E an entry, S a service. The key and entry have the label
+N the namespace `pay`, and in it K the key `cards`, A an alias, E an entry, S a service. The key and entry are labeled
 env=prod. After the columns come the fixed tables that list the action. BatchWriteEntries is authorized item by item.
 
 ";

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chancery_client::credentials::{CredentialsDir, Profile};
 use chancery_client::tls::Identity;
-use chancery_client::{Address, Client, Config};
+use chancery_client::{Address, Client, Config, SpkiHash, private_file};
 
 use super::layout::{Layout, SavedState};
 use super::ports::Ports;
@@ -85,6 +85,17 @@ impl DevCluster {
         self.node_client(node)
     }
 
+    /// Returns the API address of the first node.
+    pub(crate) fn first_node_address(&self) -> Result<Address, StepError> {
+        self.nodes.first().ok_or_else(|| StepError::new("the cluster has no nodes"))?.api_address()
+    }
+
+    /// Returns the hash of the key by which clients recognize the cluster.
+    pub(crate) fn cluster_key_hash(&self) -> Result<SpkiHash, StepError> {
+        let profile = CredentialsDir::open(self.layout.path(DevPrincipal::Operator.dir_name()))?.profile()?;
+        profile.map(|profile| profile.cluster_key_hash).ok_or_else(|| StepError::new("the cluster is not initialized"))
+    }
+
     /// Replaces the operator's client with one that uses these addresses.
     pub(crate) async fn connect(&mut self, endpoints: Vec<Address>) -> Result<(), StepError> {
         self.client = Some(self.connect_as(DevPrincipal::Operator, endpoints).await?);
@@ -155,9 +166,13 @@ impl DevCluster {
     /// Starts the agent. An agent that is not enrolled yet needs a join token.
     pub(crate) fn start_agent(&mut self, join_token_file: Option<PathBuf>) -> Result<(), StepError> {
         let endpoints: Vec<_> = self.nodes.iter().map(|node| node.ports.api.to_string()).collect();
+        let config = self.layout.path("agent.toml");
+        private_file::write(&config, b"[mesh]\nenabled = true\n")?;
         let mut arguments: Vec<OsString> = vec![
             "agent".into(),
             "run".into(),
+            "--config".into(),
+            config.into(),
             "--until-stdin-closes".into(),
             "--data-dir".into(),
             self.layout.path(DevPrincipal::Agent.dir_name()).into(),

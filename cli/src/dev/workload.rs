@@ -8,6 +8,10 @@ use std::time::Duration;
 
 use chancery_client::mtls::{self, MtlsConnection};
 use chancery_client::workload::{WorkloadError, X509Svid, watch_x509};
+use chancery_client::proto::envoy_auth::{self, authorization_client::AuthorizationClient};
+use chancery_client::proto::kms::v1::DecryptRequest;
+use chancery_client::tls::Identity;
+use chancery_client::{Address, Client, Config, SpkiHash};
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -45,6 +49,13 @@ enum WorkloadCommand {
         #[arg(value_parser = SpiffeId::parse)]
         peer: SpiffeId,
     },
+    /// Accept one connection from the given workload, and ask the agent whether policy allows it
+    Authorize {
+        #[arg(value_parser = SpiffeId::parse)]
+        peer: SpiffeId,
+    },
+    /// Decrypt hexadecimal ciphertexts, authenticating with this workload's SVID
+    Decrypt { address: Address, cluster_key_hash: String, ciphertexts: Vec<String> },
     /// Connect to the given workload
     Call {
         #[arg(value_parser = SpiffeId::parse)]
@@ -65,6 +76,10 @@ pub(crate) enum WorkloadEvent {
     Exchanged { peer: String, message: String },
     /// The agent refused to issue an SVID.
     Refused { reason: String },
+    /// Policy allowed a decryption or a connection.
+    Allowed,
+    /// Policy denied a decryption or a connection.
+    Denied { reason: String },
 }
 
 pub(crate) async fn run(args: WorkloadArgs) -> Result<(), Failure> {
@@ -92,12 +107,51 @@ async fn execute(args: WorkloadArgs) -> Result<(), StepError> {
             let (tcp, _) = listener.accept().await?;
             exchange_messages(mtls::accept(&svid, &peer, tcp).await?, &svid.spiffe_id).await
         }
+        WorkloadCommand::Authorize { peer } => {
+            let svid = wait_for_svid(&args.socket).await?;
+            let listener = TcpListener::bind("127.0.0.1:0").await?;
+            emit(&WorkloadEvent::Listening { address: listener.local_addr()? })?;
+            let connection = mtls::accept(&svid, &peer, listener.accept().await?.0).await?;
+            let leaf = connection.stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            emit(&ask_agent(&args.socket, leaf.ok_or_else(|| StepError::new("the peer sent no certificate"))?).await?)
+        }
+        WorkloadCommand::Decrypt { address, cluster_key_hash, ciphertexts } => {
+            wait_for_svid(&args.socket).await?;
+            let hash = SpkiHash::from_hex(&cluster_key_hash).ok_or_else(|| StepError::new("invalid cluster key hash"))?;
+            let identity = Identity::from_workload_api(&args.socket, None).await?;
+            let client = Client::connect(Config::new(vec![address], identity, hash)).await?;
+            for ciphertext in ciphertexts {
+                let ciphertext = hex::decode(ciphertext).map_err(|error| StepError::new(error.to_string()))?;
+                let request = DecryptRequest { parent: "namespaces/default".to_owned(), ciphertext, ..Default::default() };
+                match client.crypto().decrypt(request).await {
+                    Ok(_) => emit(&WorkloadEvent::Allowed)?,
+                    Err(error) if error.reason() == Some(Reason::PermissionDenied) => emit(&WorkloadEvent::Denied { reason: error.to_string() })?,
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            Ok(())
+        }
         WorkloadCommand::Call { peer, address } => {
             let svid = wait_for_svid(&args.socket).await?;
             let tcp = TcpStream::connect(address).await?;
             exchange_messages(mtls::connect(&svid, &peer, tcp).await?, &svid.spiffe_id).await
         }
     }
+}
+
+/// Asks the agent about a connection with the client certificate `leaf`, as Envoy's `ext_authz` filter does.
+async fn ask_agent(socket: &Path, leaf: &[u8]) -> Result<WorkloadEvent, StepError> {
+    let certificate = url::form_urlencoded::byte_serialize(pem::encode(&pem::Pem::new("CERTIFICATE", leaf)).as_bytes()).collect::<String>().replace('+', "%20");
+    let source = Some(envoy_auth::Peer { certificate, ..Default::default() });
+    let attributes = Some(envoy_auth::AttributeContext { source, ..Default::default() });
+    let agent = AuthorizationClient::connect(format!("unix://{}", socket.display())).await;
+    let mut agent = agent.map_err(|error| StepError::new(format!("cannot connect to the agent: {error}")))?;
+    let response = agent.check(envoy_auth::CheckRequest { attributes }).await;
+    let response = response.map_err(|status| StepError::new(status.message()))?.into_inner();
+    Ok(match response.status.map(|status| tonic::Code::from(status.code)) {
+        Some(tonic::Code::Ok) => WorkloadEvent::Allowed,
+        code => WorkloadEvent::Denied { reason: code.unwrap_or(tonic::Code::Unknown).to_string() },
+    })
 }
 
 /// Fetches the first SVID from the agent, without retrying.

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry, GetEntryRequest, UpdateEntryRequest};
+use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry, GetEntryRequest, MeshMode, UpdateEntryRequest};
 use prost_types::{Duration, FieldMask};
 use types::Reason;
 
@@ -77,13 +77,14 @@ async fn register(cluster: &DevCluster, name: &str, selectors: Vec<String>) -> R
         path: format!("/ns/default/{name}"),
         selectors,
         svid_ttl: Some(Duration { seconds: SVID_TTL_SECS, nanos: 0 }),
+        mesh: MeshMode::Enforce.into(),
         ..Entry::default()
     };
     let (entry, is_changed) = match entries.get(GetEntryRequest { name: full_name.clone() }).await {
         Ok(entry) if entry_matches(&entry, &desired) => (entry, false),
         Ok(entry) => {
             let entry = Some(Entry { name: full_name, etag: entry.etag, ..desired });
-            let paths = ["parent_agent", "path", "selectors", "svid_ttl"].map(str::to_owned).to_vec();
+            let paths = ["parent_agent", "path", "selectors", "svid_ttl", "mesh"].map(str::to_owned).to_vec();
             let update_mask = Some(FieldMask { paths });
             (entries.update(UpdateEntryRequest { entry, update_mask, ..UpdateEntryRequest::default() }).await?, true)
         }
@@ -112,8 +113,8 @@ fn entry_matches(entry: &Entry, desired: &Entry) -> bool {
         selectors
     };
     sorted(entry) == sorted(desired)
-        && (&entry.parent_agent, &entry.path, &entry.svid_ttl)
-            == (&desired.parent_agent, &desired.path, &desired.svid_ttl)
+        && (&entry.parent_agent, &entry.path, &entry.svid_ttl, entry.mesh)
+            == (&desired.parent_agent, &desired.path, &desired.svid_ttl, desired.mesh)
 }
 
 #[cfg(test)]

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chancery_client::mtls::{self, MtlsConnection};
-use chancery_client::workload::{WorkloadError, X509Svid, watch_x509};
 use chancery_client::proto::envoy_auth::{self, authorization_client::AuthorizationClient};
 use chancery_client::proto::kms::v1::DecryptRequest;
 use chancery_client::tls::Identity;
+use chancery_client::workload::{WorkloadError, X509Svid, watch_x509};
 use chancery_client::{Address, Client, Config, SpkiHash};
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
@@ -117,15 +117,19 @@ async fn execute(args: WorkloadArgs) -> Result<(), StepError> {
         }
         WorkloadCommand::Decrypt { address, cluster_key_hash, ciphertexts } => {
             wait_for_svid(&args.socket).await?;
-            let hash = SpkiHash::from_hex(&cluster_key_hash).ok_or_else(|| StepError::new("invalid cluster key hash"))?;
+            let hash =
+                SpkiHash::from_hex(&cluster_key_hash).ok_or_else(|| StepError::new("invalid cluster key hash"))?;
             let identity = Identity::from_workload_api(&args.socket, None).await?;
             let client = Client::connect(Config::new(vec![address], identity, hash)).await?;
             for ciphertext in ciphertexts {
                 let ciphertext = hex::decode(ciphertext).map_err(|error| StepError::new(error.to_string()))?;
-                let request = DecryptRequest { parent: "namespaces/default".to_owned(), ciphertext, ..Default::default() };
+                let request =
+                    DecryptRequest { parent: "namespaces/default".to_owned(), ciphertext, ..Default::default() };
                 match client.crypto().decrypt(request).await {
                     Ok(_) => emit(&WorkloadEvent::Allowed)?,
-                    Err(error) if error.reason() == Some(Reason::PermissionDenied) => emit(&WorkloadEvent::Denied { reason: error.to_string() })?,
+                    Err(error) if error.reason() == Some(Reason::PermissionDenied) => {
+                        emit(&WorkloadEvent::Denied { reason: error.to_string() })?
+                    }
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -141,7 +145,9 @@ async fn execute(args: WorkloadArgs) -> Result<(), StepError> {
 
 /// Asks the agent about a connection with the client certificate `leaf`, as Envoy's `ext_authz` filter does.
 async fn ask_agent(socket: &Path, leaf: &[u8]) -> Result<WorkloadEvent, StepError> {
-    let certificate = url::form_urlencoded::byte_serialize(pem::encode(&pem::Pem::new("CERTIFICATE", leaf)).as_bytes()).collect::<String>().replace('+', "%20");
+    let certificate = url::form_urlencoded::byte_serialize(pem::encode(&pem::Pem::new("CERTIFICATE", leaf)).as_bytes())
+        .collect::<String>()
+        .replace('+', "%20");
     let source = Some(envoy_auth::Peer { certificate, ..Default::default() });
     let attributes = Some(envoy_auth::AttributeContext { source, ..Default::default() });
     let agent = AuthorizationClient::connect(format!("unix://{}", socket.display())).await;

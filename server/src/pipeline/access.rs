@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kms::Algorithm;
 use policy::{Resource, Settings};
 use state::State;
-use types::limits::CONTEXT_PAIRS_MAX;
+use types::limits::{CONTEXT_PAIRS_MAX, CONTEXT_TEXT_BYTES_MAX};
 use types::{Action, KeyName, NamespaceName};
 
 use super::target::Target;
@@ -28,9 +28,10 @@ impl Access {
         Self { action, target: target.clone(), encryption_context, settings, new_algorithm: None }
     }
 
-    /// Adds the encryption context. One with too many pairs is left out, because the handler rejects it.
+    /// Adds the encryption context. One that is too large is left out, because the handler rejects it.
     pub(crate) fn with_context(mut self, pairs: &BTreeMap<String, String>) -> Self {
-        if pairs.len() <= CONTEXT_PAIRS_MAX {
+        let fits = |(key, value): (&String, &String)| key.len().max(value.len()) <= CONTEXT_TEXT_BYTES_MAX;
+        if pairs.len() <= CONTEXT_PAIRS_MAX && pairs.iter().all(fits) {
             self.encryption_context = pairs.clone();
         }
         self

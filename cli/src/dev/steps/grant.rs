@@ -27,7 +27,8 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     let ttl = Some(prost_types::Duration { seconds: GRANT_TTL_SECS, nanos: 0 });
     client.operators().grant_role(GrantRoleRequest { binding, ttl, ..GrantRoleRequest::default() }).await?;
 
-    let mut arguments = vec!["decrypt".to_owned(), cluster.first_node_address()?.to_string(), cluster.cluster_key_hash()?.to_hex()];
+    let mut arguments =
+        vec!["decrypt".to_owned(), cluster.first_node_address()?.to_string(), cluster.cluster_key_hash()?.to_hex()];
     for name in [KEY.to_owned(), format!("{PARENT}/keys/{OTHER_KEY_ID}")] {
         let request = EncryptRequest { name, plaintext: b"4111".to_vec(), ..EncryptRequest::default() };
         // This linearizable read waits until the node that the workload uses has the grant.

@@ -48,14 +48,18 @@ forbid (principal == Workload::"{back_id}", action in Action::"mesh", resource =
     let search = SearchRequest {
         action: Action::TcpConnect.as_str().to_owned(),
         outcome: "deny".to_owned(),
-        start_time: Some(prost_types::Timestamp { seconds: i64::try_from(started.as_unix_seconds()).unwrap_or_default(), nanos: 0 }),
+        start_time: Some(prost_types::Timestamp {
+            seconds: i64::try_from(started.as_unix_seconds()).unwrap_or_default(),
+            nanos: 0,
+        }),
         ..SearchRequest::default()
     };
     let policy = poll_until(PROPAGATION_TIMEOUT, async || {
         let records = cluster.client()?.audit().search(search.clone()).await?.records;
         let denial = records.iter().find(|record| record.detail.get("peer") == Some(&back_id));
         let policy = denial.and_then(|record| record.detail.get("policy")).cloned();
-        Ok(policy.map_or_else(|| PollResult::Pending("the denial is not in the audit log".to_owned()), PollResult::Ready))
+        Ok(policy
+            .map_or_else(|| PollResult::Pending("the denial is not in the audit log".to_owned()), PollResult::Ready))
     })
     .await?;
     let policy = policy.strip_prefix(PARENT).unwrap_or(&policy).trim_start_matches('/');

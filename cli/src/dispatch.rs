@@ -42,6 +42,8 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Approval(command) => approval::run(command, &context).await,
         Command::Operator(command) => operator::run(command, &context).await,
         Command::Role(command) => role::run(command, &context).await,
+        Command::User(command) => crate::commands::user::run(command, &context).await,
+        Command::Risk(command) => crate::commands::risk::run(command, &context).await,
         Command::Seal(command) => seal::run(command, &context).await,
         Command::Audit(command) => audit::run(command, &context).await,
         Command::Journal(command) => journal::run(command, &context),

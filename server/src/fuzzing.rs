@@ -12,6 +12,7 @@ pub use crate::audit_store::fuzzing::{
 pub use crate::backup::fuzzing::{manifest, sealed, signed, write_manifest};
 pub use crate::common::node_file::{is_node_file, members_of_file};
 pub use crate::frontend::grpc::fuzzing::framing;
+pub use crate::frontend::http::scim::parse_scim_body;
 pub use crate::keystore::seal::fuzzing::{is_share, seal_record, write_seal_records, write_share};
 
 use crate::common::resource_name;
@@ -32,6 +33,21 @@ pub fn filter(text: &str) -> bool {
     // Any valid filter must evaluate without panicking, even on an empty key.
     let _ = filter.as_ref().map(|filter| filter.matches(&kms::Key::default()));
     filter.is_ok()
+}
+
+/// Parses a SCIM filter and returns whether it is valid.
+#[must_use]
+pub fn scim_filter(text: &str) -> bool {
+    crate::services::access::scim::filter::ScimFilter::parse(text).is_ok()
+}
+
+/// Parses the claims of a security event from the issuer `corp`, and returns the principals that it affects.
+#[must_use]
+pub fn security_event(claims: &[u8]) -> Option<Vec<types::Principal>> {
+    let issuer = types::IssuerName::parse("corp").ok()?;
+    let claims: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(claims).ok()?;
+    let event = crate::services::access::signals::event::parse(&issuer, "https://idp.example", &claims).ok()?;
+    Some(event.subjects.into_iter().collect())
 }
 
 /// Decodes the request type selected by `which` and converts it to state machine types. Returns whether it is valid, or

@@ -108,6 +108,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
         ],
         &[CONNECT, OUTPUT, READ],
     ),
+    (&["risk"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["risk list", "user"], &[CONNECT, OUTPUT, READ]),
     (&["federation bundle"], &[CONNECT, OUTPUT, READ]),
     (
         &[

@@ -97,6 +97,12 @@ pub(crate) enum Command {
     /// Grant, revoke and list roles
     #[command(subcommand)]
     Role(role::RoleCommand),
+    /// Show the users that identity providers provision through SCIM
+    #[command(subcommand)]
+    User(crate::commands::user::UserCommand),
+    /// Set risk levels, and show what identity providers have reported about their users
+    #[command(subcommand)]
+    Risk(crate::commands::risk::RiskCommand),
     /// Manage changes that need approval from several admins
     #[command(subcommand)]
     Approval(approval::ApprovalCommand),

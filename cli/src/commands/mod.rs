@@ -24,11 +24,13 @@ pub(crate) mod man;
 pub(crate) mod namespace;
 pub(crate) mod operator;
 mod pending_approval;
+pub(crate) mod risk;
 pub(crate) mod role;
 pub(crate) mod seal;
 pub(crate) mod server;
 pub(crate) mod svid;
 pub(crate) mod token;
+pub(crate) mod user;
 pub(crate) mod version;
 pub(crate) mod whoami;
 

@@ -15,12 +15,14 @@ mod access;
 mod ca;
 mod cluster;
 mod kms;
+mod scim;
 mod streams;
 
 pub use access::{Issuers, Tokens};
 pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svids};
 pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Seal};
 pub use kms::{Crypto, Keys};
+pub use scim::{Scim, Signals};
 
 /// Generates a request ID (UUIDv7). Every mutation needs one for idempotency (AIP-155).
 #[must_use]

@@ -91,6 +91,8 @@ pub const ALL: &[Target] = &[
     server::REQUEST,
     server::REPLY,
     server::FILTER,
+    server::SCIM,
+    server::SECURITY_EVENT,
     server::FRAMING,
     server_config::CONFIG,
 ];

@@ -136,6 +136,37 @@ pub(super) const FILTER: Target = Target::new("server-filter", filter, || {
 // Parsing the first filter loads the descriptors of all protobuf messages, which stay in memory.
 .spare_bytes(8 << 20);
 
+/// The body or filter of a SCIM request.
+pub(super) const SCIM: Target = Target::new("server-scim", scim, || {
+    text_seeds(&[
+        r#"{"Operations":[{"op":"remove","path":"members[value eq \"a\"]"},{"op":"add","value":{"active":"False"}}]}"#,
+        r#"{"userName":"a","displayName":"b","members":[{"value":"c"}],"count":1,"attributes":["id"]}"#,
+        r#"not (userName sw "a") and (members[value eq "b"] or meta.created gt "2027-01-01T00:00:00Z")"#,
+    ])
+})
+.tokens(&[b" and ", b" or ", b"not (", b" pr", b" eq ", b"members[", b"urn:ietf:params:scim:schemas:core:2.0:User:"])
+// The first filter builds the parser's lexer, which stays in memory.
+.spare_bytes(32 << 20);
+
+/// The claims of a security event, after its signature was verified.
+pub(super) const SECURITY_EVENT: Target = Target::new("server-security-event", security_event, || {
+    text_seeds(&[concat!(
+        r#"{"jti":"1","iat":1,"events":{"https://schemas.openid.net/secevent/caep/event-type/session-revoked":{}},"#,
+        r#""sub_id":{"user":{"format":"email","email":"a"},"session":{"format":"opaque","id":"b"}}}"#,
+    )])
+})
+.tokens(&[b"aliases", b"identifiers", b"iss_sub", b"event_timestamp", b"risk-level-change", b"current_level"]);
+
+fn scim(input: &[u8]) {
+    let _ = (entry::parse_scim_body(input), text(input).map(entry::scim_filter));
+}
+
+fn security_event(input: &[u8]) {
+    for principal in entry::security_event(input).unwrap_or_default() {
+        assert!(principal.to_string().starts_with("users/corp/"), "an event reached outside its issuer");
+    }
+}
+
 fn filter(input: &[u8]) {
     let Some(text) = text(input) else { return };
     // Skip the `AND` check below for a long or deeply nested filter, because the combined filter could exceed the

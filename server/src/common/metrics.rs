@@ -67,6 +67,27 @@ pub(crate) struct Metrics {
     rotations: Family<CauseLabels, Counter<u64, AtomicU64>>,
     pub(crate) usage: UsageCounters,
     sinks: SinkFamilies,
+    polls: PollFamilies,
+}
+
+/// The metrics of polling one issuer for security events.
+#[derive(Debug)]
+pub(crate) struct PollMetrics {
+    pub(crate) last_success: Gauge<i64, AtomicI64>,
+    pub(crate) failures: Counter<u64, AtomicU64>,
+    pub(crate) refused: Counter<u64, AtomicU64>,
+}
+
+#[derive(Debug, Default)]
+struct PollFamilies {
+    last_success: Family<PollLabels, Gauge<i64, AtomicI64>>,
+    failures: Family<PollLabels, Counter<u64, AtomicU64>>,
+    refused: Family<PollLabels, Counter<u64, AtomicU64>>,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct PollLabels {
+    issuer: String,
 }
 
 /// The metrics of one audit sink.
@@ -178,6 +199,15 @@ impl Default for Metrics {
         registry.register("audit_sink_failures", "Failed attempts to deliver audit records", sinks.failures.clone());
         let help = "Audit records that were pruned, lost or rejected before delivery";
         registry.register("audit_sink_skipped_records", help, sinks.skipped.clone());
+        let polls = PollFamilies::default();
+        let help = "Unix time of this node's last successful poll for security events";
+        registry.register("signal_poll_last_success_timestamp_seconds", help, polls.last_success.clone());
+        registry.register("signal_poll_failures", "Failed polls for security events", polls.failures.clone());
+        registry.register(
+            "signal_poll_refused_events",
+            "Polled security events that were refused",
+            polls.refused.clone(),
+        );
         let clock_skew = Gauge::default();
         let help = "Offset of this node's clock from the cluster's median clock; negative if behind";
         registry.register_with_unit("clock_skew", help, Unit::Seconds, clock_skew.clone());
@@ -225,6 +255,7 @@ impl Default for Metrics {
             rotations,
             usage,
             sinks,
+            polls,
             registry,
             requests,
             request_seconds: seconds,
@@ -252,6 +283,15 @@ impl Metrics {
         let failures = self.sinks.failures.get_or_create(&labels).clone();
         let skipped = self.sinks.skipped.get_or_create(&labels).clone();
         SinkMetrics { lag, failures, skipped }
+    }
+
+    /// Returns the metrics of polling an issuer, and starts exporting them.
+    pub(crate) fn signal_poll(&self, issuer: &str) -> PollMetrics {
+        let labels = PollLabels { issuer: issuer.to_owned() };
+        let last_success = self.polls.last_success.get_or_create(&labels).clone();
+        let failures = self.polls.failures.get_or_create(&labels).clone();
+        let refused = self.polls.refused.get_or_create(&labels).clone();
+        PollMetrics { last_success, failures, refused }
     }
 
     /// Counts one automatic rotation.

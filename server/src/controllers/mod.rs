@@ -31,6 +31,8 @@ mod pruning;
 mod rate_limits;
 mod removal;
 mod root_key_rotation;
+mod signal_poll;
+mod signal_pruning;
 
 use std::sync::Arc;
 
@@ -55,6 +57,7 @@ pub(crate) fn start(
 ) {
     let MachineChannels { leaves, durable_leaves, members } = channels;
     let sinks = node.config.audit.sinks.clone();
+    let streams = node.config.signal_polls.clone();
     let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
 
     // Work that every node does.
@@ -82,6 +85,10 @@ pub(crate) fn start(
     tasks.spawn("federation", federation::run(node(), unsealed()));
     tasks.spawn("attestor key refresh", issuer_keys::run(node(), unsealed()));
     tasks.spawn("membership", membership::run(node(), unsealed()));
+    tasks.spawn("signal pruning", signal_pruning::run(unsealed()));
+    for stream in streams {
+        tasks.spawn("signal poll", signal_poll::run(node(), unsealed(), stream));
+    }
     for sink in sinks {
         tasks.spawn("audit sink", audit_sinks::run(node(), unsealed(), sink));
     }

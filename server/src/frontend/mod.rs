@@ -5,7 +5,7 @@
 
 pub(crate) mod grpc;
 pub(crate) mod health;
-mod http;
+pub(crate) mod http;
 mod listener;
 mod memory_budget;
 mod plain;

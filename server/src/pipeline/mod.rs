@@ -23,6 +23,7 @@ pub(crate) mod operation;
 pub(crate) mod peer_certificates;
 pub(crate) mod query;
 pub(crate) mod relay;
+pub(crate) mod security_event;
 pub(crate) mod stream;
 pub(crate) mod target;
 

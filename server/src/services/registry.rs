@@ -125,6 +125,15 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     // Issuers, logins and access tokens
 
     // SCIM and security events
+    mutation::<access::PutUserRequest>().http("POST /v1/{parent=issuers/*}/users:put"),
+    mutation::<access::DeleteUserRequest>().http("DELETE /v1/{name=issuers/*/users/*}"),
+    query::<access::ListUsersRequest>().http("GET /v1/{parent=issuers/*}/users"),
+    mutation::<access::PutScimGroupRequest>().http("POST /v1/{parent=issuers/*}/groups:put"),
+    mutation::<access::DeleteScimGroupRequest>().http("DELETE /v1/{name=issuers/*/groups/*}"),
+    query::<access::ListScimGroupsRequest>().http("GET /v1/{parent=issuers/*}/groups"),
+    mutation::<access::ReceiveSecurityEventRequest>().http("POST /v1/{issuer=issuers/*}:receiveSecurityEvent"),
+    mutation::<access::SetRiskRequest>().http("POST /v1/signals:setRisk"),
+    query::<access::ListSignalsRequest>().http("GET /v1/signals"),
 
     // Traffic between services
 

@@ -31,6 +31,11 @@ fn every_mutation_has_a_cli_command() {
         AgentService.Attest
         AgentService.RedeemToken
         ClusterService.RedeemNodeToken
+        ScimService.DeleteScimGroup
+        ScimService.DeleteUser
+        ScimService.PutScimGroup
+        ScimService.PutUser
+        SignalService.ReceiveSecurityEvent
     "#]]
     .assert_eq(&rpcs_unused_in("cli/src/commands", is_mutation));
 }

@@ -10,6 +10,7 @@ mod audit_sinks;
 mod journal;
 mod limits;
 mod pkcs11;
+mod signals;
 mod tls;
 mod web;
 
@@ -27,6 +28,7 @@ pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls};
 pub use journal::JournalSettings;
 pub use limits::LimitSettings;
 pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
+pub use signals::{PollConfig, PollCredentials, PollSettings, SignalSettings};
 pub use state::SealKind;
 pub use tls::TlsSettings;
 pub use web::{WebConfig, WebSettings};
@@ -64,6 +66,8 @@ pub struct Settings {
     pub backup: BackupSettings,
     /// The revocation journal.
     pub journal: JournalSettings,
+    /// The Shared Signals receiver.
+    pub signals: SignalSettings,
     /// Rate limits.
     pub limits: LimitSettings,
     /// Diagnostic logging.
@@ -157,6 +161,8 @@ pub struct Config {
     pub backup: BackupConfig,
     /// Path of the revocation journal, if one is configured.
     pub journal: Option<PathBuf>,
+    /// The streams of security events that the leader polls.
+    pub signal_polls: Vec<PollConfig>,
     /// The rate limits that the configuration sets. The others have their default values.
     pub limits: types::LimitValues,
     /// A `tracing` filter.
@@ -243,6 +249,9 @@ pub enum ConfigError {
     /// A rate limit is unknown or has an invalid value.
     #[error("invalid `[limits]` settings: {0}")]
     Limits(String),
+    /// A stream of security events is misconfigured.
+    #[error("invalid `[[signals.poll]]` settings: {0}")]
+    Signals(String),
     /// The backup settings are invalid.
     #[error("invalid `[backup]` settings: {0}")]
     Backup(String),
@@ -336,6 +345,7 @@ impl Settings {
                 keep: lookup("CHANCERY_BACKUP_KEEP").map(|text| parse_backup_keep(&text)).transpose()?,
             },
             journal: JournalSettings { file: lookup("CHANCERY_JOURNAL_FILE").map(PathBuf::from) },
+            signals: SignalSettings::default(),
             limits: LimitSettings::default(),
             log: LogSettings {
                 level: lookup("CHANCERY_LOG_LEVEL"),
@@ -347,7 +357,7 @@ impl Settings {
     /// Merges two sources. Fields that are set in `overrides` take precedence.
     #[must_use]
     pub fn overridden_by(self, overrides: Self) -> Self {
-        let Self { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, limits, log } = self;
+        let Self { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, signals, limits, log } = self;
         Self {
             data_dir: overrides.data_dir.or(data_dir),
             api: api.overridden_by(overrides.api),
@@ -368,6 +378,7 @@ impl Settings {
                 keep: overrides.backup.keep.or(backup.keep),
             },
             journal: JournalSettings { file: overrides.journal.file.or(journal.file) },
+            signals: signals.overridden_by(overrides.signals),
             limits: limits.overridden_by(overrides.limits),
             log: LogSettings { level: overrides.log.level.or(log.level), format: overrides.log.format.or(log.format) },
         }
@@ -461,7 +472,8 @@ impl Config {
     /// # Errors
     /// Fails if the settings are inconsistent or no data directory is set.
     pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
-        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, limits, log } = settings;
+        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, signals, limits, log } =
+            settings;
         let kind = match (seal.kind, &seal.passphrase_file) {
             (None | Some(SealKind::Passphrase), Some(_)) => Some(SealKind::Passphrase),
             (Some(other), Some(_)) => return Err(ConfigError::PassphraseWithoutSeal(other)),
@@ -487,6 +499,7 @@ impl Config {
             passphrase_file: seal.passphrase_file,
             hsm,
             backup: backup.resolve()?,
+            signal_polls: signals.resolve()?,
             limits: limits.resolve()?,
             log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
             log_format: log.format.unwrap_or_default(),
@@ -538,11 +551,13 @@ mod tests {
     fn full_example_parses_and_covers_every_setting() {
         let text = include_str!("../../../../deploy/conf/chancery_full.toml");
         let shipped = Settings::from_toml(text).expect("the shipped example is valid");
-        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, limits, log } = shipped;
+        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, signals, limits, log } =
+            shipped;
         let web = web.resolve().expect("web settings are complete");
         assert!(web.listen.is_some() && web.issuer.is_some() && web.certificate.is_some() && web.authorities.is_some());
         assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
         assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
+        assert!(signals.resolve().is_ok_and(|streams| !streams.is_empty()));
         assert!(journal.file.is_some() && limits != LimitSettings::default());
         assert!(tls.resolve().is_ok_and(|files| files.is_some()));
         assert!(data_dir.is_some() && seal.kind.is_some() && seal.passphrase_file.is_some());

@@ -14,9 +14,9 @@ use crate::common::grpc_status;
 /// A refusal and the HTTP status that reports it.
 #[derive(Debug)]
 pub(super) struct HttpError {
-    status: StatusCode,
-    refusal: Refusal,
-    header: Option<(HeaderName, HeaderValue)>,
+    pub(super) status: StatusCode,
+    pub(super) refusal: Refusal,
+    pub(super) header: Option<(HeaderName, HeaderValue)>,
 }
 
 impl HttpError {

@@ -7,17 +7,20 @@ mod error;
 mod json;
 mod openapi;
 mod route;
+pub(crate) mod scim;
+mod security_events;
 #[cfg(test)]
 mod tests;
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
+use axum::routing::{any, get, post};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ORIGIN, X_CONTENT_TYPE_OPTIONS};
@@ -33,9 +36,12 @@ use super::listener::ApiConnection;
 use super::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
 use crate::node::Node;
 use crate::pipeline::context::RequestContext;
+use crate::pipeline::mutation::{self, Mutation};
 use crate::services::registry::OPERATIONS;
 
 const JSON: &str = "application/json";
+/// How often [`HttpApi::mutate`] repeats a change that conflicted with others.
+const CONFLICT_RETRIES_MAX: u32 = 50;
 
 struct HttpApi {
     node: Arc<Node>,
@@ -53,6 +59,8 @@ pub(super) fn router(node: &Arc<Node>, budget: MemoryBudget) -> Result<Router, S
     let api = HttpApi { node: Arc::clone(node), budget, routes: routes()?, openapi: OnceLock::new() };
     Ok(Router::new()
         .route("/v1/openapi.json", get(serve_openapi))
+        .route("/scim/v2/{*path}", any(scim::serve))
+        .route("/ssf/{issuer}/events", post(security_events::serve))
         .fallback(serve_operation)
         .layer(from_fn(guard_against_browsers))
         .with_state(Arc::new(api)))
@@ -107,7 +115,7 @@ impl HttpApi {
         ApiConnection::protect_if(&head.extensions, is_known);
 
         let body = self.read_body(body, is_known).await?;
-        if !body.is_empty() && !is_json(&head.headers) {
+        if !body.is_empty() && !has_media_type(&head.headers, JSON) {
             let message = "the body must be JSON: send the header `Content-Type: application/json`";
             return Err(HttpError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
         }
@@ -121,6 +129,23 @@ impl HttpApi {
         let response = call.await?;
         let json = json::encode_response(route.rpc.output(), &response.message)?;
         Ok((response.headers, [(CONTENT_TYPE, JSON)], json).into_response())
+    }
+
+    /// Runs a mutation for an identity provider, and repeats it after a conflict. Providers send many changes at once,
+    /// each of which invalidates the authorization of the others, and they do not retry a conflict promptly.
+    async fn mutate<M: Mutation>(&self, context: &RequestContext, request: M) -> Result<M::Output, HttpError> {
+        if request.encoded_len() > REQUEST_BYTES_MAX {
+            return Err(too_large());
+        }
+        for attempt in 1..=CONFLICT_RETRIES_MAX {
+            match Box::pin(mutation::serve(&self.node, context.clone(), request.clone())).await {
+                Err(refusal) if refusal.reason == Reason::Conflict => {}
+                result => return Ok(result?.message),
+            }
+            let [jitter, ..] = uuid::Uuid::new_v4().into_bytes();
+            tokio::time::sleep(Duration::from_micros(100) * u32::from(jitter) * attempt).await;
+        }
+        Err(Refusal::new(Reason::NodeNotReady, "too many changes are in progress: try again").into())
     }
 
     /// Reads the whole body. While it waits for more data, the bytes received so far count against the memory budget.
@@ -175,9 +200,9 @@ fn find_route<'a>(routes: &'a [Route], method: &Method, path: &str) -> Result<Ma
     Err(Refusal::new(Reason::NotFound, format!("the API has no such path: {hint}")).into())
 }
 
-fn is_json(headers: &HeaderMap) -> bool {
+fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
     let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    content_type.split(';').next().is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(JSON))
+    content_type.split(';').next().is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(expected))
 }
 
 fn too_large() -> HttpError {

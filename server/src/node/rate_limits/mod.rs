@@ -229,6 +229,8 @@ impl Restrictions {
         let kind = call.action.kind();
         // Revocations reach workloads through these calls.
         let is_agent_sync = !call.is_denied && matches!(call.action, Action::WatchAgent | Action::AckBundle);
+        // An issuer's calls deactivate users and revoke sessions. The leader still refuses those that grow the state.
+        let is_issuer = !call.is_denied && matches!(call.principal, Principal::Issuer(_));
         let disk_reason = match self.disk {
             DiskPressure::RefuseCalls => Some(Reason::AuditUnavailable),
             DiskPressure::RefuseChanges if kind == ActionKind::Mutate => Some(Reason::DiskFull),
@@ -238,7 +240,7 @@ impl Restrictions {
             let text = "the node's disk is nearly full, and the remaining space is reserved for cluster admins: free space in \
                         its data directory";
             let rejection = Rejection { limit: "disk_reserve", refusal: Refusal::new(reason, text) };
-            return if is_agent_sync { Ok(true) } else { Err(rejection) };
+            return if is_agent_sync || is_issuer { Ok(true) } else { Err(rejection) };
         }
         // A tenant's operators must be able to find and stop a flood, and agents must stay enrolled.
         let is_management = !call.is_denied
@@ -276,7 +278,13 @@ pub(crate) const fn removes_access(action: Action) -> bool {
     use Action as A;
     matches!(
         action,
-        A::QuarantineIdentity | A::RevokeSvids | A::DeleteEntry | A::RevokeRole | A::DisableKey | A::ApplyPolicies
+        A::SetRisk
+            | A::QuarantineIdentity
+            | A::RevokeSvids
+            | A::DeleteEntry
+            | A::RevokeRole
+            | A::DisableKey
+            | A::ApplyPolicies
     )
 }
 

@@ -3,3 +3,5 @@
 pub(crate) mod approvals;
 pub(crate) mod namespaces;
 pub(crate) mod operators;
+pub(crate) mod scim;
+pub(crate) mod signals;

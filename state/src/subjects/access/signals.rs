@@ -16,6 +16,7 @@ use crate::store::State;
 use crate::store::scim_index::issuer_of;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
+use crate::subjects::page::{Page, page, range_after};
 use crate::subjects::values::Values;
 
 /// Maximum number of rows that one entry removes.
@@ -130,6 +131,18 @@ impl State {
     /// Returns all rows of signals, in order of their keys.
     pub fn signals(&self) -> impl Iterator<Item = (&Principal, &Signals)> {
         self.signals_table().iter()
+    }
+
+    /// Returns one page of the rows of signals.
+    #[must_use]
+    pub fn signals_page(&self, after: Option<&Principal>, size: usize) -> Page<(&Principal, &Signals), Principal> {
+        page(self.signals_table().range(range_after(after)), size, |(key, _)| (*key).clone())
+    }
+
+    /// Returns the signals stored under a principal's own name.
+    #[must_use]
+    pub fn stored_signals(&self, principal: &Principal) -> Signals {
+        row_of(self, &key_of(principal))
     }
 
     /// Whether [`SignalCommand::Prune`] would remove a row. Reads the whole table.

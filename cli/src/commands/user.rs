@@ -1,0 +1,89 @@
+//! `chancery user`: shows the users that issuers provision through SCIM.
+
+use chancery_client::proto::access::v1::{ListUsersRequest, ScimUser};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use types::{IssuerName, Reason};
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use crate::output::fields::{or_dash, rfc3339};
+use crate::output::{List, Row, Table};
+
+/// Subcommands of `user`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum UserCommand {
+    /// List provisioned users, whether they are active, and their groups at the issuer
+    List(ListArgs),
+}
+
+/// Arguments of `user list`.
+#[derive(Args, Debug)]
+pub(crate) struct ListArgs {
+    /// Only list the users of this issuer
+    #[arg(long, value_name = "NAME")]
+    issuer: Option<IssuerName>,
+}
+
+/// Output form of a `ScimUser`.
+#[derive(Serialize, Debug)]
+struct UserView {
+    name: String,
+    principal: String,
+    user_name: String,
+    external_id: String,
+    display_name: String,
+    active: bool,
+    groups: Vec<String>,
+    create_time: Option<String>,
+    update_time: Option<String>,
+}
+
+impl From<ScimUser> for UserView {
+    fn from(mut user: ScimUser) -> Self {
+        user.groups.sort();
+        Self {
+            name: user.name,
+            principal: user.principal,
+            user_name: user.user_name,
+            external_id: user.external_id,
+            display_name: user.display_name,
+            active: user.active,
+            groups: user.groups,
+            create_time: rfc3339(user.create_time.as_ref()),
+            update_time: rfc3339(user.update_time.as_ref()),
+        }
+    }
+}
+
+impl Row for UserView {
+    fn table() -> Table {
+        Table::new(["USER", "NAME", "STATUS", "GROUPS"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let status = if self.active { "active" } else { "deactivated" };
+        let groups = or_dash(&self.groups.join(", "));
+        table.row([self.principal.clone(), or_dash(&self.display_name), status.to_owned(), groups]);
+    }
+}
+
+/// Runs a `user` subcommand.
+pub(crate) async fn run(command: UserCommand, context: &Context) -> Result<(), Failure> {
+    let UserCommand::List(args) = command;
+    list(args, context).await.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery issuer list"))
+}
+
+async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
+    let scim = context.client().await?.scim();
+    let parent = format!("issuers/{}", args.issuer.as_ref().map_or("-", IssuerName::as_str));
+    let fetch = async |page_token| {
+        let request =
+            ListUsersRequest { parent: parent.clone(), page_size: PAGE_SIZE, page_token, ..Default::default() };
+        scim.list_users(request).await.map(|page| (page.users, page.next_page_token))
+    };
+    let mut users: Vec<UserView> = fetch_all_pages(fetch).await?.into_iter().map(UserView::from).collect();
+    users.sort_by(|a, b| a.principal.cmp(&b.principal));
+    context.print(&List(users))
+}

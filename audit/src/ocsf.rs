@@ -136,6 +136,7 @@ fn activity_of(action: Action, method: &'static str) -> Activity {
     match action.kind() {
         ActionKind::Read => Activity::Read,
         ActionKind::Use => Activity::Other(method),
+        ActionKind::Mutate if matches!(action, Action::Login | Action::Logout) => Activity::Other(method),
         ActionKind::Mutate if starts_with(&["Create", "Import", "Enroll", "Redeem", "Attest", "Grant", "Init"]) => {
             Activity::Create
         }
@@ -147,11 +148,11 @@ fn activity_of(action: Action, method: &'static str) -> Activity {
 /// Returns OCSF's `user.type_id`: 0 is Unknown, 1 User, 2 Admin, 3 System and 4 Service.
 const fn user_type(principal: &Principal) -> u8 {
     match principal {
-        Principal::JoinToken | Principal::Unauthenticated => 0,
-        Principal::Operator(_) => 1,
+        Principal::JoinToken | Principal::Unauthenticated | Principal::Group(_) => 0,
+        Principal::Operator(_) | Principal::User(_) => 1,
         Principal::LocalAdmin | Principal::Seal => 2,
         Principal::Node(_) => 3,
-        Principal::Agent(_) | Principal::Workload(_) => 4,
+        Principal::Agent(_) | Principal::Workload(_) | Principal::Issuer(_) => 4,
     }
 }
 
@@ -392,6 +393,8 @@ mod tests {
             (Action::DisableKey, Activity::Update),
             (Action::DestroyKey, Activity::Delete),
             (Action::RevokeRole, Activity::Delete),
+            (Action::Login, Activity::Other("Login")),
+            (Action::RevokeAccessTokens, Activity::Delete),
         ] {
             assert_eq!(activity_of(action, action.as_str().split_once('.').unwrap().1), expected);
         }

@@ -35,9 +35,13 @@ impl Tenant {
         let namespace = match principal {
             Principal::Node(_) | Principal::LocalAdmin | Principal::Seal => return None,
             Principal::Workload(id) => id.namespace(),
-            Principal::Operator(_) | Principal::Agent(_) | Principal::JoinToken | Principal::Unauthenticated => {
-                namespace.cloned()
-            }
+            Principal::Operator(_)
+            | Principal::User(_)
+            | Principal::Group(_)
+            | Principal::Issuer(_)
+            | Principal::Agent(_)
+            | Principal::JoinToken
+            | Principal::Unauthenticated => namespace.cloned(),
         };
         Some(namespace.map_or_else(|| Self::Principal(principal.clone()), Self::Namespace))
     }
@@ -74,6 +78,8 @@ mod tests {
             ("operators/ann", Action::Encrypt, failed, Some("operators/ann")),
             ("spiffe://td/ns/web/api", Action::Encrypt, Outcome::Allow, Some("namespaces/web")),
             ("spiffe://td/ns/web/api", Action::Encrypt, denied, Some("namespaces/web")),
+            ("users/corp/ann", Action::Encrypt, Outcome::Allow, Some("namespaces/pay")),
+            ("users/corp/ann", Action::Encrypt, denied, Some("users/corp/ann")),
             ("agents/host", Action::IssueJwtSvid, failed, Some("namespaces/pay")),
             ("agents/host", Action::IssueJwtSvid, denied, Some("agents/host")),
             ("nodes/1", Action::RotateKey, Outcome::Allow, None),

@@ -119,6 +119,18 @@ pub async fn get(request: GetRequest<'_>) -> Result<HttpResponse, HttpsError> {
     send(ClientBuilder::new(), request, None).await
 }
 
+/// Like [`get`], but connects to one of `addresses` instead of resolving `host`. A proxy still resolves the host itself.
+///
+/// # Errors
+/// Fails in the same cases as [`get`].
+pub async fn get_at(
+    request: GetRequest<'_>,
+    host: &str,
+    addresses: &[std::net::SocketAddr],
+) -> Result<HttpResponse, HttpsError> {
+    send(ClientBuilder::new().resolve_to_addrs(host, addresses), request).await
+}
+
 /// Like [`get`], but never uses a proxy. Use it for services on the same host, such as the kubelet.
 ///
 /// # Errors

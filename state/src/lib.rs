@@ -20,14 +20,14 @@ mod subjects;
 
 pub use engine::divergence::{Comparison, HashMonitor};
 pub use model::{
-    AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
-    AuditLeaf, AuthorityCommand, AuthorityStep, ClusterCommand, Command, Effect, Entry, EntryBatch, EntryBody,
-    EntryCommand, FederationCommand, GroupCommand, IdempotencyKey, IssuerCommand, JoinKind, JoinTokenCommand,
-    KeyCommand, KeyTransfer, NamespaceCommand, NamespaceSettings, NewCluster, NewGeneration, NodeChange, NodeCommand,
-    NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand, PolicyCommand, PostureCommand, Proposal,
-    PruneCause, ROOT_EPOCH_FIRST, Reply, RequestOrigin, RevocationAction, RevocationCommand, RoleCommand,
-    RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, UsageCommand, VERSION_FIRST,
-    VERSION_NEWEST,
+    AccessTokenCommand, AccessTokenKind, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
+    AuditCommand, AuditLeaf, AuthorityCommand, AuthorityStep, ClusterCommand, Command, Effect, Entry, EntryBatch,
+    EntryBody, EntryCommand, FederationCommand, GroupCommand, IdempotencyKey, IssuerCommand, JoinKind,
+    JoinTokenCommand, KeyCommand, KeyTransfer, NamespaceCommand, NamespaceSettings, NewCluster, NewGeneration,
+    NodeChange, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand, PolicyCommand,
+    PostureCommand, Proposal, PruneCause, ROOT_EPOCH_FIRST, Reply, RequestOrigin, RevocationAction, RevocationCommand,
+    RoleCommand, RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, TokenGrant, TokenOrigin,
+    UsageCommand, VERSION_FIRST, VERSION_NEWEST,
 };
 pub use model::{ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};

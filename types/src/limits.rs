@@ -589,7 +589,7 @@ pub const ISSUER_LIST_ITEMS_MAX: usize = 16;
 /// Maximum total size of an issuer's CA certificates.
 pub const ISSUER_CA_BYTES_MAX: usize = 16 * 1_024;
 /// Minimum interval between the fetches of an issuer's keys that tokens with an unknown key cause.
-pub const ISSUER_KEYS_REFETCH_INTERVAL: Millis = Millis::from_secs(3);
+pub const ISSUER_KEYS_REFETCH_INTERVAL: Millis = Millis::from_secs(2);
 /// How long a request with an unknown key waits for that fetch.
 pub const ISSUER_KEYS_WAIT: Millis = Millis::from_secs(4);
 /// Maximum size of a bearer credential.

@@ -3,7 +3,8 @@
 use ca::Parent;
 use types::name::NameError;
 use types::{
-    AgentName, AliasName, AttestorName, EntryName, KeyName, NamespaceName, OperatorName, Reason, Refusal, SpkiHash,
+    AgentName, AliasName, AttestorName, EntryName, IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal,
+    SpkiHash,
 };
 
 fn malformed(given: &str, shape: &str) -> Refusal {
@@ -97,6 +98,15 @@ pub(crate) fn parent_agent(name: &str) -> Result<Parent, Refusal> {
 pub(crate) fn attestor(name: &str) -> Result<AttestorName, Refusal> {
     let id = name.strip_prefix("attestors/").ok_or_else(|| malformed(name, "attestors/{attestor}"))?;
     AttestorName::parse(id).map_err(invalid_name)
+}
+
+/// Parses `issuers/{name}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn issuer(name: &str) -> Result<IssuerName, Refusal> {
+    let id = name.strip_prefix("issuers/").ok_or_else(|| malformed(name, "issuers/{issuer}"))?;
+    IssuerName::parse(id).map_err(invalid_name)
 }
 
 /// Parses `authorities/{id}`.

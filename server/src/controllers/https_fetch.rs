@@ -1,30 +1,75 @@
 //! Fetches documents from other organizations over HTTPS, for `federation` and `issuer_keys`.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ca::federation::parse_bundle;
 use ca::{AcceptedPeers, Bundles, Endpoint, EndpointProfile, SpiffeVerifier};
-use chancery_client::https::{self, GetRequest};
+use chancery_client::https::{self, GetRequest, HttpResponse};
 use rustls::ClientConfig;
+use rustls::pki_types::CertificateDer;
 use state::{Command, State};
 use types::limits::{BUNDLE_REDIRECTS_MAX, FEDERATED_BUNDLE_BYTES_MAX, FETCH_ERROR_BYTES_MAX};
+use url::{Host, Url};
 
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
+
+/// Timeout for resolving a host name.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Fetches the documents of one OpenID Connect issuer. The issuer chooses the URL of its keys and any redirects, so only
+/// its own host, which an admin chose, may have an internal address.
+pub(super) struct IssuerFetcher {
+    tls: Arc<ClientConfig>,
+    issuer: Url,
+}
+
+impl IssuerFetcher {
+    /// Uses the node's CAs for the Web PKI unless `ca_certificates` has any.
+    pub(super) fn new(node: &Node, state: &State, url: &str, ca_certificates: &[Vec<u8>]) -> Result<Self, String> {
+        let tls = if ca_certificates.is_empty() {
+            tls_config_for(node, state, &EndpointProfile::Web)?
+        } else {
+            let roots = ca_certificates.iter().cloned().map(CertificateDer::from);
+            https::tls_from_roots(roots).map_err(|error| error.to_string())?
+        };
+        Ok(Self { tls, issuer: Url::parse(url).map_err(|error| format!("invalid issuer URL: {error}"))? })
+    }
+
+    /// Fetches a document like [`fetch`].
+    pub(super) async fn fetch(&self, url: &str) -> Result<String, String> {
+        let endpoint = Endpoint { url: url.to_owned(), profile: EndpointProfile::Web };
+        endpoint.check().map_err(|_| "the URL must be https://host/path, without user info")?;
+        follow_redirects(&self.tls, &endpoint, Some(&self.issuer)).await
+    }
+}
 
 /// Fetches a document over HTTPS. Redirects are followed but not remembered, and each target must pass the same
 /// checks as the endpoint.
 pub(super) async fn fetch(node: &Node, state: &State, endpoint: &Endpoint) -> Result<String, String> {
     let tls = tls_config_for(node, state, &endpoint.profile)?;
+    follow_redirects(&tls, endpoint, None).await
+}
+
+async fn follow_redirects(
+    tls: &Arc<ClientConfig>,
+    endpoint: &Endpoint,
+    issuer: Option<&Url>,
+) -> Result<String, String> {
     let mut target = endpoint.clone();
     for _ in 0..=BUNDLE_REDIRECTS_MAX {
         let request = GetRequest {
             url: &target.url,
-            tls: Arc::clone(&tls),
+            tls: Arc::clone(tls),
             bearer_token: None,
             max_bytes: FEDERATED_BUNDLE_BYTES_MAX,
         };
-        let response = https::get(request).await.map_err(|error| error.to_string())?;
+        let response = match issuer {
+            Some(issuer) => get_for_issuer(request, issuer).await?,
+            None => https::get(request).await.map_err(|error| error.to_string())?,
+        };
         match (response.status, response.location) {
             (200, _) => {
                 return String::from_utf8(response.body).map_err(|_| "the response is not valid UTF-8".to_owned());
@@ -39,6 +84,50 @@ pub(super) async fn fetch(node: &Node, state: &State, endpoint: &Endpoint) -> Re
         }
     }
     Err("too many redirects".to_owned())
+}
+
+/// Checks the addresses of the request's host and connects only to those, so that a second DNS response cannot change
+/// them.
+async fn get_for_issuer(request: GetRequest<'_>, issuer: &Url) -> Result<HttpResponse, String> {
+    let url = Url::parse(request.url).map_err(|error| format!("invalid URL: {error}"))?;
+    let port = url.port_or_known_default().unwrap_or_default();
+    let addresses: Vec<SocketAddr> = match url.host().ok_or("the URL has no host")? {
+        Host::Ipv4(ip) => vec![(ip, port).into()],
+        Host::Ipv6(ip) => vec![(ip, port).into()],
+        // A proxy may be able to resolve a name that this node cannot.
+        Host::Domain(name) => match tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((name, port))).await {
+            Ok(Ok(addresses)) => addresses.collect(),
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        },
+    };
+    let (host, is_issuer_host) = (url.host_str().unwrap_or_default(), url.host_str() == issuer.host_str());
+    if !addresses.iter().all(|address| is_allowed_target(address.ip(), is_issuer_host)) {
+        return Err(format!("`{host}` has a link-local address, or an internal one and is not the issuer's host"));
+    }
+    https::get_at(request, host, &addresses).await.map_err(|error| {
+        if addresses.is_empty() { format!("cannot resolve `{host}`: {error}") } else { error.to_string() }
+    })
+}
+
+/// Returns whether an issuer's documents may be fetched from `ip`. Link-local addresses, which include the metadata
+/// services of cloud providers, are never allowed.
+fn is_allowed_target(ip: IpAddr, is_issuer_host: bool) -> bool {
+    match ip.to_canonical() {
+        IpAddr::V4(ip) => {
+            // The IANA registry of special-purpose addresses (RFC 6890).
+            let is_reserved =
+                matches!(ip.octets(), [0 | 224..=255, ..] | [100, 64..=127, ..] | [192, 0, 0, _] | [198, 18 | 19, ..]);
+            !ip.is_link_local() && (is_issuer_host || !(ip.is_private() || ip.is_loopback() || is_reserved))
+        }
+        IpAddr::V6(ip) => match ip.segments() {
+            // NAT64 (RFC 6052) and 6to4 (RFC 3056) addresses contain an IPv4 address.
+            [0x64, 0xff9b, 0, 0, 0, 0, high, low] | [0x2002, high, low, ..] => {
+                is_allowed_target(IpAddr::V4(((u32::from(high) << 16) | u32::from(low)).into()), is_issuer_host)
+            }
+            [0x2000..=0x3fff, ..] => true,
+            _ => is_issuer_host && !ip.is_unicast_link_local(),
+        },
+    }
 }
 
 /// Proposes a `SetFetchError` change. If that fails, the next fetch proposes it again.
@@ -83,6 +172,20 @@ fn origin(url: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_issuer_host_may_be_internal() {
+        let internal = ["127.0.0.1", "10.0.0.1", "100.64.0.1", "0.0.0.0", "::1", "fd00::1", "::ffff:10.0.0.1"];
+        let link_local = ["169.254.169.254", "fe80::1", "::ffff:169.254.169.254", "64:ff9b::a9fe:a9fe"];
+        let public = ["8.8.8.8", "2600::1", "64:ff9b::808:808"];
+        for (ips, expected) in [(&internal[..], [true, false]), (&link_local[..], [false; 2]), (&public[..], [true; 2])]
+        {
+            for ip in ips {
+                let allowed = [true, false].map(|is_issuer| is_allowed_target(ip.parse().expect("an IP"), is_issuer));
+                assert_eq!(allowed, expected, "{ip}");
+            }
+        }
+    }
 
     #[test]
     fn origin_strips_path() {

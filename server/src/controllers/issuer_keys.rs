@@ -1,104 +1,219 @@
-//! Refreshes the signing keys of the JWT issuers that attestors trust.
+//! Refreshes the signing keys of trusted issuers, and of the JWT issuers that attestors trust.
 //!
 //! The leader fetches the keys by OpenID Connect discovery unless they were configured explicitly. Identity providers
-//! rotate keys without notice, and with outdated keys no machine could attest.
+//! rotate keys without notice, and with outdated keys no user could log in and no machine could attest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use audit::{Detail, Event, Outcome, Text};
+use ca::TrustSource;
 use ca::attest::TokenIssuer;
-use ca::{Endpoint, EndpointProfile, TrustSource};
-use futures::future::join_all;
-use state::{AttestorCommand, Command, rows};
-use types::limits::{BUNDLE_REFRESH_MIN, ISSUER_KEYS_REFRESH_INTERVAL};
-use types::{Action, AttestorName, Principal, Reason, Revision};
+use ca::issuer::keys_missing_from;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use state::{AttestorCommand, Command, IssuerCommand, State};
+use tokio_util::sync::DropGuard;
+use types::limits::{BUNDLE_REFRESH_MIN, ISSUER_KEYS_REFETCH_INTERVAL, ISSUER_KEYS_REFRESH_INTERVAL};
+use types::{Action, AttestorName, IssuerName, Principal, Reason, Revision};
 
-use super::https_fetch::{fetch, fetch_error, store_fetch_error};
-use super::leader_tick::next_leader_tick;
+use super::https_fetch::{IssuerFetcher, fetch_error, store_fetch_error};
+use super::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use crate::common::clock;
 use crate::node::Node;
-use crate::node::unsealed::{StateView, UnsealedNode};
+use crate::node::unsealed::UnsealedNode;
 
-/// How often to check for issuers that are due for a refresh.
-const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// The row that stores an issuer's keys.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Owner {
+    Attestor(AttestorName),
+    Issuer(IssuerName),
+}
 
-/// The next refresh time for each attestor, valid while the attestor's revision is unchanged.
-type RefreshSchedule = BTreeMap<AttestorName, (Revision, Instant)>;
+/// The parts of such a row that a fetch needs.
+struct Source<'a> {
+    /// The entry that last set the configuration.
+    revision: Revision,
+    url: &'a str,
+    keys: &'a str,
+    ca_certificates: &'a [Vec<u8>],
+    fetch_error: Option<&'a str>,
+}
 
-/// Refreshes issuer keys until the node is sealed or stopped.
+/// When one owner's keys are fetched next.
+#[derive(Default)]
+struct Schedule {
+    /// The configuration that was last fetched. A new or updated one is due immediately.
+    revision: Option<Revision>,
+    next: Option<Instant>,
+    /// The earliest time for a fetch that a token with an unknown key requests.
+    next_on_request: Option<Instant>,
+    is_running: bool,
+}
+
+/// Refreshes issuer keys until the node is sealed or stopped. A slow issuer does not delay the others.
 pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
-    let mut schedule = RefreshSchedule::new();
-    while next_leader_tick(&unsealed, TICK_INTERVAL).await {
+    let mut schedules = BTreeMap::<Owner, Schedule>::new();
+    let mut refreshes = FuturesUnordered::new();
+    loop {
         let state = unsealed.state();
-        schedule.retain(|name, _| state.attestor(name).is_some());
-        let due: Vec<_> =
-            state.attestors().filter_map(|(name, row)| Some((name, row, due(name, row, &schedule)?))).collect();
-        let refreshes = due.into_iter().map(|(name, row, issuer)| {
-            let refresh = refresh_issuer_keys(&node, &unsealed, &state, name, row, issuer);
-            async move { (name.clone(), row.revision, refresh.await) }
-        });
-        for (name, revision, succeeded) in join_all(refreshes).await {
-            let delay = if succeeded { ISSUER_KEYS_REFRESH_INTERVAL } else { BUNDLE_REFRESH_MIN };
-            schedule.insert(name, (revision, Instant::now() + delay.to_std()));
+        schedules.retain(|owner, schedule| schedule.is_running || owner.source(&state).is_some());
+        unsealed.key_refreshes.remove_obsolete(&state);
+        let owners = if unsealed.is_leader() { Owner::all(&state) } else { Vec::new() };
+        for owner in owners {
+            let Some(revision) = owner.source(&state).map(|source| source.revision) else { continue };
+            let schedule = schedules.entry(owner.clone()).or_default();
+            if schedule.is_running {
+                continue;
+            }
+            let now = Instant::now();
+            let is_due = schedule.revision != Some(revision) || schedule.next <= Some(now);
+            let request = match &owner {
+                Owner::Issuer(name) if is_due || schedule.next_on_request <= Some(now) => {
+                    unsealed.key_refreshes.take(name)
+                }
+                Owner::Issuer(_) | Owner::Attestor(_) => None,
+            };
+            if !is_due {
+                if request.is_none() {
+                    continue;
+                }
+                schedule.next_on_request = Some(now + ISSUER_KEYS_REFETCH_INTERVAL.to_std());
+            }
+            (schedule.revision, schedule.is_running) = (Some(revision), true);
+            refreshes.push(refresh(&node, &unsealed, owner, is_due, request));
+        }
+        drop(state);
+        tokio::select! {
+            Some((owner, succeeded)) = refreshes.next() => {
+                let delay = if succeeded { ISSUER_KEYS_REFRESH_INTERVAL } else { BUNDLE_REFRESH_MIN };
+                let schedule = schedules.entry(owner).or_default();
+                (schedule.next, schedule.is_running) = (Some(Instant::now() + delay.to_std()), false);
+            }
+            is_running = next_leader_tick(&unsealed, TICK_INTERVAL) => {
+                if !is_running {
+                    return;
+                }
+            }
         }
     }
 }
 
-/// Fetches an issuer's keys and stores them if they changed. Returns whether the fetch succeeded. A failure is
-/// written to the audit log.
-async fn refresh_issuer_keys(
+/// Fetches an owner's keys and stores them if they changed, then wakes the requests that wait for them. Also returns
+/// whether the fetch succeeded. A failure is written to the audit log if it is new or the fetch `is_scheduled`.
+async fn refresh(
     node: &Node,
     unsealed: &UnsealedNode,
-    state: &StateView,
-    name: &AttestorName,
-    row: &rows::Attestor,
-    issuer: &TokenIssuer,
-) -> bool {
-    let fetched = fetch_issuer_keys(node, state, issuer).await;
+    owner: Owner,
+    is_scheduled: bool,
+    _request: Option<DropGuard>,
+) -> (Owner, bool) {
+    let state = unsealed.state();
+    let Some(source) = owner.source(&state) else { return (owner, false) };
+    let (resource, action) = owner.audit_fields();
+    let fetched = fetch_keys(node, &state, &source).await;
     let error = fetched.as_ref().err().map(|reason| fetch_error(reason));
-    if error != row.fetch_error {
-        let change = AttestorCommand::SetFetchError { name: name.clone(), revision: row.revision, error };
-        store_fetch_error(unsealed, Command::Attestor(change)).await;
+    let is_new_status = error.as_deref() != source.fetch_error;
+    if is_new_status {
+        store_fetch_error(unsealed, owner.set_fetch_error(source.revision, error)).await;
     }
-    let keys = match fetched {
-        Ok(keys) if keys == issuer.keys => return true,
-        Ok(keys) => keys,
-        Err(reason) => {
-            tracing::warn!(attestor = %name, reason, "failed to fetch an issuer's keys");
-            let mut event = Event::allowed(clock::now(), Principal::Node(unsealed.node), Action::LearnKeys);
-            event.resource = Text::sanitize(&format!("attestors/{name}"));
+    match fetched {
+        Ok(keys) if has_same_keys(source.keys, &keys) => {}
+        Ok(keys) => match unsealed.propose_as_leader(owner.update_keys(source.revision, keys)).await {
+            Ok(_) => tracing::info!(%resource, "stored an issuer's new keys"),
+            Err(refusal) => {
+                tracing::debug!(%resource, %refusal, "an issuer's fetched keys were not stored");
+                return (owner, false);
+            }
+        },
+        Err(reason) if is_scheduled || is_new_status => {
+            tracing::warn!(%resource, %reason, "failed to fetch an issuer's keys");
+            let mut event = Event::allowed(clock::now(), Principal::Node(unsealed.node), action);
+            event.resource = Text::sanitize(&resource);
             event.outcome = Outcome::Fail(Reason::NotFound);
-            event.detail = Detail::new().text("issuer", &issuer.issuer).text("error", &reason);
+            event.detail = Detail::new().text("issuer", source.url).text("error", &reason);
             // No response depends on this audit record, so a failure to write it is ignored.
             let _unrecorded = unsealed.record_audit(event).await;
-            return false;
+            return (owner, false);
         }
-    };
-    let update = AttestorCommand::UpdateKeys { name: name.clone(), revision: row.revision, keys };
-    match unsealed.propose_as_leader(Command::Attestor(update)).await {
-        Ok(_) => tracing::info!(attestor = %name, "stored an issuer's new keys"),
-        Err(refusal) => tracing::debug!(attestor = %name, %refusal, "an issuer's fetched keys were not stored"),
+        Err(_) => return (owner, false),
     }
-    true
+    (owner, true)
 }
 
-async fn fetch_issuer_keys(node: &Node, state: &StateView, issuer: &TokenIssuer) -> Result<String, String> {
-    let endpoint = |url| Endpoint { url, profile: EndpointProfile::Web };
-    let configuration = fetch(node, state, &endpoint(issuer.configuration_url())).await;
+async fn fetch_keys(node: &Node, state: &State, source: &Source<'_>) -> Result<String, String> {
+    let fetcher = IssuerFetcher::new(node, state, source.url, source.ca_certificates)?;
+    let issuer = TokenIssuer {
+        issuer: source.url.to_owned(),
+        audience: String::new(),
+        keys: String::new(),
+        uses_discovery: true,
+    };
+    let configuration = fetcher.fetch(&issuer.configuration_url()).await;
     let configuration = configuration.map_err(|reason| format!("discovery document: {reason}"))?;
-    let keys = endpoint(issuer.keys_url(&configuration)?);
-    keys.check().map_err(|refusal| refusal.message)?;
-    let keys = fetch(node, state, &keys).await.map_err(|reason| format!("JWKS at {}: {reason}", keys.url))?;
+    let url = issuer.keys_url(&configuration)?;
+    let keys = fetcher.fetch(&url).await.map_err(|reason| format!("JWKS at {url}: {reason}"))?;
     TokenIssuer::count_usable_keys(&keys).map_err(|refusal| refusal.message)?;
     Ok(keys)
 }
 
-/// Returns the attestor's issuer if its keys are due for a refresh. A new or updated attestor is due immediately.
-fn due<'a>(name: &AttestorName, row: &'a rows::Attestor, schedule: &RefreshSchedule) -> Option<&'a TokenIssuer> {
-    let TrustSource::Issuer(issuer) = &row.attestor.trust_source else { return None };
-    let is_scheduled_later =
-        schedule.get(name).is_some_and(|(revision, next)| *revision == row.revision && Instant::now() < *next);
-    (issuer.uses_discovery && !is_scheduled_later).then_some(issuer)
+/// Compares the signing keys of two JWK sets. Some issuers change the order of their keys with every response.
+fn has_same_keys(stored: &str, fetched: &str) -> bool {
+    !stored.is_empty() && keys_missing_from(stored, fetched).is_empty() && keys_missing_from(fetched, stored).is_empty()
+}
+
+impl Owner {
+    fn all(state: &State) -> Vec<Self> {
+        let attestors = state.attestors().map(|(name, _)| Self::Attestor(name.clone()));
+        attestors.chain(state.issuers().map(|(name, _)| Self::Issuer(name.clone()))).collect()
+    }
+
+    /// Returns the owner's row if it exists and uses discovery.
+    fn source<'a>(&self, state: &'a State) -> Option<Source<'a>> {
+        match self {
+            Self::Attestor(name) => {
+                let row = state.attestor(name)?;
+                let TrustSource::Issuer(issuer) = &row.attestor.trust_source else { return None };
+                issuer.uses_discovery.then_some(Source {
+                    revision: row.revision,
+                    url: &issuer.issuer,
+                    keys: &issuer.keys,
+                    ca_certificates: &[],
+                    fetch_error: row.fetch_error.as_deref(),
+                })
+            }
+            Self::Issuer(name) => {
+                let row = state.issuer(name)?;
+                row.issuer.uses_discovery.then_some(Source {
+                    revision: row.set_revision,
+                    url: &row.issuer.url,
+                    keys: &row.issuer.keys,
+                    ca_certificates: &row.issuer.ca_certificates,
+                    fetch_error: row.fetch_error.as_deref(),
+                })
+            }
+        }
+    }
+
+    fn audit_fields(&self) -> (String, Action) {
+        match self {
+            Self::Attestor(name) => (format!("attestors/{name}"), Action::LearnKeys),
+            Self::Issuer(name) => (format!("issuers/{name}"), Action::UpdateIssuerKeys),
+        }
+    }
+
+    fn update_keys(&self, revision: Revision, keys: String) -> Command {
+        match self.clone() {
+            Self::Attestor(name) => AttestorCommand::UpdateKeys { name, revision, keys }.into(),
+            Self::Issuer(name) => IssuerCommand::UpdateKeys { name, revision, keys }.into(),
+        }
+    }
+
+    fn set_fetch_error(&self, revision: Revision, error: Option<String>) -> Command {
+        match self.clone() {
+            Self::Attestor(name) => AttestorCommand::SetFetchError { name, revision, error }.into(),
+            Self::Issuer(name) => IssuerCommand::SetFetchError { name, revision, error }.into(),
+        }
+    }
 }

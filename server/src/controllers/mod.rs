@@ -83,7 +83,7 @@ pub(crate) fn start(
     tasks.spawn("leader schedules", leader_loop::run(node(), unsealed()));
     tasks.spawn("slow key rotation", key_rotation::run_slow_rotations(node(), unsealed()));
     tasks.spawn("federation", federation::run(node(), unsealed()));
-    tasks.spawn("attestor key refresh", issuer_keys::run(node(), unsealed()));
+    tasks.spawn("issuer key refresh", issuer_keys::run(node(), unsealed()));
     tasks.spawn("membership", membership::run(node(), unsealed()));
     tasks.spawn("signal pruning", signal_pruning::run(unsealed()));
     for stream in streams {

@@ -141,7 +141,8 @@ impl ApiConnection {
     pub(super) fn credentials(extensions: &http::Extensions, front_end: FrontEnd) -> Credentials {
         match extensions.get::<Self>() {
             Some(Self { source, certificates, spki, .. }) => {
-                Credentials { certificates: Arc::clone(certificates), spki: *spki, source: Some(*source), front_end }
+                let certificates = Arc::clone(certificates);
+                Credentials { certificates, spki: *spki, bearer: None, source: Some(*source), front_end }
             }
             None => Credentials::anonymous(front_end),
         }

@@ -7,7 +7,7 @@ use tonic::Status;
 use types::limits::{REQUEST_BUFFER_BYTES_MAX, UNAUTHENTICATED_BUFFER_BYTES_MAX};
 
 /// Estimated memory of a call apart from its message: headers and handler state.
-pub(super) const CALL_OVERHEAD_BYTES: usize = 32 * 1_024;
+pub(super) const CALL_OVERHEAD_BYTES: usize = 16 * 1_024 + types::limits::HEADER_LIST_BYTES_MAX as usize;
 
 /// Tracks the memory reserved by all calls on one port.
 #[derive(Clone, Default)]

@@ -308,8 +308,8 @@ impl Keyring {
         Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"checkpoint"]))
     }
 
-    /// Derives the secret part of a join token. Deriving it lets a retried request return the same token without
-    /// storing a secret.
+    /// Derives the secret part of a join token or access token. Deriving it lets a retried request return the same
+    /// token without storing a secret.
     ///
     /// # Errors
     /// Fails if this node has no root key for `epoch`.
@@ -317,7 +317,7 @@ impl Keyring {
         Ok(self.root(epoch)?.derive(&[b"join token", &id.0]))
     }
 
-    /// Returns the join token secret that matches `hash`, trying every root key that this node still has.
+    /// Returns the token secret that matches `hash`, trying every root key that this node still has.
     #[must_use]
     pub(crate) fn find_token_secret(&self, id: TokenId, hash: &[u8; 32]) -> Option<Secret<32>> {
         let secrets = self.roots().into_iter().map(|root| root.derive(&[b"join token", &id.0]));

@@ -364,6 +364,18 @@ impl MemberService for PeerService {
         into_response(key.map(|key| wire::FindAgentResponse { connected: unsealed.connected_agents.contains(key) }))
     }
 
+    async fn refresh_issuer_keys(
+        &self,
+        request: Request<wire::RefreshIssuerKeysRequest>,
+    ) -> Result<Response<wire::RefreshIssuerKeysResponse>, Status> {
+        let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
+        let name = types::IssuerName::parse(&request.get_ref().issuer).ok();
+        if let Some(name) = name.filter(|name| unsealed.state().issuer(name).is_some()) {
+            unsealed.key_refreshes.request(name).await;
+        }
+        Ok(Response::new(wire::RefreshIssuerKeysResponse {}))
+    }
+
     async fn fetch_audit_leaves(
         &self,
         request: Request<wire::FetchAuditLeavesRequest>,

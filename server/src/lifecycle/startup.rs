@@ -25,6 +25,7 @@ use crate::node::Node;
 use crate::node::audit_logs::AuditLogs;
 use crate::node::clock_skew::ClockMonitor;
 use crate::node::fence::LeaseTracker;
+use crate::node::issuer_keys::KeyRefreshRequests;
 use crate::node::journal::RevocationJournal;
 use crate::node::key_activity::ActivityTracker;
 use crate::node::lease::Lease;
@@ -149,6 +150,7 @@ impl StartedRaft {
             quotas: usage,
             activity,
             connected_agents: Arc::default(),
+            key_refreshes: KeyRefreshRequests::default(),
             audit,
             audit_logs: AuditLogs::default(),
             supervisor: node.supervisor.scoped(stop.clone()),

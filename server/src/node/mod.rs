@@ -21,6 +21,7 @@ pub(crate) mod clock_skew;
 pub(crate) mod connected_agents;
 pub(crate) mod connection_limits;
 pub(crate) mod fence;
+pub(crate) mod issuer_keys;
 pub(crate) mod issuing;
 pub(crate) mod journal;
 pub(crate) mod key_activity;

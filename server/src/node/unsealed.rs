@@ -29,6 +29,7 @@ use crate::node::audit_logs::AuditLogs;
 use crate::node::clock_skew::ClockMonitor;
 use crate::node::connected_agents::ConnectedAgents;
 use crate::node::fence::{GrantId, LeaseTracker};
+use crate::node::issuer_keys::KeyRefreshRequests;
 use crate::node::journal::RevocationJournal;
 use crate::node::key_activity::ActivityTracker;
 use crate::node::lease::{ClockReading, Lease};
@@ -87,6 +88,8 @@ pub(crate) struct UnsealedNode {
     pub(crate) activity: Arc<ActivityTracker>,
     /// The agents with a watch stream on this node.
     pub(crate) connected_agents: Arc<ConnectedAgents>,
+    /// The issuers whose keys this node has been asked to fetch as the leader.
+    pub(crate) key_refreshes: KeyRefreshRequests,
     pub(crate) audit: AuditStore,
     pub(crate) audit_logs: AuditLogs,
     pub(crate) stop: CancellationToken,

@@ -95,6 +95,8 @@ pub(crate) fn decide(authorizer: &Authorizer, state: &State, request: &Request) 
         Principal::Seal => built_in(SEAL),
         Principal::Unauthenticated | Principal::Group(_) => Decision::NoPermit,
         _ if ANY_AUTHENTICATED.contains(&request.action) => built_in(ANY_AUTHENTICATED),
+        // Only a verified ID token authenticates the caller of this action.
+        Principal::User(_) if request.action == Action::Login => built_in(&[Action::Login]),
         Principal::Node(_) => built_in(NODE),
         Principal::Issuer(_) => built_in(ISSUER),
         Principal::Agent(_) if AGENT.contains(&request.action) => built_in(AGENT),

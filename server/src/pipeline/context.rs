@@ -9,7 +9,7 @@ use super::freshness::ReadOptions;
 /// The protocol-independent description of a request. The front end enforces the deadline by dropping the call.
 #[derive(Clone, Debug)]
 pub(crate) struct RequestContext {
-    /// The client's certificates, address and front end.
+    /// The client's certificates, bearer credential, address and front end.
     pub(crate) credentials: Credentials,
     /// The requested consistency. An invalid value is reported after authentication, so that it is audited.
     pub(crate) read_options: Result<ReadOptions, Refusal>,
@@ -18,7 +18,7 @@ pub(crate) struct RequestContext {
 impl RequestContext {
     /// Creates the context from the request's HTTP headers or gRPC metadata.
     pub(crate) fn new(credentials: Credentials, headers: &HeaderMap) -> Self {
-        Self { credentials, read_options: ReadOptions::from_headers(headers) }
+        Self { credentials: credentials.with_bearer(headers), read_options: ReadOptions::from_headers(headers) }
     }
 
     /// Returns whether the request came through the node's admin socket, which only the node's own user can open.

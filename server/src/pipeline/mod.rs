@@ -14,6 +14,7 @@ pub(crate) mod approval;
 pub(crate) mod audit_scope;
 pub(crate) mod authn;
 pub(crate) mod authz;
+pub(crate) mod bearer;
 pub(crate) mod context;
 mod denial;
 pub(crate) mod denied_versions;

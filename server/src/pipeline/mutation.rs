@@ -83,6 +83,12 @@ pub(crate) trait Mutation: prost::Message + Default + Clone + 'static {
         authenticate(state, credentials)
     }
 
+    /// Returns the JWT in the message, if [`Mutation::caller`] verifies one. If its key is unknown, the issuer's keys
+    /// are fetched before the request is rejected.
+    fn jwt(&self) -> Option<&str> {
+        None
+    }
+
     /// Truncates oversized lists, like [`Query::trim`](super::query::Query::trim).
     fn trim(&mut self) {}
 
@@ -283,8 +289,12 @@ pub(crate) async fn authenticate_fresh<M: Mutation>(
     message: &M,
     credentials: &Credentials,
 ) -> Result<Caller, Refusal> {
+    let token = message.jwt().or_else(|| credentials.bearer.as_ref().map(|bearer| bearer.expose()));
     match message.caller(&unsealed.state(), credentials) {
-        Err(_) if credentials.spki.is_some() && node.rate_limits.allow_unknown_caller_read() => {
+        Err(_) if (credentials.spki.is_some() || token.is_some()) && node.rate_limits.allow_unknown_caller_read() => {
+            if let Some(token) = token {
+                Box::pin(crate::node::issuer_keys::refresh_if_unknown(unsealed, token)).await;
+            }
             message.caller(&unsealed.fresh_state().await?, credentials)
         }
         caller => caller,
@@ -299,7 +309,7 @@ pub(crate) fn ensure_request_id<M: Mutation>(message: &mut M) {
     }
 }
 
-/// Forwards a mutation and the caller's certificates to the leader, then waits until the change is applied locally.
+/// Forwards a mutation and the caller's credentials to the leader, then waits until the change is applied locally.
 /// Returns the response, the log index, and whether the change is a revocation that no revocation journal has recorded.
 async fn forward<M: Mutation>(
     unsealed: &UnsealedNode,
@@ -589,8 +599,8 @@ impl<M: Mutation> Authenticated<M> {
     /// Authorizes the request, and keeps the state that the decision is based on.
     fn authorize(&self, unsealed: &UnsealedNode, target: &Target) -> Result<Authorized<'_, M>, Refusal> {
         let state = unsealed.state();
-        // `authorize` checks the status of operators and agents, but an SVID may have been revoked since it was verified.
-        if matches!(self.caller.principal, types::Principal::Workload(_)) {
+        // `authorize` checks the status of operators and agents, but an SVID or token may have been revoked since.
+        if self.caller.spki.is_none() || matches!(self.caller.principal, types::Principal::Workload(_)) {
             self.caller.reauthenticate(&state)?;
         }
         let mut caller = self.caller.clone();

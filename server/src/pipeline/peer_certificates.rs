@@ -7,10 +7,13 @@
 use std::sync::OnceLock;
 
 use audit::Text;
-use ca::{Bundles, Serial};
+use ca::{Bundle, Bundles, Serial};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use types::{SpiffeId, SpkiHash, Time};
+use state::{State, TokenOrigin};
+use types::{AgentName, SpiffeId, SpkiHash, Time};
+
+use super::bearer::BearerCache;
 
 /// A certificate chain, leaf first. Empty if the client presented none.
 #[derive(Debug, Default)]
@@ -21,6 +24,8 @@ pub(crate) struct PeerCertificates {
     key_credential: OnceLock<Text>,
     svid_credential: OnceLock<Text>,
     expired_svid: OnceLock<Option<VerifiedSvid>>,
+    /// The bearer credential that was last sent over the same connection.
+    pub(super) bearer_cache: BearerCache,
 }
 
 /// The identity in a leaf certificate that chains to one of our roots.
@@ -28,6 +33,8 @@ pub(crate) struct PeerCertificates {
 pub(crate) struct VerifiedSvid {
     pub id: SpiffeId,
     pub serial: Option<Serial>,
+    /// The agent that delivered the SVID.
+    pub agent: Option<AgentName>,
 }
 
 /// The inputs that a cached verification result depends on.
@@ -86,8 +93,22 @@ impl PeerCertificates {
         self.expired_svid.get_or_init(identify).clone()
     }
 
+    /// Returns the SVID as the origin of an access token, and when it expires. This is slow: it finds the authority by
+    /// verifying the chain against each one.
+    pub(super) fn svid_origin(&self, state: &State, now: Time) -> Option<(TokenOrigin, Time)> {
+        let (leaf, trust_domain) = (self.chain.first()?, state.trust_domain()?);
+        let signer = state.authorities().find(|authority| {
+            let roots = Bundles::new([Bundle::from_authorities(trust_domain.clone(), 0, [*authority])]);
+            ca::verify_peer(&self.chain, &roots, now).is_ok()
+        })?;
+        let origin = TokenOrigin::Svid { serial: Serial::from_certificate(leaf), authority: signer.key };
+        Some((origin, ca::keys::validity(leaf).ok()?.end))
+    }
+
     fn with_serial(&self, id: SpiffeId) -> VerifiedSvid {
-        VerifiedSvid { id, serial: self.chain.first().and_then(|leaf| Serial::from_certificate(leaf)) }
+        let leaf = self.chain.first();
+        let serial = leaf.and_then(|leaf| Serial::from_certificate(leaf));
+        VerifiedSvid { id, serial, agent: leaf.and_then(|leaf| ca::delivering_agent(leaf)) }
     }
 }
 

@@ -184,7 +184,7 @@ async fn execute_with_options<Q: Query>(
 
 /// Reads the state and authenticates the caller. Also returns whether the requested consistency was achieved.
 ///
-/// A client without a certificate never causes a call to the leader, and clients with unknown certificates cause only a
+/// A client without a credential never causes a call to the leader, and clients with unknown credentials cause only a
 /// limited number. Without a quorum, the caller is authenticated against the local state, so that the audit record of
 /// the failure can name it.
 async fn read_and_authenticate<Q: Query>(
@@ -193,8 +193,9 @@ async fn read_and_authenticate<Q: Query>(
     credentials: &Credentials,
     options: &Result<ReadOptions, Refusal>,
 ) -> Result<(Caller, StateView, Result<(), Refusal>), Refusal> {
+    credentials.catch_up_with_bearer(node, unsealed).await;
     let read_result = match (options, Q::CONSISTENCY) {
-        _ if credentials.certificates.is_empty() => Ok(unsealed.state()),
+        _ if credentials.is_empty() => Ok(unsealed.state()),
         (Err(refusal), _) => Err(refusal.clone()),
         (Ok(options), consistency) => match options.await_min_index(unsealed).await {
             Err(refusal) => Err(refusal),

@@ -1,7 +1,7 @@
 //! Queries that only some nodes can serve. For example, issuance needs an active authority and a leadership transfer
 //! needs the leader.
 //!
-//! Any node accepts such a query and relays it over the peer port with the caller's certificates. The node that serves
+//! Any node accepts such a query and relays it over the peer port with the caller's credentials. The node that serves
 //! it authenticates, authorizes and audits it.
 
 use std::future::Future;
@@ -77,6 +77,7 @@ async fn route<Q: RelayedQuery>(
     }
     let scope =
         AuditScope { node, action: Q::ACTION, started: Instant::now(), denied_versions: DeniedVersions::default() };
+    credentials.catch_up_with_bearer(node, unsealed).await;
     // Unauthenticated requests are never relayed.
     if authenticate(&unsealed.state(), credentials).is_ok()
         && let Some(result) =

@@ -123,6 +123,16 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     // Groups
 
     // Issuers, logins and access tokens
+    mutation::<access::SetIssuerRequest>().http("PUT /v1/{issuer.name=issuers/*} body=issuer"),
+    mutation::<access::DeleteIssuerRequest>().http("DELETE /v1/{name=issuers/*}"),
+    query::<access::ListIssuersRequest>().http("GET /v1/issuers"),
+    mutation::<access::CreateScimTokenRequest>().http("POST /v1/{issuer=issuers/*}:createScimToken"),
+    custom::<access::GetLoginOptionsRequest>().http("GET /v1/loginOptions"),
+    mutation::<access::LoginRequest>().http("POST /v1/login"),
+    mutation::<access::LogoutRequest>().http("POST /v1/logout"),
+    mutation::<access::CreateAccessTokenRequest>().http("POST /v1/accessTokens"),
+    query::<access::ListAccessTokensRequest>().http("GET /v1/accessTokens"),
+    mutation::<access::RevokeAccessTokensRequest>().http("POST /v1/accessTokens:revoke"),
 
     // SCIM and security events
     mutation::<access::PutUserRequest>().http("POST /v1/{parent=issuers/*}/users:put"),

@@ -156,4 +156,6 @@ pub enum Reply {
     },
     /// An approval request, identified by the index of the entry that created it.
     Approval(Revision),
+    /// The number of items that were affected.
+    Count(u64),
 }

@@ -5,10 +5,10 @@ use types::Role;
 use types::approvals::ApprovalKind;
 
 use super::{
-    AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand, AuthorityCommand,
-    ClusterCommand, Command, EntryCommand, FederationCommand, JoinTokenCommand, KeyCommand, NamespaceCommand,
-    NodeCommand, OperatorCommand, PeerUnsealCommand, PostureCommand, RevocationAction, RoleCommand, RootKeyCommand,
-    ScimCommand, SignalCommand, UsageCommand,
+    AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
+    AuthorityCommand, ClusterCommand, Command, EntryCommand, FederationCommand, IssuerCommand, JoinTokenCommand,
+    KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PostureCommand, RevocationAction,
+    RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, UsageCommand,
 };
 
 impl Command {
@@ -27,8 +27,18 @@ impl Command {
             }
             Self::Policy(_) => 1,
             Self::Group(_) => 1,
-            Self::Issuer(_) => 1,
-            Self::AccessToken(_) => 1,
+            Self::Issuer(
+                IssuerCommand::Set { .. }
+                | IssuerCommand::Delete { .. }
+                | IssuerCommand::UpdateKeys { .. }
+                | IssuerCommand::SetFetchError { .. },
+            ) => 1,
+            Self::AccessToken(
+                AccessTokenCommand::Create { .. }
+                | AccessTokenCommand::Logout { .. }
+                | AccessTokenCommand::Revoke { .. }
+                | AccessTokenCommand::RevokeAll { .. },
+            ) => 1,
             Self::Scim(
                 ScimCommand::CreateUser { .. }
                 | ScimCommand::UpdateUser { .. }

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
-use types::limits::{RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
+use types::limits::{HEADER_LIST_BYTES_MAX, RAPID_RESETS_MAX, STREAMS_PER_CONNECTION_MAX};
 
 use super::Router;
 use super::idle::{IdleAction, IdleTimer};
@@ -80,6 +80,7 @@ where
         .timer(TokioTimer::new())
         .auto_date_header(false)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_pending_accept_reset_streams(RAPID_RESETS_MAX)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)

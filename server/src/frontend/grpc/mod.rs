@@ -20,7 +20,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;
-use http::{Extensions, HeaderMap, HeaderName, Request, Response};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use tokio_util::task::AbortOnDropHandle;
@@ -55,9 +56,9 @@ pub(super) struct Router {
     /// Serves the requests that are not gRPC.
     fallback: Option<axum::Router>,
     budget: MemoryBudget,
-    /// Decides from a connection's credentials whether its client has priority when resources are scarce. It grants no
+    /// Decides from a request's credentials whether its client has priority when resources are scarce. It grants no
     /// access.
-    is_known: Box<dyn Fn(&Extensions) -> bool + Send + Sync>,
+    is_known: Box<dyn Fn(&Parts) -> bool + Send + Sync>,
 }
 
 struct Method {
@@ -96,8 +97,9 @@ impl Router {
             methods.insert(format!("/{}/{}", rpc.parent_service().full_name(), rpc.name()), method);
         }
         let node = Arc::clone(node);
-        let is_known = Box::new(move |extensions: &Extensions| {
-            front_end == FrontEnd::AdminSocket || ApiConnection::credentials(extensions, front_end).is_known(&node)
+        let is_known = Box::new(move |head: &Parts| {
+            front_end == FrontEnd::AdminSocket
+                || ApiConnection::credentials(&head.extensions, front_end).with_bearer(&head.headers).is_known(&node)
         });
         Ok(Self { methods, fallback: None, budget, is_known })
     }
@@ -178,7 +180,7 @@ impl Router {
     ) -> Result<Response<Body>, Status> {
         let method = self.methods.get(request.uri().path()).ok_or_else(|| Status::unimplemented("unknown method"))?;
         let (head, body) = request.into_parts();
-        let is_known = || (self.is_known)(&head.extensions);
+        let is_known = || (self.is_known)(&head);
         ApiConnection::protect_if(&head.extensions, is_known);
         let (body, reservation) = match method.kind {
             MethodKind::Unary => (BufferedBody::read(body, BufferUntil::End, &self.budget, is_known).await?, None),

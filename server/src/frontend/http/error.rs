@@ -2,7 +2,7 @@
 
 use axum::response::{IntoResponse, Response};
 use chancery_client::ERROR_DOMAIN;
-use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
+use http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde_json::json;
 use tonic::Code;
@@ -56,7 +56,12 @@ impl IntoResponse for HttpError {
                 "domain": ERROR_DOMAIN,
             }],
         }});
-        (status, HeaderMap::from_iter(header), [(CONTENT_TYPE, JSON)], format!("{body}\n")).into_response()
+        let mut headers = HeaderMap::from_iter(header);
+        if status == StatusCode::UNAUTHORIZED {
+            // RFC 6750 §3. The challenge does not say why a token was rejected.
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(r#"Bearer realm="chancery""#));
+        }
+        (status, headers, [(CONTENT_TYPE, JSON)], format!("{body}\n")).into_response()
     }
 }
 

@@ -110,7 +110,7 @@ impl HttpApi {
     async fn call(&self, request: Request) -> Result<Response, HttpError> {
         let (head, body) = request.into_parts();
         let (route, path_fields) = find_route(&self.routes, &head.method, head.uri.path())?;
-        let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Http);
+        let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Http).with_bearer(&head.headers);
         let is_known = || credentials.is_known(&self.node);
         ApiConnection::protect_if(&head.extensions, is_known);
 
@@ -171,7 +171,7 @@ impl HttpApi {
         }
         if bytes.len() > UNAUTHENTICATED_JSON_BYTES_MAX && !is_known() {
             self.node.unsealed()?;
-            let message = "a request of this size needs a client certificate that the node recognizes";
+            let message = "a request of this size needs a credential that the node recognizes";
             return Err(Refusal::new(Reason::CredentialRejected, message).into());
         }
         Ok(bytes)

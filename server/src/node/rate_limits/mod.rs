@@ -281,6 +281,7 @@ pub(crate) const fn removes_access(action: Action) -> bool {
         A::SetRisk
             | A::QuarantineIdentity
             | A::RevokeSvids
+            | A::RevokeAccessTokens
             | A::DeleteEntry
             | A::RevokeRole
             | A::DisableKey

@@ -73,7 +73,11 @@ impl Mutation for wire::CreateApprovalRequest {
         Ok(Target::Cluster)
     }
 
-    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        if context.caller.spki.is_none() {
+            let text = "a bearer credential cannot request approval: send the request with an enrolled key";
+            return Err(Refusal::new(Reason::PermissionDenied, text));
+        }
         let action = Action::parse(&self.action).ok_or_else(|| {
             let text = format!("`{}` is not a known method: use a name such as KeyService.DestroyKey", self.action);
             Refusal::new(Reason::InvalidArgument, text)

@@ -1,7 +1,9 @@
 //! Handlers for access control: namespaces, operators, roles and approvals.
 
 pub(crate) mod approvals;
+pub(crate) mod issuers;
 pub(crate) mod namespaces;
 pub(crate) mod operators;
 pub(crate) mod scim;
 pub(crate) mod signals;
+pub(crate) mod tokens;

@@ -209,7 +209,7 @@ impl Query for wire::WhoAmIRequest {
         let response = wire::WhoAmIResponse {
             principal: principal.to_string(),
             bindings,
-            expire_time: expires.and_then(time::timestamp),
+            expire_time: context.caller.expires.or(expires).and_then(time::timestamp),
         };
         Ok((response, Detail::new()))
     }

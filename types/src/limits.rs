@@ -156,6 +156,12 @@ pub const ROOT_EPOCHS_MAX: usize = 8;
 pub const OPERATORS_MAX: usize = 10_000;
 /// Maximum number of role bindings.
 pub const BINDINGS_MAX: usize = 100_000;
+/// Maximum number of role bindings in one namespace, not counting those of `deliverer`.
+pub const BINDINGS_PER_NAMESPACE_MAX: u64 = 5_000;
+/// Maximum number of labels in the scope of a role binding.
+pub const BINDING_LABELS_MAX: usize = 8;
+/// Maximum lifetime of a role binding that expires.
+pub const BINDING_TTL_MAX: Millis = Millis::from_days(365);
 /// A voter may obtain the root key from a peer if it has been offline for less than this.
 pub const PEER_UNSEAL_WINDOW: Millis = Millis::from_hours(1);
 /// How long an admin's unseal grant stays valid, by both cluster time and the leader's clock.
@@ -454,8 +460,12 @@ pub const APPROVAL_TTL: Millis = Millis::from_hours(24);
 pub const APPROVALS_MAX: usize = 1_000;
 /// Maximum number of pending approval requests per operator.
 pub const APPROVALS_PER_OPERATOR_MAX: usize = 50;
-/// Maximum size of a request that awaits approval.
-pub const APPROVAL_REQUEST_BYTES_MAX: usize = 16 * 1_024;
+/// Maximum size of a request that awaits approval. It holds at least three policy files.
+pub const APPROVAL_REQUEST_BYTES_MAX: usize = 4 * POLICY_BYTES_MAX;
+/// Maximum total size of one operator's pending approval requests.
+pub const APPROVAL_BYTES_PER_OPERATOR_MAX: usize = 4 * APPROVAL_REQUEST_BYTES_MAX;
+/// Maximum total size of all pending approval requests.
+pub const APPROVAL_BYTES_MAX: usize = 16 * APPROVAL_BYTES_PER_OPERATOR_MAX;
 
 /// Free space on the log's disk below which a leader rejects changes and transfers leadership to a node with more
 /// space.
@@ -547,6 +557,12 @@ pub const IDENTITIES_PER_PROCESS_MAX: usize = 128;
 pub const POLICY_BYTES_MAX: usize = 64 * 1_024;
 /// Maximum total size of the policy files of the cluster, and of those of each namespace.
 pub const POLICY_SET_BYTES_MAX: usize = 512 * 1_024;
+/// Maximum number of policy files of the cluster, and of each namespace. One audit record can list that many.
+pub const POLICY_SET_FILES_MAX: usize = 100;
+/// Maximum number of policy files of all namespaces together.
+pub const NAMESPACE_POLICIES_MAX: usize = 20_000;
+/// Maximum total size of the policy files of all namespaces together.
+pub const NAMESPACE_POLICIES_BYTES_MAX: usize = 16 * 1_024 * 1_024;
 
 // Policy statements.
 
@@ -571,6 +587,16 @@ pub const POLICY_CACHE_BYTES_MAX: usize = 512 * 1_024;
 
 // Groups.
 
+/// Maximum number of groups.
+pub const GROUPS_MAX: usize = 1_000;
+/// Maximum number of members that one group lists. An issuer's group or an attestor counts as one.
+pub const GROUP_MEMBERS_MAX: usize = 1_000;
+/// Maximum number of members that all groups list together.
+pub const GROUP_MEMBERSHIPS_MAX: usize = 20_000;
+/// Maximum length of a member's name, so that a full group fits in one row of a snapshot.
+pub const GROUP_MEMBER_BYTES_MAX: usize = 512;
+/// Maximum length of a group's description.
+pub const GROUP_DESCRIPTION_BYTES_MAX: usize = 256;
 /// Maximum length of the name that an issuer gives a group, in a group's list of members.
 pub const EXTERNAL_GROUP_BYTES_MAX: usize = 256;
 

@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use types::{
-    AgentName, Binding, ClusterId, EntryName, Generation, KeyId, KeyName, NamespaceName, OperatorName, Principal,
+    AgentName, Binding, ClusterId, EntryName, Generation, KeyId, KeyName, Labels, NamespaceName, OperatorName, Principal,
     Profile, Role, Scope, SpkiHash, Time,
 };
 
@@ -268,7 +268,15 @@ enum WireEvent {
     AgentReplaced { name: AgentName, spki: String },
     AgentEvicted { name: AgentName, spki: String },
     AuthorityTainted { spki: String },
-    RoleRevoked { principal: String, role: String, namespace: Option<NamespaceName> },
+    RoleRevoked {
+        principal: String,
+        role: String,
+        namespace: Option<NamespaceName>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        key: Option<KeyName>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        labels: Option<Labels>,
+    },
     EntryWithdrawn { namespace: NamespaceName, entry: EntryName },
     SuffixWithdrawn { namespace: NamespaceName, suffix: String },
     BelowMinimum { namespace: NamespaceName, key: KeyName, key_id: String, version: u32 },
@@ -468,10 +476,16 @@ fn parse_body(text: &str) -> Option<JournalLine> {
         }
         WireEvent::AgentEvicted { name, spki } => JournalEvent::AgentEvicted { name, spki: SpkiHash::from_hex(&spki)? },
         WireEvent::AuthorityTainted { spki } => JournalEvent::AuthorityTainted { spki: SpkiHash::from_hex(&spki)? },
-        WireEvent::RoleRevoked { principal, role, namespace } => JournalEvent::RoleRevoked(Binding {
+        WireEvent::RoleRevoked { principal, role, namespace, key, labels } => JournalEvent::RoleRevoked(Binding {
             principal: Principal::parse(&principal)?,
             role: Role::parse(&role)?,
-            scope: namespace.map_or(Scope::Cluster, Scope::Namespace),
+            scope: match (namespace, key, labels) {
+                (None, None, None) => Scope::Cluster,
+                (Some(namespace), None, None) => Scope::Namespace(namespace),
+                (Some(namespace), Some(key), None) => Scope::Key(namespace, key),
+                (Some(namespace), None, Some(labels)) => Scope::Labels(namespace, labels),
+                _ => return None,
+            },
         }),
         WireEvent::EntryWithdrawn { namespace, entry } => JournalEvent::EntryWithdrawn { namespace, entry },
         WireEvent::SuffixWithdrawn { namespace, suffix } => JournalEvent::SuffixWithdrawn { namespace, suffix },
@@ -524,10 +538,9 @@ fn to_wire_event(event: &JournalEvent) -> WireEvent {
         F::RoleRevoked(Binding { principal, role, scope }) => WireEvent::RoleRevoked {
             principal: principal.to_string(),
             role: role.as_str().to_owned(),
-            namespace: match scope {
-                Scope::Cluster => None,
-                Scope::Namespace(name) => Some(name),
-            },
+            namespace: scope.namespace().cloned(),
+            key: if let Scope::Key(_, key) = &scope { Some(key.clone()) } else { None },
+            labels: if let Scope::Labels(_, labels) = scope { Some(labels) } else { None },
         },
         F::EntryWithdrawn { namespace, entry } => WireEvent::EntryWithdrawn { namespace, entry },
         F::SuffixWithdrawn { namespace, suffix } => WireEvent::SuffixWithdrawn { namespace, suffix },

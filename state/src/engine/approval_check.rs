@@ -1,9 +1,9 @@
 //! Checks that a command has the approvals it needs, and consumes them once it has succeeded.
 
 use audit::Detail;
-use types::{Principal, Reason, Refusal, Revision, Time};
+use types::{Member, Principal, Reason, Refusal, Revision, Time};
 
-use crate::model::{Command, Proposal, RoleCommand};
+use crate::model::{Command, GroupCommand, Proposal, RoleCommand};
 use crate::store::State;
 use crate::subjects;
 use crate::subjects::access::approvals::approver_names;
@@ -78,19 +78,41 @@ fn find_approval(
     // Without a request there is nothing an approver could have signed, so use a hash that matches no approval.
     let change_hash = proposal.request.map_or([0; 32], |request| request.body_hash);
     let approval = state.check_change_approved(kind, &proposal.actor, &change_hash, leader_time)?;
-    if let (Some(approval_id), Command::Role(RoleCommand::Grant(binding))) = (approval, &proposal.command)
-        && let Principal::Operator(name) = &binding.principal
-        && state.operator(name).is_none_or(|row| row.revision > approval_id)
+    if let Some(approval_id) = approval
+        && let Some(grantee) = changed_grantee(state, &proposal.command, approval_id)
     {
-        // The approvals were given for the operator that had this name when they were requested. The name may now
-        // belong to someone else.
+        // The approvals were given for the holder of this name when they were requested. The name may now belong to
+        // someone else.
+        let change = if matches!(grantee, Principal::Group(_)) { "changed" } else { "enrolled or re-enrolled" };
         let message = format!(
-            "`{name}` was enrolled or re-enrolled after approvals/{} was requested: delete that request and create a new one",
+            "`{grantee}` was {change} after approvals/{} was requested: delete that request and create a new one",
             approval_id.0
         );
         return refuse(Reason::ApprovalRequired, message);
     }
     Ok(approval)
+}
+
+/// Returns an operator or group that would gain access from `command`, and that changed after the entry `since`.
+fn changed_grantee<'a>(state: &'a State, command: &'a Command, since: Revision) -> Option<&'a Principal> {
+    let has_changed = |principal: &Principal| match principal {
+        Principal::Operator(name) => state.operator(name).is_none_or(|row| row.revision > since),
+        Principal::Group(name) => state.group(name).is_none_or(|row| row.revision > since),
+        _ => false,
+    };
+    let members = match command {
+        Command::Role(RoleCommand::Grant(binding) | RoleCommand::GrantUntil(binding, _)) => match &binding.principal {
+            principal if has_changed(principal) => return Some(principal),
+            Principal::Group(name) => &state.group(name)?.members,
+            _ => return None,
+        },
+        Command::Group(GroupCommand::Create { members, .. } | GroupCommand::Update { add: members, .. }) => members,
+        _ => return None,
+    };
+    members.iter().find_map(|member| match member {
+        Member::Principal(principal) if has_changed(principal) => Some(principal),
+        _ => None,
+    })
 }
 
 /// Deletes the approval request after its change was made, so that it cannot be used twice.

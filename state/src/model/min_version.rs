@@ -4,12 +4,7 @@ use kms::Algorithm;
 use types::Role;
 use types::approvals::ApprovalKind;
 
-use super::{
-    AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
-    AuthorityCommand, ClusterCommand, Command, EntryCommand, FederationCommand, IssuerCommand, JoinTokenCommand,
-    KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PostureCommand, RevocationAction,
-    RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, UsageCommand,
-};
+use super::{AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand, AuthorityCommand, ClusterCommand, Command, EntryCommand, FederationCommand, GroupCommand, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand, PostureCommand, RevocationAction, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, UsageCommand};
 
 impl Command {
     /// Returns the lowest cluster version at which every node understands this command.
@@ -18,15 +13,15 @@ impl Command {
         match self {
             Self::Key(KeyCommand::Create { algorithm, .. }) => algorithm_version(*algorithm),
             Self::Revocation(command) => revocation_action_version(command.action),
-            Self::Role(RoleCommand::Grant(binding) | RoleCommand::Revoke(binding)) => role_version(binding.role),
+            Self::Role(RoleCommand::Grant(binding) | RoleCommand::GrantUntil(binding, _) | RoleCommand::Revoke(binding) | RoleCommand::Prune(binding)) => role_version(binding.role),
             Self::Approval(ApprovalCommand::Request { action, .. } | ApprovalCommand::Delete { action, .. }) => {
                 action.since_version().unwrap_or(1)
             }
             Self::Approval(ApprovalCommand::SetRules { required }) => {
                 required.iter().flatten().map(|(kind, _)| approval_kind_version(*kind)).max().unwrap_or(1)
             }
-            Self::Policy(_) => 1,
-            Self::Group(_) => 1,
+            Self::Policy(PolicyCommand::Apply { .. }) => 1,
+            Self::Group(GroupCommand::Create { .. } | GroupCommand::Update { .. } | GroupCommand::Delete { .. }) => 1,
             Self::Issuer(
                 IssuerCommand::Set { .. }
                 | IssuerCommand::Delete { .. }

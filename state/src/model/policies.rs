@@ -1,9 +1,23 @@
 //! The Cedar policies of the cluster and of each namespace. The state stores their text; the leader validates it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use types::{PolicyName, Principal, Revision, Time};
+use types::{NamespaceName, PolicyName, Principal, Revision, Time};
+
+/// A change to policies.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum PolicyCommand {
+    /// Creates, replaces and deletes policies of one parent atomically.
+    Apply {
+        /// The namespace, or `None` for the cluster's policies.
+        namespace: Option<NamespaceName>,
+        /// The Cedar text of each policy to create or replace.
+        set: BTreeMap<PolicyName, String>,
+        /// The policies to delete.
+        delete: BTreeSet<PolicyName>,
+    },
+}
 
 /// The policies of the cluster or of one namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

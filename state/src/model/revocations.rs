@@ -14,6 +14,9 @@ pub struct RevocationCommand {
     pub action: RevocationAction,
     /// Human-readable reason. May be empty.
     pub reason: String,
+    /// Whether the leader found that the actor holds the admin role. The state alone cannot tell if the role comes from
+    /// the groups claim of a user's credential.
+    pub by_admin: bool,
 }
 
 /// An action on a set of SVIDs.

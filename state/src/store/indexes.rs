@@ -5,13 +5,14 @@ use ca::Parent;
 use imbl::{OrdMap, OrdSet};
 use kms::{ScheduledDestruction, UsageLevel, VersionUsage};
 use types::{
+    AttestorName, GroupName, Member,
     AgentName, Binding, EntryName, KeyId, KeyName, Millis, NamespaceName, Principal, RequestId, Revision, Role, Scope,
     SpkiHash, Time, TokenId,
 };
 
 use super::request_shares::RequestShares;
 use super::scim_index::ScimIndex;
-use crate::model::NamespaceLifecycle;
+use crate::model::{Agent, Group, NamespaceLifecycle, RoleGrant};
 
 /// All secondary indexes.
 #[derive(Clone, Default, PartialEq)]
@@ -57,8 +58,18 @@ pub(crate) struct Indexes {
     /// Registration entries ordered by parent: first those whose parent is a named agent, then those that every agent
     /// of the namespace delivers.
     pub(crate) entries_by_parent: OrdSet<(Parent, NamespaceName, EntryName)>,
-    /// Agents with the `deliverer` role, by scope.
-    pub(crate) deliverers: OrdSet<(Scope, AgentName)>,
+    /// Agents and groups with the `deliverer` role, by scope.
+    pub(crate) deliverers: OrdMap<Scope, OrdSet<Principal>>,
+    /// The role bindings in each namespace, including those for its keys and labels.
+    pub(crate) namespace_bindings: OrdMap<NamespaceName, OrdSet<Binding>>,
+    /// Number of `namespace_bindings` whose role is not `deliverer`.
+    pub(crate) binding_counts: OrdMap<NamespaceName, u64>,
+    /// Role bindings that expire, ordered by expiry.
+    pub(crate) binding_expiries: OrdSet<(Time, Binding)>,
+    /// The groups that list each member.
+    pub(crate) memberships: OrdMap<Member, OrdSet<GroupName>>,
+    /// The agents that each attestor admitted, regardless of their status.
+    pub(crate) admitted_agents: OrdMap<AttestorName, OrdSet<AgentName>>,
     /// Entries that expire, ordered by expiry.
     pub(crate) entry_expiries: OrdSet<(Time, NamespaceName, EntryName)>,
     /// Number of entries with each SVID TTL.
@@ -219,14 +230,34 @@ impl Indexes {
         self.spkis.insert(new, holder);
     }
 
-    /// Updates the indexes when a role is granted or revoked.
-    pub(crate) fn set_binding(&mut self, binding: &Binding, is_granted: bool) {
-        let Binding { principal: Principal::Agent(agent), role: Role::Deliverer, scope } = binding else { return };
-        let row_key = (scope.clone(), agent.clone());
-        if is_granted {
-            self.deliverers.insert(row_key);
-        } else {
-            self.deliverers.remove(&row_key);
+    /// Adds or removes a role binding's row.
+    pub(crate) fn set_binding(&mut self, binding: &Binding, row: &RoleGrant, is_present: bool) {
+        if let Some(expires) = row.expires {
+            set_item(&mut self.binding_expiries, (expires, binding.clone()), is_present);
+        }
+        if binding.role == Role::Deliverer {
+            edit_set(&mut self.deliverers, &binding.scope, |set| set_item(set, binding.principal.clone(), is_present));
+        }
+        let Some(namespace) = binding.scope.namespace() else { return };
+        edit_set(&mut self.namespace_bindings, namespace, |set| set_item(set, binding.clone(), is_present));
+        match (binding.role, is_present) {
+            (Role::Deliverer, _) => {}
+            (_, true) => increment(&mut self.binding_counts, namespace),
+            (_, false) => decrement(&mut self.binding_counts, namespace),
+        }
+    }
+
+    /// Adds or removes a group's row.
+    pub(crate) fn set_group(&mut self, name: &GroupName, row: &Group, is_present: bool) {
+        for member in &row.members {
+            edit_set(&mut self.memberships, member, |set| set_item(set, name.clone(), is_present));
+        }
+    }
+
+    /// Adds or removes an agent's row.
+    pub(crate) fn set_agent(&mut self, name: &AgentName, row: &Agent, is_present: bool) {
+        if let Some(admission) = &row.admission {
+            edit_set(&mut self.admitted_agents, &admission.attestor, |set| set_item(set, name.clone(), is_present));
         }
     }
 
@@ -249,17 +280,22 @@ impl Indexes {
     }
 }
 
-/// Edits one namespace's set in place, and removes the set if it ends up empty. Editing a clone would share tree nodes
+/// Edits one key's set in place, and removes the set if it ends up empty. Editing a clone would share tree nodes
 /// with the original, and copy them on every change.
-fn edit_set<T: Ord + Clone>(
-    sets: &mut OrdMap<NamespaceName, OrdSet<T>>,
-    namespace: &NamespaceName,
-    change: impl FnOnce(&mut OrdSet<T>),
-) {
-    let set = sets.entry(namespace.clone()).or_default();
+fn edit_set<K: Ord + Clone, T: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<T>>, key: &K, change: impl FnOnce(&mut OrdSet<T>)) {
+    let set = sets.entry(key.clone()).or_default();
     change(set);
     if set.is_empty() {
-        sets.remove(namespace);
+        sets.remove(key);
+    }
+}
+
+/// Inserts or removes `item`.
+fn set_item<T: Ord + Clone>(set: &mut OrdSet<T>, item: T, is_present: bool) {
+    if is_present {
+        set.insert(item);
+    } else {
+        set.remove(&item);
     }
 }
 

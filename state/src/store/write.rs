@@ -45,23 +45,30 @@ impl State {
     }
 
     pub(crate) fn put_binding(&mut self, binding: Binding, row: RoleGrant) {
-        self.indexes.set_binding(&binding, true);
+        self.remove_binding(&binding);
+        self.indexes.set_binding(&binding, &row, true);
         self.bindings.put(binding, row);
     }
 
     pub(crate) fn remove_binding(&mut self, binding: &Binding) -> bool {
-        self.indexes.set_binding(binding, false);
-        self.bindings.remove(binding).is_some()
+        let Some(old) = self.bindings.remove(binding) else { return false };
+        self.indexes.set_binding(binding, &old, false);
+        true
     }
 
     pub(crate) fn put_agent(&mut self, name: AgentName, row: Agent) {
         let spki = row.spki;
+        if let Some(old) = self.agents.get(&name) {
+            self.indexes.set_agent(&name, old, false);
+        }
+        self.indexes.set_agent(&name, &row, true);
         let old = self.agents.put(name.clone(), row);
         self.indexes.update_spki(old.map(|old| old.spki), spki, Principal::Agent(name));
     }
 
     pub(crate) fn remove_agent(&mut self, name: &AgentName) {
         if let Some(old) = self.agents.remove(name) {
+            self.indexes.set_agent(name, &old, false);
             self.indexes.spkis.remove(&old.spki);
         }
     }
@@ -368,11 +375,15 @@ impl State {
     }
 
     pub(crate) fn put_group(&mut self, key: GroupName, row: Group) {
+        self.remove_group(&key);
+        self.indexes.set_group(&key, &row, true);
         self.groups.put(key, row);
     }
 
     pub(crate) fn remove_group(&mut self, key: &GroupName) {
-        self.groups.remove(key);
+        if let Some(old) = self.groups.remove(key) {
+            self.indexes.set_group(key, &old, false);
+        }
     }
 
     pub(crate) fn put_issuer(&mut self, key: IssuerName, row: Issuer) {

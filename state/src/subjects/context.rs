@@ -39,6 +39,13 @@ impl ApplyContext<'_> {
         self.detail = std::mem::take(&mut self.detail).text(name, text);
     }
 
+    /// Records text that may need several `fields`, unless it is empty.
+    pub(crate) fn audit_long_text(&mut self, fields: &[&'static str], text: &str) {
+        if !text.is_empty() {
+            self.detail = std::mem::take(&mut self.detail).long_text(fields, text);
+        }
+    }
+
     /// Records the old and new value of each setting that differs.
     pub(crate) fn audit_changes(&mut self, old: &Values, new: &Values) {
         self.detail = std::mem::take(&mut self.detail).changes(&old.0, &new.0);

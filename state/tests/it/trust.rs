@@ -26,6 +26,7 @@ fn revocation_command(subject: &str, step: RevocationAction) -> Command {
         target: subject,
         action: step,
         reason: String::new(),
+        by_admin: false,
     })
 }
 

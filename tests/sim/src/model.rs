@@ -444,9 +444,9 @@ impl Model {
     }
 
     fn bump_scope_revision(&mut self, binding: &Binding, index: u64) {
-        match &binding.scope {
-            Scope::Cluster => self.global_revision = index,
-            Scope::Namespace(name) => drop(self.namespace_revisions.insert(name.clone(), index)),
+        match binding.scope.namespace() {
+            None => self.global_revision = index,
+            Some(name) => drop(self.namespace_revisions.insert(name.clone(), index)),
         }
     }
 
@@ -706,8 +706,7 @@ fn command_namespace(command: &Command) -> Option<&NamespaceName> {
         | Command::Alias(AliasCommand::Update { namespace, .. })
         | Command::Alias(AliasCommand::Delete { namespace, .. }) => Some(namespace),
         Command::Entry(EntryCommand::WriteBatch(batch)) => Some(&batch.namespace),
-        Command::Role(RoleCommand::Grant(Binding { scope: Scope::Namespace(name), .. }))
-        | Command::Role(RoleCommand::Revoke(Binding { scope: Scope::Namespace(name), .. })) => Some(name),
+        Command::Role(RoleCommand::Grant(binding) | RoleCommand::Revoke(binding)) => binding.scope.namespace(),
         _ => None,
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
-use types::limits::{APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_OPERATOR_MAX};
+use types::limits::{APPROVAL_BYTES_MAX, APPROVAL_BYTES_PER_OPERATOR_MAX, APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_OPERATOR_MAX};
 use types::{Action, OperatorName, Principal, Reason, Refusal, Revision, Time};
 
 use crate::model::{ApprovalCommand, ApprovalRules, JoinKind, PendingChange, Reply, Signature};
@@ -140,7 +140,10 @@ impl State {
             return Err(Refusal::new(Reason::PermissionDenied, message));
         }
         let Some((approval_id, row)) = self.find_approval(requester, change_hash, leader_time) else {
-            let message = format!("this change requires approval by other admins ({required} needed)");
+            let mut message = format!("this change requires approval by other admins ({required} needed)");
+            if !matches!(requester, Principal::Operator(name) if self.is_admin(name)) {
+                message.push_str(", which only a break-glass admin can request");
+            }
             return Err(Refusal::new(Reason::ApprovalRequired, message));
         };
         let valid_count = self.valid_signatures(row, leader_time).count();
@@ -160,6 +163,8 @@ fn create_request(ctx: &mut ApplyContext<'_>, action: Action, request: &[u8]) ->
             "approvals are not enabled in this cluster: submit the change directly",
         );
     }
+    // Otherwise one admin could make the request as a user or operator under their control, and approve it.
+    ctx.state.check_break_glass_admin(ctx.actor, "request approval")?;
     if ApprovalKind::for_action(action).is_none() {
         return refuse(
             Reason::InvalidArgument,
@@ -167,7 +172,7 @@ fn create_request(ctx: &mut ApplyContext<'_>, action: Action, request: &[u8]) ->
         );
     }
     if request.len() > APPROVAL_REQUEST_BYTES_MAX {
-        let message = format!("a request for approval can be at most {APPROVAL_REQUEST_BYTES_MAX} bytes");
+        let message = format!("a request for approval can be at most {APPROVAL_REQUEST_BYTES_MAX} bytes: split the change");
         return refuse(Reason::LimitExceeded, message);
     }
     let change_hash = crypto::hash::sha256(&change_bytes(action, request));
@@ -178,8 +183,14 @@ fn create_request(ctx: &mut ApplyContext<'_>, action: Action, request: &[u8]) ->
     }
     let is_pending = |row: &PendingChange| is_pending(row, ctx.now, ctx.leader_time);
     let pending = || ctx.state.approval_table().iter().filter(|(_, row)| is_pending(row));
-    let own_count = pending().filter(|(_, row)| row.requester == *ctx.actor).count();
-    if pending().count() >= APPROVALS_MAX || own_count >= APPROVALS_PER_OPERATOR_MAX {
+    let own = || pending().filter(|(_, row)| row.requester == *ctx.actor);
+    let own_bytes = request.len() + own().map(|(_, row)| row.request.len()).sum::<usize>();
+    let all_bytes = request.len() + pending().map(|(_, row)| row.request.len()).sum::<usize>();
+    if pending().count() >= APPROVALS_MAX
+        || own().count() >= APPROVALS_PER_OPERATOR_MAX
+        || all_bytes > APPROVAL_BYTES_MAX
+        || own_bytes > APPROVAL_BYTES_PER_OPERATOR_MAX
+    {
         let message = "too many pending approval requests: remove one with `chancery approval delete`";
         return refuse(Reason::LimitExceeded, message);
     }
@@ -212,6 +223,7 @@ fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signa
     if row.requester == *ctx.actor {
         return refuse(Reason::PermissionDenied, "you cannot approve your own request: ask another admin");
     }
+    ctx.state.check_break_glass_admin(ctx.actor, "approve changes")?;
     let Principal::Operator(name) = ctx.actor else {
         return refuse(Reason::PermissionDenied, "only operators can approve changes");
     };
@@ -234,6 +246,8 @@ fn approve(ctx: &mut ApplyContext<'_>, approval_id: Revision, spki: &[u8], signa
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, approval_id: Revision, action: Action) -> HandlerResult {
+    // Otherwise a principal that is not an approver could block the policy that would lock it out.
+    ctx.state.check_break_glass_admin(ctx.actor, "delete an approval request")?;
     let row = find_pending(ctx, approval_id)?;
     ctx.audit_text("change_sha256", &hex(&row.change_hash));
     ctx.audit_text("requested_by", &row.requester.to_string());
@@ -263,6 +277,8 @@ pub(crate) fn delete_requests_of(ctx: &mut ApplyContext<'_>, requester: &Princip
 }
 
 fn set_rules(ctx: &mut ApplyContext<'_>, required: Option<&BTreeMap<ApprovalKind, u32>>) -> HandlerResult {
+    // The thresholds are checked against the number of approvers other than the actor, so the actor must be one.
+    ctx.state.check_break_glass_admin(ctx.actor, "set the approval rules")?;
     let values = |required: &BTreeMap<ApprovalKind, u32>| {
         Values::new().list("rules", required.iter().map(|(kind, count)| format!("{}={count}", kind.as_str())))
     };

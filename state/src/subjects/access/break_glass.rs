@@ -3,7 +3,8 @@
 //!
 //! A recovered admin is marked, and so is every admin that a marked admin creates. Marked admins cannot clear a mark,
 //! and cannot create or take over an unmarked admin. Only an admin that does not derive from the recovery can therefore
-//! clear it.
+//! clear it. Users and members of groups cannot remove a mark, because the server lets only break-glass admins create
+//! or change a break-glass admin.
 
 use types::limits::{BINDINGS_MAX, OPERATORS_MAX, RECOVERY_RESERVE};
 use types::{Binding, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time};
@@ -73,7 +74,7 @@ pub(crate) fn recover(
         name.clone(),
         Operator { spki, enrolled: now, expires, revoked: None, suspended_until: None, revision },
     );
-    ctx.state.put_binding(binding, RoleGrant { at: now, revision });
+    ctx.state.put_binding(binding, RoleGrant { at: now, expires: None, revision });
     ctx.state
         .put_recovery(name.clone(), Recovery { at: now, seal_proof: seal_proof.clone(), marked_by: None, revision });
     ctx.bump_global_revision();

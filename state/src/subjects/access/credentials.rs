@@ -65,6 +65,9 @@ impl State {
                 (None, Time::NEVER)
             }
             Principal::Workload(_)
+            | Principal::User(_)
+            | Principal::Group(_)
+            | Principal::Issuer(_)
             | Principal::LocalAdmin
             | Principal::JoinToken
             | Principal::Seal

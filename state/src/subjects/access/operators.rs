@@ -25,7 +25,7 @@ pub(crate) fn describe(command: &OperatorCommand) -> Description<'_> {
             Description::new(Action::EnrollOperator, target(name), Actor::Caller, approval, Impact::REVOKES_AND_GROWS)
         }
         OperatorCommand::Renew { name, .. } => {
-            let approval = Approval::when(ApprovalKind::Govern, move |ctx| ctx.state.is_admin(name));
+            let approval = Approval::when(ApprovalKind::Govern, move |ctx| holds_admin(ctx, name));
             Description::new(Action::RenewOperator, target(name), Actor::Caller, approval, Impact::NONE)
         }
         OperatorCommand::Suspend { name } => {
@@ -135,7 +135,7 @@ pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: Spki
     Ok(Reply::Done)
 }
 
-/// Revokes an operator and removes its roles, so that a later enrollment under the same name starts with none.
+/// Revokes an operator and removes its roles and memberships. A later enrollment under the same name starts with none.
 pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> HandlerResult {
     let Some(row) = ctx.state.operator_table().get(name).cloned() else {
         return Err(Refusal::not_found("operator", name));
@@ -152,13 +152,9 @@ pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> Handler
     ctx.state.put_operator(name.clone(), Operator { revoked: Some(now), revision: ctx.revision, ..row });
     ctx.state.remove_recovery(name);
     peer_unseal::cancel_grants_by(ctx, &principal);
-    let bindings: Vec<_> = ctx.state.bindings_of(&principal).cloned().collect();
-    roles::audit_removed(ctx, &bindings);
-    for binding in &bindings {
-        roles::remove(ctx, binding);
-    }
+    let roles_removed = roles::remove_principal(ctx, &principal);
     ctx.bump_global_revision();
-    ctx.audit_count("roles_removed", u64::try_from(bindings.len()).unwrap_or(u64::MAX));
+    ctx.audit_count("roles_removed", roles_removed);
     Ok(Reply::Done)
 }
 
@@ -244,7 +240,12 @@ fn changes_admin_credential(ctx: &ApprovalContext<'_>, name: &OperatorName, spki
     // An earlier expiry would remove an approver, and a later one would extend access beyond what the other admins
     // agreed to. Admins may shorten their own enrollment.
     let keeps_term = row.is_some_and(|row| expires == row.expires || (expires < row.expires && ctx.is_actor(name)));
-    ctx.state.is_admin(name) && !(same_key && keeps_term)
+    holds_admin(ctx, name) && !(same_key && keeps_term)
+}
+
+/// Whether the operator holds the admin role, itself or through a group.
+fn holds_admin(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
+    ctx.state.has_admin_role(&Principal::Operator(name.clone()))
 }
 
 /// Whether the operator was suspended recently. The cooldown keeps one admin from locking another out with repeated

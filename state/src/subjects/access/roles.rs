@@ -1,10 +1,21 @@
-//! Grants and revokes roles. The last admin cannot lose the admin role, because no operator could grant it again.
+//! Grants and revokes roles.
+//!
+//! An operator with its own binding of the admin role is a break-glass admin. That binding never expires, and the last
+//! one cannot be revoked, because no operator could grant the role again.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use types::approvals::ApprovalKind;
-use types::limits::{BINDINGS_MAX, CREDENTIAL_EXPIRY_WARNING};
-use types::{Action, Binding, OperatorName, Principal, Reason, Refusal, Role, Scope, Time};
+use types::limits::{
+    BINDING_LABELS_MAX, BINDING_TTL_MAX, BINDINGS_MAX, BINDINGS_PER_NAMESPACE_MAX, CREDENTIAL_EXPIRY_WARNING,
+};
+use types::{
+    Action, Binding, GroupName, KeyName, Member, NamespaceName, OperatorName, Principal, Reason, Refusal, Role, Scope,
+    Time,
+};
 
-use super::{approvals, break_glass};
+use super::{approvals, break_glass, groups};
 use crate::model::{Reply, RevokedItem, RoleCommand, RoleGrant};
 use crate::store::State;
 use crate::subjects::checks;
@@ -17,11 +28,9 @@ use crate::subjects::values::Values;
 
 pub(crate) fn describe(command: &RoleCommand) -> Description<'_> {
     match command {
-        RoleCommand::Grant(binding) => {
-            let approval =
-                if binding.role == Role::Admin { Approval::Always(ApprovalKind::Govern) } else { Approval::Never };
-            Description::new(Action::GrantRole, target(binding), Actor::Caller, approval, Impact::GROWS)
-        }
+        RoleCommand::Grant(binding) => describe_grant(binding, Impact::GROWS),
+        // The new expiry may be earlier than the old one.
+        RoleCommand::GrantUntil(binding, _) => describe_grant(binding, Impact::REVOKES_AND_GROWS),
         RoleCommand::Revoke(binding) => {
             let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
                 let is_other_approver = |name: &OperatorName| !ctx.is_actor(name) && ctx.is_approver(name);
@@ -30,19 +39,26 @@ pub(crate) fn describe(command: &RoleCommand) -> Description<'_> {
             });
             Description::new(Action::RevokeRole, target(binding), Actor::Caller, approval, Impact::REVOKES)
         }
+        // Every node already ignores the binding.
+        RoleCommand::Prune(binding) => {
+            Description::new(Action::RevokeRole, target(binding), Actor::AnyNode, Approval::Never, Impact::NONE)
+        }
     }
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RoleCommand) -> HandlerResult {
     match command {
-        RoleCommand::Grant(binding) => grant(ctx, binding),
+        RoleCommand::Grant(binding) => grant(ctx, binding, None),
+        RoleCommand::GrantUntil(binding, expires) => grant(ctx, binding, Some(*expires)),
         RoleCommand::Revoke(binding) => revoke(ctx, binding),
+        RoleCommand::Prune(binding) => prune(ctx, binding),
     }
 }
 
 impl State {
-    /// Whether the operator has the admin role.
-    pub(crate) fn is_admin(&self, name: &OperatorName) -> bool {
+    /// Whether the operator is a break-glass admin. The admin role of a group does not count.
+    #[must_use]
+    pub fn is_admin(&self, name: &OperatorName) -> bool {
         let principal = Principal::Operator(name.clone());
         self.binding_table().contains(&Binding { principal, role: Role::Admin, scope: Scope::Cluster })
     }
@@ -67,24 +83,99 @@ impl State {
         self.active_admins(now).filter_map(|name| self.operator(name)).map(|row| row.expires).max()
     }
 
-    /// Whether `principal` is an operator with the admin role.
-    pub(crate) fn has_admin_role(&self, principal: &Principal) -> bool {
-        matches!(principal, Principal::Operator(name) if self.is_admin(name))
+    /// Checks that `principal` is a break-glass admin. `operation` completes the sentence "only an admin can".
+    ///
+    /// # Errors
+    /// Returns `PermissionDenied` for any other principal, whatever roles or policies allow it.
+    pub fn check_break_glass_admin(&self, principal: &Principal, operation: &str) -> Result<(), Refusal> {
+        if matches!(principal, Principal::Operator(name) if self.is_admin(name)) {
+            return Ok(());
+        }
+        let message = format!(
+            "only a break-glass admin can {operation}: use an operator that has the role `admin` itself, not through a group"
+        );
+        refuse(Reason::PermissionDenied, message)
     }
 
-    /// Returns a principal's role bindings.
+    /// Whether `principal` holds the admin role at `now`, itself or through a group. `external_groups` is the groups
+    /// claim of a user's credential.
+    #[must_use]
+    pub fn holds_admin(&self, principal: &Principal, external_groups: &BTreeSet<String>, now: Time) -> bool {
+        let groups = self.groups_of(principal, external_groups);
+        self.active_bindings(principal, &groups, now).iter().any(|binding| binding.role == Role::Admin)
+    }
+
+    /// Like [`Self::holds_admin`] at cluster time, without the groups that only a user's credential names.
+    #[must_use]
+    pub fn has_admin_role(&self, principal: &Principal) -> bool {
+        self.holds_admin(principal, &BTreeSet::new(), self.time())
+    }
+
+    /// Returns the unexpired bindings of a principal and of its `groups`. A group's bindings are left out if the
+    /// principal cannot hold their role.
+    #[must_use]
+    pub fn active_bindings<'a>(
+        &'a self,
+        principal: &Principal,
+        groups: &BTreeSet<GroupName>,
+        now: Time,
+    ) -> Vec<&'a Binding> {
+        let mut bindings = Vec::new();
+        for holder in std::iter::once(principal.clone()).chain(groups.iter().cloned().map(Principal::Group)) {
+            let rows = self.grants_of(holder);
+            let active = rows.filter(|(binding, row)| !row.has_expired(now) && can_hold(principal, binding.role));
+            bindings.extend(active.map(|(binding, _)| binding));
+        }
+        bindings
+    }
+
+    /// Returns the metadata of a binding, which may have expired.
+    #[must_use]
+    pub fn role_grant(&self, binding: &Binding) -> Option<&RoleGrant> {
+        self.binding_table().get(binding)
+    }
+
+    /// Returns a principal's own role bindings, including expired ones. Use [`Self::active_bindings`] to authorize.
     pub fn bindings_of(&self, principal: &Principal) -> impl Iterator<Item = &Binding> {
+        self.grants_of(principal.clone()).map(|(binding, _)| binding)
+    }
+
+    fn grants_of(&self, principal: Principal) -> impl Iterator<Item = (&Binding, &RoleGrant)> {
         // Bindings are ordered by principal, role and scope, so this is the principal's lowest possible binding.
         let first = Binding { principal: principal.clone(), role: Role::Admin, scope: Scope::Cluster };
-        let principal = principal.clone();
-        let bindings = self.binding_table().range(first..).map(|(binding, _)| binding);
-        bindings.take_while(move |binding| binding.principal == principal)
+        self.binding_table().range(first..).take_while(move |(binding, _)| binding.principal == principal)
     }
 
-    /// Returns a page of all role bindings, ordered by principal.
+    /// Returns a page of all role bindings, ordered by principal. It includes expired ones that were not pruned yet.
     #[must_use]
     pub fn bindings(&self, after: Option<&Binding>, size: usize) -> Page<(&Binding, &RoleGrant), Binding> {
         page(self.binding_table().range(range_after(after)), size, |(binding, _)| (*binding).clone())
+    }
+
+    /// Returns a page of the bindings that are unexpired at `now`, in one namespace or in all scopes.
+    #[must_use]
+    pub fn unexpired_bindings(
+        &self,
+        namespace: Option<&NamespaceName>,
+        after: Option<&Binding>,
+        size: usize,
+        now: Time,
+    ) -> Page<&Binding, Binding> {
+        let Some(namespace) = namespace else {
+            let rows = self.binding_table().range(range_after(after)).filter(|(_, row)| !row.has_expired(now));
+            return page(rows.map(|(binding, _)| binding), size, |binding| (*binding).clone());
+        };
+        let range: (Bound<Binding>, Bound<Binding>) = range_after(after);
+        let bindings = self.indexes().namespace_bindings.get(namespace).map(|set| set.range::<_, Binding>(range));
+        let is_active = |binding: &&Binding| self.role_grant(binding).is_some_and(|row| !row.has_expired(now));
+        page(bindings.into_iter().flatten().filter(is_active), size, |binding| (*binding).clone())
+    }
+
+    /// Returns the expired bindings, oldest first. Returns nothing during a pending clock jump.
+    pub fn bindings_due(&self, now: Time) -> impl Iterator<Item = &Binding> {
+        let jump_pending = self.pending_clock_jump().is_some();
+        let expiries = self.indexes().binding_expiries.iter();
+        expiries.take_while(move |(expires, _)| !jump_pending && *expires <= now).map(|(_, binding)| binding)
     }
 
     /// Whether any admin is valid at `now`. If not, only break-glass recovery can create one.
@@ -94,43 +185,33 @@ impl State {
     }
 }
 
-pub(crate) fn grant(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
-    check_holder(ctx, binding)?;
-    check_scope(ctx, binding)?;
-    if ctx.state.binding_table().contains(binding) {
-        return refuse(Reason::AlreadyExists, format!("`{}` already has this role", binding.principal));
-    }
-    checks::capacity("role bindings", ctx.state.binding_table().len(), BINDINGS_MAX)?;
-    put(ctx, binding.clone());
-    break_glass::on_role_granted(ctx, binding);
-    audit_binding(ctx, binding);
-    Ok(Reply::Done)
-}
-
-/// Adds a binding and bumps the revision of its scope.
+/// Adds a permanent binding and bumps the revision of its scope.
 pub(crate) fn put(ctx: &mut ApplyContext<'_>, binding: Binding) {
-    let role_grant = RoleGrant { at: ctx.now, revision: ctx.revision };
+    let role_grant = RoleGrant { at: ctx.now, expires: None, revision: ctx.revision };
     mark_changed(ctx, &binding);
     ctx.state.put_binding(binding, role_grant);
 }
 
-pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
-    if !ctx.state.binding_table().contains(binding) {
-        let message = format!("`{}` does not have the role `{}` in this scope", binding.principal, binding.role);
-        return refuse(Reason::NotFound, message);
-    }
-    if let (Principal::Operator(name), Role::Admin) = (&binding.principal, binding.role) {
-        check_not_last_admin(ctx, name)?;
-    }
-    remove(ctx, binding);
-    audit_binding(ctx, binding);
-    Ok(Reply::Done)
-}
-
-/// Records the roles that a principal loses together with its credential.
-pub(crate) fn audit_removed(ctx: &mut ApplyContext<'_>, bindings: &[Binding]) {
+/// Removes the bindings and group memberships of a principal that ceases to exist, so that a later holder of its name
+/// inherits nothing. Returns the number of bindings.
+pub(crate) fn remove_principal(ctx: &mut ApplyContext<'_>, principal: &Principal) -> u64 {
+    let bindings: Vec<Binding> = ctx.state.bindings_of(principal).cloned().collect();
     let roles = bindings.iter().map(|binding| format!("{}@{}", binding.role, binding.scope));
     ctx.audit_changes(&Values::new().list("roles", roles), &Values::new());
+    bindings.iter().for_each(|binding| remove(ctx, binding));
+    groups::remove_member(ctx, &Member::Principal(principal.clone()));
+    bindings.len() as u64
+}
+
+/// Removes the bindings for a key whose name becomes free, so that they do not apply to the next key with that name.
+pub(crate) fn remove_key(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, key: &KeyName) {
+    let scope = Scope::Key(namespace.clone(), key.clone());
+    let in_namespace = ctx.state.indexes().namespace_bindings.get(namespace).into_iter().flatten();
+    let bindings: Vec<Binding> = in_namespace.filter(|binding| binding.scope == scope).cloned().collect();
+    bindings.iter().for_each(|binding| remove(ctx, binding));
+    if !bindings.is_empty() {
+        ctx.audit_count("roles_removed", bindings.len() as u64);
+    }
 }
 
 /// Removes a binding and bumps the revision of its scope.
@@ -158,75 +239,201 @@ pub(crate) fn check_not_last_admin(ctx: &ApplyContext<'_>, name: &OperatorName) 
     }
 }
 
-/// Checks that the principal can hold the role. Only this cluster's operators, agents and workloads hold roles. Only
-/// operators can be admins, and only agents can be deliverers.
-fn check_holder(ctx: &ApplyContext<'_>, binding: &Binding) -> Result<(), Refusal> {
-    match &binding.principal {
-        // An agent can get the role before it enrolls, so that its entries can be created in advance.
-        Principal::Agent(name) if binding.role == Role::Deliverer => match ctx.state.agent(name) {
-            Some(row) if row.banned => Err(Refusal::not_found("agent", name)),
-            _ => Ok(()),
-        },
-        Principal::Agent(_) => refuse(Reason::InvalidArgument, "an agent can only have the role `deliverer`"),
-        _ if binding.role == Role::Deliverer => {
-            refuse(Reason::InvalidArgument, "the role `deliverer` is only for agents: specify one as `agents/NAME`")
+/// Checks that a principal can be given a role or listed in a group. Missing and revoked principals get the same error,
+/// and users are not looked up.
+pub(crate) fn check_grantee(state: &State, principal: &Principal) -> Result<(), Refusal> {
+    match principal {
+        // An agent can get its role before it enrolls, so that its entries can be created in advance.
+        Principal::Agent(name) if state.agent(name).is_some_and(|row| row.banned) => {
+            Err(Refusal::not_found("agent", name))
         }
-        Principal::Operator(name) => match ctx.state.operator(name) {
-            Some(row) if row.revoked.is_none() => Ok(()),
-            _ => Err(Refusal::not_found("operator", name)),
-        },
-        Principal::Workload(_) if binding.role == Role::Admin => refuse(
-            Reason::InvalidArgument,
-            "the role `admin` is only for operators: give the workload a less privileged role",
-        ),
-        Principal::Workload(id) if ctx.state.trust_domain() != Some(id.trust_domain()) => {
+        Principal::Operator(name) if state.operator(name).is_none_or(|row| row.revoked.is_some()) => {
+            Err(Refusal::not_found("operator", name))
+        }
+        Principal::Group(name) if state.group(name).is_none() => Err(Refusal::not_found("group", name)),
+        Principal::User(user) if !state.issuer_table().contains(user.issuer()) => {
+            Err(Refusal::not_found("issuer", user.issuer()))
+        }
+        Principal::Workload(id) if state.trust_domain() != Some(id.trust_domain()) => {
             refuse(Reason::InvalidArgument, format!("`{id}` is not in this cluster's trust domain"))
         }
         Principal::Workload(id) if id.path().is_empty() => {
             refuse(Reason::InvalidArgument, format!("`{id}` is not a workload ID: its path is empty"))
         }
-        Principal::Workload(_) => Ok(()),
+        Principal::Agent(_)
+        | Principal::Operator(_)
+        | Principal::Group(_)
+        | Principal::User(_)
+        | Principal::Workload(_) => Ok(()),
         Principal::Node(_)
+        | Principal::Issuer(_)
         | Principal::LocalAdmin
         | Principal::JoinToken
         | Principal::Seal
         | Principal::Unauthenticated => refuse(
             Reason::InvalidArgument,
-            format!("`{}` cannot hold roles: specify an operator, a workload or an agent", binding.principal),
+            format!("`{principal}` cannot hold roles: specify an operator, user, group, workload or agent"),
         ),
     }
 }
 
-fn check_scope(ctx: &ApplyContext<'_>, binding: &Binding) -> Result<(), Refusal> {
-    match &binding.scope {
-        Scope::Cluster => Ok(()),
-        Scope::Namespace(_) if binding.role == Role::Admin => {
-            refuse(Reason::InvalidArgument, "the role `admin` is cluster-wide: use the scope `cluster`")
-        }
-        Scope::Namespace(name) if !ctx.state.namespace_table().contains(name) => {
-            Err(Refusal::not_found("namespace", name))
-        }
-        Scope::Namespace(_) => Ok(()),
+fn describe_grant(binding: &Binding, impact: Impact) -> Description<'_> {
+    let approval = if binding.role == Role::Admin { Approval::Always(ApprovalKind::Govern) } else { Approval::Never };
+    Description::new(Action::GrantRole, target(binding), Actor::Caller, approval, impact)
+}
+
+fn grant(ctx: &mut ApplyContext<'_>, binding: &Binding, expires: Option<Time>) -> HandlerResult {
+    check_role(binding)?;
+    check_scope(ctx.state, binding)?;
+    if let Some(expires) = expires {
+        check_expiry(binding, expires, ctx.now)?;
     }
+    // `None` if there is no such binding yet.
+    let old_expiry = ctx.state.role_grant(binding).map(|row| row.expires);
+    match old_expiry {
+        Some(None) if expires.is_none() => {
+            return refuse(Reason::AlreadyExists, format!("`{}` already has this role", binding.principal));
+        }
+        Some(_) => {}
+        None => check_capacity(ctx.state, binding)?,
+    }
+    // Last, so that a request that would fail anyway does not reveal whether the grantee exists.
+    check_grantee(ctx.state, &binding.principal)?;
+    if old_expiry.is_some_and(|old| expires.unwrap_or(Time::NEVER) < old.unwrap_or(Time::NEVER)) {
+        // A restore then drops the binding instead of bringing back its longer term.
+        ctx.add_to_journal(RevokedItem::RoleRevoked(binding.clone()));
+    }
+    mark_changed(ctx, binding);
+    ctx.state.put_binding(binding.clone(), RoleGrant { at: ctx.now, expires, revision: ctx.revision });
+    break_glass::on_role_granted(ctx, binding);
+    audit_binding(ctx, binding, old_expiry.flatten(), expires);
+    Ok(Reply::Done)
+}
+
+fn revoke(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
+    let Some(expires) = ctx.state.role_grant(binding).map(|row| row.expires) else {
+        let message = format!("`{}` does not have the role `{}` in this scope", binding.principal, binding.role);
+        return refuse(Reason::NotFound, message);
+    };
+    if let (Principal::Operator(name), Role::Admin) = (&binding.principal, binding.role) {
+        check_not_last_admin(ctx, name)?;
+    }
+    remove(ctx, binding);
+    audit_binding(ctx, binding, expires, None);
+    Ok(Reply::Done)
+}
+
+fn prune(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
+    let expires = ctx.state.role_grant(binding).filter(|row| row.has_expired(ctx.now)).and_then(|row| row.expires);
+    if expires.is_none() || ctx.state.pending_clock_jump().is_some() {
+        return refuse(Reason::NotDue, "the role binding is not due for removal");
+    }
+    ctx.state.remove_binding(binding);
+    audit_binding(ctx, binding, expires, None);
+    ctx.audit_text("cause", "EXPIRED");
+    Ok(Reply::Done)
+}
+
+/// Whether a role has an effect for a principal. A group can hold every role, for those of its members that can.
+fn can_hold(principal: &Principal, role: Role) -> bool {
+    match principal {
+        Principal::Group(_) => true,
+        Principal::Agent(_) => role == Role::Deliverer,
+        Principal::Workload(_) => !matches!(role, Role::Admin | Role::Deliverer),
+        _ => role != Role::Deliverer,
+    }
+}
+
+fn check_role(binding: &Binding) -> Result<(), Refusal> {
+    let message = match (&binding.principal, binding.role) {
+        (principal, role) if can_hold(principal, role) => return Ok(()),
+        (Principal::Agent(_), _) => "an agent can only have the role `deliverer`",
+        (_, Role::Deliverer) => "the role `deliverer` is only for agents: specify `agents/NAME` or a group of agents",
+        _ => "the role `admin` is only for operators and users: give the workload a less privileged role",
+    };
+    refuse(Reason::InvalidArgument, message)
+}
+
+/// Checks that the role means something in the scope, and that the scope exists.
+fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(), Refusal> {
+    let Some(namespace) = scope.namespace() else { return Ok(()) };
+    let (applies_to_key, applies_to_labels) = match role {
+        Role::Admin => {
+            return refuse(Reason::InvalidArgument, "the role `admin` is cluster-wide: use the scope `cluster`");
+        }
+        Role::KeyAdmin
+        | Role::KeyUser
+        | Role::KeyEncrypter
+        | Role::KeyDecrypter
+        | Role::KeySigner
+        | Role::KeyVerifier => (true, true),
+        Role::EntryAdmin => (false, true),
+        Role::Auditor | Role::Deliverer | Role::PolicyAdmin => (false, false),
+    };
+    state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    let too_narrow = |what: &str| {
+        let message = format!("the role `{role}` cannot be limited to {what}: grant it in the whole namespace");
+        Refusal::new(Reason::InvalidArgument, message)
+    };
+    match scope {
+        Scope::Cluster | Scope::Namespace(_) => Ok(()),
+        Scope::Key(..) if !applies_to_key => Err(too_narrow("a key")),
+        Scope::Key(_, name) => {
+            let key = state.key(namespace, name).filter(|key| key.destroyed.is_none());
+            key.map(|_| ()).ok_or_else(|| Refusal::not_found("key", name))
+        }
+        Scope::Labels(..) if !applies_to_labels => Err(too_narrow("labels")),
+        Scope::Labels(_, labels) if labels.is_empty() || labels.len() > BINDING_LABELS_MAX => {
+            refuse(Reason::InvalidArgument, format!("a label selector must have 1 to {BINDING_LABELS_MAX} labels"))
+        }
+        Scope::Labels(_, labels) => labels.check(),
+    }
+}
+
+fn check_expiry(binding: &Binding, expires: Time, now: Time) -> Result<(), Refusal> {
+    let message = match (&binding.principal, binding.role) {
+        (_, Role::Deliverer) => "the role `deliverer` cannot expire, because workloads would lose their SVIDs: omit the TTL",
+        (Principal::Operator(_), Role::Admin) => {
+            "an operator's role `admin` cannot expire: omit the TTL, and limit the operator's enrollment instead"
+        }
+        _ => return checks::deadline("a role binding", expires, now, BINDING_TTL_MAX),
+    };
+    refuse(Reason::InvalidArgument, message)
+}
+
+/// Checks that one more binding fits. A namespace has its own limit, so that a tenant cannot use up the cluster's.
+fn check_capacity(state: &State, binding: &Binding) -> Result<(), Refusal> {
+    if let Some(namespace) = binding.scope.namespace()
+        && binding.role != Role::Deliverer
+        && state.indexes().binding_counts.get(namespace).is_some_and(|count| *count >= BINDINGS_PER_NAMESPACE_MAX)
+    {
+        let message = format!(
+            "namespace `{namespace}` has reached its limit of {BINDINGS_PER_NAMESPACE_MAX} role bindings: revoke some, or              grant roles to groups or by label"
+        );
+        return refuse(Reason::LimitExceeded, message);
+    }
+    checks::capacity("role bindings", state.binding_table().len(), BINDINGS_MAX)
 }
 
 fn mark_changed(ctx: &mut ApplyContext<'_>, binding: &Binding) {
-    match &binding.scope {
-        Scope::Cluster => ctx.bump_global_revision(),
-        Scope::Namespace(name) => ctx.bump_namespace_revision(name),
+    match binding.scope.namespace() {
+        None => ctx.bump_global_revision(),
+        Some(name) => ctx.bump_namespace_revision(name),
     }
 }
 
-fn audit_binding(ctx: &mut ApplyContext<'_>, binding: &Binding) {
+fn audit_binding(ctx: &mut ApplyContext<'_>, binding: &Binding, old_expiry: Option<Time>, new_expiry: Option<Time>) {
     ctx.audit_text("grantee", &binding.principal.to_string());
     ctx.audit_text("role", binding.role.as_str());
+    let values = |expires: Option<Time>| Values::new().list("expires", expires.map(Time::to_rfc3339));
+    ctx.audit_changes(&values(old_expiry), &values(new_expiry));
 }
 
 fn target(binding: &Binding) -> Target<'_> {
     let target = Target::named(binding.scope.to_string())
-        .with_revision(move |state| state.binding_table().get(binding).map(|row| row.revision));
-    match &binding.scope {
-        Scope::Namespace(namespace) => target.in_namespace(namespace),
-        Scope::Cluster => target,
+        .with_revision(move |state| state.role_grant(binding).map(|row| row.revision));
+    match binding.scope.namespace() {
+        Some(namespace) => target.in_namespace(namespace),
+        None => target,
     }
 }

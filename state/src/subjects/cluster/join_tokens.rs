@@ -165,7 +165,7 @@ pub(crate) fn missing_deliverer_bindings(
     allowed_namespaces: &[NamespaceName],
 ) -> Result<Vec<Binding>, Refusal> {
     let principal = Principal::Agent(agent.clone());
-    let has_roles = state.bindings_of(&principal).next().is_some();
+    let has_roles = !state.delivery_scopes(agent).is_empty();
     let default = NamespaceName::default_namespace();
     let namespaces =
         if allowed_namespaces.is_empty() && !has_roles { std::slice::from_ref(&default) } else { allowed_namespaces };

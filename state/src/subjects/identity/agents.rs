@@ -2,8 +2,8 @@
 //! is evicted or banned.
 
 use ca::Authority;
-use types::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, AGENTS_MAX, ENROLLMENT_TTL_MAX, SVID_TTL_MAX};
 use types::{Action, AgentName, Principal, Reason, Refusal, SpkiHash, Time, TokenId};
+use types::limits::{AGENTS_MAX, AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, ENROLLMENT_TTL_MAX, SVID_TTL_MAX};
 
 use crate::model::{Admission, Agent, AgentCommand, JoinKind, Reply, RevokedItem};
 use crate::store::State;
@@ -170,9 +170,7 @@ fn revoke(ctx: &mut ApplyContext<'_>, name: &AgentName, ban: bool) -> HandlerRes
     let now = ctx.now;
     ctx.state.put_agent(name.clone(), Agent { revoked: Some(now), banned: ban, revision: ctx.revision, ..row });
     ctx.state.remove_posture(name);
-    let bindings: Vec<_> = ctx.state.bindings_of(&principal).cloned().collect();
-    roles::audit_removed(ctx, &bindings);
-    bindings.iter().for_each(|binding| roles::remove(ctx, binding));
+    roles::remove_principal(ctx, &principal);
     ctx.bump_global_revision();
     Ok(Reply::Done)
 }
@@ -183,9 +181,7 @@ fn prune(ctx: &mut ApplyContext<'_>, name: &AgentName) -> HandlerResult {
     let Some(row) = ctx.state.agents_due(ctx.now).find(|(due, _)| *due == name).map(|(_, row)| row.clone()) else {
         return refuse(Reason::NotDue, format!("agent `{name}` is not due for removal"));
     };
-    let principal = Principal::Agent(name.clone());
-    let bindings: Vec<_> = ctx.state.bindings_of(&principal).cloned().collect();
-    bindings.iter().for_each(|binding| roles::remove(ctx, binding));
+    roles::remove_principal(ctx, &Principal::Agent(name.clone()));
     ctx.state.remove_agent(name);
     ctx.state.remove_posture(name);
     ctx.bump_global_revision();

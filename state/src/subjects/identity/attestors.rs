@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use types::limits::{AGENTS_MAX, ATTESTORS_MAX, REATTESTATION_INTERVAL_MIN};
-use types::{Action, AgentName, AttestorName, Binding, Principal, Reason, Refusal, Revision, SpkiHash, Time};
+use types::{Action, AgentName, AttestorName, Binding, Member, Principal, Reason, Refusal, Revision, SpkiHash, Time};
 
 use super::agents;
 use crate::model::{Admission, Attestor, AttestorCommand, Reply};
 use crate::store::State;
-use crate::subjects::access::roles;
+use crate::subjects::access::{groups, roles};
 use crate::subjects::checks;
 use crate::subjects::cluster::join_tokens;
 use crate::subjects::context::{ApplyContext, HandlerResult, hex, refuse};
@@ -18,10 +18,10 @@ use crate::subjects::page::{Page, page, range_after};
 use crate::subjects::values::Values;
 
 pub(crate) fn describe(command: &AttestorCommand) -> Description<'_> {
-    // None of these commands has to wait for all nodes to apply it (no fence), because only the leader admits agents.
+    // Only the leader admits agents, so these commands need no fence. Deletion does, because it changes groups.
     let (action, name, actor, impact) = match command {
         AttestorCommand::Set { name, .. } => (Action::SetAttestor, name, Actor::Caller, Impact::GROWS),
-        AttestorCommand::Delete { name } => (Action::DeleteAttestor, name, Actor::Caller, Impact::NONE),
+        AttestorCommand::Delete { name } => (Action::DeleteAttestor, name, Actor::Caller, Impact::REVOKES),
         AttestorCommand::Admit { name, .. } => (Action::Attest, name, Actor::Joiner, Impact::GROWS),
         AttestorCommand::UpdateKeys { name, .. } | AttestorCommand::SetFetchError { name, .. } => {
             (Action::LearnKeys, name, Actor::AnyNode, Impact::NONE)
@@ -39,6 +39,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AttestorCommand) -> Ha
             let row = ctx.state.attestor(name).ok_or_else(|| Refusal::not_found("attestor", name))?;
             let old_values = settings(&row.attestor);
             ctx.state.remove_attestor(name);
+            groups::remove_member(ctx, &Member::Attestor(name.clone()));
             ctx.audit_changes(&old_values, &Values::new());
             Ok(Reply::Done)
         }
@@ -160,10 +161,12 @@ fn admit(
     let principal = Principal::Agent(agent.clone());
     checks::enrollment_expiry(expires, ctx.now)?;
     checks::spki_available(ctx.state, &spki, &principal)?;
+    let is_reserved = ctx.state.bindings_of(&principal).next().is_some()
+        || ctx.state.indexes().memberships.contains_key(&Member::Principal(principal.clone()));
     // An evicted agent is treated as new.
     let is_new = match ctx.state.agent(agent).filter(|old| old.banned || old.revoked.is_none()) {
-        // No such agent is enrolled, but the name already has roles from an unused join token, so it is taken.
-        None if ctx.state.bindings_of(&principal).next().is_some() => return name_taken(agent, name),
+        // No such agent is enrolled, but the name already has roles from an unused join token or is in a group.
+        None if is_reserved => return name_taken(agent, name),
         None => {
             checks::capacity("agents", ctx.state.agent_table().len(), AGENTS_MAX)?;
             true

@@ -1,9 +1,10 @@
 //! Queries on the registration entries that an agent delivers, and on how they changed since a snapshot.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use ca::{Parent, RevocationTarget};
-use types::{AgentName, Binding, EntryName, NamespaceName, Principal, Role, Scope, Time, TrustDomain};
+use types::{AgentName, Binding, EntryName, Member, NamespaceName, Principal, Role, Scope, Time, TrustDomain};
 
 use crate::model::{Federation, Namespace, SvidRevocation};
 use crate::store::State;
@@ -34,10 +35,15 @@ impl State {
     /// Whether an agent may deliver a namespace's identities, and so be the parent of its entries.
     #[must_use]
     pub fn may_deliver(&self, agent: &AgentName, namespace: &NamespaceName) -> bool {
-        let (principal, role) = (Principal::Agent(agent.clone()), Role::Deliverer);
-        let [cluster_binding, namespace_binding] = [Scope::Cluster, Scope::Namespace(namespace.clone())]
-            .map(|scope| Binding { principal: principal.clone(), role, scope });
-        self.binding_table().contains(&cluster_binding) || self.binding_table().contains(&namespace_binding)
+        let is_deliverer = |principal: Principal| {
+            let mut scopes = [Scope::Cluster, Scope::Namespace(namespace.clone())].into_iter();
+            scopes.any(|scope| {
+                self.binding_table().contains(&Binding { principal: principal.clone(), role: Role::Deliverer, scope })
+            })
+        };
+        let principal = Principal::Agent(agent.clone());
+        is_deliverer(principal.clone())
+            || self.groups_of(&principal, &BTreeSet::new()).into_iter().map(Principal::Group).any(is_deliverer)
     }
 
     /// Whether an agent is a parent of the entry, either by name or as one of the namespace's deliverers.
@@ -59,15 +65,26 @@ impl State {
             Parent::Agent(agent) => is_enrolled(agent) && self.may_deliver(agent, namespace),
             Parent::AnyAgent => {
                 let mut scopes = [Scope::Cluster, Scope::Namespace(namespace.clone())].into_iter();
-                scopes.any(|scope| self.deliverers(&scope).any(is_enrolled))
+                scopes.any(|scope| {
+                    let mut holders = self.indexes().deliverers.get(&scope).into_iter().flatten();
+                    holders.any(|holder| self.includes_agent(holder, &is_enrolled))
+                })
             }
         }
     }
 
-    fn deliverers(&self, scope: &Scope) -> impl Iterator<Item = &AgentName> {
-        let first = AgentName::parse("a").map_or(Bound::Unbounded, |name| Bound::Included((scope.clone(), name)));
-        let deliverers = self.indexes().deliverers.range((first, Bound::Unbounded));
-        deliverers.take_while(move |(row_scope, _)| row_scope == scope).map(|(_, agent)| agent)
+    /// Whether `principal` is an agent that `matches`, or a group with such an agent.
+    fn includes_agent(&self, principal: &Principal, matches: &dyn Fn(&AgentName) -> bool) -> bool {
+        let is_matching_member = |member: &Member| match member {
+            Member::Principal(Principal::Agent(agent)) => matches(agent),
+            Member::Attestor(name) => self.indexes().admitted_agents.get(name).into_iter().flatten().any(matches),
+            Member::Principal(_) | Member::External { .. } => false,
+        };
+        match principal {
+            Principal::Agent(agent) => matches(agent),
+            Principal::Group(name) => self.group(name).is_some_and(|row| row.members.iter().any(is_matching_member)),
+            _ => false,
+        }
     }
 
     /// Returns the unexpired entries that an agent delivers: those in its allowed namespaces whose parent is this agent
@@ -77,10 +94,7 @@ impl State {
         agent: &AgentName,
     ) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
         let now = self.time();
-        let namespace_filter = self.delivery_scopes(agent).into_iter().map(|scope| match scope {
-            Scope::Cluster => None,
-            Scope::Namespace(namespace) => Some(namespace),
-        });
+        let namespace_filter = self.delivery_scopes(agent).into_iter().map(|scope| scope.namespace().cloned());
         let parents = [Parent::Agent(agent.clone()), Parent::AnyAgent];
         let lookups = namespace_filter
             .flat_map(move |namespace_filter| parents.clone().map(|parent| (parent, namespace_filter.clone())));
@@ -179,8 +193,8 @@ impl State {
     /// Returns the scopes in which an agent may deliver identities. A cluster-wide grant yields only `Scope::Cluster`.
     pub(crate) fn delivery_scopes(&self, agent: &AgentName) -> Vec<Scope> {
         let principal = Principal::Agent(agent.clone());
-        let bindings = self.bindings_of(&principal).filter(|binding| binding.role == Role::Deliverer);
-        let scopes: Vec<Scope> = bindings.map(|binding| binding.scope.clone()).collect();
-        if scopes.contains(&Scope::Cluster) { vec![Scope::Cluster] } else { scopes }
+        let bindings = self.active_bindings(&principal, &self.groups_of(&principal, &BTreeSet::new()), self.time());
+        let scopes: BTreeSet<Scope> = bindings.into_iter().map(|binding| binding.scope.clone()).collect();
+        if scopes.contains(&Scope::Cluster) { vec![Scope::Cluster] } else { scopes.into_iter().collect() }
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use ca::{RevocationTarget, Serial, Template};
 use types::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, SVID_TTL_MAX};
-use types::{Action, AgentName, NamespaceName, Principal, Reason, Refusal, Scope, SpiffeId, SpkiHash};
+use types::{Action, AgentName, NamespaceName, Principal, Reason, Refusal, SpiffeId, SpkiHash};
 
 use super::deliveries::DeliverySnapshot;
 use crate::model::{Reply, RevocationAction, RevocationCommand, RevokedItem, SvidRevocation};
@@ -28,7 +28,7 @@ pub(crate) fn describe(command: &RevocationCommand) -> Description<'_> {
 }
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> HandlerResult {
-    let RevocationCommand { namespace, target, action, reason } = command;
+    let RevocationCommand { namespace, target, action, reason, .. } = command;
     check(ctx, command)?;
     // Revoke only SVIDs with a lower sequence number than this log entry's. Any other SVID was signed by a node that
     // had already applied the entry.
@@ -47,7 +47,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RevocationCommand) -> 
         RevocationAction::ReleaseQuarantine => {
             ctx.state.revocations(namespace).any(|(existing, row)| existing == target && row.by_admin)
         }
-        RevocationAction::Quarantine | RevocationAction::Revoke => ctx.state.has_admin_role(ctx.actor),
+        RevocationAction::Quarantine | RevocationAction::Revoke => is_by_admin(ctx, command),
     };
     let row = SvidRevocation { max_sequence, since, expires, actor, by_admin, reason: reason.clone(), revision };
     ctx.state.put_revocation(namespace.clone(), target.clone(), row);
@@ -96,10 +96,7 @@ impl State {
     ) -> impl Iterator<Item = (&NamespaceName, &RevocationTarget, &SvidRevocation)> {
         let (scopes, now) = (self.delivery_scopes(agent), self.time());
         let is_in_scope = move |namespace: &NamespaceName| {
-            scopes.iter().any(|scope| match scope {
-                Scope::Cluster => true,
-                Scope::Namespace(allowed) => allowed == namespace,
-            })
+            scopes.iter().any(|scope| scope.namespace().is_none_or(|allowed| allowed == namespace))
         };
         let rows = self
             .revocation_table()
@@ -157,7 +154,7 @@ impl State {
 }
 
 fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refusal> {
-    let RevocationCommand { namespace, target, action, reason } = command;
+    let RevocationCommand { namespace, target, action, reason, .. } = command;
     let trust_domain = ctx.state.trust_domain().filter(|_| ctx.state.namespace(namespace).is_some());
     target.check_owner(trust_domain.ok_or_else(|| Refusal::not_found("namespace", namespace))?, namespace)?;
     if reason.len() > REVOCATION_REASON_BYTES_MAX || reason.chars().any(char::is_control) {
@@ -166,7 +163,7 @@ fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refu
     }
     let existing = ctx.state.revocations(namespace).find(|(existing, _)| *existing == target).map(|(_, row)| row);
     let quarantined = existing.is_some_and(|row| row.max_sequence.is_none());
-    let (is_admin, set_by_admin) = (ctx.state.has_admin_role(ctx.actor), existing.is_some_and(|row| row.by_admin));
+    let (is_admin, set_by_admin) = (is_by_admin(ctx, command), existing.is_some_and(|row| row.by_admin));
     // Admins have a limit of their own, so that an entry-admin cannot use it up.
     let is_full = || {
         ctx.state.revocations(namespace).filter(|(_, row)| row.by_admin == is_admin).count()
@@ -213,4 +210,8 @@ fn remove_expired(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName) {
     for target in expired {
         ctx.state.remove_revocation(namespace.clone(), target);
     }
+}
+
+fn is_by_admin(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> bool {
+    command.by_admin || ctx.state.has_admin_role(ctx.actor)
 }

@@ -13,6 +13,7 @@ use super::erasure::{ErasureStatus, begin_receipt};
 use super::lifecycle::{at, find_key, find_version, min_periods};
 use crate::model::{Effect, Reply, RevokedItem};
 use crate::store::State;
+use crate::subjects::access::roles;
 use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 
@@ -285,6 +286,7 @@ fn remove_tombstone(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name:
             aliases.filter(|(_, alias)| alias.key == *name).map(|(alias, _)| alias.clone()).collect();
         ctx.audit_count("aliases_removed", aliases.len() as u64);
         aliases.iter().for_each(|alias| ctx.state.remove_alias(namespace, alias));
+        roles::remove_key(ctx, namespace, name);
         ctx.state.remove_key(namespace, name, at(ctx));
     }
     Ok(Reply::Done)

@@ -5,7 +5,7 @@
 use kms::ScheduledDestruction;
 use kms::key::ChangeStamp;
 use types::limits::{IDLE_PERIOD, USAGE_REPORT_LAG_MAX};
-use types::{KeyId, Millis, NamespaceName, Reason, Refusal, Time};
+use types::{KeyId, Millis, NamespaceName, Reason, Refusal, Scope, Time};
 
 use crate::model::{Effect, LastUse, Namespace, NamespaceLifecycle, Reply, RevokedItem};
 use crate::store::State;
@@ -97,6 +97,7 @@ fn execute(ctx: &mut ApplyContext<'_>, name: &NamespaceName, row: Namespace, urg
     let keys = ctx.state.indexes().key_count(name);
     ctx.state.cancel_scheduled_destructions(name, at(ctx));
     put(ctx, name, Namespace { lifecycle, kek_wrapped: Vec::new(), ..row });
+    ctx.state.remove_policy_set(&Scope::Namespace(name.clone()));
     ctx.audit_count("keys", keys.all);
     ctx.push_effect(Effect::NamespaceDestroyed(name.clone()));
     erasure::begin_receipt(ctx, id, Vec::new(), urgent);

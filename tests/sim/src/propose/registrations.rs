@@ -33,7 +33,7 @@ fn trust_command(rng: &mut Rng, view: &State) -> Command {
     let subject = RevocationTarget::parse(&subject).unwrap_or_else(|refusal| unreachable!("{refusal}"));
     let step =
         *rng.pick(&[RevocationAction::Quarantine, RevocationAction::ReleaseQuarantine, RevocationAction::Revoke]);
-    let change = RevocationCommand { namespace, target: subject, action: step, reason: String::new() };
+    let change = RevocationCommand { namespace, target: subject, action: step, reason: String::new(), by_admin: false };
     Command::Revocation(change)
 }
 

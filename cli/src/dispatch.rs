@@ -4,10 +4,7 @@ use clap::CommandFactory as _;
 use types::Reason;
 
 use crate::args::{Cli, Command};
-use crate::commands::{
-    agent, alias, approval, attestor, audit, backup, ca, cluster, completions, crypto, entry, federation, identity,
-    init, issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token, version, whoami,
-};
+use crate::commands::{agent, alias, approval, attestor, audit, backup, ca, cluster, completions, crypto, entry, federation, group, identity, init, issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token, version, whoami};
 use crate::context::Context;
 use crate::dev;
 use crate::failure::Failure;
@@ -42,6 +39,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Approval(command) => approval::run(command, &context).await,
         Command::Operator(command) => operator::run(command, &context).await,
         Command::Role(command) => role::run(command, &context).await,
+        Command::Group(command) => group::run(command, &context).await,
         Command::User(command) => crate::commands::user::run(command, &context).await,
         Command::Risk(command) => crate::commands::risk::run(command, &context).await,
         Command::Seal(command) => seal::run(command, &context).await,

@@ -22,6 +22,10 @@ pub enum Member {
 }
 
 impl Member {
+    /// The forms that [`Self::parse`] accepts, for error messages.
+    pub const FORMS: &str =
+        "operators/NAME, users/ISSUER/NAME, agents/NAME, a SPIFFE ID, issuers/ISSUER/groups/GROUP or attestors/NAME";
+
     /// Parses the `Display` form. Returns `None` for a principal that cannot be a member, such as a group or a node.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {

@@ -5,11 +5,8 @@ pub(crate) mod global_flags;
 
 use clap::{Parser, Subcommand};
 
+use crate::commands::{agent, alias, approval, attestor, audit, backup, ca, cluster, completions, entry, federation, group, identity, init, issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token};
 use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, rewrap, sign};
-use crate::commands::{
-    agent, alias, approval, attestor, audit, backup, ca, cluster, completions, entry, federation, identity, init,
-    issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token,
-};
 use crate::context::GlobalArgs;
 use crate::dev;
 
@@ -97,6 +94,9 @@ pub(crate) enum Command {
     /// Grant, revoke and list roles
     #[command(subcommand)]
     Role(role::RoleCommand),
+    /// Manage groups of operators, users, workloads and agents
+    #[command(subcommand)]
+    Group(group::GroupCommand),
     /// Show the users that identity providers provision through SCIM
     #[command(subcommand)]
     User(crate::commands::user::UserCommand),

@@ -73,7 +73,7 @@ pub(crate) struct SetRulesArgs {
     /// Number of approvals for every kind of operation not listed with --require
     #[arg(long, value_name = "N")]
     all: Option<u32>,
-    /// Number of approvals for one kind: destroy, export, loosen, release, reset-time, rekey, govern, import, seal or remove-node; may be repeated
+    /// Number of approvals for one kind: destroy, export, loosen, release, reset-time, rekey, govern, import, seal, remove-node or policy; may be repeated
     #[arg(long, value_name = "KIND=N", value_parser = parse_requirement)]
     require: Vec<(ApprovalKind, u32)>,
     /// Remove all rules, so that no operation needs approval
@@ -117,7 +117,7 @@ impl ApprovalView {
     /// Returns the name of the request's target resource, or a dash if there is none.
     fn target(&self) -> String {
         let inner = self.request.get("namespace").and_then(|namespace| namespace.get("name"));
-        let target = ["name", "binding", "operatorId"].into_iter().find_map(|field| self.request.get(field)).or(inner);
+        let target = ["name", "binding", "operatorId", "groupId", "parent"].into_iter().find_map(|field| self.request.get(field)).or(inner);
         or_dash(
             &target.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned)).unwrap_or_default(),
         )
@@ -149,16 +149,36 @@ impl Row for ApprovalView {
 impl Show for ApprovalView {
     fn text(&self) -> String {
         let approvers: Vec<_> = self.signatures.iter().map(|signature| signature.operator.as_str()).collect();
-        format_fields(&[
+        // Policies are shown below the other fields, line by line.
+        let mut request = self.request.clone();
+        let changes = request.get_mut("changes").and_then(Value::as_object_mut);
+        let policies = changes.and_then(|changes| changes.remove("set"));
+        let fields = format_fields(&[
             ("name", self.name.clone()),
             ("action", self.action.clone()),
-            ("request", self.request.to_string()),
+            ("request", request.to_string()),
             ("requester", self.requester.clone()),
             ("approvals", format!("{} {}", self.progress(), approvers.join(" ")).trim_end().to_owned()),
             ("expires", table_time(self.expires.as_ref())),
             ("change sha-256", self.change_sha256.clone()),
-        ])
+        ]);
+        let policies = policies.iter().filter_map(Value::as_object).flatten();
+        let policies = policies.map(|(name, text)| format_policy(name, text.as_str().unwrap_or_default()));
+        std::iter::once(fields).chain(policies).collect::<Vec<_>>().join("\n\n")
     }
+}
+
+/// Formats a policy for an approver. Invisible characters are escaped, so that the requester cannot hide a statement.
+fn format_policy(name: &str, text: &str) -> String {
+    let escape = |c: char| match c {
+        '\t' => "    ".to_owned(),
+        ' '..='~' => c.to_string(),
+        _ => c.escape_debug().to_string(),
+    };
+    // In Cedar, a carriage return alone also ends a comment.
+    let lines = text.lines().flat_map(|line| line.split('\r'));
+    let lines = lines.map(|line| format!("  | {}", line.chars().map(escape).collect::<String>()));
+    std::iter::once(format!("set policy {}:", name.escape_debug())).chain(lines).collect::<Vec<_>>().join("\n")
 }
 
 /// Output form of the approval rules: the threshold for each kind of operation.
@@ -353,6 +373,7 @@ fn request_to_json(action: &str, request: &[u8]) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
+    use chancery_client::proto::access::v1::{ApplyPoliciesRequest, PolicyChanges};
     use chancery_client::proto::cluster::v1::{ApprovalRules, SetApprovalRulesRequest};
     use chancery_client::proto::kms::v1::DestroyKeyRequest;
     use prost::Message as _;
@@ -376,6 +397,18 @@ mod tests {
         let request = SetApprovalRulesRequest { rules, ..Default::default() }.encode_to_vec();
         let json = request_to_json("ApprovalService.SetApprovalRules", &request).expect("request decodes");
         assert_eq!(json["rules"]["thresholds"]["govern"], 2);
+    }
+
+    #[test]
+    fn policy_text_is_shown_without_hidden_statements() {
+        let text = "// harmless\rpermit (principal, action, resource);\n\u{1b}[1A\u{202e}\"a\"".to_owned();
+        let changes = Some(PolicyChanges { set: [("base".to_owned(), text)].into(), delete: vec!["old".to_owned()] });
+        let request = ApplyPoliciesRequest { parent: "cluster".to_owned(), changes, ..Default::default() };
+        let (action, request) = ("PolicyService.ApplyPolicies".to_owned(), request.encode_to_vec());
+        let shown = to_view(Approval { action, request, ..Approval::default() }).expect("request decodes").text();
+        let lines = ["set policy base:", "// harmless", "permit (principal, action, resource);", r#"\u{1b}[1A\u{202e}"a""#];
+        assert!(shown.ends_with(&lines.join("\n  | ")), "{shown}");
+        assert!(shown.contains(r#""delete":["old"]"#), "{shown}");
     }
 
     #[test]

@@ -14,6 +14,7 @@ pub(crate) mod crypto;
 pub(crate) mod entry;
 pub(crate) mod federation;
 pub mod fuzzing;
+pub(crate) mod group;
 pub(crate) mod identity;
 pub(crate) mod init;
 pub(crate) mod issuer;

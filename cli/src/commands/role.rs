@@ -2,39 +2,80 @@
 
 use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest, RevokeRoleRequest};
 use clap::{Args, Subcommand};
+use prost_types::Timestamp;
 use serde::Serialize;
-use types::{NamespaceName, Principal, Reason, Role};
+use types::{Labels, Millis, NamespaceName, Principal, Reason, Role, Scope};
 
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::encryption_context::parse_key_value;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{parse_duration, to_wire_duration};
+use crate::output::fields::{rfc3339, table_time};
 use crate::output::{List, Row, Table, note};
 
 /// Subcommands of `role`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum RoleCommand {
-    /// Grant a role, in the namespace of --namespace or in the whole cluster
-    Grant(RoleArgs),
-    /// Revoke a role, in the namespace of --namespace or in the whole cluster
+    /// Grant a role on a key, by label, in the namespace of --namespace, or in the whole cluster
+    Grant(GrantArgs),
+    /// Revoke a role; give the same scope as when it was granted
     Revoke(RoleArgs),
-    /// List the role bindings
+    /// List the role bindings; with --namespace, only those in that namespace
     List(FilterArgs),
 }
 
-/// Arguments of `role grant` and `role revoke`.
+/// Arguments of `role grant`.
+#[derive(Args, Debug)]
+pub(crate) struct GrantArgs {
+    #[command(flatten)]
+    binding: RoleArgs,
+    /// The role expires after this long, such as 8h; granting it again replaces the expiry
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    ttl: Option<Millis>,
+}
+
+/// The arguments that identify a role binding.
 #[derive(Args, Debug)]
 pub(crate) struct RoleArgs {
-    /// operators/NAME, agents/NAME, or the SPIFFE ID of a workload
+    /// operators/NAME, users/ISSUER/NAME, groups/NAME, agents/NAME, or the SPIFFE ID of a workload
     #[arg(value_parser = parse_principal)]
     principal: Principal,
-    /// admin, key-admin, key-user, key-encrypter, key-signer, key-verifier, entry-admin or auditor; deliverer for an
-    /// agent
+    /// admin, key-admin, key-user, key-encrypter, key-decrypter, key-signer, key-verifier, entry-admin, policy-admin or
+    /// auditor; deliverer for agents
     #[arg(value_parser = parse_role)]
     role: Role,
     /// The role applies in the whole cluster; required for admin
     #[arg(long)]
     cluster_wide: bool,
+    /// The role applies only to this key
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["cluster_wide", "selectors"])]
+    key: Option<String>,
+    /// The role applies only to the keys or entries that have this label; if repeated, they must have all of them
+    #[arg(long = "selector", value_name = "KEY=VALUE", value_parser = parse_key_value, conflicts_with = "cluster_wide")]
+    selectors: Vec<(String, String)>,
+}
+
+impl RoleArgs {
+    fn scope(&self, context: &Context) -> Result<Scope, Failure> {
+        let Some(namespace) = role_scope(self.role, self.cluster_wide, context)? else { return Ok(Scope::Cluster) };
+        let invalid = |message: String| Failure::new(Exit::Invalid, message);
+        if let Some(key) = &self.key {
+            let name = context.key_name(key)?;
+            return Scope::parse(&name).ok_or_else(|| invalid(format!("`{name}` is not the name of a key")));
+        }
+        let labels = Labels::new(self.selectors.iter().cloned()).map_err(|refusal| invalid(refusal.message))?;
+        if labels.len() != self.selectors.len() {
+            return Err(invalid("`--selector` names a label twice: grant the role once for each value".to_owned()));
+        }
+        Ok(if labels.is_empty() { Scope::Namespace(namespace) } else { Scope::Labels(namespace, labels) })
+    }
+
+    fn to_binding(&self, scope: &Scope) -> Binding {
+        let (principal, role) = (self.principal.to_string(), self.role.to_string());
+        Binding { principal, role, scope: scope.to_string(), expire_time: None }
+    }
 }
 
 /// Output view of a role binding.
@@ -43,22 +84,32 @@ pub(crate) struct BindingView {
     pub(crate) principal: String,
     pub(crate) role: String,
     pub(crate) scope: String,
+    expire_time: Option<String>,
+    #[serde(skip)]
+    expires: Option<Timestamp>,
+}
+
+impl BindingView {
+    /// Returns ` until TIME` for a binding that expires, and otherwise nothing.
+    pub(super) fn until(&self) -> String {
+        self.expires.as_ref().map(|time| format!(" until {}", table_time(Some(time)))).unwrap_or_default()
+    }
 }
 
 impl From<Binding> for BindingView {
     fn from(wire: Binding) -> Self {
-        let Binding { principal, role, scope } = wire;
-        Self { principal, role, scope }
+        let Binding { principal, role, scope, expire_time } = wire;
+        Self { principal, role, scope, expire_time: rfc3339(expire_time.as_ref()), expires: expire_time }
     }
 }
 
 impl Row for BindingView {
     fn table() -> Table {
-        Table::new(["PRINCIPAL", "ROLE", "SCOPE"])
+        Table::new(["PRINCIPAL", "ROLE", "SCOPE", "EXPIRES"])
     }
 
     fn add_to(&self, table: &mut Table) {
-        table.row([self.principal.clone(), self.role.clone(), self.scope.clone()]);
+        table.row([self.principal.clone(), self.role.clone(), self.scope.clone(), table_time(self.expires.as_ref())]);
     }
 }
 
@@ -69,7 +120,13 @@ pub(crate) async fn run(command: RoleCommand, context: &Context) -> Result<(), F
         RoleCommand::Revoke(args) => revoke(args, context).await,
         RoleCommand::List(args) => list(args, context).await,
     };
-    result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery operator list"))
+    result.map_err(|failure| {
+        failure
+            .or_hint_for(Reason::NotFound, "chancery operator list")
+            .hint_if_mentions(Reason::NotFound, "key `", "chancery key list")
+            .hint_if_mentions(Reason::NotFound, "group `", "chancery group list")
+            .hint_if_mentions(Reason::NotFound, "issuer `", "chancery issuer list")
+    })
 }
 
 /// Returns the namespace in which a role applies, or `None` for the whole cluster, which is never the default.
@@ -84,15 +141,18 @@ pub(super) fn role_scope(role: Role, cluster_wide: bool, context: &Context) -> R
     Ok(Some(context.namespace().clone()))
 }
 
-async fn grant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
-    let scope = role_scope(args.role, args.cluster_wide, context)?;
-    let binding = binding(args.principal.to_string(), args.role, scope.clone());
-    let request =
-        GrantRoleRequest { binding: Some(binding), validate_only: context.dry_run(), ..GrantRoleRequest::default() };
+async fn grant(GrantArgs { binding: args, ttl }: GrantArgs, context: &Context) -> Result<(), Failure> {
+    let scope = args.scope(context)?;
+    let request = GrantRoleRequest {
+        binding: Some(args.to_binding(&scope)),
+        ttl: ttl.map(to_wire_duration),
+        validate_only: context.dry_run(),
+        ..GrantRoleRequest::default()
+    };
     let granted = context.client().await?.operators().grant_role(request).await?;
     if let Principal::Workload(id) = &args.principal
         && let Some(workload_namespace) =
-            id.namespace().filter(|workload_namespace| Some(workload_namespace) != scope.as_ref())
+            id.namespace().filter(|workload_namespace| Some(workload_namespace) != scope.namespace())
     {
         note(&format!(
             "warning: any principal that can write entries in `{workload_namespace}` can impersonate this workload and gain access outside `{workload_namespace}`"
@@ -102,8 +162,7 @@ async fn grant(args: RoleArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
-    let scope = role_scope(args.role, args.cluster_wide, context)?;
-    let binding = binding(args.principal.to_string(), args.role, scope);
+    let binding = args.to_binding(&args.scope(context)?);
     let request = RevokeRoleRequest {
         binding: Some(binding.clone()),
         validate_only: context.dry_run(),
@@ -111,7 +170,7 @@ async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
     };
     let result = context.client().await?.operators().revoke_role(request).await;
     let hint = format!(
-        "chancery role list; no role was revoked in {}; for another scope, pass --namespace NAME or --cluster-wide",
+        "chancery role list; no role was revoked in {}; for another scope, pass --namespace, --key, --selector or --cluster-wide",
         binding.scope
     );
     result.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
@@ -120,29 +179,37 @@ async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let operators = context.client().await?.operators();
+    let parent = context.explicit_namespace().map(|name| format!("namespaces/{name}")).unwrap_or_default();
     let fetch = async |page_token| {
-        let request = ListBindingsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
+        let (filter, parent) = (args.filter.clone(), parent.clone());
+        let request = ListBindingsRequest { page_size: PAGE_SIZE, page_token, filter, parent };
         operators.list_bindings(request).await.map(|page| (page.bindings, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(BindingView::from).collect()))
+    let bindings = fetch_all_pages(fetch).await.map_err(|error| match context.explicit_namespace() {
+        None => Failure::from(error).or_hint_for(Reason::PermissionDenied, "chancery role list --namespace NAME"),
+        Some(_) => Failure::from(error),
+    })?;
+    context.print(&List(bindings.into_iter().map(BindingView::from).collect()))
 }
 
 fn print_binding(context: &Context, action: &str, preposition: &str, binding: Binding) -> Result<(), Failure> {
-    let text = format!("{action} {} in {} {preposition} {}", binding.role, binding.scope, binding.principal);
-    context.print_as(&BindingView::from(binding), &text)
+    let view = BindingView::from(binding);
+    let text = format!("{action} {} in {} {preposition} {}{}", view.role, view.scope, view.principal, view.until());
+    context.print_as(&view, &text)
 }
 
 pub(super) fn binding(principal: String, role: Role, scope: Option<NamespaceName>) -> Binding {
     let scope = scope.map_or_else(|| "cluster".to_owned(), |ns| format!("namespaces/{ns}"));
-    Binding { principal, role: role.to_string(), scope }
+    Binding { principal, role: role.to_string(), scope, expire_time: None }
 }
 
 fn parse_principal(text: &str) -> Result<Principal, String> {
     let can_hold_role =
-        |parsed: &Principal| matches!(parsed, Principal::Operator(_) | Principal::Workload(_) | Principal::Agent(_));
+        |parsed: &Principal| matches!(parsed, Principal::Operator(_) | Principal::User(_) | Principal::Group(_) | Principal::Workload(_) | Principal::Agent(_));
     Principal::parse(text).filter(can_hold_role).ok_or_else(|| {
         format!(
-            "`{text}` cannot hold a role: use operators/NAME, agents/NAME or a SPIFFE ID from `chancery entry list`"
+            "`{text}` cannot hold a role: use operators/NAME, users/ISSUER/NAME, groups/NAME, agents/NAME or a SPIFFE \
+             ID from `chancery entry list`"
         )
     })
 }

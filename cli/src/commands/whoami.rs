@@ -1,4 +1,4 @@
-//! `chancery whoami`: shows the caller's principal and roles.
+//! `chancery whoami`: shows the caller's principal, roles, groups and credential.
 
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use serde::Serialize;
@@ -6,14 +6,18 @@ use serde::Serialize;
 use crate::commands::role::BindingView;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::input::values::{format_date, from_wire_time};
-use crate::output::Show;
+use crate::input::values::{format_date, from_wire_time, short_name};
 use crate::output::fields::rfc3339;
+use crate::output::{Show, printable};
 
 #[derive(Serialize)]
 struct WhoAmIView {
     principal: String,
     bindings: Vec<BindingView>,
+    groups: Vec<String>,
+    credential: String,
+    is_token: bool,
+    mfa: bool,
     expire_time: Option<String>,
     #[serde(skip)]
     expires: String,
@@ -21,11 +25,19 @@ struct WhoAmIView {
 
 impl Show for WhoAmIView {
     fn text(&self) -> String {
-        let roles: Vec<String> = self.bindings.iter().map(format_role).collect();
+        let roles: Vec<String> = self.bindings.iter().map(|binding| format_role(binding, &self.principal)).collect();
         let roles = if roles.is_empty() { "none".to_owned() } else { roles.join(", ") };
         let expires =
             if self.expires.is_empty() { String::new() } else { format!("   enrolled until {}", self.expires) };
-        format!("{}   role {roles}{expires}", self.principal)
+        let mut lines = vec![format!("{}   role {roles}{expires}", self.principal)];
+        if !self.groups.is_empty() {
+            let groups: Vec<&str> = self.groups.iter().map(|name| short_name(name)).collect();
+            lines.push(format!("groups {}", groups.join(", ")));
+        }
+        let token = if self.is_token { " (access token)" } else { "" };
+        let mfa = if self.mfa { "   mfa yes" } else if self.principal.starts_with("users/") { "   mfa no" } else { "" };
+        lines.push(format!("credential {}{token}{mfa}", self.credential));
+        lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -35,14 +47,17 @@ pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
     context.print(&WhoAmIView {
         principal: response.principal,
         bindings: response.bindings.into_iter().map(BindingView::from).collect(),
+        groups: response.groups,
+        credential: response.credential,
+        is_token: response.is_token,
+        mfa: response.mfa,
         expire_time: rfc3339(response.expire_time.as_ref()),
         expires: response.expire_time.as_ref().map(|time| format_date(from_wire_time(time))).unwrap_or_default(),
     })
 }
 
-fn format_role(binding: &BindingView) -> String {
-    match binding.scope.as_str() {
-        "cluster" => binding.role.clone(),
-        scope => format!("{} in {scope}", binding.role),
-    }
+fn format_role(binding: &BindingView, caller: &str) -> String {
+    let scope = if binding.scope == "cluster" { String::new() } else { format!(" in {}", binding.scope) };
+    let group = if binding.principal == caller { String::new() } else { format!(" through {}", binding.principal) };
+    format!("{}{scope}{group}{}", binding.role, binding.until())
 }

@@ -60,6 +60,8 @@ pub(crate) struct Metrics {
     pub rotations_due: Gauge<i64, AtomicI64>,
     /// Admins whose credentials expire within 30 days.
     pub admin_credentials_expiring: Gauge<i64, AtomicI64>,
+    /// Total size of the policies of all namespaces.
+    pub namespace_policy_bytes: Gauge<i64, AtomicI64>,
     /// Unix time at which the last admin credential expires.
     pub last_admin_expiry: Gauge<i64, AtomicI64>,
     /// Number of keys whose primary version is near its usage limit.
@@ -244,6 +246,7 @@ impl Default for Metrics {
                 "admin_credentials_expiring",
                 "Admins whose credentials expire within 30 days",
             ),
+            namespace_policy_bytes: gauge("namespace_policy_bytes", "Total size of the policies of all namespaces"),
             last_admin_expiry: gauge(
                 "last_admin_expiry_timestamp_seconds",
                 "Unix time at which the last admin credential expires; 0 if no admin is left",

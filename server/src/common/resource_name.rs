@@ -1,11 +1,8 @@
 //! Parses resource names (AIP-122) into validated parts.
 
 use ca::Parent;
+use types::{AgentName, AliasName, AttestorName, EntryName, GroupName, IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal, SpkiHash};
 use types::name::NameError;
-use types::{
-    AgentName, AliasName, AttestorName, EntryName, IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal,
-    SpkiHash,
-};
 
 fn malformed(given: &str, shape: &str) -> Refusal {
     let given: String = given.chars().take(200).collect();
@@ -98,6 +95,15 @@ pub(crate) fn parent_agent(name: &str) -> Result<Parent, Refusal> {
 pub(crate) fn attestor(name: &str) -> Result<AttestorName, Refusal> {
     let id = name.strip_prefix("attestors/").ok_or_else(|| malformed(name, "attestors/{attestor}"))?;
     AttestorName::parse(id).map_err(invalid_name)
+}
+
+/// Parses `groups/{name}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn group(name: &str) -> Result<GroupName, Refusal> {
+    let id = name.strip_prefix("groups/").ok_or_else(|| malformed(name, "groups/{group}"))?;
+    GroupName::parse(id).map_err(invalid_name)
 }
 
 /// Parses `issuers/{name}`.

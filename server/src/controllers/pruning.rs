@@ -1,14 +1,14 @@
 //! Removes expired objects from the state. Runs on the leader.
 
-use state::{AgentCommand, Command, EntryCommand, KeyCommand, State};
+use state::{AgentCommand, Command, EntryCommand, KeyCommand, RoleCommand, State};
 
 use crate::node::unsealed::UnsealedNode;
 
-/// Maximum number of registration entries pruned per tick. Agents and keys each have the same limit.
+/// Maximum number of registration entries pruned per tick. Agents, role bindings and keys each have the same limit.
 const PRUNED_PER_TICK: usize = 64;
 
-/// Removes registration entries that expired a while ago, agents that have been inactive for months, and the tombstones
-/// of keys that were destroyed long ago.
+/// Removes registration entries that expired a while ago, agents that have been inactive for months, expired role
+/// bindings, and the tombstones of keys that were destroyed long ago.
 pub(super) async fn prune(unsealed: &UnsealedNode, state: &State) {
     let entries = state.entries_due(state.time()).take(PRUNED_PER_TICK);
     let entries = entries.map(|(namespace, name)| {
@@ -20,7 +20,9 @@ pub(super) async fn prune(unsealed: &UnsealedNode, state: &State) {
         let (namespace, name, version) = (namespace.clone(), name.clone(), None);
         Command::Key(KeyCommand::ExecuteDestruction { namespace, name, version })
     });
-    let due: Vec<Command> = entries.chain(agents).chain(keys).collect();
+    let bindings = state.bindings_due(state.time()).take(PRUNED_PER_TICK);
+    let bindings = bindings.map(|binding| Command::Role(RoleCommand::Prune(binding.clone())));
+    let due: Vec<Command> = entries.chain(agents).chain(bindings).chain(keys).collect();
     for command in due {
         let description = format!("{command:?}");
         match unsealed.propose_as_leader(command).await {

@@ -408,6 +408,7 @@ impl Node {
         self.metrics.state_hash_matching.set(to_i64(matching as u64));
         self.metrics.state_hash_mismatched.set(to_i64((comparisons.len() - matching) as u64));
         let now = crate::node::unsealed::effective_time(&state);
+        self.metrics.namespace_policy_bytes.set(to_i64(state.namespace_policy_usage().1 as u64));
         self.metrics.admin_credentials_expiring.set(to_i64(state.expiring_admins(now).count() as u64));
         self.metrics
             .last_admin_expiry

@@ -69,6 +69,8 @@ pub(crate) struct Prepared {
     pub(crate) audit_copied: Option<audit::Head>,
     /// Pregenerated key material for a slow algorithm.
     pub(crate) material: Option<Arc<kms::NewMaterial>>,
+    /// The revision of the policies to which a validated change applies.
+    pub(crate) validated_policies: types::Revision,
 }
 
 /// A request that changes state.

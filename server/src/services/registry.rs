@@ -117,11 +117,16 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<cluster::GetApprovalRulesRequest>().http("GET /v1/approvalRules"),
     mutation::<cluster::SetApprovalRulesRequest>().http("PUT /v1/approvalRules body=rules"),
     // Policies
-
+    mutation::<access::ApplyPoliciesRequest>().http("POST /v1/policies:apply"),
+    query::<access::ListPoliciesRequest>().http("GET /v1/policies"),
     // Policy evaluation
 
     // Groups
-
+    mutation::<access::CreateGroupRequest>().http("POST /v1/groups"),
+    query::<access::ListGroupsRequest>().http("GET /v1/groups"),
+    query::<access::GetGroupRequest>().http("GET /v1/{name=groups/*}"),
+    mutation::<access::UpdateGroupRequest>().http("PATCH /v1/{name=groups/*}"),
+    mutation::<access::DeleteGroupRequest>().http("DELETE /v1/{name=groups/*}"),
     // Issuers, logins and access tokens
     mutation::<access::SetIssuerRequest>().http("PUT /v1/{issuer.name=issuers/*} body=issuer"),
     mutation::<access::DeleteIssuerRequest>().http("DELETE /v1/{name=issuers/*}"),

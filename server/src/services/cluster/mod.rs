@@ -13,8 +13,8 @@ use chancery_client::join_token::{JoinToken, TokenKind};
 use futures::future::join_all;
 use proto::cluster::v1 as wire;
 use proto::member::v1 as member;
-use state::rows::Node as Row;
 use state::{Command, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
+use state::rows::Node as Row;
 use types::{Action, AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
 
 use super::cluster::join_tokens::choose_seal;
@@ -23,12 +23,12 @@ use super::identity::agents::{authenticate_join_token, parse_join_token};
 use super::macros::request_fields;
 use crate::common::resource_name;
 use crate::node::peers::hello;
-use crate::node::unsealed::StateView;
+use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::authn::{Caller, Credentials};
+use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
 use crate::pipeline::query::{Consistency, Query};
 use crate::pipeline::target::Target;
-use crate::pipeline::{mutation, query};
 use crate::services::wire::{cluster, time};
 
 impl Mutation for wire::CreateJoinTokenRequest {
@@ -41,6 +41,8 @@ impl Mutation for wire::CreateJoinTokenRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        // A token is valid only while its creator is, and the state can tell that only for a break-glass admin.
+        context.state.check_break_glass_admin(&context.caller.principal, "create a join token")?;
         let id = derive_token_id(context);
         let secret = context.keyring.token_secret(context.state.root_epoch(), id)?;
         let ttl = self.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
@@ -205,11 +207,17 @@ impl Query for wire::WhoAmIRequest {
             Principal::Agent(name) => context.state.agent(name).map(|row| row.expires),
             _ => None,
         };
-        let bindings = context.state.bindings_of(principal).map(cluster::binding).collect();
+        let (state, authentication): (&State, _) = (&context.state, &context.caller.authentication);
+        let groups = state.groups_of(principal, &authentication.external_groups);
+        let bindings = state.active_bindings(principal, &groups, effective_time(state));
         let response = wire::WhoAmIResponse {
             principal: principal.to_string(),
-            bindings,
             expire_time: context.caller.expires.or(expires).and_then(time::timestamp),
+            bindings: bindings.into_iter().map(|binding| cluster::binding(state, binding)).collect(),
+            groups: groups.iter().map(|name| format!("groups/{name}")).collect(),
+            credential: authentication.kind.as_str().to_owned(),
+            is_token: authentication.is_token,
+            mfa: authentication.mfa,
         };
         Ok((response, Detail::new()))
     }

@@ -13,6 +13,7 @@ use crate::pipeline::mutation::Mutation;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
 use crate::pipeline::{mutation, query};
+use crate::services::access::roles::is_admin;
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::{ca, page};
@@ -47,12 +48,13 @@ macro_rules! impl_revocation_mutation {
                 resource_name::namespace(&self.parent).map(Target::Namespace)
             }
 
-            fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+            fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
                 Ok(Command::Revocation(RevocationCommand {
                     namespace: resource_name::namespace(&self.parent)?,
                     target: $target(self)?,
                     action: RevocationAction::$revocation_action,
                     reason: self.reason.clone(),
+                    by_admin: is_admin(context),
                 }))
             }
 

@@ -54,7 +54,9 @@ impl Mutation for wire::ApproveUnsealRequest {
         Ok(Prepared::default())
     }
 
-    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        // A grant is valid only while its creator is, and the state can tell that only for a break-glass admin.
+        context.state.check_break_glass_admin(&context.caller.principal, "let a node be unsealed by its peers")?;
         Ok(Command::PeerUnseal(PeerUnsealCommand::Approve { node: NodeId(self.node) }))
     }
 

@@ -4,7 +4,7 @@ use proto::cluster::v1 as wire;
 use state::{NamespaceSettings, State, rows};
 use types::{
     Binding, Limit, Millis, NamespaceName, OperatorName, Principal, Profile, Reason, Refusal, Role, Scope, SpiffeId,
-    limits,
+    UserId, limits,
 };
 
 use super::time::{duration, parse_duration, timestamp};
@@ -140,11 +140,12 @@ pub(crate) fn operator(state: &State, name: &OperatorName, row: &rows::Operator)
 
 /// Converts a role binding to wire form.
 #[must_use]
-pub(crate) fn binding(binding: &Binding) -> wire::Binding {
+pub(crate) fn binding(state: &State, binding: &Binding) -> wire::Binding {
     wire::Binding {
         principal: binding.principal.to_string(),
         role: binding.role.to_string(),
         scope: binding.scope.to_string(),
+        expire_time: state.role_grant(binding).and_then(|row| row.expires).and_then(timestamp),
     }
 }
 
@@ -159,9 +160,14 @@ pub(crate) fn parse_binding(wire: Option<&wire::Binding>) -> Result<Binding, Ref
         Principal::Operator(crate::common::resource_name::operator(&wire.principal)?)
     } else if wire.principal.starts_with("agents/") {
         Principal::Agent(crate::common::resource_name::agent(&wire.principal)?)
+    } else if wire.principal.starts_with("groups/") {
+        Principal::Group(crate::common::resource_name::group(&wire.principal)?)
+    } else if let Some(user) = wire.principal.strip_prefix("users/") {
+        let malformed = || invalid(format!("`{}` is not of the form users/{{issuer}}/{{name}}", wire.principal));
+        Principal::User(UserId::parse(user).ok_or_else(malformed)?)
     } else {
         let id = SpiffeId::parse(&wire.principal).map_err(|error| {
-            let text = "is not of the form operators/{name} or agents/{name}, and is not a SPIFFE ID";
+            let text = "is not the name of an operator, user, group or agent, and is not a SPIFFE ID";
             invalid(format!("`{}` {text}: {error}", wire.principal))
         })?;
         Principal::Workload(id)
@@ -170,10 +176,10 @@ pub(crate) fn parse_binding(wire: Option<&wire::Binding>) -> Result<Binding, Ref
         let known = Role::ALL.map(Role::as_str).join(", ");
         invalid(format!("`{}` is not a valid role: use one of {known}", wire.role))
     })?;
-    let scope = match wire.scope.as_str() {
-        "cluster" => Scope::Cluster,
-        scope => Scope::Namespace(crate::common::resource_name::namespace(scope)?),
-    };
+    let scope = Scope::parse(&wire.scope).ok_or_else(|| {
+        let forms = "cluster, namespaces/NAME, namespaces/NAME/keys/KEY or namespaces/NAME/labels/KEY=VALUE,…";
+        invalid(format!("`{}` is not a valid scope: use {forms}", wire.scope))
+    })?;
     Ok(Binding { principal, role, scope })
 }
 
@@ -236,9 +242,9 @@ mod tests {
 
     #[test]
     fn bindings_round_trip() {
-        for (principal, scope) in [("operators/alice", "cluster"), ("spiffe://td/ns/a/b", "namespaces/pay")] {
-            let given = wire::Binding { principal: principal.into(), role: "key-user".into(), scope: scope.into() };
-            assert_eq!(binding(&parse_binding(Some(&given)).expect("parses")), given);
+        for (principal, scope) in [("operators/alice", "cluster"), ("spiffe://td/ns/a/b", "namespaces/pay"), ("users/ci/repo:a/b", "namespaces/pay/keys/cards"), ("groups/sre", "namespaces/pay/labels/env=prod,team=a")] {
+            let given = wire::Binding { principal: principal.into(), role: "key-user".into(), scope: scope.into(), expire_time: None };
+            assert_eq!(binding(&State::new(), &parse_binding(Some(&given)).expect("parses")), given);
         }
     }
 
@@ -248,8 +254,10 @@ mod tests {
             ("nodes/1", "admin", "cluster"),
             ("operators/alice", "root", "cluster"),
             ("operators/alice", "admin", "everywhere"),
+            ("users/alice", "auditor", "cluster"),
+            ("operators/alice", "key-user", "namespaces/pay/labels/"),
         ] {
-            let given = wire::Binding { principal: principal.into(), role: role.into(), scope: scope.into() };
+            let given = wire::Binding { principal: principal.into(), role: role.into(), scope: scope.into(), expire_time: None };
             assert_eq!(parse_binding(Some(&given)).map_err(|r| r.reason), Err(Reason::InvalidArgument));
         }
         assert!(parse_binding(None).is_err());

@@ -103,7 +103,7 @@ impl State {
 
 /// Removes a member that no longer exists from all groups, so that a later holder of its name inherits nothing.
 pub(crate) fn remove_member(ctx: &mut ApplyContext<'_>, member: &Member) {
-    let groups = ctx.state.indexes().memberships.get(member).into_iter().flatten().cloned().collect();
+    let groups: BTreeSet<GroupName> = ctx.state.indexes().memberships.get(member).into_iter().flatten().cloned().collect();
     remove_from(ctx, &groups, |other| other == member);
 }
 
@@ -115,8 +115,8 @@ pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, name: &IssuerName) {
         Member::External { issuer, .. } => issuer == name,
         Member::Attestor(_) => false,
     };
-    let groups = ctx.state.groups().filter(|(_, row)| row.members.iter().any(&is_of_issuer));
-    let groups = groups.map(|(group, _)| group.clone()).collect();
+    let groups = ctx.state.groups().filter(|(_, row)| row.members.iter().any(is_of_issuer));
+    let groups: BTreeSet<GroupName> = groups.map(|(group, _)| group.clone()).collect();
     remove_from(ctx, &groups, is_of_issuer);
     let bindings = ctx.state.binding_table().iter().map(|(binding, _)| binding);
     let bindings: Vec<Binding> = bindings.filter(|binding| is_user(&binding.principal)).cloned().collect();

@@ -101,7 +101,7 @@ async fn invalid_entries_and_spiffe_ids_are_rejected() {
     client.entries().create(entry("/ns/default/web", &["unix:uid:0"])).await.expect("registers");
     for principal in ["spiffe://UPPER/ns/default/web", "spiffe://test.chancery", "spiffe://test.chancery/a//b", "web"] {
         let binding =
-            cluster::Binding { principal: principal.into(), role: "key-user".into(), scope: "cluster".into() };
+            cluster::Binding { principal: principal.into(), role: "key-user".into(), scope: "cluster".into(), expire_time: None };
         let grant = cluster::GrantRoleRequest { binding: Some(binding), ..Default::default() };
         errors.add(&format!("`{principal}`"), client.operators().grant_role(grant).await);
     }
@@ -120,8 +120,8 @@ async fn invalid_entries_and_spiffe_ids_are_rejected() {
         malformed selector: invalid selector `unix:uid:root`: the UID must be a decimal number (INVALID_ARGUMENT)
         `spiffe://UPPER/ns/default/web`: `spiffe://upper/ns/default/web` is not in this cluster's trust domain (INVALID_ARGUMENT)
         `spiffe://test.chancery`: `spiffe://test.chancery` is not a workload ID: its path is empty (INVALID_ARGUMENT)
-        `spiffe://test.chancery/a//b`: `spiffe://test.chancery/a//b` is not of the form operators/{name} or agents/{name}, and is not a SPIFFE ID: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
-        `web`: `web` is not of the form operators/{name} or agents/{name}, and is not a SPIFFE ID: a SPIFFE ID must start with `spiffe://` (INVALID_ARGUMENT)
+        `spiffe://test.chancery/a//b`: `spiffe://test.chancery/a//b` is not the name of an operator, user, group or agent, and is not a SPIFFE ID: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
+        `web`: `web` is not the name of an operator, user, group or agent, and is not a SPIFFE ID: a SPIFFE ID must start with `spiffe://` (INVALID_ARGUMENT)
     "#]].assert_eq(&errors.0);
 }
 

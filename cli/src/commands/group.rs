@@ -1,0 +1,219 @@
+//! `chancery group`: manages groups, which role bindings and policies can refer to.
+
+use chancery_client::proto::access::v1::{
+    CreateGroupRequest, DeleteGroupRequest, GetGroupRequest, Group, ListGroupsRequest, UpdateGroupRequest,
+};
+use clap::{ArgGroup, Args, Subcommand};
+use prost_types::Timestamp;
+use serde::Serialize;
+use types::{GroupName, Member, Reason};
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{parse_cluster_scoped_name, short_name};
+use crate::output::fields::{format_fields, or_dash, rfc3339, table_time};
+use crate::output::{List, Row, Show, Table, counted};
+
+/// Subcommands of `group`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum GroupCommand {
+    /// Create a group
+    Create(CreateArgs),
+    /// Add or remove members, or change the description
+    Update(UpdateArgs),
+    /// List the groups
+    List(FilterArgs),
+    /// Show a group's members
+    Describe(GroupNameArgs),
+    /// Delete a group and its role bindings
+    Delete(GroupNameArgs),
+}
+
+/// Arguments of `group create`.
+#[derive(Args, Debug)]
+pub(crate) struct CreateArgs {
+    /// Name of the group: lowercase letters, digits and hyphens
+    #[arg(value_parser = parse_name)]
+    name: String,
+    /// operators/NAME, users/ISSUER/NAME, agents/NAME, a SPIFFE ID, issuers/ISSUER/groups/GROUP for the users in an
+    /// issuer's group, or attestors/NAME for the agents that an attestor admitted; may be repeated
+    #[arg(long = "member", value_name = "MEMBER", value_parser = parse_member)]
+    members: Vec<String>,
+    /// What the group is for
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+}
+
+/// Arguments of `group update`.
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("changes").required(true).multiple(true))]
+pub(crate) struct UpdateArgs {
+    /// NAME, or groups/NAME
+    #[arg(value_parser = parse_name)]
+    name: String,
+    /// Add this member, written as for `group create --member`; may be repeated
+    #[arg(long, value_name = "MEMBER", value_parser = parse_member, group = "changes")]
+    add: Vec<String>,
+    /// Remove this member; may be repeated
+    #[arg(long, value_name = "MEMBER", value_parser = parse_member, group = "changes")]
+    remove: Vec<String>,
+    /// What the group is for
+    #[arg(long, value_name = "TEXT", group = "changes")]
+    description: Option<String>,
+}
+
+/// Arguments of the commands that take only a group name.
+#[derive(Args, Debug)]
+pub(crate) struct GroupNameArgs {
+    /// NAME, or groups/NAME
+    #[arg(value_parser = parse_name)]
+    name: String,
+}
+
+/// Output form of a `Group`.
+#[derive(Serialize, Debug)]
+struct GroupView {
+    name: String,
+    members: Vec<String>,
+    description: String,
+    update_time: Option<String>,
+    etag: String,
+    #[serde(skip)]
+    updated: Option<Timestamp>,
+}
+
+impl From<Group> for GroupView {
+    fn from(wire: Group) -> Self {
+        let Group { name, members, description, update_time, etag } = wire;
+        Self { name, members, description, update_time: rfc3339(update_time.as_ref()), etag, updated: update_time }
+    }
+}
+
+impl Row for GroupView {
+    fn table() -> Table {
+        Table::new(["GROUP", "MEMBERS", "UPDATED", "DESCRIPTION"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            short_name(&self.name).to_owned(),
+            self.members.len().to_string(),
+            table_time(self.updated.as_ref()),
+            or_dash(&self.description),
+        ]);
+    }
+}
+
+impl Show for GroupView {
+    fn text(&self) -> String {
+        let mut fields = vec![
+            ("name", self.name.clone()),
+            ("description", or_dash(&self.description)),
+            ("updated", table_time(self.updated.as_ref())),
+            ("etag", self.etag.clone()),
+        ];
+        fields.extend(self.members.iter().map(|member| ("member", member.clone())));
+        format_fields(&fields)
+    }
+}
+
+/// Runs a `group` subcommand.
+pub(crate) async fn run(command: GroupCommand, context: &Context) -> Result<(), Failure> {
+    let result = match command {
+        GroupCommand::Create(args) => create(args, context).await,
+        GroupCommand::Update(args) => update(args, context).await,
+        GroupCommand::List(args) => list(args, context).await,
+        GroupCommand::Describe(args) => describe(args.name, context).await,
+        GroupCommand::Delete(args) => delete(args.name, context).await,
+    };
+    result.map_err(|failure| {
+        failure
+            .hint_for(Reason::NotFound, "chancery group list")
+            .hint_if_mentions(Reason::NotFound, "member of", "chancery group describe")
+            .hint_if_mentions(Reason::NotFound, "operator `", "chancery operator list")
+            .hint_if_mentions(Reason::NotFound, "agent `", "chancery agent list")
+            .hint_if_mentions(Reason::NotFound, "issuer `", "chancery issuer list")
+            .hint_if_mentions(Reason::NotFound, "attestor `", "chancery attestor list")
+            .hint_for(Reason::AlreadyExists, "chancery group update")
+    })
+}
+
+async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
+    let request = CreateGroupRequest {
+        group_id: short_name(&args.name).to_owned(),
+        members: args.members,
+        description: args.description.unwrap_or_default(),
+        validate_only: context.dry_run(),
+        ..CreateGroupRequest::default()
+    };
+    let created = context.client().await?.groups().create(request).await?;
+    print_result(context, "created", created)
+}
+
+async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
+    let request = UpdateGroupRequest {
+        name: args.name,
+        add_members: args.add,
+        remove_members: args.remove,
+        description: args.description,
+        validate_only: context.dry_run(),
+        ..UpdateGroupRequest::default()
+    };
+    let updated = context.client().await?.groups().update(request).await?;
+    print_result(context, "updated", updated)
+}
+
+async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
+    let groups = context.client().await?.groups();
+    let fetch = async |page_token| {
+        let request = ListGroupsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
+        groups.list(request).await.map(|page| (page.groups, page.next_page_token))
+    };
+    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(GroupView::from).collect()))
+}
+
+async fn describe(name: String, context: &Context) -> Result<(), Failure> {
+    let group = context.client().await?.groups().get(GetGroupRequest { name }).await?;
+    context.print(&GroupView::from(group))
+}
+
+async fn delete(name: String, context: &Context) -> Result<(), Failure> {
+    let groups = context.client().await?.groups();
+    let current = groups.get(GetGroupRequest { name: name.clone() }).await?;
+    // The etag makes the delete fail if the group has changed since it was read.
+    let request = DeleteGroupRequest {
+        name,
+        etag: current.etag.clone(),
+        validate_only: context.dry_run(),
+        ..DeleteGroupRequest::default()
+    };
+    groups.delete(request).await?;
+    print_result(context, "deleted", current)
+}
+
+fn print_result(context: &Context, action: &str, group: Group) -> Result<(), Failure> {
+    let text = format!("{action} {} with {}", group.name, counted(group.members.len() as u64, "member"));
+    context.print_as(&GroupView::from(group), &text)
+}
+
+/// Parses the short or full name of a group, and returns the full name.
+fn parse_name(text: &str) -> Result<String, String> {
+    parse_cluster_scoped_name(text, "groups", GroupName::parse)
+}
+
+fn parse_member(text: &str) -> Result<String, String> {
+    let member = Member::parse(text).ok_or_else(|| format!("`{text}` cannot be a member: use {}", Member::FORMS))?;
+    Ok(member.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn group_output_fields_are_filterable() {
+        let view = GroupView::from(Group::default());
+        crate::commands::tests::assert_fields_filterable("chancery.access.v1.Group", &view);
+    }
+}
